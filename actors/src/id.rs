@@ -161,6 +161,11 @@ pub struct GatewayId {
     pub boot: u64,
 }
 
+impl GatewayId {
+    /// Stands for the edge that holds a connection. No node has the id 0.
+    pub const EDGE: Self = Self { node: 0, boot: 0 };
+}
+
 /// Identifies a firmware image by the SHA-256 of its content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ImageId(pub [u8; 32]);

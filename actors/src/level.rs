@@ -92,6 +92,8 @@ impl Level {
     pub const STAMPS: Self = Self(2);
     /// Nodes answer the requests for several shards in one message.
     pub const REQUEST_BATCHES: Self = Self(2);
+    /// Edge nodes enroll, upload records and mirror their devices.
+    pub const EDGES: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

@@ -7,6 +7,7 @@
 pub mod audit;
 pub mod budget;
 pub mod device;
+pub mod edge;
 pub mod event_time;
 pub mod expr;
 pub mod feed;

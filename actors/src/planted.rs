@@ -67,6 +67,10 @@ planted! {
     FailbackSkipsTail = "failback-skips-tail";
     /// An active stamp accepts writes after its lease has expired.
     StampLeaseIgnored = "stamp-lease-ignored";
+    /// Records that an edge sends again after a lost response are stored again.
+    EdgeRetryDuplicates = "edge-retry-duplicates";
+    /// An edge may act for the devices of any gateway.
+    EdgeScopeIgnored = "edge-scope-ignored";
 }
 
 static CHOSEN: OnceLock<Planted> = OnceLock::new();

@@ -80,6 +80,8 @@ pub enum DownlinkBody {
     /// The queue may contain messages for this connection to fetch. Also sent to a gateway that was presumed lost, to
     /// make it report back.
     MessagesWaiting,
+    /// To all nodes: the edge in `key` must fetch this device again. Requires [`crate::level::Level::EDGES`].
+    EdgeDeviceChanged(crate::id::DeviceId),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -4,11 +4,13 @@ mod alarms;
 mod archive;
 mod consumer_sessions;
 mod dead_letters;
+mod edges;
 mod erasure;
 mod feed;
 mod job_executions;
 mod live;
 mod methods;
+mod outbox;
 mod replication;
 mod search;
 
@@ -36,6 +38,8 @@ pub use dead_letters::{
     DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
     DeadLetterQuery, DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
+pub(crate) use edges::digest_of;
+pub use edges::{EdgeReport, ScopeEntry};
 pub use erasure::{
     ErasureQuery, ErasureRecord, ErasureSearchPage, ErasureSelection, ErasureStep, ErasureSubject, PurgeStatus,
     ReplicaSection,
@@ -47,6 +51,7 @@ pub use feed::{
 pub use job_executions::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
 pub use live::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
 pub use methods::{DeviceMethodResponse, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
+pub use outbox::{OutboxChange, OutboxHeads, QueueHead, QueueSpan, RecordTotal};
 pub use replication::{
     epoch_of_term, term_in_epoch, CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard,
 };

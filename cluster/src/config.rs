@@ -72,6 +72,8 @@ pub struct ClusterConfig {
     pub allow_drills: bool,
     /// Mutual TLS between nodes, in addition to the secret. `None` means plaintext.
     pub peer_tls: Option<Arc<PeerTls>>,
+    /// Set if this node is an edge, which is a cluster of one node and one shard.
+    pub edge: Option<Arc<crate::edge_admission::EdgeAdmission>>,
 }
 
 /// Feed retention limits.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use actors::device::Command;
+use actors::edge::{EdgeCommand, EdgeQueue};
 
 use crate::storage::fault::DiskFaults;
 use crate::storage::reserve::{DiskLevel, DiskReserve, DiskSpace, DiskWatermarks, FileSystemSpace};
@@ -188,6 +189,9 @@ impl DiskGuard {
         match level {
             DiskLevel::Ample => true,
             DiskLevel::Low => !is_telemetry(command),
+            _ if matches!(command, Command::Edge(command) if **command == EdgeCommand::Read) => true,
+            // Revocations must still reach an edge.
+            DiskLevel::Critical if matches!(command, Command::Edge(_)) => !is_telemetry(command),
             DiskLevel::Critical => matches!(
                 command,
                 Command::ReadDevice
@@ -239,6 +243,7 @@ impl ReserveState {
 /// Whether the command writes telemetry, which is rejected first when resources run low.
 pub fn is_telemetry(command: &Command) -> bool {
     matches!(command, Command::RecordTelemetry { .. } | Command::RecordBatch { .. })
+        || matches!(command, Command::Edge(command) if matches!(&**command, EdgeCommand::Upload(upload) if upload.queue != EdgeQueue::State))
 }
 
 #[cfg(test)]

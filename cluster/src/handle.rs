@@ -1,6 +1,7 @@
 //! The cluster API used by `node`: a single handle with plain types that hides Raft. Each service adds its own methods
 //! in `services`.
 
+mod edge_capacity;
 mod history;
 pub(crate) mod merged;
 mod methods;
@@ -61,12 +62,17 @@ const AUDIT_SEARCH_CONCURRENCY: usize = 4;
 pub struct Cluster {
     pub(crate) running: Arc<RunningNode>,
     methods: Arc<methods::MethodCallBudget>,
+    edge_devices: Arc<edge_capacity::EdgeDeviceCounts>,
 }
 
 impl Cluster {
     pub(crate) fn new(running: Arc<RunningNode>) -> Self {
         let methods = Arc::new(methods::MethodCallBudget::new(&running.tenants));
-        Self { running, methods }
+        Self {
+            running,
+            methods,
+            edge_devices: Arc::default(),
+        }
     }
 
     /// The identity of this node's process, as recorded in sessions.
@@ -116,12 +122,15 @@ impl Cluster {
         ) {
             self.check_device_quota(device, deadline).await?;
         }
+        if let Some(gateway) = edge_capacity::assigned_gateway(&command) {
+            futures::FutureExt::boxed(self.check_edge_capacity(device, gateway, deadline)).await?;
+        }
         self.execute(device, command, end).await
     }
 
     /// # Errors
     /// Fails if a new device would exceed the tenant's quota.
-    async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
+    pub(crate) async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
         let quotas = &self.running.quotas;
         if quotas.admit_device(device.tenant).await {
             return Ok(());

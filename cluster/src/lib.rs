@@ -14,6 +14,8 @@ pub mod catalog;
 mod clock;
 pub mod config;
 mod disk;
+pub mod edge_admission;
+pub mod edge_links;
 pub mod env;
 mod erasure;
 pub mod fatal;

@@ -43,6 +43,13 @@ impl Cluster {
 async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result<RunningNode, ClusterStartError> {
     let config = &env.config;
     let mut rng = StdRng::from_seed(config.seed);
+    if let Some(edge) = &config.edge {
+        config.policy.set_local_edge(actors::edge::LocalEdge {
+            name: edge.name.clone(),
+            run: rand::Rng::random(&mut rng),
+            outbound: edge.clone(),
+        });
+    }
     let OpenedDataDir {
         lock,
         stores: disk,

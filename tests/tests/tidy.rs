@@ -188,6 +188,7 @@ fn crate_dependencies_follow_the_layering() {
             ],
         ),
         ("node/link", &["actors", "cluster", "node-auth"]),
+        ("node/modules", &["actors", "node-api", "node-config"]),
         ("node/bench", &["actors", "node-api", "simulator", "chaos"]),
         (
             "node/cli",
@@ -202,6 +203,8 @@ fn crate_dependencies_follow_the_layering() {
                 "node-backup",
                 "node-archive",
                 "node-bench",
+                "node-link",
+                "node-modules",
                 "simulator",
                 "chaos",
             ],

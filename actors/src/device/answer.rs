@@ -12,6 +12,7 @@ use super::{
     Command, DeviceState, EnrollmentRecord, Event, Fence, Refusal, RegistrationStatus, SessionSubscription,
     TelemetryMessage, TwinSection, WriteOrigin,
 };
+use crate::edge::{EdgeCommand, EdgeDeviceState};
 use crate::id::{DeviceId, GatewayId};
 use crate::time::Timestamp;
 
@@ -84,6 +85,11 @@ pub enum CommandResponse {
     Started(Vec<JobId>),
     /// The list as it was before the command.
     Rejections(Box<RejectionLog>),
+    EdgeDevice(Box<EdgeDeviceState>),
+    /// The records of an edge were processed.
+    Uploaded {
+        rejected: u64,
+    },
 }
 
 /// A device's queued messages and dead letters, without payloads.
@@ -244,6 +250,7 @@ pub fn answer(
                 count: removed_count(command, events),
             }
         }
+        Command::Edge(command) => edge_response(after, command),
         Command::Rejections(RejectionCommand::Record(..)) => CommandResponse::Done,
         Command::Rejections(_) => CommandResponse::Rejections(before.rejections.clone().unwrap_or_default()),
         Command::ReadJobExecutions => CommandResponse::JobExecutions(Box::new(after.executions().clone())),
@@ -294,6 +301,26 @@ pub fn device_view(id: &DeviceId, state: &DeviceState) -> Option<DeviceView> {
         enrolled: registration.enrolled.as_deref().cloned(),
         messages: queue_len(state),
     })
+}
+
+fn edge_response(after: &DeviceState, command: &EdgeCommand) -> CommandResponse {
+    match command {
+        EdgeCommand::Upload(upload) => {
+            let cursor = after
+                .edge
+                .as_ref()
+                .and_then(|edge| edge.cursor(upload.queue, upload.run));
+            let cursor = cursor.filter(|cursor| upload.records.last().is_some_and(|last| last.0 == cursor.number));
+            CommandResponse::Uploaded {
+                rejected: cursor.map_or(0, |cursor| cursor.rejected),
+            }
+        }
+        EdgeCommand::LinkLost { .. }
+        | EdgeCommand::AnnouncePresence
+        | EdgeCommand::Remove
+        | EdgeCommand::ReplaceReported(_) => CommandResponse::Done,
+        _ => CommandResponse::EdgeDevice(Box::new(EdgeDeviceState::new(after.clone()))),
+    }
 }
 
 fn twin_view(id: &DeviceId, state: &DeviceState) -> TwinView {

@@ -111,6 +111,10 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             require(state.registration.is_some(), "the device is not registered")?;
             state.rejections.get_or_insert_default().apply(event, at);
         }
+        Event::Edge(event) => {
+            require(state.registration.is_some(), "the device is not registered")?;
+            event.apply(state, version);
+        }
         Event::RuleStateChanged(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
         Event::NotificationsSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
@@ -252,6 +256,7 @@ fn clear_device_data(state: &mut DeviceState) {
     state.windows = DedupWindows::default();
     state.messages = None;
     state.rejections = None;
+    state.edge = None;
     if let Some(executions) = &mut state.jobs {
         executions.held.clear();
         executions.stopped_rollouts.clear();

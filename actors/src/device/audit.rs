@@ -5,6 +5,7 @@ use serde_json::{json, Map, Value};
 use super::credentials::{DeviceCredentials, Thumbprint};
 use super::{DeviceState, Event, TwinSection, TwinSectionChanged};
 use crate::audit::{bounded_text, digest, AuditOrigin, AuditRetention, AuditedChange};
+use crate::edge::{EdgeEvent, EdgeIdentity};
 
 /// Maximum combined size of the two section versions for a field-by-field diff. For larger ones, only version, size and
 /// digest are recorded.
@@ -92,6 +93,13 @@ fn summarize_event(
             let total = state.rejections.as_deref().map(|list| list.total);
             before.insert("rejected_messages".into(), json!(total));
             after.insert("rejected_messages".into(), json!(0));
+        }
+        Event::Edge(event) => {
+            if let EdgeEvent::IdentityChanged(new) = &**event {
+                let summary = |it: &EdgeIdentity| json!({ "enrolled": !it.public_key.is_empty(), "revoked": it.revoked_at.is_some() });
+                before.insert("edge".into(), json!(state.edge_identity().map(summary)));
+                after.insert("edge".into(), summary(new));
+            }
         }
         Event::AlarmChanged(changed) => {
             let summary = json!({ "rule": changed.rule, "change": changed.change.name() });

@@ -11,6 +11,7 @@ use super::rejections::RejectionCommand;
 use super::wrapped::KeyProtection;
 use super::RegistrationStatus;
 use crate::audit::{unnested, AuditOrigin, AuditRetention};
+use crate::edge::{EdgeCommand, EdgeDirectory, LocalEdge};
 use crate::id::{DeviceId, GatewayId};
 use crate::rules::{RuleRequest, RuleSet};
 use crate::time::{ClockSteps, Timestamp};
@@ -160,6 +161,8 @@ pub enum Command {
     CreateDevice(Box<NewDevice>),
     /// Requires [`crate::level::Level::STAMPS`].
     Recover(Box<super::RecoveryCommand>),
+    /// Requires [`crate::level::Level::EDGES`].
+    Edge(Box<EdgeCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,7 +192,13 @@ impl Command {
                 | Self::ReadCredentials
                 | Self::ReadJobExecutions
                 | Self::Rejections(RejectionCommand::Read)
-        )
+        ) || matches!(self, Self::Edge(command) if **command == EdgeCommand::Read)
+    }
+}
+
+impl From<EdgeCommand> for Command {
+    fn from(command: EdgeCommand) -> Self {
+        Self::Edge(Box::new(command))
     }
 }
 
@@ -244,6 +253,10 @@ pub struct Policy {
     pub active_jobs: Arc<ActiveJobSet>,
     /// The alarm rules.
     pub rules: Arc<RuleSet>,
+    /// `None` if the cluster has no edges.
+    pub edges: Option<Arc<EdgeDirectory>>,
+    /// Set if this node is an edge.
+    pub local_edge: Option<Arc<LocalEdge>>,
 }
 
 impl Policy {
@@ -284,6 +297,8 @@ impl Default for Policy {
             clock_steps: ClockSteps::default(),
             active_jobs: Arc::default(),
             rules: Arc::default(),
+            edges: None,
+            local_edge: None,
         }
     }
 }

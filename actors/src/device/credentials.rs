@@ -193,6 +193,15 @@ impl DeviceCredentials {
         }
     }
 
+    /// Whether both are the same pair of keys, however they are wrapped.
+    pub fn are_same_keys(old: Option<&Self>, new: Option<&Self>) -> bool {
+        let digests = |credentials: Option<&Self>| match credentials {
+            Some(Self::Keys { primary, secondary }) => Some([primary.digest(), secondary.digest()]),
+            _ => None,
+        };
+        digests(old).is_some_and(|old| Some(old) == digests(new))
+    }
+
     /// Whether the credential that a session was opened with is still valid.
     pub fn covers(&self, proven: &VerifiedCredential) -> bool {
         match (self, proven) {

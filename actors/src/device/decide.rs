@@ -3,6 +3,7 @@
 //! Depends only on the state, the policy and the time passed in. Writes from a session go through
 //! [`DecisionContext::in_session`], which enforces their order.
 
+mod edge;
 mod executions;
 mod firmware;
 mod messages;
@@ -71,6 +72,7 @@ impl DecisionContext<'_> {
             } => self.patch_device(*status, gateway.as_ref(), credentials, *condition),
             Command::CreateDevice(new) => self.create_device(new),
             Command::Recover(command) => self.recover(command),
+            Command::Edge(command) => self.decide_edge(command),
             Command::DeleteDevice { condition } => self.delete_device(*condition),
             Command::ReadDevice
             | Command::ReadTwin
@@ -133,7 +135,11 @@ impl DecisionContext<'_> {
             }
             Command::Rejections(command) => super::rejections::decide(self.state, command),
             Command::JobExecution(request) => self.decide_execution(request),
-            Command::Rules(request) => rules::decide(request, (self.key, self.state), self.policy, self.now),
+            Command::Rules(request) => {
+                let mut events = rules::decide(request, (self.key, self.state), self.policy, self.now)?;
+                events.extend(self.forward_alarm_request(request).filter(|_| !events.is_empty()));
+                Ok(events)
+            }
             Command::PurgeTombstone => {
                 let is_purgeable = self.state.is_purgeable(self.key.tenant, self.policy, self.now);
                 Ok(Vec::from_iter(is_purgeable.then_some(Event::TombstonePurged)))

@@ -158,6 +158,8 @@ pub enum Event {
     /// The counters continue at numbers that the previously active stamp cannot have used. Always the only event in its
     /// item. Requires [`crate::level::Level::STAMPS`].
     FailedOver(super::FailoverMark),
+    /// Requires [`crate::level::Level::EDGES`].
+    Edge(Box<crate::edge::EdgeEvent>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

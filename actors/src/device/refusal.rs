@@ -83,4 +83,13 @@ pub enum Refusal {
     /// Decided outside the device actor. Requires [`crate::level::Level::STAMPS`].
     #[error("this stamp does not accept writes for the tenant")]
     TenantInactive,
+    /// The command conflicts with the role of an edge. Requires [`crate::level::Level::EDGES`].
+    #[error("{reason}")]
+    Edge { reason: String },
+}
+
+impl Refusal {
+    pub fn edge(reason: impl Into<String>) -> Self {
+        Self::Edge { reason: reason.into() }
+    }
 }

@@ -37,6 +37,9 @@ pub struct DeviceState {
     /// Set once a message of the device has been rejected. Stored in a separate row.
     #[serde(skip)]
     pub rejections: Option<Box<RejectionLog>>,
+    /// Set for an edge and for the devices that are or were assigned to one. Stored in a separate row.
+    #[serde(skip)]
+    pub edge: Option<Box<crate::edge::EdgeState>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

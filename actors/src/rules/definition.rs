@@ -8,6 +8,7 @@ use serde::Deserialize;
 
 use super::action::{self, RuleAction};
 use super::{Severity, SkipCounters, UndecidedCounter};
+use crate::device::Command;
 use crate::event_time::TimeSource;
 use crate::expr::{AggregateInput, Expr, ExprDialect, FieldPath, NameRoot};
 use crate::time::Timestamp;
@@ -48,9 +49,20 @@ enum RuleMode {
     Off,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RuleLocation {
+    #[default]
+    #[serde(alias = "cloud")]
+    Upstream,
+    Edge,
+}
+
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RuleSpec {
+    #[serde(default)]
+    run_at: RuleLocation,
     #[serde(default)]
     on: RuleTrigger,
     #[serde(rename = "where")]
@@ -111,6 +123,8 @@ pub struct Rule {
     /// Revision of the definition.
     pub revision: u64,
     pub on: RuleTrigger,
+    /// Edges evaluate a copy without `run_at`. This node only records the alarms that they report.
+    pub runs_at_edge: bool,
     /// The part of `where` that filters devices.
     pub device_filter: Option<Expr>,
     /// The part of `where` that filters messages.
@@ -363,10 +377,16 @@ impl Rule {
             let reason = "late and early require time = \"device\" or a time field";
             return Err(reason.to_owned());
         }
+        let runs_at_edge = spec.run_at == RuleLocation::Edge;
+        let disables = |action: &RuleAction| matches!(action, RuleAction::Execute(command) if matches!(**command, Command::PatchDevice { .. }));
+        if runs_at_edge && (per.is_some() || then.iter().chain(&after).any(disables)) {
+            return Err("per and the disable action work only upstream; remove them or run_at".to_owned());
+        }
         let rule = Self {
             name: name.to_owned(),
             revision,
             on: spec.on,
+            runs_at_edge,
             device_filter,
             message_filter,
             window,

@@ -22,7 +22,10 @@ pub fn device_actions<'a>(rules: &TenantRules, events: impl IntoIterator<Item = 
     }
     for event in events {
         let Event::AlarmChanged(changed) = event else { continue };
-        let Some(rule) = rules.get(&changed.rule).filter(|_| !changed.alarm.shadow) else {
+        let Some(rule) = rules
+            .get(&changed.rule)
+            .filter(|rule| !changed.alarm.shadow && !rule.runs_at_edge)
+        else {
             continue;
         };
         let actions = match changed.change {

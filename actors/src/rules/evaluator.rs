@@ -2,6 +2,7 @@
 //!
 //! Each state change is emitted as an event and applied immediately, so the next step sees the updated device.
 
+mod edge;
 mod edits;
 mod event_time;
 mod event_windows;
@@ -25,6 +26,8 @@ use crate::device::{apply, DeviceState, Event, RegistrationStatus};
 use crate::expr::Expr;
 use crate::id::DeviceKey;
 use crate::time::{ClockSteps, Timestamp};
+
+pub use edge::apply_edge_alarm;
 
 /// The longest time that devices get to reconnect after their tenant was enabled.
 pub const RECONNECT_GRACE_MS: u64 = 300_000;
@@ -66,7 +69,7 @@ pub fn evaluate_rules_after_outages(
         return evaluator.events;
     }
     for event in applied {
-        if let Some((on, input)) = RuleInput::from_event(event, evaluator.rules) {
+        if let Some((on, input)) = evaluator.input_of(event) {
             evaluator.evaluate_input(on, &input, |_, _| true);
         }
     }
@@ -110,6 +113,8 @@ pub(super) struct RuleEvaluator<'a> {
     rules: &'a TenantRules,
     steps: &'a ClockSteps,
     outages: &'a RecentOutages,
+    /// Set while a transition from an edge is repeated.
+    notified_by_edge: Option<&'a [Box<str>]>,
     now: Timestamp,
     pub events: Vec<Event>,
 }
@@ -128,6 +133,7 @@ impl<'a> RuleEvaluator<'a> {
             rules,
             steps,
             outages: &RecentOutages::NONE,
+            notified_by_edge: None,
             now,
             events: Vec::new(),
         }
@@ -172,7 +178,7 @@ impl<'a> RuleEvaluator<'a> {
     fn evaluate_input(&mut self, on: RuleTrigger, input: &RuleInput<'_>, is_selected: impl Fn(usize, &Rule) -> bool) {
         let rules = self.rules;
         for (index, rule) in rules.all.iter().enumerate() {
-            if !is_selected(index, rule) || rule.on != on || rule.is_quarantined() {
+            if !is_selected(index, rule) || rule.on != on || rule.runs_at_edge || rule.is_quarantined() {
                 continue;
             }
             let _guard = QuarantineOnPanic(rule);
@@ -204,7 +210,10 @@ impl<'a> RuleEvaluator<'a> {
                     let shown = reorder::reported_numbers(rule, &context);
                     self.add_reading(rule, input, verdict, &shown);
                 }
-            } else {
+            } else if rule.time.is_some()
+                || matches!(rule.window, RuleWindow::Last(_))
+                || !edge::is_backlog(self.state, input, self.now)
+            {
                 let values = rule
                     .aggregates
                     .iter()
@@ -245,7 +254,7 @@ impl<'a> RuleEvaluator<'a> {
 
     /// Starts the inactivity timer of the device.
     fn start_silence_timer(&mut self, rule: &Rule) {
-        if !self.has_capacity(&rule.name) {
+        if rule.runs_at_edge || self.represents_edge() || !self.has_capacity(&rule.name) {
             return;
         }
         // The device may already have been inactive for a long time.
@@ -276,6 +285,11 @@ impl<'a> RuleEvaluator<'a> {
         self.pending_until(last_active, silent_ms)
             .max(grace.filter(|_| self.rules.tenant_changed > last_active))
             .max(after_outages.max().flatten())
+            .or_else(|| {
+                self.outages
+                    .edge?
+                    .defer(last_active.plus_millis(silent_ms), silent_ms, self.now)
+            })
     }
 
     fn process_timers(&mut self) {
@@ -304,6 +318,7 @@ impl<'a> RuleEvaluator<'a> {
     /// Processes the due timers of one rule.
     fn process_rule_timers(&mut self, rule: &Rule) {
         match rule.window {
+            _ if rule.runs_at_edge => {}
             _ if rule.time.is_some() => self.advance_event_time(rule),
             RuleWindow::Hopping { size_ms, hop_ms } => self.close_windows(rule, (size_ms, hop_ms)),
             RuleWindow::Session { gap_ms } => {
@@ -322,7 +337,9 @@ impl<'a> RuleEvaluator<'a> {
             }
             RuleWindow::None | RuleWindow::Last(_) => {}
         }
-        let silent_ms = rule.silent_ms.filter(|_| !is_group(&self.key.device));
+        let silent_ms = rule
+            .silent_ms
+            .filter(|_| !rule.runs_at_edge && !is_group(&self.key.device));
         if let Some((head, silent_ms)) = self.track(&rule.name).map(|track| track.head).zip(silent_ms) {
             let last_active = self.last_activity(rule, &head);
             let is_silent = self.silent_from(last_active.max(head.began_at), silent_ms).is_none();
@@ -391,6 +408,10 @@ impl<'a> RuleEvaluator<'a> {
                 (None, Some(index)) if is_group(&self.key.device) && rules.all[index].per.is_some() => continue,
                 (None, _) if !is_group(&self.key.device) => "the device was deleted",
                 (None, _) | (_, None) => "the rule was deleted or turned off",
+                (_, Some(index)) if rules.all[index].runs_at_edge => match self.is_raised_by_edge(&name) {
+                    true => continue,
+                    false => "the rule runs at the edge, and the rule or the device has moved",
+                },
                 (Some(applicable), Some(index)) if !applicable[index] => "the rule no longer applies to the device",
                 (_, Some(index)) if rules.all[index].silent_ms.is_some() && !is_enabled => "the device is disabled",
                 (_, Some(index)) if groups.as_ref().is_some_and(|groups| groups[index] != group) => {
@@ -452,21 +473,9 @@ impl<'a> RuleEvaluator<'a> {
             Some(alarm) if rule.latch && alarm.acknowledged.is_none() => AlarmTransition::Latched,
             Some(_) => AlarmTransition::Cleared,
         };
-        let mut alarm = open.cloned().unwrap_or_else(|| Alarm {
-            number: self.state.version + 1,
-            severity: rule.severity,
-            shadow: rule.shadow,
-            since: verdict.since.unwrap_or(now),
-            raised_at: None,
-            over_at: None,
-            ended_at: None,
-            acknowledged: None,
-            snoozed_until: None,
-            values: String::new(),
-            steps: Vec::new(),
-            group: verdict.group,
-            notified: Vec::new(),
-        });
+        let mut alarm = open
+            .cloned()
+            .unwrap_or_else(|| self.new_alarm(rule, verdict.since.unwrap_or(now), verdict.group));
         match change {
             AlarmTransition::Raised => alarm.raised_at = Some(now),
             AlarmTransition::Returned => alarm.over_at = None,
@@ -478,6 +487,24 @@ impl<'a> RuleEvaluator<'a> {
             alarm.values = verdict.values;
         }
         self.change(&rule.name, alarm, (change, "", ""));
+    }
+
+    fn new_alarm(&self, rule: &Rule, since: Timestamp, group: Option<String>) -> Alarm {
+        Alarm {
+            number: self.state.version + 1,
+            severity: rule.severity,
+            shadow: rule.shadow,
+            since,
+            raised_at: None,
+            over_at: None,
+            ended_at: None,
+            acknowledged: None,
+            snoozed_until: None,
+            values: String::new(),
+            steps: Vec::new(),
+            group,
+            notified: Vec::new(),
+        }
     }
 
     pub fn change(&mut self, rule: &str, alarm: Alarm, (change, by, note): (AlarmTransition, &str, &str)) {
@@ -528,10 +555,12 @@ impl<'a> RuleEvaluator<'a> {
                 let exists = self.state.registration.is_some() || alarm.group.is_some();
                 let notified = rule.notifications().filter(|(index, notice)| {
                     let is_destination = notice.target.destination().is_some();
-                    (is_destination || exists) && is_notified(*index, is_destination)
+                    (is_destination || exists)
+                        && is_notified(*index, is_destination)
+                        && (!rule.runs_at_edge || self.is_notified_upstream(&notice.target.address(), alarm))
                 });
                 let defers = self.rules.restore.is_paused() && self.state.registration.is_some();
-                let deferred = super::deferred::triggered(rule, change).filter(|_| defers);
+                let deferred = super::deferred::triggered(rule, change).filter(|_| defers && !rule.runs_at_edge);
                 notified
                     .map(|(index, notice)| (index, notice.target.address()))
                     .chain(deferred)
@@ -618,6 +647,7 @@ impl<'a> RuleEvaluator<'a> {
         let hold_end = hold_end.map(|alarm| self.pending_until(alarm.since, rule.hold_ms).unwrap_or(now));
         let after = |at: Timestamp, for_ms: u64| self.pending_until(at, for_ms).unwrap_or(now);
         let window = match rule.window {
+            _ if rule.runs_at_edge => None,
             _ if rule.time.is_some() => self.event_time_due(rule, head),
             RuleWindow::Hopping { .. } => head.until.map(|until| until.max(now)),
             RuleWindow::Session { gap_ms } => head.last_input_at.map(|at| after(at, gap_ms)),
@@ -625,7 +655,7 @@ impl<'a> RuleEvaluator<'a> {
         };
         let is_awaited = match rule.per {
             Some(_) => head.until.is_none() && !is_group(&self.key.device),
-            None => alarm.is_none(),
+            None => alarm.is_none() && !rule.runs_at_edge,
         };
         let silence = rule.silent_ms.filter(|_| is_awaited);
         let silence = silence.map(|silent_ms| {

@@ -33,6 +33,8 @@ pub struct RecentOutages {
     pub leaderless: Outage,
     /// The downtime before this process started.
     pub downtime: Outage,
+    /// Set for a device that connects through an edge.
+    pub edge: Option<crate::edge::EdgeContact>,
 }
 
 impl RecentOutages {
@@ -40,6 +42,7 @@ impl RecentOutages {
         takeover: Outage::NONE,
         leaderless: Outage::NONE,
         downtime: Outage::NONE,
+        edge: None,
     };
 
     /// The end of the last outage that overlaps a window.

@@ -43,6 +43,16 @@ pub enum RuleRequest {
     GroupAt(GroupVerdict, Timestamp),
 }
 
+impl RuleRequest {
+    /// The rule whose alarm an operator acknowledges, snoozes or clears.
+    pub fn alarm_rule(&self) -> Option<&str> {
+        match self {
+            Self::Acknowledge { rule, .. } | Self::Snooze { rule, .. } | Self::Clear { rule, .. } => Some(rule),
+            _ => None,
+        }
+    }
+}
+
 /// Returns the events for `request`. Timers are handled by [`follow`].
 ///
 /// # Errors

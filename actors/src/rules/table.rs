@@ -124,17 +124,36 @@ impl LookupTable {
 
     /// The value of `column` in the row for `key`.
     pub(super) fn value(&self, key: Option<&ExprValue<'_>>, column: &str) -> ExprValue<'_> {
-        let label = key.map(ExprValue::to_json).unwrap_or_default();
+        let row = self.row(&key.map(ExprValue::to_json).unwrap_or_default());
+        let column = self.columns.get(column);
+        let cell = row.and_then(|row| row.iter().find(|(number, _)| Some(number) == column));
+        ExprValue::of_json(cell.map(|(_, value)| value))
+    }
+
+    /// The definition of a table with only the rows for these keys, which are JSON. `None` if it would be empty.
+    pub fn excerpt<'k>(&self, keys: impl IntoIterator<Item = &'k String>) -> Option<String> {
+        let key_column = self.key.as_ref()?.to_string();
+        let names: BTreeMap<_, _> = self.columns.iter().map(|(name, number)| (number, name)).collect();
+        let row_of = |key: &String| {
+            let cells = self
+                .row(key)?
+                .iter()
+                .map(|(number, value)| (names[number].clone(), value.clone()));
+            let key = serde_json::from_str(key).ok().filter(|key: &Json| !key.is_null())?;
+            Some(Json::Object(cells.chain([(key_column.clone(), key)]).collect()))
+        };
+        let rows: Vec<Json> = keys.into_iter().filter_map(row_of).collect();
+        (!rows.is_empty()).then(|| Json::Array(rows).to_string())
+    }
+
+    fn row(&self, label: &str) -> Option<&Cells> {
         // Spreadsheets do not distinguish the text `7` from the number 7.
         let other = || match label.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             Some(text) => self.rows.get(text),
             None => self.rows.get(&format!("\"{label}\"")),
         };
-        let row = self.rows.get(&label).or_else(other);
-        let row = row.or_else(|| self.rows.get(self.aliases.get(&label)?));
-        let column = self.columns.get(column);
-        let cell = row.and_then(|row| row.iter().find(|(number, _)| Some(number) == column));
-        ExprValue::of_json(cell.map(|(_, value)| value))
+        let row = self.rows.get(label).or_else(other);
+        row.or_else(|| self.rows.get(self.aliases.get(label)?))
     }
 }
 

@@ -5,6 +5,7 @@
 //! the journal replies after the commit.
 
 use crate::device::{FailoverMark, RecoveryCommand};
+use crate::edge;
 use crate::id::TenantId;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use actix::{Actor, Addr, Context, Handler, Message};
 
-use super::downlink::downlinks;
+use super::downlink::{downlinks, notify_edges};
 use super::live_policy::LivePolicy;
 use super::spawn::{DeviceSpawner, DeviceTask};
 use crate::device::{
@@ -164,7 +165,12 @@ impl DeviceActor {
         let prev_version = self.head.version;
         let mut policy = rules.policy.get();
         policy.clock_steps = rules.clock.steps();
-        let decided = (rules.decide)(&self.slot.key, &self.head, &queued.command, &policy, at);
+        let mut decided = (rules.decide)(&self.slot.key, &self.head, &queued.command, &policy, at);
+        if policy.local_edge.is_some() {
+            decided = decided
+                .and_then(|events| edge::check_local_change(&self.head, &queued.command, &events).map(|()| events));
+        }
+        let edge_before = policy.edge_of(&self.slot.key, &self.head);
         let (events, outcome, downlinks) = match decided {
             Ok(events) if matches!(events[..], [Event::TombstonePurged]) => {
                 return self.purge(queued.reply, at);
@@ -172,6 +178,11 @@ impl DeviceActor {
             Ok(mut events) => {
                 let (answer, mut downlinks) = self.advance(&queued.command, &events, at);
                 self.evaluate_rules(&queued.command, (&mut events, &mut downlinks), &policy, at);
+                self.buffer_for_upstream(&queued.command, &mut events, &policy, at);
+                if policy.edges.is_some() {
+                    let edges = [edge_before, policy.edge_of(&self.slot.key, &self.head)];
+                    notify_edges(edges, &self.slot.key, &events, &mut downlinks);
+                }
                 (events, Ok(answer), downlinks)
             }
             Err(refusal) => (Vec::new(), Err(refusal), Vec::new()),
@@ -189,6 +200,15 @@ impl DeviceActor {
             downlinks,
         });
         self.slot.last_ticket.set(ticket);
+    }
+
+    /// On an edge, adds the records for upstream to the same commit.
+    fn buffer_for_upstream(&mut self, command: &Command, events: &mut Vec<Event>, policy: &Policy, at: Timestamp) {
+        let Some(local) = &policy.local_edge else { return };
+        if let Some(event) = edge::outbound_event(local, (&self.slot.key.device, &self.head), (command, events), at) {
+            apply(&mut self.head, &event, at).expect("a device with a mirror is registered");
+            events.insert(end_before_audit(events), event);
+        }
     }
 
     /// Each device gets new counters before its next write, so that a failover does not have to visit all devices.
@@ -260,7 +280,10 @@ impl DeviceActor {
         #[cfg(feature = "planted")]
         let applied = inject_alarm_bugs(&mut self.head, self.rule_cache.is_empty(), applied);
         let mut rule_events = rules::evaluate_rules_after_outages(
-            &self.shared.rules.outages,
+            &RecentOutages {
+                edge: policy.edge_contact(&self.slot.key, &self.head),
+                ..self.shared.rules.outages
+            },
             &mut self.rule_cache,
             (&self.slot.key, &mut self.head),
             applied,
@@ -289,8 +312,7 @@ impl DeviceActor {
                 }
             }
         }
-        // The audit event stays last.
-        let last = events.len() - usize::from(matches!(events.last(), Some(Event::Audited(_))));
+        let last = end_before_audit(events);
         events.splice(last..last, extra_events);
     }
 
@@ -318,6 +340,11 @@ impl DeviceActor {
             None => (answer(device, &self.head, &self.head, command, events), Vec::new()),
         }
     }
+}
+
+/// The position for further events: the audit event stays last.
+fn end_before_audit(events: &[Event]) -> usize {
+    events.len() - usize::from(matches!(events.last(), Some(Event::Audited(_))))
 }
 
 impl Handler<QueuedCommand> for DeviceActor {

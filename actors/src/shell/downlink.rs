@@ -23,7 +23,10 @@ pub(super) struct LiveConnection {
 
 impl LiveConnection {
     pub(super) fn of(state: &DeviceState) -> Option<Self> {
-        let session = state.session.as_deref().filter(|s| s.connected)?;
+        let session = state
+            .session
+            .as_deref()
+            .filter(|s| s.connected && s.gateway != GatewayId::EDGE)?;
         Some(Self {
             gateway: session.gateway,
             generation: session.generation,
@@ -93,6 +96,29 @@ pub(super) fn downlinks<'e>(
         })
     };
     events.iter().filter_map(to_downlink).collect()
+}
+
+/// Adds a downlink for the edges that the device belonged to before and after `events`, if those outdate its mirror.
+pub(super) fn notify_edges(
+    [before, after]: [Option<DeviceKey>; 2],
+    key: &DeviceKey,
+    events: &[Event],
+    downlinks: &mut Vec<Downlink>,
+) {
+    let edges = before
+        .filter(|before| Some(before) != after.as_ref())
+        .into_iter()
+        .chain(after);
+    downlinks.extend(
+        edges
+            .filter(|_| events.iter().any(crate::edge::affects_mirror))
+            .map(|edge| Downlink {
+                gateway: GatewayId::EDGE,
+                key: edge,
+                generation: 0,
+                body: DownlinkBody::EdgeDeviceChanged(key.device.clone()),
+            }),
+    );
 }
 
 /// Pushes the message itself if it was marked as sent when it was queued; otherwise only signals that messages are

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use crate::device::{ActiveJobSet, Policy};
+use crate::edge::{EdgeDirectory, LocalEdge};
 use crate::rules::RuleSet;
 
 /// Clones share one policy.
@@ -28,7 +29,7 @@ impl LivePolicy {
         self.policy.read().expect("no holder of this lock panics").clone()
     }
 
-    /// Replaces the policy except for jobs, configurations and rules; see [`Self::set_jobs`] and [`Self::set_rules`].
+    /// Replaces the policy except for jobs, rules and edges; see [`Self::set_jobs`] and [`Self::set_rules`].
     pub fn set(&self, policy: Policy) {
         let mut current = self.policy.write().expect("no holder of this lock panics");
         let (active_jobs, rules) = (
@@ -38,6 +39,8 @@ impl LivePolicy {
         *current = Policy {
             active_jobs,
             rules,
+            edges: current.edges.take(),
+            local_edge: current.local_edge.take(),
             ..policy
         };
     }
@@ -50,6 +53,19 @@ impl LivePolicy {
     /// Replaces the rules that devices evaluate.
     pub fn set_rules(&self, rules: Arc<RuleSet>) {
         self.policy.write().expect("no holder of this lock panics").rules = rules;
+    }
+
+    /// Updates what devices know about the edges of this cluster.
+    pub fn update_edges(&self, update: impl FnOnce(&mut EdgeDirectory)) {
+        let mut policy = self.policy.write().expect("no holder of this lock panics");
+        let mut directory = policy.edges.take().unwrap_or_default();
+        update(Arc::make_mut(&mut directory));
+        policy.edges = Some(directory).filter(|directory| !directory.edges.is_empty());
+    }
+
+    /// Makes this node an edge. Call it before the first command.
+    pub fn set_local_edge(&self, edge: LocalEdge) {
+        self.policy.write().expect("no holder of this lock panics").local_edge = Some(Arc::new(edge));
     }
 
     /// The number of tenants that divide a [`crate::budget::SharedBudget`]; 0 until it is set.

@@ -31,6 +31,8 @@ pub fn lamp() -> DeviceKey {
 /// A policy with small limits, so that random command sequences reach them.
 pub fn tight_policy() -> Policy {
     Policy {
+        edges: None,
+        local_edge: None,
         auto_register: true,
         open_devices: true,
         token_tolerance_secs: 1,

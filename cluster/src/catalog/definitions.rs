@@ -35,17 +35,20 @@ pub enum DefinitionKind {
     Conflict,
     /// The tenants to which an enrollment group assigns devices. Requires [`actors::level::Level::STAMPS`].
     Allocation,
+    /// The name and [`actors::edge::EdgeOptions`] of an edge. Requires [`actors::level::Level::EDGES`].
+    Edge,
 }
 
 impl DefinitionKind {
     /// The kinds that belong to a tenant instead of the cluster.
-    pub const OF_TENANTS: [Self; 6] = [
+    pub const OF_TENANTS: [Self; 7] = [
         Self::Route,
         Self::Rule,
         Self::Table,
         Self::RetentionPolicy,
         Self::Conflict,
         Self::Allocation,
+        Self::Edge,
     ];
 
     pub fn name(self) -> &'static str {
@@ -57,6 +60,7 @@ impl DefinitionKind {
             Self::RetentionPolicy => "retention policy",
             Self::Conflict => "conflict",
             Self::Allocation => "allocation",
+            Self::Edge => "edge",
         }
     }
 
@@ -68,7 +72,7 @@ impl DefinitionKind {
             Self::Table => 32,
             Self::Restore => 1,
             Self::RetentionPolicy => 16,
-            Self::Conflict | Self::Allocation => 1_000,
+            Self::Conflict | Self::Allocation | Self::Edge => 1_000,
         }
     }
 
@@ -77,7 +81,7 @@ impl DefinitionKind {
         match self {
             Self::Route | Self::Rule | Self::RetentionPolicy | Self::Allocation | Self::Conflict => 16 << 10,
             Self::Table => actors::rules::LookupTable::BYTES_MAX,
-            Self::Restore => 1 << 10,
+            Self::Restore | Self::Edge => 1 << 10,
         }
     }
 }

@@ -21,7 +21,7 @@ const MAJORITY_WAIT_MS: u64 = 60_000;
 /// Maximum downtime that counts as elapsed time. A longer gap is indistinguishable from a wrong clock.
 const DOWNTIME_MAX_MS: u64 = 86_400_000;
 /// Earliest plausible time: the start of 2026.
-const EARLIEST: Timestamp = Timestamp(1_767_225_600_000);
+pub const EARLIEST: Timestamp = Timestamp(1_767_225_600_000);
 
 pub(super) struct ClockReadings {
     pub steady_ms: u64,

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use actors::id::NodeId;
 use actors::time::{Clock, ClockSteps, Timestamp};
 
+pub use estimator::EARLIEST;
 use estimator::{ClockEstimator, ClockReadings};
 use persisted::PersistedClock;
 pub use reading::{ClockSyncTask, TimeReport};

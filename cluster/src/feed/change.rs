@@ -56,6 +56,8 @@ pub enum FeedChange {
     },
     /// Requires [`actors::level::Level::ARCHIVE`].
     Archive(ManifestCommit),
+    /// Only on an edge.
+    Outbox(crate::api::OutboxChange),
 }
 
 impl FeedChange {
@@ -68,7 +70,7 @@ impl FeedChange {
             | Self::CommitSession { group, .. }
             | Self::CommitIfUnchanged { group, .. } => Some(group.tenant),
             Self::DeadLetters { route, .. } => Some(route.0),
-            Self::Enable | Self::ExpireSessions { .. } | Self::Archive(_) => None,
+            Self::Enable | Self::ExpireSessions { .. } | Self::Archive(_) | Self::Outbox(_) => None,
         }
     }
 }

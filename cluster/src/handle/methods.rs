@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{Command, CommandResponse, ConnectionView, Refusal, RegistrationStatus};
-use actors::id::{DeviceKey, TenantId};
+use actors::id::{DeviceKey, GatewayId, TenantId};
 use actors::ports::{CallError, CallReply};
 use actors::wire::codec;
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::Cluster;
 use crate::api::{MethodCall, MethodError, MethodReply, MethodResult};
 use crate::catalog::Tenants;
+use crate::edge_links::EdgeMethodCall;
 use crate::quota::{Resource, TenantPermit, TenantPool};
 use crate::router::protocol::KIND_METHOD;
 use crate::transport::{SendError, TrafficClass};
@@ -130,13 +131,24 @@ impl Cluster {
         loop {
             let lookup = std::mem::replace(&mut lookup, Command::ReadDevice);
             let connection = self.connection(device, lookup, end).await?;
+            let timeout_ms = millis(end.saturating_duration_since(Instant::now()));
+            if connection.gateway == GatewayId::EDGE {
+                let edge = DeviceKey::new(device.tenant, connection.via.ok_or(MethodError::NotSubscribed)?);
+                let call = EdgeMethodCall {
+                    device: device.device.clone(),
+                    name: name.to_owned(),
+                    payload,
+                    timeout_ms,
+                };
+                return futures::FutureExt::boxed(self.running.rpc.invoke_through_edge(edge, call)).await;
+            }
             let call = MethodCall {
                 gateway: connection.gateway,
                 key: device.clone(),
                 generation: connection.generation,
                 name: name.to_owned(),
                 payload: payload.clone(),
-                timeout_ms: millis(end.saturating_duration_since(Instant::now())),
+                timeout_ms,
                 trace: self.running.router.trace(),
             };
             match self.send_to_gateway(call, end).await {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use actors::id::{GatewayId, NodeId, ShardId};
-use actors::ports::{CallError, CallResult, Downlink, ReplyTo};
+use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, ReplyTo};
 use actors::time::Clock;
 use actors::wire::codec;
 use bytes::Bytes;
@@ -161,6 +161,10 @@ impl PeerRegistry {
 
     /// The liveness of the gateway process that holds a connection.
     pub fn gateway_life(&self, gateway: GatewayId) -> GatewayLiveness {
+        // The edge service closes these sessions.
+        if gateway == GatewayId::EDGE {
+            return GatewayLiveness::Alive;
+        }
         let known = if gateway.node == self.me.node {
             Some(self.me.boot)
         } else {
@@ -174,14 +178,31 @@ impl PeerRegistry {
     }
 
     pub fn deliver(&self, downlink: Downlink, transport: &Transport) {
-        if downlink.gateway == self.me {
-            self.downlinks.deliver(downlink);
+        if downlink.gateway == GatewayId::EDGE {
+            // The edge may be connected to any node.
+            transport
+                .peers()
+                .into_iter()
+                .for_each(|node| self.send_downlink(node, &downlink, transport));
         } else if downlink.gateway.node != self.me.node {
-            let body = Bytes::from(codec::encode(&downlink));
-            self.downlink_counters.record_sent(downlink.gateway.node);
-            if let Err(error) = transport.notify(downlink.gateway.node, TrafficClass::Device, KIND_DOWNLINK, body) {
-                tracing::debug!(device = %downlink.key, %error, "failed to send a downlink");
-            }
+            self.send_downlink(downlink.gateway.node, &downlink, transport);
+        }
+        self.deliver_locally(downlink);
+    }
+
+    fn deliver_locally(&self, downlink: Downlink) {
+        match downlink.body {
+            DownlinkBody::EdgeDeviceChanged(device) => self.service.edge_links.device_changed(&downlink.key, device),
+            _ if downlink.gateway == self.me => self.downlinks.deliver(downlink),
+            _ => {}
+        }
+    }
+
+    fn send_downlink(&self, node: NodeId, downlink: &Downlink, transport: &Transport) {
+        let body = Bytes::from(codec::encode(downlink));
+        self.downlink_counters.record_sent(node);
+        if let Err(error) = transport.notify(node, TrafficClass::Device, KIND_DOWNLINK, body) {
+            tracing::debug!(device = %downlink.key, %error, "failed to send a downlink");
         }
     }
 
@@ -305,9 +326,7 @@ impl TransportHandler for PeerHandler {
             (TrafficClass::Device, KIND_DOWNLINK) => {
                 self.0.downlink_counters.received(from);
                 if let Ok(downlink) = codec::decode::<Downlink>(&body) {
-                    if downlink.gateway == self.0.me {
-                        self.0.downlinks.deliver(downlink);
-                    }
+                    self.0.deliver_locally(downlink);
                 }
             }
             (TrafficClass::Device, KIND_TIME) => {
@@ -328,6 +347,7 @@ impl TransportHandler for PeerHandler {
                             "downlinks to local connections were lost; the gateway requests them again"
                         );
                         self.0.downlinks.on_downlinks_lost(from);
+                        self.0.service.edge_links.resync_all();
                     }
                 }
             }

@@ -157,6 +157,7 @@ pub fn rpc_client(
         listeners: OnceLock::new(),
         metrics_history: MetricsHistory::load(&config.data_dir),
         delivery_errors: Default::default(),
+        edge_links: Default::default(),
         stamps: OnceLock::new(),
         policy: config.policy.clone(),
     });

@@ -97,7 +97,7 @@ impl NodeRequest for CountDevices {
 }
 
 /// Scans a shard that this node leads. The scan sees all previously acknowledged writes.
-async fn scan_shard<T: Send + 'static>(
+pub(super) async fn scan_shard<T: Send + 'static>(
     service: &RequestService,
     shard: ShardId,
     rows: impl FnOnce(SearchContext<'_>) -> io::Result<T> + Send + 'static,

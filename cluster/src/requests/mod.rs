@@ -13,6 +13,7 @@ pub mod dead_letters;
 pub mod delivery_errors;
 pub mod devices;
 pub mod driver_contacts;
+pub mod edges;
 pub mod erasure;
 pub mod feed;
 pub mod groups;

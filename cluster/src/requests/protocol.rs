@@ -26,6 +26,10 @@ use super::devices::{
     CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
     ReadTelemetry, TakeDeviceMessages,
 };
+use super::edges::{
+    EdgeLinkList, EdgeMethodResult, EdgeScope, FormerDevices, InvokeThroughEdge, ListEdgeLinks, ListFormerDevices,
+    ScanEdgeScope,
+};
 use super::erasure::{ApplyErasureStep, CommitBarrier, GetErasureCutoff, PurgeFiles, ReadErasures, SearchReplica};
 use super::feed::{CheckGroupInactive, CommitIfUnchanged, ConsumerGroupList, ListGroups, ReadFeed, UpdateGroupOffsets};
 use super::groups::SumGroups;
@@ -148,8 +152,12 @@ requests! {
     ReadErasures,
     PurgeFiles,
     ReadTenantReceipt,
-        StampCall,
+    StampCall,
     RequestBatch,
+    ListEdgeLinks,
+    InvokeThroughEdge,
+    ScanEdgeScope,
+    ListFormerDevices,
 }
 
 one_of! {
@@ -204,6 +212,10 @@ one_of! {
         Purge(PurgeStatus),
         Stamp(StampReply),
         Batch(BatchResults),
+        EdgeLinks(EdgeLinkList),
+        EdgeMethod(EdgeMethodResult),
+        EdgeScope(EdgeScope),
+        FormerDevices(FormerDevices),
     }
 }
 

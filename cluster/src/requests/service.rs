@@ -66,6 +66,7 @@ pub struct RequestService {
     pub listeners: OnceLock<ListenerAddresses>,
     pub metrics_history: MetricsHistory,
     pub delivery_errors: DeliveryErrorLog,
+    pub edge_links: crate::edge_links::EdgeLinks,
     /// Unset during early startup and in quarantine.
     pub stamps: OnceLock<std::sync::Weak<dyn super::stamps::StampRequestHandler>>,
     /// The device policy currently in effect on this node.

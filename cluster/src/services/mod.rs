@@ -3,6 +3,7 @@
 
 mod archive;
 pub mod backup;
+pub mod edge;
 mod erasure;
 pub(crate) mod feed;
 pub(crate) mod images;

@@ -1,5 +1,6 @@
 //! The shard state machine: applies log entries to devices, deterministically on every replica.
 
+use super::outbox::OutboxWriter;
 use super::replication::log::TenantLogs;
 use super::replication::ReplicationRecord;
 use crate::api::{term_in_epoch, ReceiptHistory, ReplicationPage, TenantShard};
@@ -77,6 +78,7 @@ pub struct ShardApply {
     index: Arc<SkipIndex>,
     shard: ShardId,
     logs: TenantLogs,
+    outbox: OutboxWriter,
     role_changes: Arc<AtomicU64>,
     /// Computes the digests of replicated tenants.
     hashing: Option<Arc<BackgroundWorker>>,
@@ -102,6 +104,7 @@ impl ShardApply {
             index: shared.index.clone(),
             shard: shared.shard,
             logs: TenantLogs::read(&*shared.store, shared.space())?,
+            outbox: OutboxWriter::read(&*shared.store, shared.space(), shared.outbox.clone())?,
             role_changes: shared.role_changes.clone(),
             hashing: Some(shared.hashing.clone()),
         })
@@ -123,6 +126,7 @@ impl ShardApply {
         let outcome = self.apply_to_device(at, item, rows)?;
         if outcome == ItemOutcome::Applied {
             self.audit(item, rows)?;
+            self.outbox.append(item, rows);
         }
         Ok(outcome)
     }
@@ -195,6 +199,7 @@ impl ShardApply {
                 true
             }
             FeedChange::Archive(commit) => self.manifests.commit(commit, &*self.store, rows)?,
+            FeedChange::Outbox(change) => self.outbox.change(&change, rows),
             FeedChange::DeleteGroup { group } => self.groups.delete(&group, rows),
             FeedChange::DeadLetters { route, change } => self.change_dead_letters(&route, change, rows)?,
         })
@@ -280,12 +285,14 @@ fn affects_rule_state(event: &Event) -> bool {
     )
 }
 
-/// Most items contain only telemetry and the rule state derived from it.
+/// Most items contain only telemetry and the rule and edge state derived from it.
 fn is_more_than_telemetry(item: &ShardBatchItem) -> bool {
-    !item
-        .events
-        .iter()
-        .all(|event| matches!(event, Event::TelemetryRecorded(_) | Event::RuleStateChanged(_)))
+    !item.events.iter().all(|event| {
+        matches!(
+            event,
+            Event::TelemetryRecorded(_) | Event::RuleStateChanged(_) | Event::Edge(_)
+        )
+    })
 }
 
 /// Adds the device's fingerprints to the skip index if the item changed them.
@@ -343,6 +350,10 @@ fn change(
         cached.has_new_rejections |= match event {
             Event::DeviceDeleted => cached.state.rejections.is_some(),
             event => matches!(event, Event::Rejections(_)),
+        };
+        cached.is_edge_state_dirty |= match event {
+            Event::DeviceDeleted => cached.state.edge.is_some(),
+            event => matches!(event, Event::Edge(event) if event.changes_row()),
         };
         if let Err(reason) = apply(&mut cached.state, event, item.at) {
             // Deterministic: every replica sees the same event and the same state.
@@ -498,6 +509,7 @@ impl GroupApplication for ShardApply {
                 ItemOutcome::Quarantined => applied.quarantined.push(position),
             }
         }
+        self.outbox.finish_entry(rows);
         for (tenant, items) in replicated {
             self.record_items(tenant, items);
         }
@@ -520,6 +532,7 @@ impl GroupApplication for ShardApply {
         self.feeds.drain(rows);
         self.groups.drain(rows);
         self.logs.drain(rows);
+        self.outbox.drain(rows);
     }
 
     fn evict_unused(&mut self) {
@@ -676,6 +689,7 @@ impl GroupApplication for ShardApply {
         self.renumbering = Renumbering::read(&*self.store, KeySpace { shard, generation })?;
         self.dead_letters = DeadLetters::read(&*self.store, KeySpace { shard, generation })?;
         self.logs = TenantLogs::read(&*self.store, KeySpace { shard, generation })?;
+        self.outbox.reload(&*self.store, KeySpace { shard, generation })?;
         self.role_changes.fetch_add(1, Ordering::Release);
         Ok(())
     }

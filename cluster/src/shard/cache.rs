@@ -33,6 +33,8 @@ pub struct CachedDeviceState {
     pub is_rule_state_dirty: bool,
     /// The list of rejected messages has changed since its row was written.
     pub has_new_rejections: bool,
+    /// The same for the edge-related state.
+    pub is_edge_state_dirty: bool,
     changed: bool,
     size: StateSize,
 }
@@ -89,6 +91,7 @@ impl CachedDeviceState {
             + size_of_val(&*messages.queue)
             + size_of_val(&*messages.dead)
             + self.state.rejections.as_deref().map_or(0, |list| list.heap_bytes())
+            + self.state.edge.as_deref().map_or(0, |edge| 2 * size_of_val(edge))
             + self.state.rules.as_deref().map_or(0, DeviceRuleState::heap_bytes);
         self.size = StateSize::new(core, separate);
     }
@@ -206,6 +209,9 @@ impl StateCache {
             }
             if std::mem::take(&mut cached.has_new_rejections) {
                 rows::write_rejections(&cached.state, &key, rows);
+            }
+            if std::mem::take(&mut cached.is_edge_state_dirty) {
+                rows::write_edge_state(&cached.state, &key, rows);
             }
             cached.changed = false;
         }

@@ -15,6 +15,7 @@ pub mod journal;
 pub mod live;
 pub mod messages;
 mod outages;
+pub mod outbox;
 pub mod packs;
 pub mod presence;
 pub mod proposal_scheduler;

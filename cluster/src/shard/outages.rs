@@ -31,6 +31,7 @@ impl OutageTracker {
             duration_ms: end.0.saturating_sub(from.0),
         });
         RecentOutages {
+            edge: None,
             takeover: Outage {
                 end: clock.now(),
                 duration_ms: 0,

@@ -38,6 +38,15 @@ pub fn write_rejections(state: &DeviceState, key: &DeviceKey, rows: &mut RowWrit
     }
 }
 
+/// Writes the edge-related state, or deletes it with its device.
+pub fn write_edge_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
+    let row = rows.space.edge_state(key);
+    match &state.edge {
+        Some(edge) => rows.put(row, codec::encode(edge)),
+        None => rows.delete(row),
+    }
+}
+
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
@@ -85,6 +94,9 @@ pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) 
     }
     if let Some(bytes) = from.get(&space.rejections(key))? {
         state.rejections = Some(codec::decode(&bytes).map_err(invalid)?);
+    }
+    if let Some(bytes) = from.get(&space.edge_state(key))? {
+        state.edge = Some(codec::decode(&bytes).map_err(invalid)?);
     }
     if let Some(bytes) = from.get(&space.rules(key))? {
         state.rules = Some(codec::decode(&bytes).map_err(invalid)?);

@@ -554,6 +554,10 @@ impl ShardRuntime {
                             what: crate::disk::DISK_FULL_MESSAGE.into(),
                         }));
                     }
+                    let (edge, outbox) = (self.env.config.edge.as_ref(), &self.group.shared.outbox);
+                    if let Some(what) = edge.and_then(|edge| edge.rejection(&key.device, &command, &outbox.borrow())) {
+                        return reply.send(Err(CallError::Overloaded { what: what.into() }));
+                    }
                     let full = self.env.memory_full.load(std::sync::atomic::Ordering::Relaxed);
                     if full && crate::disk::is_telemetry(&command) {
                         return reply.send(Err(CallError::Overloaded {

@@ -20,6 +20,8 @@
 //!      'i'  tenant u32 | topic u8 | number u64                summary of that row
 //!      'r'  tenant u32 | device id                            rule state
 //!      'z'  tenant u32 | device id                            most recent rejected messages
+//!      'c'  tenant u32 | device id                            edge-related state of a device
+//!      'b'  queue u8 | number u64                             records in the buffer of an edge
 //!      'o'  tenant u32 | device id | 0 | rule                 open alarm
 //!      'e'  tenant u32 | device id | 0 | rule | 0 | number u64  cleared alarm
 //!      'y'  tenant u32 | offset u64                           record of a replication log
@@ -60,6 +62,8 @@ const FEED_RECORDS: u8 = b'l';
 const FEED_SUMMARY: u8 = b'i';
 const RULES: u8 = b'r';
 const REJECTIONS: u8 = b'z';
+const EDGE_STATE: u8 = b'c';
+const OUTBOX: u8 = b'b';
 const ALARM: u8 = b'o';
 const CLEARED_ALARM: u8 = b'e';
 const REPLICATION_LOG: u8 = b'y';
@@ -197,6 +201,14 @@ impl KeySpace {
     /// The most recent rejected messages of a device.
     pub fn rejections(self, device: &DeviceKey) -> Vec<u8> {
         self.of_device(REJECTIONS, device)
+    }
+
+    pub fn edge_state(self, device: &DeviceKey) -> Vec<u8> {
+        self.of_device(EDGE_STATE, device)
+    }
+
+    pub fn outbox_row(self, queue: actors::edge::EdgeQueue, first: u64) -> Vec<u8> {
+        [&self.prefix(OUTBOX)[..], &[queue as u8], &first.to_be_bytes()].concat()
     }
 
     /// Key of a device's rule state.

@@ -136,6 +136,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         unsafe_skip_vote_fsync: false,
         allow_drills: false,
         peer_tls: None,
+        edge: None,
     }
 }
 

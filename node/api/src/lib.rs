@@ -19,6 +19,7 @@ pub mod destinations;
 pub mod device_imports;
 pub mod devices;
 pub mod drills;
+pub mod edges;
 pub mod enrollments;
 pub mod erasures;
 pub mod events;

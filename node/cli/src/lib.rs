@@ -24,6 +24,7 @@ mod delivery;
 pub mod demo;
 mod destination;
 mod device;
+mod edge;
 mod enrollment;
 pub mod environment;
 mod erase;
@@ -49,6 +50,7 @@ mod remote_cluster;
 mod retention;
 mod route;
 mod rule;
+mod secret_input;
 mod sim;
 mod sql;
 mod stamp;
@@ -74,6 +76,7 @@ use failure::{CliError, Exit};
 use output::{Format, OutputMode};
 
 pub use check::bad_config;
+pub use edge::uplink_route;
 pub use start::{DevArgs, NodeArgs, NodeEntryPoints};
 
 const EXAMPLES: &str = "Examples:\n  holdfast demo                                   three nodes, a kill -9, a \
@@ -212,6 +215,9 @@ enum CliCommand {
     /// Link clusters in different regions, so that tenants can be replicated between them
     #[command(subcommand, after_help = "Example:\n  holdfast stamp status --dir /tmp/hf")]
     Stamp(stamp::StampCommand),
+    /// Run nodes on site that keep working without their uplink
+    #[command(subcommand, after_help = "Example:\n  holdfast edge list --dir /tmp/hf")]
+    Edge(edge::EdgeCliCommand),
     /// Create, list and revoke API tokens
     #[command(
         subcommand,
@@ -362,6 +368,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Backup(command) => block_on(backup::run(command, output)),
         CliCommand::Tenant(command) => block_on(tenant::run(command, output)),
         CliCommand::Stamp(command) => block_on(stamp::run(command, output)),
+        CliCommand::Edge(command) => block_on(edge::run(command, output)),
         CliCommand::Token(command) => block_on(token::run(command, output)),
         CliCommand::Policy(command) => block_on(policy::run(command, output)),
         CliCommand::Config(command) => check::run(command, output),

@@ -10,10 +10,11 @@ pub mod archive;
 mod artifacts;
 pub mod backup;
 pub mod backup_location;
-mod bytes;
+pub mod bytes;
 mod check;
 pub mod control;
 pub mod destinations;
+pub mod edge;
 mod feed;
 mod hints;
 mod members;
@@ -76,6 +77,8 @@ pub struct NodeConfig {
     pub artifacts: Artifacts,
     pub feed: FeedLimits,
     pub stamp: stamp::StampSection,
+    /// Set if this node is an edge.
+    pub edge: Option<edge::EdgeSection>,
     pub destinations: Destinations,
     pub raft: RaftSection,
     pub storage: Storage,
@@ -569,6 +572,12 @@ impl NodeConfig {
             unsafe_skip_vote_fsync: self.storage.unsafe_skip_vote_fsync,
             allow_drills: self.chaos.allow_drills,
             peer_tls,
+            edge: self.edge.as_ref().map(|edge| {
+                Arc::new(cluster::edge_admission::EdgeAdmission::new(
+                    edge.name.clone(),
+                    edge.limits.clone(),
+                ))
+            }),
         }
     }
 }

@@ -65,6 +65,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         artifacts: artifacts::read(reader),
         feed: feed::read(reader),
         stamp: super::stamp::read(reader),
+        edge: super::edge::read(reader, &directory),
         archive: archive::read(reader, &directory, &data_dir),
         sql: archive::read_sql(reader),
         worker_path: archive::read_worker_path(reader, &directory),
@@ -84,6 +85,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
     };
     config.feed.is_archived = config.archive.url.is_some();
     config.destinations = destinations::section::read(reader, &directory, config.security.mode);
+    super::edge::check(reader, &config);
     config
 }
 

@@ -22,6 +22,15 @@ pub const RELOADABLE: &[&str] = &[
     "artifacts.bytes_per_sec",
     "artifacts.url",
     "devices.auto_register",
+    "edge.buffer_bytes",
+    "edge.ca_file",
+    "edge.high",
+    "edge.local",
+    "edge.low",
+    "edge.offline_max",
+    "edge.proxy",
+    "edge.rate_bytes",
+    "edge.upstream",
     "limits.connections_max",
     "limits.http_body_bytes_max",
     "limits.http_request_deadline",
@@ -77,7 +86,7 @@ pub struct ConfigChange {
 
 /// Whether the key's value is a secret. Paths of secret files are not secret.
 pub fn is_secret(name: &str) -> bool {
-    let secret_words = ["secret", "token", "password", "private_key", "root_key"];
+    let secret_words = ["secret", "token", "password", "private_key", "root_key", "proxy"];
     !name.ends_with("_file") && secret_words.iter().any(|word| name.contains(word))
 }
 
@@ -175,7 +184,8 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     }
     changes.extend(destination_changes(old, new));
     // Compare secrets by content, because their displayed value or file path does not change.
-    let secrets: [(&str, SecretAccessor); 4] = [
+    let secrets: [(&str, SecretAccessor); 5] = [
+        ("edge.proxy", |config| config.edge.as_ref()?.proxy.as_ref()),
         ("cluster.secret", |config| Some(&config.cluster.secret)),
         ("security.operator_token", |config| {
             config.security.operator_token.as_ref()

@@ -157,7 +157,7 @@ pub async fn guard(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    match permit(requirement, &request) {
+    match permit(requirement, &request).and_then(|()| super::edges::local::check_route(&request)) {
         Ok(()) => match super::stamps::standby::StandbyTenant::of(requirement, &request) {
             None => Ok(next.call(request).await?.map_into_boxed_body()),
             Some(standby) => standby.serve(request, next).await,

@@ -41,7 +41,8 @@ pub async fn post(
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
-    let rule = load_rule(&context, &name, &body)?;
+    let mut rule = load_rule(&context, &name, &body)?;
+    rule.runs_at_edge = false;
     if rule.on != RuleTrigger::Telemetry {
         let detail = "only rules on telemetry can be backtested: other records are not retained long enough";
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));

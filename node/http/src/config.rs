@@ -117,6 +117,7 @@ pub struct DataServices {
     pub erasures: ErasureService,
     pub stamps: Arc<cluster::services::stamps::StampService>,
     pub link: node_link::LinkServer,
+    pub edges: crate::EdgeServices,
 }
 
 impl fmt::Debug for DataServices {

@@ -89,6 +89,15 @@ pub async fn authenticate_device(
         tracing::debug!(%device, why = %reason, "HTTP telemetry rejected: device authentication failed");
         return Err(unauthenticated());
     }
+    if let Some(services) = &app.config.data_services {
+        let is_excluded = services.edges.hub.excludes(&device).await;
+        if is_excluded.map_err(|error| HttpProblem::of_call(error, AccessKind::Read))? {
+            return Err(HttpProblem::new(
+                ProblemKind::Unauthenticated,
+                "the device is assigned to an edge, and must connect there",
+            ));
+        }
+    }
     let caller = Caller::Device {
         of: tenant_id,
         id: device.device,
@@ -115,6 +124,7 @@ fn resolve_tenant(app: &HttpAppState, request: &ServiceRequest, host: Option<&st
             .hub
             .tenant_for_host(host, &tenants)
             .map(ClaimedTenant::Tenant),
+        (None, Some(name)) if app.config.hub.edge_tenant.as_deref() == Some(name) => Some(ClaimedTenant::Unspecified),
         (None, Some(name)) => tenants.by_name(name).map(|tenant| ClaimedTenant::Tenant(tenant.id)),
         (None, None) => Some(ClaimedTenant::Unspecified),
     };

@@ -95,7 +95,8 @@ kinds! {
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
     RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
     ErasureNotFound = 404 "erasure-not-found" "The tenant has no such erasure";
-    StampNotFound = 404 "stamp-not-found" "The stamp is not linked";
+    EdgeNotFound = 404 "edge-not-found" "Edge not found";
+    StampNotFound =  404 "stamp-not-found" "The stamp is not linked";
     RunNotFound = 404 "run-not-found" "The node has no such drill run";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";
@@ -434,6 +435,7 @@ impl HttpProblem {
             | Refusal::TooManySubscriptions { .. }
             | Refusal::FilterInvalid { .. }
             | Refusal::NotProven
+            | Refusal::Edge { .. }
             | Refusal::NotGateway { .. } => Self::new(ProblemKind::Conflict, text),
             Refusal::CredentialsInvalid { .. } => {
                 Self::new(ProblemKind::InvalidBody, format!("{text}; nothing was changed"))

@@ -17,9 +17,10 @@ use super::destinations;
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
     alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
-    credentials, deliveries, device_exports, device_imports, devices, dps, drills, enrollments, erasures, events,
-    feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages, methods, node, policies, probes,
-    query, rejections, restore, retention, rewrap, rules, series, session, sql, telemetry, tenants, tokens, twin,
+    credentials, deliveries, device_exports, device_imports, devices, dps, drills, edges, enrollments, erasures,
+    events, feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages, methods, node, policies,
+    probes, query, rejections, restore, retention, rewrap, rules, series, session, sql, telemetry, tenants, tokens,
+    twin,
 };
 
 macro_rules! resources {
@@ -290,6 +291,11 @@ resources! { ApiPaths describes API, api, "/api",
         get Token(TenantsRead) => stamps::replication::conflicts,
         delete Token(TenantsWrite) => stamps::replication::clear_conflicts
     }
+    "/v1/edges" { get Token(DevicesRead) => edges::list, post Token(CredentialsManage) => edges::create }
+    "/v1/edges/{name}" { get Token(DevicesRead) => edges::get, delete Token(CredentialsManage) => edges::delete }
+    "/v1/edges/{name}/revoke" { post Token(CredentialsManage) => edges::revoke }
+    "/v1/edges/{name}/conflicts" { get Token(DevicesRead) => edges::conflicts }
+    "/v1/node/modules" { put Token(NodeWrite) => edges::local::report_modules }
     "/v1/stamps" { get Token(ClusterRead) => stamps::get, post Token(StampsLink) => stamps::link }
     "/v1/stamps/invitations" { post Token(StampsLink) => stamps::invite }
     "/v1/stamps/{name}" { delete Token(StampsLink) => stamps::unlink }
@@ -367,8 +373,8 @@ pub fn register(config: &mut web::ServiceConfig) {
     for resource in open() {
         config.service(resource);
     }
-    // Other stamps authenticate inside the WebSocket.
-    config.service(web::resource(node_link::PATH).route(web::get().to(stamps::socket::upgrade)));
+    // Other stamps and edges authenticate inside the WebSocket.
+    config.service(web::resource(node_link::PATH).route(web::get().to(super::link_socket::upgrade)));
     for resource in provisioning() {
         config.service(resource);
     }

@@ -119,7 +119,8 @@ pub async fn put(
     let text = rule_json(&body)?;
     let name = name.into_inner();
     check(&context, &name, &text)?;
-    let warnings = read(&name, &text)?.map(|rule| missing_tables(&context, &rule));
+    let warnings = read(&name, &text)?
+        .map(|rule| [missing_tables(&context, &rule), edge_only_destinations(&context, &rule)].concat());
     let if_revision = expected_revision(&context, &name)?;
     let definition = define(&context, (DefinitionKind::Rule, name.clone()), text, if_revision).await?;
     let tag = (ETAG, etag::text(definition.revision));
@@ -140,6 +141,27 @@ fn missing_tables(context: &HttpRequestContext, rule: &Rule) -> Vec<String> {
         format!("there is no table {table:?}, so its values are NULL; create it with `holdfast table put {table} FILE`")
     };
     rule.table_names().into_iter().filter(is_missing).map(warning).collect()
+}
+
+fn edge_only_destinations(context: &HttpRequestContext, rule: &Rule) -> Vec<String> {
+    let (known, tenants) = (
+        context.app.live.destinations(),
+        context.app.backend.tenants().borrow().clone(),
+    );
+    let tenant = tenants.get(context.tenant).map_or("", |tenant| &tenant.name);
+    let named = rule
+        .notifications()
+        .filter_map(|(_, action)| action.target.destination());
+    let missing = named.filter(|(kind, name)| {
+        !known
+            .get(*name)
+            .is_some_and(|it| it.allows_tenant(tenant) && it.target.kind() == *kind)
+    });
+    missing
+        .map(|(kind, name)| {
+            format!("this cluster has no {kind} destination {name:?}, so each edge must have it in its node.toml")
+        })
+        .collect()
 }
 
 /// Returns the revision that a conditional request expects; 0 means that the rule must not exist.
@@ -287,6 +309,10 @@ fn check(context: &HttpRequestContext, name: &str, text: &str) -> Result<(), Htt
                             .filter(|(_, it)| it.allows_tenant(tenant) && it.target.kind() == kind);
                         let own: Vec<&str> = own.map(|(name, _)| name.as_str()).collect();
                         if !own.contains(&requested) {
+                            // It may be configured on the edges; the response has a warning.
+                            if rule.runs_at_edge {
+                                continue;
+                            }
                             return Err(HttpProblem::new(
                                 ProblemKind::InvalidBody,
                                 no_destination(kind, requested, &own),

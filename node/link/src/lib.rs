@@ -1,11 +1,14 @@
-//! The link between stamps (`docs/adr/0096`).
+//! The link between stamps (`docs/adr/0096`), and from an [`edge`] to its upstream cluster.
 //!
 //! A connection is a WebSocket to the other stamp's HTTP API, so it passes load balancers and needs no further port.
 //! Inside it runs TLS 1.3 with a raw public key on each side. Requests and responses are frames with an id.
 
 mod client;
+mod connection;
+pub mod edge;
 mod frame;
 pub mod invitation;
+mod proxy;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -15,8 +18,8 @@ mod tunnel;
 use std::time::Duration;
 
 pub use client::LinkClient;
+pub use proxy::HttpProxy;
 pub use server::{LinkEndpoint, LinkServer};
-
 pub const PATH: &str = "/api/v1/link";
 /// The largest WebSocket message that either side sends.
 pub const CHUNK_BYTES: usize = 60 * 1024;

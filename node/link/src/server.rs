@@ -102,17 +102,7 @@ impl LinkServer {
     ) -> io::Result<std::convert::Infallible> {
         let endpoint = &*self.endpoint;
         let admission = async {
-            let stream = TlsAcceptor::from(LinkKey::derive(&self.secret, &salt).server_config())
-                .accept(pipe)
-                .await?;
-            let key = stream.get_ref().1.peer_certificates().and_then(|keys| keys.first());
-            let key = key.ok_or(io::ErrorKind::PermissionDenied)?.to_vec();
-            let mut frames = Framed::new(
-                stream,
-                FrameCodec {
-                    bytes_max: UNLINKED_REQUEST_BYTES_MAX,
-                },
-            );
+            let (key, mut frames) = handshake(pipe, &LinkKey::derive(&self.secret, &salt)).await?;
             if !endpoint.is_linked(&key) {
                 let (id, request) = frames.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
                 frames.send((id, endpoint.serve(&key, &request).await)).await?;
@@ -139,4 +129,24 @@ impl LinkServer {
             .await?;
         Err(io::ErrorKind::UnexpectedEof.into())
     }
+}
+
+/// Returns the key that the client has proved, and the frames, which are limited to a request to join or enroll.
+pub(crate) async fn handshake(
+    pipe: DuplexStream,
+    own: &LinkKey,
+) -> io::Result<(
+    Vec<u8>,
+    Framed<tokio_rustls::server::TlsStream<DuplexStream>, FrameCodec>,
+)> {
+    let stream = TlsAcceptor::from(own.server_config()).accept(pipe).await?;
+    let key = stream.get_ref().1.peer_certificates().and_then(|keys| keys.first());
+    let key = key.ok_or(io::ErrorKind::PermissionDenied)?.to_vec();
+    let frames = Framed::new(
+        stream,
+        FrameCodec {
+            bytes_max: UNLINKED_REQUEST_BYTES_MAX,
+        },
+    );
+    Ok((key, frames))
 }

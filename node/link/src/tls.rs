@@ -27,7 +27,12 @@ pub struct LinkKey(Arc<CertifiedKey>);
 impl LinkKey {
     pub fn derive(secret: &ClusterSecret, salt: &[u8; 32]) -> Self {
         let seed = node_auth::keys::derive_key(secret, &format!("stamp link {}", cluster::catalog::token::hex(salt)));
-        let document = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX, seed.as_ref()].concat());
+        Self::from_seed(seed.as_ref())
+    }
+
+    /// `seed` has 32 bytes.
+    pub fn from_seed(seed: &[u8]) -> Self {
+        let document = PrivatePkcs8KeyDer::from([&PKCS8_PREFIX, seed].concat());
         let key = ring::sign::any_eddsa_type(&document).expect("any 32 bytes are an Ed25519 seed");
         let public = key.public_key().expect("ring exports Ed25519 public keys").to_vec();
         Self(Arc::new(CertifiedKey::new(vec![public.into()], key)))
@@ -61,13 +66,19 @@ impl LinkKey {
     }
 }
 
-/// For an `https://` URL. It accepts any certificate, because it carries only the inner TLS stream: the stamps need not
-/// trust each other's CAs, and an expired certificate does not stop the replication.
-pub fn outer_config() -> Arc<ClientConfig> {
+/// For an `https://` URL. Without `roots` it accepts any certificate, because it carries only the inner TLS stream: the
+/// two sides need not trust each other's CAs, and an expired certificate does not stop the link.
+pub fn outer_config(roots: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.expect("ring supports the default versions").dangerous();
+    let builder = builder.expect("ring supports the default versions");
+    if !roots.is_empty() {
+        let mut store = rustls::RootCertStore::empty();
+        store.add_parsable_certificates(roots);
+        return Arc::new(builder.with_root_certificates(store).with_no_client_auth());
+    }
     Arc::new(
         builder
+            .dangerous()
             .with_custom_certificate_verifier(Arc::new(ServerCheck(None)))
             .with_no_client_auth(),
     )

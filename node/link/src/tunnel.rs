@@ -1,5 +1,6 @@
 //! The client's side of the WebSocket, as a byte stream.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -13,9 +14,11 @@ use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::WebSocketStream;
 
-use crate::{tls, CHUNK_BYTES, PATH, PING_INTERVAL};
+use crate::{HttpProxy, CHUNK_BYTES, PATH, PING_INTERVAL};
 
 pub const CLOSED: &str = "the connection was closed";
+
+pub const UNKNOWN_EDGE: &str = "the cluster has no such edge: it was deleted, or the token is from another cluster";
 
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -24,8 +27,25 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
 /// Moves the bytes while it is polled, and returns why the connection has ended.
 pub type Pump = BoxFuture<'static, String>;
 
-/// The connection fails if the server sends nothing for `silence_max`.
-pub async fn open(base: &str, query: &str, silence_max: Duration) -> Result<(DuplexStream, Pump), String> {
+pub enum ProxyChoice {
+    Direct,
+    Environment,
+    Fixed(HttpProxy),
+}
+
+pub struct TunnelOptions {
+    pub query: String,
+    /// The configuration key with the URL, for errors.
+    pub url_key: &'static str,
+    pub https: Arc<rustls::ClientConfig>,
+    pub proxy: ProxyChoice,
+    pub ping_interval: Duration,
+    /// The connection fails if the server sends nothing for this long.
+    pub silence_max: Duration,
+}
+
+pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, Pump), String> {
+    let TunnelOptions { query, url_key, .. } = options;
     let url = format!("{}{PATH}?{query}", base.trim_end_matches('/').replacen("http", "ws", 1));
     let url: http::Uri = url.parse().map_err(|_| "invalid URL")?;
     let (host, is_tls) = (
@@ -33,14 +53,26 @@ pub async fn open(base: &str, query: &str, silence_max: Duration) -> Result<(Dup
         url.scheme_str() == Some("wss"),
     );
     let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-    let socket = TcpStream::connect((host, port))
-        .await
-        .map_err(|error| error.to_string())?;
+    let proxy = match &options.proxy {
+        ProxyChoice::Direct => None,
+        ProxyChoice::Environment => HttpProxy::from_environment(host, is_tls)?,
+        ProxyChoice::Fixed(proxy) => Some(proxy.clone()),
+    };
+    let socket = match proxy {
+        Some(proxy) => {
+            proxy
+                .connect(&format!("{}:{port}", url.host().unwrap_or_default()))
+                .await?
+        }
+        None => TcpStream::connect((host, port))
+            .await
+            .map_err(|error| error.to_string())?,
+    };
     socket.set_nodelay(true).map_err(|error| error.to_string())?;
     let socket: Box<dyn ByteStream> = match is_tls {
         true => {
             let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-            let connected = TlsConnector::from(tls::outer_config()).connect(name, socket).await;
+            let connected = TlsConnector::from(options.https.clone()).connect(name, socket).await;
             Box::new(connected.map_err(|error| format!("the HTTPS handshake failed: {error}"))?)
         }
         false => Box::new(socket),
@@ -50,18 +82,26 @@ pub async fn open(base: &str, query: &str, silence_max: Duration) -> Result<(Dup
         .max_frame_size(Some(CHUNK_BYTES));
     let upgraded = tokio_tungstenite::client_async_with_config(url, socket, Some(limits)).await;
     let (websocket, _) = upgraded.map_err(|error| match error {
-        Error::Http(response) if response.status() == 503 => "the node is not ready, or belongs to no stamp".to_owned(),
+        Error::Http(response) if response.status() == 503 => "the node is not ready, or accepts no links".to_owned(),
+        Error::Http(response) if response.status() == 410 => UNKNOWN_EDGE.to_owned(),
         Error::Http(response) => format!(
-            "{PATH} responded with {}; check stamp.url, and that proxies pass WebSockets",
+            "{PATH} responded with {}; check {url_key}, and that proxies pass WebSockets",
             response.status()
         ),
         error => error.to_string(),
     })?;
     let (inner, outer) = tokio::io::duplex(4 * CHUNK_BYTES);
-    Ok((inner, Box::pin(pump(websocket, outer, silence_max))))
+    Ok((
+        inner,
+        Box::pin(pump(websocket, outer, (options.ping_interval, options.silence_max))),
+    ))
 }
 
-async fn pump(websocket: WebSocketStream<Box<dyn ByteStream>>, pipe: DuplexStream, silence_max: Duration) -> String {
+async fn pump(
+    websocket: WebSocketStream<Box<dyn ByteStream>>,
+    pipe: DuplexStream,
+    (ping_interval, silence_max): (Duration, Duration),
+) -> String {
     let ((mut sink, mut messages), (mut reader, mut writer)) = (websocket.split(), tokio::io::split(pipe));
     let closed = || CLOSED.to_owned();
     let receive = async {
@@ -84,7 +124,7 @@ async fn pump(websocket: WebSocketStream<Box<dyn ByteStream>>, pipe: DuplexStrea
         loop {
             buffer.reserve(CHUNK_BYTES);
             let message = match tokio::time::timeout(
-                PING_INTERVAL,
+                ping_interval,
                 (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer),
             )
             .await

@@ -93,9 +93,10 @@ impl DesiredVersionTracker {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// Reports to the device actor that the client has this version. Only jobs need this.
+    /// Reports to the device actor that the client has this version. Only jobs need this, and an edge does not know them.
     pub(super) fn report_seen(&self, version: u64) {
-        if !self.shared.policy.get().active_jobs.jobs.is_empty() {
+        let policy = self.shared.policy.get();
+        if !policy.active_jobs.jobs.is_empty() || policy.local_edge.is_some() {
             let seen = Command::JobExecution(ExecutionRequest::Delivered { version });
             self.shared.devices.submit(self.key.clone(), seen, ReplyTo::discard());
         }

@@ -192,6 +192,7 @@ pub fn puback(refusal: &Refusal) -> PublishAckReason {
         | Refusal::Disabled
         | Refusal::NotProven
         | Refusal::SectionForbidden { .. }
+        | Refusal::Edge { .. }
         | Refusal::NotGateway { .. } => PublishAckReason::NotAuthorized,
         Refusal::SectionTooLarge { .. }
         | Refusal::TooManySubscriptions { .. }
@@ -239,7 +240,7 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
         | Refusal::AlarmNotFound { .. }
         | Refusal::NotificationNotFound => 404,
         Refusal::NotProven => 401,
-        Refusal::Disabled | Refusal::SectionForbidden { .. } | Refusal::NotGateway { .. } => 403,
+        Refusal::Disabled | Refusal::SectionForbidden { .. } | Refusal::Edge { .. } | Refusal::NotGateway { .. } => 403,
         Refusal::StaleVersion { .. } => 412,
         Refusal::SectionTooLarge { .. } | Refusal::TooManySubscriptions { .. } | Refusal::MessageTooLarge { .. } => 413,
         Refusal::SectionTooDeep { .. }
@@ -345,7 +346,7 @@ impl ConnectRejection {
 /// Maps a failed `OpenSession` to a rejection, or to `None` if it should be retried.
 pub fn connect_rejection(error: &CallError) -> Option<ConnectRejection> {
     match error {
-        CallError::Refused(Refusal::NotRegistered | Refusal::Disabled | Refusal::NotProven) => {
+        CallError::Refused(Refusal::NotRegistered | Refusal::Disabled | Refusal::NotProven | Refusal::Edge { .. }) => {
             Some(ConnectRejection::NotAuthorised)
         }
         CallError::Refused(Refusal::IdReserved { .. }) => Some(ConnectRejection::BadClientId),

@@ -1,4 +1,4 @@
-//! Starts the archive, the SQL service with its PostgreSQL listeners, the erasure service and the replication between stamps.
+//! Starts the archive, the SQL service with its PostgreSQL listeners, the erasure service and the links to stamps and edges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 pub fn start(
     control: &node_config::control::Control,
     cluster: &Cluster,
-    backups: Option<Arc<BackupService>>,
+    (backups, images): (Option<Arc<BackupService>>, Arc<node_images::ImageServer>),
     tls: Option<&Arc<ServerTls>>,
     (audit, authenticator): (Arc<AuditBuffer>, Arc<ConsumerAuthenticator>),
 ) -> Result<Option<DataServices>, ServeError> {
@@ -57,7 +57,9 @@ pub fn start(
         sql.listen(settings)
             .map_err(|source| ServeError::Listen { what, addr, source })?;
     }
-    let (stamps, link) = super::stamps::start(control, cluster);
+    let thread = super::stamps::LinkThread::start();
+    let edges = super::edge::start(control, cluster, images, &thread);
+    let (stamps, link) = super::stamps::start(control, cluster, thread);
     let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, stamps.clone());
     Ok(Some(DataServices {
         archive,
@@ -65,12 +67,14 @@ pub fn start(
         erasures,
         stamps,
         link,
+        edges,
     }))
 }
 
 /// Cancels running queries and abandons uncommitted work.
 pub fn stop(services: &DataServices) {
     services.link.stop();
+    services.edges.server.stop();
     services.sql.stop();
     services.erasures.stop();
     services.archive.stop();

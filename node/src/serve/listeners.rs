@@ -100,6 +100,7 @@ pub fn hub(config: &NodeConfig) -> HubHosts {
     HubHosts {
         hosts: config.azure.hub_hosts.clone(),
         is_open: config.security.mode == SecurityMode::Development,
+        edge_tenant: config.edge.as_ref().map(|edge| edge.tenant.clone()),
     }
 }
 

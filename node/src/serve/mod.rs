@@ -8,6 +8,7 @@ mod backup;
 mod bootstrap;
 mod consumer_lag;
 mod data_services;
+mod edge;
 mod files;
 mod first_token;
 mod health_monitor;

@@ -143,7 +143,7 @@ async fn serve(
     let images = listeners::images(&config, &cluster);
     let is_hook_pending = Arc::new(AtomicBool::new(events.serving.is_some()));
     let listeners = tls::start(control).and_then(|tls| {
-        edges(
+        start_listeners(
             control,
             &cluster,
             registry,
@@ -278,7 +278,7 @@ impl ProtocolServers {
 }
 
 /// Starts the listeners, MQTT first, so that `/readyz` responds only when devices can connect.
-fn edges(
+fn start_listeners(
     control: &Control,
     cluster: &Cluster,
     registry: Arc<Registry>,
@@ -312,7 +312,7 @@ fn edges(
         data: data_services::start(
             control,
             cluster,
-            backups.clone(),
+            (backups.clone(), images.clone()),
             tls,
             (audit.clone(), authenticator.clone()),
         )?,

@@ -15,11 +15,28 @@ use node_config::control::Control;
 use node_config::NodeConfig;
 use node_link::{LinkClient, LinkServer};
 
-pub fn start(control: &Control, cluster: &Cluster) -> (Arc<StampService>, LinkServer) {
-    let (config, arbiter) = (control.start(), Arbiter::new().handle());
-    let (sender, receiver) = std::sync::mpsc::channel();
-    arbiter.spawn_fn(move || drop(sender.send(tokio::runtime::Handle::current())));
-    let runtime = receiver.recv().expect("a new arbiter runs its first task");
+/// Runs the links to other stamps and to edges.
+pub struct LinkThread {
+    pub arbiter: actix_rt::ArbiterHandle,
+    pub runtime: tokio::runtime::Handle,
+}
+
+impl LinkThread {
+    pub fn start() -> Self {
+        let arbiter = Arbiter::new().handle();
+        let (sender, receiver) = std::sync::mpsc::channel();
+        arbiter.spawn_fn(move || drop(sender.send(tokio::runtime::Handle::current())));
+        let runtime = receiver.recv().expect("a new arbiter runs its first task");
+        Self { arbiter, runtime }
+    }
+}
+
+pub fn start(
+    control: &Control,
+    cluster: &Cluster,
+    LinkThread { arbiter, runtime }: LinkThread,
+) -> (Arc<StampService>, LinkServer) {
+    let config = control.start();
 
     let destinations = Arc::new(RwLock::new(config.destinations.clone()));
     let reloaded = destinations.clone();

@@ -114,6 +114,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         unsafe_skip_vote_fsync: false,
         allow_drills: false,
         peer_tls: None,
+        edge: None,
     }
 }
 
@@ -183,6 +184,7 @@ fn start_gateway(cluster: &Cluster, registry: Arc<Registry>) -> std::io::Result<
         authenticator: Authenticator {
             mode: SecurityMode::Development,
             hub: HubHosts {
+                edge_tenant: None,
                 hosts: Vec::new(),
                 is_open: true,
             },

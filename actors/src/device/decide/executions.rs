@@ -145,6 +145,10 @@ impl DecisionContext<'_> {
 
 /// Skips commands that cannot affect jobs or configurations, above all telemetry, which is most of the traffic.
 fn may_affect_jobs(command: &Command) -> bool {
+    if let Command::Edge(command) = command {
+        // An upload derives the effects of each record itself.
+        return !matches!(**command, crate::edge::EdgeCommand::Upload(_));
+    }
     !matches!(
         command,
         Command::RecordTelemetry { .. }
@@ -570,6 +574,14 @@ impl WorkingState<'_> {
         let silence_ms = u64::from(spec.silence_secs) * 1000;
         let pause_end = self.context.policy.rules.restore().pause_end(self.now());
         let deadline = since.max(pause_end).plus_millis(silence_ms);
+        let edge = self
+            .context
+            .policy
+            .edge_contact(self.context.key, &self.state)
+            .filter(|_| deadline <= self.now());
+        let deadline = edge
+            .and_then(|edge| edge.defer(deadline, silence_ms, self.now()))
+            .unwrap_or(deadline);
         // Give the devices of a re-enabled tenant time to reconnect.
         let active_jobs = &self.context.policy.active_jobs;
         let changed = active_jobs.tenant_changed.get(&self.context.key.tenant);

@@ -30,10 +30,35 @@ impl DecisionContext<'_> {
         let mut draft = self.draft();
         draft.expire();
         draft.check_capacity()?;
+        Ok(self.append_message(draft, (message, digest), self.expiry(ttl_secs)))
+    }
+
+    /// On an edge, queues a message that has passed the upstream limits.
+    pub(super) fn enqueue_admitted(&self, message: &CloudToDeviceMessage, expires_at: Timestamp) -> Vec<Event> {
+        let mut draft = self.draft();
+        draft.expire();
+        self.append_message(draft, (message, message.digest()), expires_at)
+    }
+
+    /// Has no effect if the message is no longer queued.
+    pub(super) fn end_message(&self, number: u64, outcome: DeliveryOutcome) -> Vec<Event> {
+        let mut draft = self.draft();
+        if self.state.messages().queued(number).is_some() {
+            draft.end(number, outcome);
+        }
+        draft.events
+    }
+
+    fn append_message(
+        &self,
+        mut draft: MessageEventDraft<'_>,
+        (message, digest): (&CloudToDeviceMessage, u64),
+        expires_at: Timestamp,
+    ) -> Vec<Event> {
         let number = draft.next_version();
         draft.events.push(Event::MessageQueued(Box::new(MessageQueued {
             number,
-            expires_at: self.expiry(ttl_secs),
+            expires_at,
             ids_max: u16::try_from(self.policy.message_ids_max).unwrap_or(u16::MAX),
             digest,
             message: message.clone(),
@@ -47,7 +72,7 @@ impl DecisionContext<'_> {
                 resent: false,
             });
         }
-        Ok(draft.events)
+        draft.events
     }
 
     fn expiry(&self, ttl_secs: Option<u32>) -> Timestamp {

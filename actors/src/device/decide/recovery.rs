@@ -4,7 +4,6 @@ use super::working_state::WorkingState;
 use super::DecisionContext;
 use crate::device::{
     DeviceRegistration, Event, Precondition, RecoveredChanges, RecoveryCommand, Refusal, RegistrationStatus,
-    TwinSectionChanged,
 };
 
 impl DecisionContext<'_> {
@@ -15,12 +14,7 @@ impl DecisionContext<'_> {
                 self.record_batch_once(messages, key)
             }
             RecoveryCommand::Changes(changes) => {
-                let mut working = WorkingState {
-                    context: self,
-                    state: self.state.clone(),
-                    events: Vec::new(),
-                    settings_error: None,
-                };
+                let mut working = WorkingState::new(self);
                 working.recover(changes)?;
                 Ok(working.events)
             }
@@ -53,12 +47,7 @@ impl WorkingState<'_> {
         for (section, json) in &changes.sections {
             let own = self.state.twin.section(*section);
             if own.updated_at < Some(changes.since) && own.json.as_deref().unwrap_or("{}") != json {
-                self.push(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
-                    section: *section,
-                    ordinal: 0,
-                    section_version: own.version.saturating_add(1),
-                    json: json.clone(),
-                })));
+                self.push(self.current().section_event(*section, json.clone()));
             }
         }
         for (message, expires_at) in &changes.messages {

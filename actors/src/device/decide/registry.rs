@@ -7,6 +7,7 @@ use crate::device::{
     CloseCause, DeviceCredentials, Event, NewDevice, Precondition, Refusal, RegistrationStatus, VerifiedCredential,
     WriteOrigin,
 };
+use crate::edge::{EdgeEvent, FormerEdge};
 use crate::id::DeviceId;
 
 impl DecisionContext<'_> {
@@ -77,14 +78,25 @@ impl DecisionContext<'_> {
         if old == new.as_ref() {
             return Ok(());
         }
+        self.check_not_an_edge("it cannot have a gateway, because edges do not nest")?;
         let session = self.state.session.as_deref();
-        let orphan = session.filter(|s| (s.connected || s.lost) && s.via.is_some() && s.via != *new);
+        let must_move = self.is_exclusive_edge(new.as_ref());
+        let orphan = session.filter(|s| (s.connected || s.lost) && (s.via.is_some() || must_move) && s.via != *new);
         events.extend(orphan.map(|session| Event::SessionClosed {
             generation: session.generation,
             cause: CloseCause::Abrupt,
         }));
         let gateway = new.clone();
         events.push(Event::GatewayAssigned { gateway });
+        let former_edge = old.filter(|old| self.policy.edge_options(self.key, old).is_some());
+        events.extend(former_edge.map(|edge| {
+            EdgeEvent::Unassigned(FormerEdge {
+                name: edge.clone(),
+                removed_at: self.now,
+                keys: FormerEdge::keys_of(self.state),
+            })
+            .into()
+        }));
         Ok(())
     }
 
@@ -115,6 +127,9 @@ impl DecisionContext<'_> {
         if is_unchanged {
             return Ok(Vec::new());
         }
+        if !DeviceCredentials::are_same_keys(known.map(Box::as_ref), credentials.as_deref()) {
+            self.check_not_an_edge("to replace its key, run `holdfast edge create --replace` and enroll it again")?;
+        }
         let is_still_valid = |proven: &VerifiedCredential| match credentials {
             Some(credentials) => credentials.covers(proven),
             None => self.policy.open_devices || *proven == VerifiedCredential::Gateway,
@@ -135,6 +150,9 @@ impl DecisionContext<'_> {
     pub(super) fn delete_device(&self, condition: Precondition) -> Result<Vec<Event>, Refusal> {
         self.registered()?;
         self.check_precondition(condition)?;
+        if self.state.edge_identity().is_some_and(|edge| edge.revoked_at.is_none()) {
+            self.check_not_an_edge("run `holdfast edge revoke`, then `holdfast edge delete`")?;
+        }
         let mut events = self.end_executions(ExecutionReason::Deleted);
         events.push(Event::DeviceDeleted);
         Ok(events)

@@ -38,8 +38,20 @@ impl DecisionContext<'_> {
                 section_version: stored.version.saturating_add(1),
                 json,
             })));
+            events.extend(self.buffer_twin_write(write));
         }
         Ok(())
+    }
+
+    /// The event that replaces a section with a canonical document, outside of a session.
+    pub(super) fn section_event(&self, section: TwinSection, json: String) -> Event {
+        let section_version = self.state.twin.section(section).version.saturating_add(1);
+        Event::TwinSectionChanged(Box::new(TwinSectionChanged {
+            section,
+            ordinal: 0,
+            section_version,
+            json,
+        }))
     }
 
     fn check_twin_match(&self, condition: Option<TwinMatch>) -> Result<(), Refusal> {

@@ -18,7 +18,9 @@ impl DecisionContext<'_> {
     pub(super) fn open_session(&self, open: &OpenSession) -> Result<Vec<Event>, Refusal> {
         let mut events = Vec::with_capacity(2);
         match self.enabled() {
-            Err(Refusal::NotRegistered) if self.policy.auto_register && open.via.is_none() => {
+            Err(Refusal::NotRegistered)
+                if self.policy.auto_register && self.policy.local_edge.is_none() && open.via.is_none() =>
+            {
                 self.check_id_not_reserved()?;
                 events.push(Event::DeviceRegistered {
                     status: RegistrationStatus::Enabled,
@@ -31,6 +33,7 @@ impl DecisionContext<'_> {
             return Ok(resumed(session));
         }
         let proven = self.authenticate(open)?;
+        self.check_may_connect()?;
         if let Some(will) = &open.will {
             check_telemetry(&will.telemetry)?;
         }
@@ -58,7 +61,7 @@ impl DecisionContext<'_> {
     }
 
     /// Records the announced model ID, which is retained until the device announces another.
-    fn record_model(&self, model: &str) -> Option<Event> {
+    pub(super) fn record_model(&self, model: &str) -> Option<Event> {
         let stored = self.state.twin.section(TwinSection::Reported);
         Some(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
             section: TwinSection::Reported,
@@ -281,7 +284,7 @@ impl DecisionContext<'_> {
 }
 
 /// Marks the session as connected again if needed, because its gateway has confirmed it.
-fn resumed(session: &DeviceSession) -> Vec<Event> {
+pub(super) fn resumed(session: &DeviceSession) -> Vec<Event> {
     let resumed = Event::SessionResumed {
         generation: session.generation,
         gateway: session.gateway,

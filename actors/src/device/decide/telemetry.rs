@@ -160,6 +160,13 @@ impl DecisionContext<'_> {
         Ok(events)
     }
 
+    /// Stores a valid message that an edge has deduplicated.
+    pub(super) fn record_deduplicated(&self, telemetry: &TelemetryMessage) -> Vec<Event> {
+        let mut events = Vec::with_capacity(1);
+        self.record(TelemetryArrival::default(), telemetry, &mut events);
+        events
+    }
+
     /// Records nothing if a message with the will's ID is already stored.
     pub(super) fn record_will(&self, will: &Will, events: &mut Vec<Event>) {
         if !self.is_stored(&will.telemetry, None) {

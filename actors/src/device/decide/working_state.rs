@@ -20,6 +20,15 @@ pub(super) struct WorkingState<'a> {
 }
 
 impl<'a> WorkingState<'a> {
+    pub(super) fn new(context: &'a DecisionContext<'a>) -> Self {
+        Self {
+            context,
+            state: context.state.clone(),
+            events: Vec::new(),
+            settings_error: None,
+        }
+    }
+
     /// Returns `None` if the device is not registered afterwards or the events cannot be applied.
     pub(super) fn after(context: &'a DecisionContext<'a>, events: &[Event]) -> Option<Self> {
         let mut state = context.state.clone();
@@ -46,15 +55,20 @@ impl<'a> WorkingState<'a> {
         }
     }
 
+    /// The context for a decision on the working state.
+    pub(super) fn current(&self) -> DecisionContext<'_> {
+        DecisionContext {
+            state: &self.state,
+            ..*self.context
+        }
+    }
+
     /// Runs another decision on the working state and applies its events.
     pub(super) fn run_decision(
         &mut self,
         act: impl FnOnce(&DecisionContext<'_>) -> Result<Vec<Event>, Refusal>,
     ) -> Result<(), Refusal> {
-        let events = act(&DecisionContext {
-            state: &self.state,
-            ..*self.context
-        })?;
+        let events = act(&self.current())?;
         events.into_iter().for_each(|event| self.push(event));
         Ok(())
     }

@@ -29,7 +29,8 @@ impl<'a> RuleEvaluator<'a> {
     /// Migrates the device's state to the current rules. Runs before the first evaluation with new rules.
     pub fn apply_edits(&mut self) {
         self.refresh_applicable_rules();
-        for rule in self.tracked_rules() {
+        // Edges migrate the state of their rules, and report the resulting transitions.
+        for rule in self.tracked_rules().into_iter().filter(|rule| !rule.runs_at_edge) {
             self.migrate_track(rule);
             self.migrate_alarm(rule);
         }

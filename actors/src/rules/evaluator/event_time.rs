@@ -46,10 +46,7 @@ impl RuleEvaluator<'_> {
     /// Evaluates a commit with several events. Event-time rules process its readings in event-time order.
     pub(super) fn evaluate_batch(&mut self, applied: &[Event]) {
         let rules = self.rules;
-        let all: Vec<_> = applied
-            .iter()
-            .filter_map(|event| RuleInput::from_event(event, rules))
-            .collect();
+        let all: Vec<_> = applied.iter().filter_map(|event| self.input_of(event)).collect();
         for (on, input) in &all {
             self.evaluate_input(*on, input, |_, rule| rule.time.is_none());
         }

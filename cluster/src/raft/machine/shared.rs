@@ -44,6 +44,8 @@ pub struct GroupShared {
     closed: RwLock<bool>,
     /// Incremented when the result of [`Self::tenant_shards`] has other roles.
     pub role_changes: Arc<AtomicU64>,
+    /// The applied state of an edge's buffer.
+    pub outbox: tokio::sync::watch::Sender<crate::api::OutboxHeads>,
     /// Notified when feed records or replication records are appended.
     pub feed_appended: Notify,
     /// Skip index over the devices in `store`.
@@ -79,6 +81,7 @@ impl GroupShared {
             mismatched: Mutex::default(),
             closed: RwLock::new(false),
             role_changes: Arc::default(),
+            outbox: Default::default(),
             feed_appended: Notify::new(),
             index: Arc::new(SkipIndex::new()),
         };

@@ -63,7 +63,9 @@ impl ImageSyncTask {
             let missing = self.missing(&images);
             metrics::gauge!("holdfast_artifacts_missing").set(missing.len() as f64);
             let mut failed = false;
-            for (id, bytes) in missing {
+            // An edge downloads its images from upstream.
+            let has_peers = self.rpc.service.policy.get().local_edge.is_none();
+            for (id, bytes) in missing.into_iter().filter(|_| has_peers) {
                 let fetched = tokio::select! {
                     () = stop.stopped() => return Ok(()),
                     fetched = self.fetch(id, bytes) => fetched,

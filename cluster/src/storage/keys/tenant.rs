@@ -3,8 +3,9 @@
 use super::*;
 
 /// Kinds whose keys continue with `tenant | device id`, and then end or have a zero byte.
-const DEVICE_KINDS: [u8; 11] = [
+const DEVICE_KINDS: [u8; 12] = [
     DEVICE,
+    super::EDGE_STATE,
     TWIN,
     TELEMETRY,
     QUEUE,
@@ -42,6 +43,10 @@ impl KeySpace {
     /// The devices of one tenant that are connected to this boot of a gateway.
     pub fn gateway_tenant(self, gateway: GatewayId, tenant: TenantId) -> KeyRange {
         prefixed([&self.of_gateway(gateway)[..], &tenant.0.to_be_bytes()].concat())
+    }
+
+    pub fn edge_states(self, tenant: TenantId) -> KeyRange {
+        prefixed(self.of_tenant(super::EDGE_STATE, tenant))
     }
 
     pub fn replication_record(self, tenant: TenantId, offset: u64) -> Vec<u8> {

@@ -15,6 +15,7 @@ mod deliveries;
 mod destinations;
 mod device_imports;
 mod devices;
+mod edges;
 mod enrollments;
 mod erasures;
 mod error;

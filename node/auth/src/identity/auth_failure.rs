@@ -69,7 +69,9 @@ impl fmt::Display for AuthFailure {
             Self::TokenExpired => "its token has expired; check the device's clock",
             Self::CertificateExpired => "its certificate has expired",
             Self::CertificateNotYetValid => "its certificate is not valid yet; check the issuer's clock",
-            Self::InvalidCredentials => "the device is unknown or disabled, or its key or certificate is wrong",
+            Self::InvalidCredentials => {
+                "the device is unknown or disabled, or its key or certificate is wrong, or it must use its edge"
+            }
         })
     }
 }

@@ -123,6 +123,7 @@ impl Authenticator {
             return Err(IdentityRejection::NotAuthorised(AuthFailure::RemoteClient));
         }
         let name = claim.username.and_then(|name| azure::parse(name, claim.client_id));
+        let edge_tenant = self.hub.edge_tenant.as_deref();
         let (dialect, host, claimed_tenant) = match &name {
             Some(name) => {
                 // Module identities are not supported yet.
@@ -131,8 +132,13 @@ impl Authenticator {
                 }
                 let tenant = self.hub.tenant_for_host(&name.host, tenants);
                 let tenant = tenant.ok_or(IdentityRejection::NotAuthorised(AuthFailure::UnknownHost))?;
-                (Dialect::Azure, Some(name.host.as_str()), ClaimedTenant::Tenant(tenant))
+                (
+                    Dialect::Azure,
+                    edge_tenant.is_none().then_some(name.host.as_str()),
+                    ClaimedTenant::Tenant(tenant),
+                )
             }
+            None if edge_tenant.is_some() => (Dialect::Native, None, ClaimedTenant::Unspecified),
             None => {
                 let claimed_tenant = tenant::claimed(claim.username, claim.client_id, tenants)?;
                 (Dialect::Native, None, claimed_tenant)
@@ -141,7 +147,9 @@ impl Authenticator {
         let device = DeviceId::parse(claim.client_id).map_err(|_| IdentityRejection::ClientId)?;
         let tenant = tenant::resolve(claimed_tenant, claim.dialled, tenants)?;
         let issued = |issued: &CertificateIdentity| {
-            issued.device == device.as_str() && belongs_to_tenant(issued, tenant, tenants)
+            let is_named = |name| issued.tenant.as_deref().unwrap_or(cluster::catalog::tenants::DEFAULT) == name;
+            issued.device == device.as_str()
+                && edge_tenant.map_or_else(|| belongs_to_tenant(issued, tenant, tenants), is_named)
         };
         let PresentedCredentials {
             proof,
@@ -259,6 +267,7 @@ mod tests {
         Authenticator {
             mode,
             hub: HubHosts {
+                edge_tenant: None,
                 hosts: hosts.iter().map(ToString::to_string).collect(),
                 is_open: mode == SecurityMode::Development,
             },

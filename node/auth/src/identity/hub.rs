@@ -9,12 +9,14 @@ pub struct HubHosts {
     pub hosts: Vec<String>,
     /// If `hosts` is empty, maps any host to the default tenant. Development mode only.
     pub is_open: bool,
+    /// On an edge, the upstream name of its only tenant. Any host name is accepted there: devices name the hub, the edge or both.
+    pub edge_tenant: Option<String>,
 }
 
 impl HubHosts {
     /// The tenant for a host name, with or without a port.
     pub fn tenant_for_host(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
-        let is_any = self.is_open && self.hosts.is_empty();
+        let is_any = self.is_open && self.hosts.is_empty() || self.edge_tenant.is_some();
         let any = || is_any.then_some(TenantId::DEFAULT);
         self.tenant_for_configured_host(host, tenants).or_else(any)
     }
@@ -53,6 +55,7 @@ mod tests {
     fn host_matches_with_and_without_port() {
         let tenants = Tenants::default();
         let hub = HubHosts {
+            edge_tenant: None,
             hosts: vec!["hub.test".into(), "gate.test:8443".into()],
             is_open: true,
         };
@@ -68,6 +71,7 @@ mod tests {
             assert_eq!(hub.tenant_for_host(host, &tenants).is_some(), known, "{host}");
         }
         let nameless = |is_open| HubHosts {
+            edge_tenant: None,
             hosts: Vec::new(),
             is_open,
         };

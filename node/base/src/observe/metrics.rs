@@ -171,6 +171,24 @@ metrics_table! {
         "Records removed by erasures.";
     STAMP_LINK_UP Gauge "holdfast_stamp_link_up" ["stamp"] "boolean"
         "1 if the linked stamp responds.";
+    EDGE_CONNECTED Gauge "holdfast_edge_connected" ["tenant", "edge"] "0 or 1"
+        "1 while the uplink of an edge works, else 0. NaN for an edge that is not enrolled or is revoked.";
+    EDGE_BACKLOG Gauge "holdfast_edge_backlog_messages" ["tenant", "edge"] "messages"
+        "Messages and state changes that an edge has not uploaded. Upstream, NaN while it is disconnected.";
+    EDGE_BACKLOG_BYTES Gauge "holdfast_edge_backlog_bytes" ["tenant", "edge"] "bytes"
+        "Size of the backlog of an edge.";
+    EDGE_BUFFER_LIMIT Gauge "holdfast_edge_buffer_limit_bytes" ["tenant", "edge"] "bytes"
+        "The value of edge.buffer_bytes.";
+    EDGE_OLDEST_UNSENT Gauge "holdfast_edge_oldest_unsent_seconds" ["tenant", "edge"] "seconds"
+        "Age of the oldest message in the backlog of an edge.";
+    EDGE_MODULES_UNHEALTHY Gauge "holdfast_edge_modules_unhealthy" ["tenant", "edge"] "modules"
+        "Modules of an edge that do not run at their desired version.";
+    EDGE_PROBLEMS Gauge "holdfast_edge_problems" ["tenant", "edge"] "problems"
+        "Problems that `holdfast edge status` lists, such as a full disk or a wrong clock.";
+    EDGE_DROPPED Counter "holdfast_edge_dropped_messages_total" ["tenant", "edge"] "messages"
+        "Low-priority messages that an edge has dropped from its full buffer.";
+    EDGE_REJECTED Counter "holdfast_edge_rejected_messages_total" ["tenant", "edge"] "messages"
+        "Messages and reports from an edge that upstream did not accept.";
     REPLICATION_LAG Gauge "holdfast_replication_lag_seconds" ["tenant"] "seconds"
         "The standby has every write that was acknowledged longer ago than this. Grows while the link is down.";
     REPLICATION_BACKLOG Gauge "holdfast_replication_backlog_bytes" ["tenant"] "bytes"
@@ -583,6 +601,7 @@ mod tests {
                         names::BACKUP_RESTORABLE_AGE,
                         names::ARCHIVE_LAG,
                         names::REPLICATION_LAG,
+                        names::EDGE_OLDEST_UNSENT,
                         names::ERASURE_OLDEST_PENDING,
                         names::LOG_UNSYNCED_AGE,
                         names::PEER_ROUND_TRIP

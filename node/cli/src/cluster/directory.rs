@@ -673,7 +673,7 @@ pub fn create_private_dir(path: &Path) -> Result<(), CliError> {
     }
 }
 
-pub(super) fn write_private(file: &Path, bytes: &[u8]) -> Result<(), CliError> {
+pub fn write_private(file: &Path, bytes: &[u8]) -> Result<(), CliError> {
     let mut new = file.as_os_str().to_owned();
     new.push(".new");
     replace(file, Path::new(&new), bytes)
@@ -696,11 +696,11 @@ fn replace(file: &Path, new: &Path, bytes: &[u8]) -> Result<(), CliError> {
 }
 
 /// `bytes` random bytes as hexadecimal text.
-pub(super) fn random_hex(bytes: usize) -> Result<String, CliError> {
+pub fn random_hex(bytes: usize) -> Result<String, CliError> {
     random::hex(bytes).map_err(random_failure)
 }
 
-pub(super) fn random_base64(bytes: usize) -> Result<String, CliError> {
+pub fn random_base64(bytes: usize) -> Result<String, CliError> {
     let bytes = random::bytes(bytes).map_err(random_failure)?;
     Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
 }

@@ -36,8 +36,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 pub use directory::{
-    create_private_dir, ClusterDirectory, DirectoryLock, LocalClusterFile, LocalClusterPlan, NodeEntry, ALLOW_DRILLS,
-    DEFAULT_BASE_PORT, PORTS_PER_NODE,
+    create_private_dir, random_base64, random_hex, write_private, ClusterDirectory, DirectoryLock, LocalClusterFile,
+    LocalClusterPlan, NodeEntry, ALLOW_DRILLS, DEFAULT_BASE_PORT, PORTS_PER_NODE,
 };
 pub use listener_check::{client, verify_cluster};
 pub use process::{check_ports, find_by_pid, log_tail, running, RunningNodeProcess};

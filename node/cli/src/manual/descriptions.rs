@@ -634,6 +634,55 @@ pub const PROSE: &[(&str, &str)] = &[
          permission data:erase.",
     ),
     (
+        "edge create",
+        "Registers a device that represents the edge. The first edge of a tenant also creates the rule \
+         edge-offline. Run it again for a new token if the edge has not enrolled or was revoked. Needs the \
+         permission credentials:manage.",
+    ),
+    (
+        "edge init",
+        "Generates the edge's keys and a certificate for its devices, and exchanges the token for a permanent key. \
+         Upstream must be reachable now, but not later. On the directory of an existing edge, it replaces only the \
+         key and keeps the buffer.",
+    ),
+    (
+        "edge list",
+        "Upstream, the figures of a disconnected edge are those of its last contact. An edge lists only itself. \
+         Needs the permission devices:read.",
+    ),
+    (
+        "edge status",
+        "Shows the connection, the backlog per priority, the oldest unsent message, dropped and rejected messages, \
+         problems and modules. On the edge it also works offline, and names the reason why the uplink failed.",
+    ),
+    (
+        "edge conflicts",
+        "A rule on the edge changes a twin at once. If upstream has changed the same value in the meantime, \
+         upstream wins and the conflict is listed here. Each device retains its last 16 conflicts.",
+    ),
+    (
+        "edge revoke",
+        "Upstream rejects the edge's key and token from the next request on. The list contains its devices with \
+         symmetric keys, and former devices that still use a key that they had there. The edge keeps its buffer, \
+         and uploads it if it enrolls again. Needs the permission credentials:manage.",
+    ),
+    (
+        "edge delete",
+        "Also deletes the device that represents the edge, with the telemetry of its modules. Needs the permission \
+         credentials:manage.",
+    ),
+    (
+        "edge sign",
+        "Signs the text sha256:DIGEST with Ed25519, without contacting a cluster. An edge runs the program only if \
+         edge.module_keys_file contains the public key.",
+    ),
+    (
+        "edge agent",
+        "Runs the signed artifacts in the edge's desired.modules, each with its own user, memory limit, log and \
+         token. It restarts a module with backoff, and rolls back a version that does not become healthy. It runs \
+         until it receives SIGTERM or SIGINT.",
+    ),
+    (
         "stamp invite",
         "A stamp is an independent cluster that is linked to others. The invitation contains this stamp's URLs, its \
          public key and a secret. It is valid once, for 24 hours. Needs the permission stamps:link.",

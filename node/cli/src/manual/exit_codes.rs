@@ -199,6 +199,11 @@ const EXIT_CODES: &[(&str, &str)] = &[
          CSV; 69 the cluster is unavailable; 74 the output cannot be written",
     ),
     (
+        "edge",
+        "0 success; 64 invalid command line; 65 invalid token, name or key, no such edge, or permission denied; 69 the \
+         cluster is unreachable; 74 a file cannot be written",
+    ),
+    (
         "stamp",
         "0 success; 64 invalid command line; 65 invalid invitation or name, or permission denied; 69 a stamp is \
          unreachable",

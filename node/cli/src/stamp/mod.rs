@@ -4,19 +4,16 @@ mod consumers;
 pub mod replication;
 mod report;
 
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Subcommand;
 use node_api::stamps::{CreateInvitationBody, LinkStampBody};
 
 use super::device::ClusterTarget;
-use super::failure::{CliError, Exit};
+use super::failure::CliError;
 use super::output::{self, OutputMode};
 use super::tenant::cluster_client;
 use super::value_parsers;
-
-const INVITATION_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum StampCommand {
@@ -78,7 +75,7 @@ pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliErr
         }
         StampCommand::Link { invite_file, target } => {
             let body = LinkStampBody {
-                invitation: read_invitation(&invite_file)?,
+                invitation: crate::secret_input::read("invitation", &invite_file)?,
             };
             cluster_client(&target)?.link_stamp(&body).await?
         }
@@ -100,21 +97,4 @@ pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliErr
 fn directory_name(target: &ClusterTarget) -> Option<String> {
     let name = target.dir.file_name()?.to_str()?;
     (target.url.is_none() && cluster::catalog::tenants::is_valid_name(name)).then(|| name.to_owned())
-}
-
-fn read_invitation(file: &Path) -> Result<String, CliError> {
-    let failed = |cause: String| {
-        CliError::new(
-            Exit::BadInput,
-            format!("failed to read the invitation from {}", file.display()),
-        )
-        .because(cause)
-    };
-    let mut bytes = Vec::new();
-    let read = match file == Path::new("-") {
-        true => std::io::stdin().take(INVITATION_BYTES_MAX).read_to_end(&mut bytes),
-        false => std::fs::File::open(file).and_then(|file| file.take(INVITATION_BYTES_MAX).read_to_end(&mut bytes)),
-    };
-    read.map_err(|error| failed(error.to_string()))?;
-    actors::wire::text::decode(&bytes).map_err(|error| failed(error.to_string()))
 }

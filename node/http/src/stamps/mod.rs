@@ -1,7 +1,6 @@
 //! Endpoints that link this cluster to other stamps.
 
 pub mod replication;
-pub mod socket;
 pub mod standby;
 
 use std::time::Duration;

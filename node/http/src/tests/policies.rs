@@ -11,6 +11,7 @@ use super::{json, send, test_server, test_server_with, TestResponse, TestServer}
 pub(super) fn hub() -> TestServer {
     test_server_with(|config| {
         config.hub = HubHosts {
+            edge_tenant: None,
             hosts: vec!["hub.test".into()],
             is_open: false,
         };

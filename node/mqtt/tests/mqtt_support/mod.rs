@@ -61,6 +61,7 @@ pub fn with_images<F: Future<Output = ()>>(
             authenticator: Authenticator {
                 mode: SecurityMode::Development,
                 hub: HubHosts {
+                    edge_tenant: None,
                     is_open: true,
                     ..HubHosts::default()
                 },

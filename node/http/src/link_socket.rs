@@ -1,14 +1,25 @@
-//! Passes the bytes of another stamp's WebSocket to the link server.
+//! Passes the bytes of the WebSocket of another stamp or of an edge to its server.
+
+use std::time::Duration;
 
 use actix_web::{web, HttpRequest, HttpResponse};
 use actix_ws::{Message, MessageStream, Session};
+use actors::id::{DeviceId, DeviceKey, TenantId};
 use bytes::BytesMut;
+use cluster::services::edge::protocol::EdgeError;
 use node_link::{CHUNK_BYTES, PING_INTERVAL, SERVER_SILENCE_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::timeout;
 
 use crate::context::HttpAppState;
 use crate::problem::{HttpProblem, ProblemKind};
+
+/// The identity that an edge is going to prove.
+#[derive(serde::Deserialize)]
+struct EdgeParams {
+    edge: DeviceId,
+    tenant: u32,
+}
 
 pub async fn upgrade(
     request: HttpRequest,
@@ -17,22 +28,41 @@ pub async fn upgrade(
 ) -> Result<HttpResponse, HttpProblem> {
     let (response, session, incoming) = actix_ws::handle(&request, payload)
         .map_err(|error| HttpProblem::new(ProblemKind::BadRequest, format!("WebSocket upgrade failed: {error}")))?;
-    let pipe = app
-        .config
-        .data_services
-        .as_ref()
-        .and_then(|services| services.link.accept());
-    let pipe =
-        pipe.ok_or_else(|| HttpProblem::new(ProblemKind::NotReady, "this node accepts no link connection now"))?;
-    actix_web::rt::spawn(pump(session, incoming.max_frame_size(CHUNK_BYTES), pipe));
+    let not_ready = || HttpProblem::new(ProblemKind::NotReady, "this node accepts no link connection now");
+    let services = app.config.data_services.as_ref().ok_or_else(not_ready)?;
+    let (pipe, timing) = match web::Query::<EdgeParams>::from_query(request.query_string()) {
+        Err(_) => (
+            services.link.accept().ok_or_else(not_ready)?,
+            (PING_INTERVAL, SERVER_SILENCE_MAX),
+        ),
+        Ok(web::Query(EdgeParams { edge, tenant })) => match services
+            .edges
+            .server
+            .accept(DeviceKey::new(TenantId(tenant), edge))
+            .await
+        {
+            // Unlike 404, this cannot come from a wrong URL.
+            Err(EdgeError::NotFound(_)) => return Ok(HttpResponse::Gone().finish()),
+            accepted => (
+                accepted.map_err(|_| not_ready())?,
+                (node_link::edge::PING_INTERVAL, node_link::edge::SILENCE_MAX),
+            ),
+        },
+    };
+    actix_web::rt::spawn(pump(session, incoming.max_frame_size(CHUNK_BYTES), pipe, timing));
     Ok(response)
 }
 
-async fn pump(mut session: Session, mut incoming: MessageStream, pipe: DuplexStream) {
+async fn pump(
+    mut session: Session,
+    mut incoming: MessageStream,
+    pipe: DuplexStream,
+    (ping_interval, silence_max): (Duration, Duration),
+) {
     let (mut reader, mut writer) = tokio::io::split(pipe);
     let receive = async {
         loop {
-            match timeout(SERVER_SILENCE_MAX, incoming.recv()).await {
+            match timeout(silence_max, incoming.recv()).await {
                 // If this fails, the other direction sends the last bytes and ends.
                 Ok(Some(Ok(Message::Binary(bytes)))) => drop(writer.write_all(&bytes).await),
                 Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => {}
@@ -45,7 +75,7 @@ async fn pump(mut session: Session, mut incoming: MessageStream, pipe: DuplexStr
         loop {
             buffer.reserve(CHUNK_BYTES);
             let sent = match timeout(
-                PING_INTERVAL,
+                ping_interval,
                 (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer),
             )
             .await

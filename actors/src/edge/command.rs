@@ -1,0 +1,109 @@
+//! The edge-related commands of a device actor. They require [`crate::level::Level::EDGES`].
+
+use serde::{Deserialize, Serialize};
+
+use super::{AlarmRequest, EdgeQueue, EdgeState, RecordBody};
+use crate::device::{CloudToDeviceMessage, DeviceCredentials, DeviceState, RegistrationStatus};
+use crate::id::DeviceId;
+use crate::time::Timestamp;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum EdgeCommand {
+    /// Returns the complete state, with wrapped keys. So do the next five, and `Sync`.
+    Read,
+    /// Like `Read`, but counts as a write: a standby rejects it, and a failover renumbers the device first.
+    ReadForWrite,
+    /// Creates the device that represents an edge, or gives it a new enrollment token.
+    Invite {
+        /// Used only for a new edge. The primary key is the seed of the key that upstream proves to the edge.
+        credentials: DeviceCredentials,
+        token: ([u8; 32], Timestamp),
+        /// Allows a new token for an enrolled edge that is not revoked.
+        may_replace: bool,
+    },
+    Enroll {
+        token_hash: [u8; 32],
+        public_key: Vec<u8>,
+    },
+    Revoke,
+    /// The edge is connected and has sent this status.
+    Report(String),
+    /// The uplink of the device's edge is down.
+    LinkLost {
+        last_contact: Option<Timestamp>,
+    },
+    Upload(RecordUpload),
+    /// On the edge: creates or updates the mirror.
+    Sync(Box<DeviceSync>),
+    /// On the edge: buffers whether the device is connected.
+    AnnouncePresence,
+    /// On the edge: deletes the mirror.
+    Remove,
+    /// On the edge: replaces the reported properties of the edge itself.
+    ReplaceReported(String),
+}
+
+/// Records of one device from one queue, in order.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecordUpload {
+    /// The authenticated sender.
+    pub edge: DeviceId,
+    pub queue: EdgeQueue,
+    /// Identifies the process of the edge that numbered the records.
+    pub run: u64,
+    /// The time is `None` if the edge's clock was not set.
+    pub records: Vec<(u64, Option<Timestamp>, RecordBody)>,
+}
+
+/// A [`DeviceState`] that is serialized with its edge row.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EdgeDeviceState(DeviceState, Option<Box<EdgeState>>);
+
+impl EdgeDeviceState {
+    pub fn new(mut state: DeviceState) -> Self {
+        let edge = state.edge.take();
+        Self(state, edge)
+    }
+
+    pub fn into_state(self) -> DeviceState {
+        DeviceState { edge: self.1, ..self.0 }
+    }
+}
+
+/// The current upstream state of a device, as far as its edge needs it. Part of the edge protocol.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DeviceSnapshot {
+    /// Changes with everything but `connection` and the reported properties. Never 0.
+    pub digest: u64,
+    pub created_at: Timestamp,
+    pub status: RegistrationStatus,
+    pub credentials: Option<Box<DeviceCredentials>>,
+    /// Version and JSON, in the order of [`crate::device::TwinSection::ALL`].
+    pub sections: [(u64, String); 3],
+    /// The [`super::Presence::id`] under which the device is online upstream.
+    pub connection: Option<u64>,
+    /// The numbers of all queued messages.
+    pub queued: Vec<u64>,
+    /// The first of those that the edge does not have yet.
+    pub messages: Vec<UpstreamMessage>,
+    pub alarm_requests: Vec<AlarmRequest>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UpstreamMessage {
+    pub number: u64,
+    /// Relative, because the edge's clock may be wrong.
+    pub ttl_ms: u64,
+    pub message: CloudToDeviceMessage,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DeviceSync {
+    pub snapshot: DeviceSnapshot,
+    /// Changes when upstream was restored or has failed over.
+    pub era: u64,
+    /// The [`super::DeviceMirror::last_proposal`] that upstream had confirmed before it took the snapshot.
+    pub confirmed_proposal: u64,
+    /// An artifact is not cached yet, so the firmware order in the snapshot may still be the previous one.
+    pub awaits_image: bool,
+}

@@ -1,0 +1,28 @@
+//! The types that edge nodes add to the device state machine (`docs/adr/0098`).
+//!
+//! A device that is assigned to an edge has two actors: the authoritative one *upstream*, and a *mirror* on the edge.
+//! The mirror turns its events into [`EdgeRecord`]s, which the upstream actor validates like commands. The decisions are
+//! in `device::decide::edge`.
+
+mod command;
+mod directory;
+mod outbound;
+mod record;
+mod state;
+
+pub use command::{DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordUpload, UpstreamMessage};
+pub use directory::{EdgeContact, EdgeDirectory, EdgeOptions};
+pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event};
+pub use outbound::{LocalEdge, OutboundPolicy};
+pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, StateRecord, TwinProposal};
+pub use state::{
+    AlarmRequest, DeviceMirror, EdgeEvent, EdgeIdentity, EdgeState, FormerEdge, OutboundRecord, TwinConflict,
+    UploadCursor,
+};
+
+/// The property with the time at which the edge stored a message.
+pub const EDGE_TIME_PROPERTY: &str = "hf-edge-time";
+/// Maximum number of devices that are assigned to one edge.
+pub const EDGE_DEVICES_MAX: usize = 10_000;
+/// The `cause` that rules see when an edge has lost its uplink, and the name of the rule that raises the alarm.
+pub const EDGE_OFFLINE: &str = "edge-offline";

@@ -1,0 +1,264 @@
+//! The edge-related state of a device and its events. The order of variants and fields is the storage format.
+
+use serde::{Deserialize, Serialize};
+
+use super::{EdgeQueue, StateRecord};
+use crate::device::{DeviceCredentials, DeviceState, TwinSection};
+use crate::id::DeviceId;
+use crate::rules::RuleRequest;
+use crate::time::Timestamp;
+
+/// Cursors retained per queue. A resend may span this many starts of the edge.
+const RUNS_MAX: usize = 16;
+const FORMER_EDGES_MAX: usize = 8;
+const CONFLICTS_MAX: usize = 16;
+/// Also the limit of [`EdgeState::alarms`].
+const ALARM_REQUESTS_MAX: usize = 32;
+
+/// Stored in a separate row, which only edges and their devices have.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct EdgeState {
+    /// Least recently used first.
+    pub cursors: Vec<UploadCursor>,
+    /// Oldest first.
+    pub former_edges: Vec<FormerEdge>,
+    /// Oldest first.
+    pub conflicts: Vec<TwinConflict>,
+    /// For each rule, the number that its latest alarm has on the edge.
+    pub alarms: Vec<(String, u64)>,
+    /// The latest requests of operators for those alarms.
+    pub alarm_requests: Vec<AlarmRequest>,
+    /// Set if the device represents an edge.
+    pub identity: Option<EdgeIdentity>,
+    /// Set on the edge.
+    pub mirror: Option<DeviceMirror>,
+}
+
+/// An edge from which a device was removed. It may still upload the telemetry that it had received by then.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerEdge {
+    pub name: DeviceId,
+    pub removed_at: Timestamp,
+    /// Fingerprints of the keys that the device had then.
+    pub keys: Vec<String>,
+}
+
+impl FormerEdge {
+    pub fn keys_of(state: &DeviceState) -> Vec<String> {
+        match state.registration.as_ref().and_then(|it| it.credentials.as_deref()) {
+            Some(DeviceCredentials::Keys { primary, secondary }) => {
+                vec![primary.fingerprint(), secondary.fingerprint()]
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// The last record that was processed, of those that one process of an edge wrote to one queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadCursor {
+    pub queue: EdgeQueue,
+    pub run: u64,
+    pub number: u64,
+    /// How many records of the last upload were rejected, so that a retry gets the same response.
+    pub rejected: u64,
+}
+
+/// A value that a rule wrote on the edge, and that was not applied upstream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TwinConflict {
+    pub at: Timestamp,
+    pub section: TwinSection,
+    pub path: Vec<String>,
+    /// JSON, like `upstream_value`.
+    pub edge_value: String,
+    pub upstream_value: String,
+    /// See [`super::TwinProposal::based_on`].
+    pub based_on: u64,
+    /// `false` if no rule has this action any more.
+    pub has_rule: bool,
+}
+
+/// An operator has acknowledged, snoozed or cleared an alarm upstream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AlarmRequest {
+    /// Increases with each request.
+    pub number: u64,
+    /// The alarm's number on the edge.
+    pub alarm: u64,
+    pub request: RuleRequest,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EdgeIdentity {
+    /// SHA-256 and expiry of the unused enrollment token.
+    pub token: Option<([u8; 32], Timestamp)>,
+    /// Empty until the edge has enrolled.
+    pub public_key: Vec<u8>,
+    pub revoked_at: Option<Timestamp>,
+    pub last_contact: Option<Timestamp>,
+    /// The edge's last status report, as JSON.
+    pub report: String,
+}
+
+/// How the state on the edge relates to the state upstream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceMirror {
+    /// [`super::DeviceSnapshot::digest`] of the snapshot that was applied completely; otherwise 0.
+    pub digest: u64,
+    /// Changes if the device was deleted and created again.
+    pub created_at: Timestamp,
+    /// See [`super::DeviceSync::era`].
+    pub era: u64,
+    /// The upstream versions of tags and desired properties.
+    pub versions: [u64; 2],
+    /// The local version of `desired` whose delivery is still to be reported.
+    pub undelivered: Option<u64>,
+    /// The device's version at the last [`super::TwinProposal`] that the twin from upstream does not reflect; else 0.
+    pub last_proposal: u64,
+    /// The highest upstream message number that was queued here.
+    pub last_message: u64,
+    /// The local and the upstream number of each such message that is still queued upstream.
+    pub messages: Vec<(u64, u64)>,
+    pub last_alarm_request: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum EdgeEvent {
+    IdentityChanged(EdgeIdentity),
+    Uploaded(UploadCursor),
+    Unassigned(FormerEdge),
+    ConflictFound(TwinConflict),
+    AlarmLinked {
+        rule: String,
+        number: u64,
+    },
+    AlarmRequested(AlarmRequest),
+    MirrorChanged(DeviceMirror),
+    /// Raises the version of a section, so that it does not fall for a device that moves to the edge.
+    VersionRaised(TwinSection, u64),
+    /// Appends records to the edge's buffer.
+    Buffered {
+        run: u64,
+        records: Vec<OutboundRecord>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum OutboundRecord {
+    /// The message of the event with this index in the same commit.
+    Telemetry {
+        event: usize,
+        queue: EdgeQueue,
+    },
+    State(StateRecord),
+}
+
+impl EdgeState {
+    pub fn cursor(&self, queue: EdgeQueue, run: u64) -> Option<&UploadCursor> {
+        self.cursors.iter().find(|it| (it.queue, it.run) == (queue, run))
+    }
+
+    fn advance(&mut self, cursor: UploadCursor) {
+        let is_of_queue = |known: &UploadCursor| known.queue == cursor.queue;
+        self.cursors
+            .retain(|known| !is_of_queue(known) || known.run != cursor.run);
+        let is_full = self.cursors.iter().filter(|known| is_of_queue(known)).count() >= RUNS_MAX;
+        if let Some(oldest) = self.cursors.iter().position(is_of_queue).filter(|_| is_full) {
+            self.cursors.remove(oldest);
+        }
+        self.cursors.push(cursor);
+    }
+}
+
+impl EdgeEvent {
+    /// Whether [`Self::apply`] may change [`DeviceState::edge`].
+    pub fn changes_row(&self) -> bool {
+        match self {
+            Self::Buffered { records, .. } => records.iter().any(|it| matches!(it, OutboundRecord::State(_))),
+            _ => true,
+        }
+    }
+
+    /// `version` is the device's version after the event.
+    pub(crate) fn apply(&self, state: &mut DeviceState, version: u64) {
+        if !self.changes_row() {
+            return;
+        }
+        let edge = state.edge.get_or_insert_default();
+        match self {
+            Self::IdentityChanged(identity) => edge.identity = Some(identity.clone()),
+            Self::Uploaded(cursor) => edge.advance(*cursor),
+            Self::Unassigned(previous) => {
+                edge.former_edges.retain(|known| known.name != previous.name);
+                push_bounded(&mut edge.former_edges, previous.clone(), FORMER_EDGES_MAX);
+                (edge.conflicts, edge.alarms, edge.alarm_requests) = Default::default();
+            }
+            Self::ConflictFound(new) => {
+                edge.conflicts
+                    .retain(|old| (old.section, &old.path) != (new.section, &new.path));
+                push_bounded(&mut edge.conflicts, new.clone(), CONFLICTS_MAX);
+            }
+            Self::AlarmLinked { rule, number } => {
+                edge.alarms.retain(|(known, _)| known != rule);
+                push_bounded(&mut edge.alarms, (rule.clone(), *number), ALARM_REQUESTS_MAX);
+            }
+            Self::AlarmRequested(new) => push_bounded(&mut edge.alarm_requests, new.clone(), ALARM_REQUESTS_MAX),
+            Self::MirrorChanged(mirror) => edge.mirror = Some(mirror.clone()),
+            Self::VersionRaised(section, to) => {
+                let section = state.twin.section_mut(*section);
+                section.version = section.version.max(*to);
+            }
+            Self::Buffered { records, .. } => {
+                let mirror = edge.mirror.get_or_insert_default();
+                for record in records {
+                    match record {
+                        OutboundRecord::State(StateRecord::TwinProposal(_)) => {
+                            (mirror.last_proposal, mirror.digest) = (version, 0)
+                        }
+                        OutboundRecord::State(StateRecord::DesiredDelivered(_)) => mirror.undelivered = None,
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl From<EdgeEvent> for crate::device::Event {
+    fn from(event: EdgeEvent) -> Self {
+        Self::Edge(Box::new(event))
+    }
+}
+
+impl DeviceState {
+    /// Set if the device represents an edge.
+    pub fn edge_identity(&self) -> Option<&EdgeIdentity> {
+        self.edge.as_ref()?.identity.as_ref()
+    }
+
+    pub fn mirror(&self) -> Option<&DeviceMirror> {
+        self.edge.as_ref()?.mirror.as_ref()
+    }
+
+    /// Whether `edge` may act for this device, which has the given id: it is assigned to the edge, or represents it.
+    pub fn is_in_scope(&self, id: &DeviceId, edge: &DeviceId) -> bool {
+        #[cfg(feature = "planted")]
+        if crate::planted::is(crate::planted::Planted::EdgeScopeIgnored) {
+            return self
+                .registration
+                .as_ref()
+                .is_some_and(|it| id == edge || it.gateway.is_some());
+        }
+        self.registration
+            .as_ref()
+            .is_some_and(|it| id == edge || it.gateway.as_ref() == Some(edge))
+    }
+}
+
+fn push_bounded<T>(list: &mut Vec<T>, item: T, max: usize) {
+    if list.len() >= max {
+        list.remove(0);
+    }
+    list.push(item);
+}

@@ -1,0 +1,94 @@
+//! The status of an edge, and the summaries by which an edge and upstream compare their devices.
+
+use actors::device::{DeviceCredentials, DeviceState, TwinSection};
+use actors::edge::Presence;
+use actors::id::{DeviceId, GatewayId};
+use actors::time::Timestamp;
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What an edge reports about itself. Sent and stored as JSON, so fields can be added.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EdgeReport {
+    pub version: String,
+    pub devices: u64,
+    pub buffer_bytes: u64,
+    /// The backlog, in the order of [`actors::edge::EdgeQueue::ALL`].
+    pub queues: [super::RecordTotal; 4],
+    pub oldest_unsent_at: Option<Timestamp>,
+    pub uploaded: u64,
+    pub dropped: u64,
+    pub rejected: u64,
+    /// Whether `holdfast edge agent` has reported recently.
+    pub has_agent: bool,
+    pub problems: Vec<String>,
+}
+
+impl EdgeReport {
+    pub fn backlog(&self) -> super::RecordTotal {
+        let sum = |part: fn(&super::RecordTotal) -> u64| self.queues.iter().map(part).fold(0, u64::saturating_add);
+        super::RecordTotal {
+            records: sum(|it| it.records),
+            bytes: sum(|it| it.bytes),
+        }
+    }
+}
+
+/// Equal on both sides if the mirror is current. Part of the edge protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScopeEntry {
+    pub device: DeviceId,
+    /// See [`actors::edge::DeviceSnapshot`], also for `connection`.
+    pub digest: u64,
+    /// A digest of the status and the credentials.
+    pub access: u64,
+    pub connection: Option<u64>,
+}
+
+impl ScopeEntry {
+    /// `None` if the device is not registered.
+    pub fn of(device: &DeviceId, state: &DeviceState) -> Option<Self> {
+        let (registration, session) = (state.registration.as_ref()?, state.session.as_deref());
+        let credentials = match registration
+            .credentials
+            .as_deref()
+            .filter(|_| state.edge_identity().is_none())
+        {
+            Some(DeviceCredentials::Keys { primary, secondary }) => [primary.digest(), secondary.digest()].concat(),
+            other => codec::encode(&other),
+        };
+        let created_at = state
+            .mirror()
+            .map_or(registration.created_at, |mirror| mirror.created_at);
+        let access = digest_of(&(created_at, registration.status, credentials));
+        let (digest, connection) = match state.mirror() {
+            Some(mirror) => (mirror.digest, Presence::id_of(session)),
+            None => {
+                let versions = [TwinSection::Tags, TwinSection::Desired].map(|it| state.twin.section(it).version);
+                let queued: Vec<u64> = state.messages().queue.iter().map(|queued| queued.number).collect();
+                let request = state
+                    .edge
+                    .as_ref()
+                    .and_then(|edge| Some(edge.alarm_requests.last()?.number));
+                let session = session.filter(|it| it.connected && it.gateway == GatewayId::EDGE && it.via.is_some());
+                (
+                    digest_of(&(access, versions, queued, request)),
+                    session.map(|it| it.connect_id),
+                )
+            }
+        };
+        Some(Self {
+            device: device.clone(),
+            digest,
+            access,
+            connection,
+        })
+    }
+}
+
+/// Never 0.
+pub(crate) fn digest_of(value: &impl Serialize) -> u64 {
+    xxh3_64(&codec::encode(value)).max(1)
+}

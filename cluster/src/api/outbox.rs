@@ -1,0 +1,209 @@
+//! The positions and sizes of an edge's buffer, and the changes to them. Both are stored: append only.
+
+use actors::edge::EdgeQueue;
+use actors::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordTotal {
+    pub records: u64,
+    pub bytes: u64,
+}
+
+impl std::ops::AddAssign for RecordTotal {
+    fn add_assign(&mut self, other: Self) {
+        (self.records, self.bytes) = (self.records + other.records, self.bytes + other.bytes);
+    }
+}
+
+impl std::ops::SubAssign for RecordTotal {
+    fn sub_assign(&mut self, other: Self) {
+        (self.records, self.bytes) = (
+            self.records.saturating_sub(other.records),
+            self.bytes.saturating_sub(other.bytes),
+        );
+    }
+}
+
+/// The stored records of a queue with numbers in `from..to`. Dropped records leave gaps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueSpan {
+    pub queue: EdgeQueue,
+    pub from: u64,
+    pub to: u64,
+    pub total: RecordTotal,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueHead {
+    /// Records from here to `confirmed` are retained in case upstream loses them.
+    pub start: u64,
+    /// The first record to upload.
+    pub confirmed: u64,
+    pub end: u64,
+    pub retained: RecordTotal,
+    pub pending: RecordTotal,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutboxHeads {
+    /// In the order of [`EdgeQueue::ALL`].
+    pub queues: [QueueHead; 4],
+    /// Low-priority records below this number are dropped already, or may have been sent. The latter are never dropped,
+    /// so no record counts as both stored and dropped.
+    pub droppable_from: u64,
+    /// Counts of messages since the disk was new.
+    pub uploaded: u64,
+    pub dropped: u64,
+    pub rejected: u64,
+    /// See [`actors::edge::DeviceSync::era`].
+    pub era: u64,
+    /// Stored at intervals, so the last contact may be later.
+    pub contact_at: Option<Timestamp>,
+}
+
+/// A change is skipped if the state that it was derived from has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OutboxChange {
+    /// Upstream has processed these spans.
+    Confirm {
+        era: u64,
+        spans: Vec<QueueSpan>,
+        rejected: u64,
+    },
+    /// Protects low-priority records before they are sent. `dropped` is the count at which they were read.
+    Reserve {
+        to: u64,
+        dropped: u64,
+    },
+    Drop(QueueSpan),
+    /// Deletes confirmed records.
+    Release(QueueSpan),
+    /// A new era makes the retained records pending again.
+    Contact {
+        era: u64,
+        at: Timestamp,
+    },
+}
+
+impl OutboxHeads {
+    pub fn queue(&self, queue: EdgeQueue) -> &QueueHead {
+        &self.queues[queue as usize]
+    }
+
+    pub fn pending_bytes(&self) -> u64 {
+        self.queues.iter().map(|queue| queue.pending.bytes).sum()
+    }
+
+    /// The pending bytes that cannot be dropped.
+    pub fn guaranteed_bytes(&self) -> u64 {
+        self.pending_bytes() - self.queue(EdgeQueue::Low).pending.bytes
+    }
+
+    pub fn retained_bytes(&self) -> u64 {
+        self.queues.iter().map(|queue| queue.retained.bytes).sum()
+    }
+
+    /// Returns whether the change was applied.
+    pub fn apply(&mut self, change: &OutboxChange) -> bool {
+        match change {
+            OutboxChange::Confirm { era, spans, rejected }
+                if *era == self.era && spans.iter().all(|span| self.queue(span.queue).confirmed == span.from) =>
+            {
+                for span in spans {
+                    let head = &mut self.queues[span.queue as usize];
+                    head.confirmed = span.to;
+                    head.pending -= span.total;
+                    head.retained += span.total;
+                    self.uploaded += if span.queue == EdgeQueue::State {
+                        0
+                    } else {
+                        span.total.records
+                    };
+                }
+                self.rejected += rejected;
+            }
+            OutboxChange::Reserve { to, dropped } if *dropped == self.dropped => {
+                self.droppable_from = self.droppable_from.max(*to)
+            }
+            OutboxChange::Drop(span) if span.queue == EdgeQueue::Low && span.from == self.droppable_from => {
+                self.queues[span.queue as usize].pending -= span.total;
+                (self.droppable_from, self.dropped) = (span.to, self.dropped + span.total.records);
+            }
+            OutboxChange::Release(span)
+                if span.from == self.queue(span.queue).start && span.to <= self.queue(span.queue).confirmed =>
+            {
+                let head = &mut self.queues[span.queue as usize];
+                head.start = span.to;
+                head.retained -= span.total;
+            }
+            OutboxChange::Contact { era, at } => {
+                for head in self.queues.iter_mut().filter(|_| *era != self.era) {
+                    head.confirmed = head.start;
+                    head.pending += std::mem::take(&mut head.retained);
+                }
+                (self.era, self.contact_at) = (*era, Some(*at));
+            }
+            _ => return false,
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn low(from: u64, to: u64) -> QueueSpan {
+        QueueSpan {
+            queue: EdgeQueue::Low,
+            from,
+            to,
+            total: RecordTotal {
+                records: to - from,
+                bytes: to - from,
+            },
+        }
+    }
+
+    fn ten_pending() -> OutboxHeads {
+        let mut heads = OutboxHeads::default();
+        heads.queues[EdgeQueue::Low as usize] = QueueHead {
+            end: 10,
+            pending: low(0, 10).total,
+            ..QueueHead::default()
+        };
+        heads
+    }
+
+    #[test]
+    fn a_record_is_either_sent_or_dropped() {
+        let (reserve, drop) = (
+            OutboxChange::Reserve { to: 4, dropped: 0 },
+            OutboxChange::Drop(low(0, 6)),
+        );
+        for [first, second] in [[&reserve, &drop], [&drop, &reserve]] {
+            let mut heads = ten_pending();
+            assert!(heads.apply(first));
+            assert!(!heads.apply(second), "{second:?} after {first:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_era_resends_retained_records_and_voids_older_changes() {
+        let confirm = OutboxChange::Confirm {
+            era: 0,
+            spans: vec![low(0, 4)],
+            rejected: 0,
+        };
+        let mut heads = ten_pending();
+        assert!(heads.apply(&confirm) && !heads.apply(&confirm));
+        assert_eq!((heads.pending_bytes(), heads.retained_bytes()), (6, 4));
+        assert!(heads.apply(&OutboxChange::Contact {
+            era: 1,
+            at: Timestamp(1)
+        }));
+        assert!(!heads.apply(&confirm) && !heads.apply(&OutboxChange::Release(low(0, 4))));
+        assert_eq!(heads.queues, ten_pending().queues);
+    }
+}

@@ -1,0 +1,107 @@
+//! On an edge: assigns messages to the queues of the buffer, and withholds acknowledgements when it is full.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use actors::device::{Command, TelemetryMessage};
+use actors::edge::{EdgeQueue, OutboundPolicy};
+use actors::expr::Expr;
+use actors::id::DeviceId;
+
+use crate::api::OutboxHeads;
+use crate::message_fields::MessageFields;
+
+pub const BUFFER_FULL: &str = "the edge's buffer is full; restore the uplink or raise edge.buffer_bytes";
+pub const OFFLINE_TOO_LONG: &str = "the edge has been offline for longer than edge.offline_max; restore the uplink";
+
+/// The reloadable part of the `[edge]` section.
+#[derive(Clone, Debug, PartialEq)]
+pub struct EdgeLimits {
+    pub buffer_bytes: u64,
+    /// Limit of the uploaded bytes per second; 0 means none.
+    pub rate_bytes: u64,
+    pub offline_max: Duration,
+    /// The first of these that matches a message decides. `local` messages are not uploaded.
+    pub high: Option<Expr>,
+    pub local: Option<Expr>,
+    pub low: Option<Expr>,
+}
+
+impl EdgeLimits {
+    /// The last sixteenth of the buffer is reserved for state and high priority.
+    pub fn is_full(&self, heads: &OutboxHeads) -> bool {
+        heads.guaranteed_bytes() >= self.buffer_bytes / 16 * 15
+    }
+}
+
+#[derive(Debug)]
+pub struct EdgeAdmission {
+    /// The edge's device id.
+    pub name: DeviceId,
+    limits: RwLock<Arc<EdgeLimits>>,
+    /// Set by the uplink service, like `is_expired`.
+    pub(crate) is_full: AtomicBool,
+    pub(crate) is_expired: AtomicBool,
+}
+
+impl EdgeAdmission {
+    pub fn new(name: DeviceId, limits: EdgeLimits) -> Self {
+        Self {
+            name,
+            limits: RwLock::new(Arc::new(limits)),
+            is_full: AtomicBool::default(),
+            is_expired: AtomicBool::default(),
+        }
+    }
+
+    pub fn limits(&self) -> Arc<EdgeLimits> {
+        self.limits.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_limits(&self, limits: EdgeLimits) {
+        *self.limits.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(limits);
+    }
+
+    /// The reason why the command must wait, if it must.
+    pub(crate) fn rejection(&self, device: &DeviceId, command: &Command, heads: &OutboxHeads) -> Option<&'static str> {
+        let limits = self.limits();
+        let has_room = |queue| match queue {
+            EdgeQueue::State | EdgeQueue::High => heads.guaranteed_bytes() < limits.buffer_bytes,
+            EdgeQueue::Normal => !limits.is_full(heads),
+            EdgeQueue::Low => heads.pending_bytes() < limits.buffer_bytes,
+        };
+        let fits =
+            |message| EdgeQueue::ALL.into_iter().all(has_room) || self.queue_of(device, message).is_none_or(has_room);
+        let is_admitted = match command.without_audit() {
+            Command::RecordTelemetry { telemetry, .. } => fits(telemetry),
+            Command::RecordBatch { telemetry, .. } => telemetry.iter().all(fits),
+            Command::UpdateTwin { .. } => has_room(EdgeQueue::State),
+            Command::OpenSession(open) => open.will.is_none() || has_room(EdgeQueue::State),
+            _ => return None,
+        };
+        self.is_expired
+            .load(Relaxed)
+            .then_some(OFFLINE_TOO_LONG)
+            .or((!is_admitted).then_some(BUFFER_FULL))
+    }
+}
+
+impl OutboundPolicy for EdgeAdmission {
+    fn queue_of(&self, device: &DeviceId, message: &TelemetryMessage) -> Option<EdgeQueue> {
+        let (limits, fields) = (self.limits(), MessageFields::new(device.as_str(), message));
+        let choices = [
+            (&limits.high, Some(EdgeQueue::High)),
+            (&limits.local, None),
+            (&limits.low, Some(EdgeQueue::Low)),
+        ];
+        let chosen = choices
+            .into_iter()
+            .find(|(condition, _)| condition.is_some() && fields.satisfy(condition));
+        chosen.map_or(Some(EdgeQueue::Normal), |(_, queue)| queue)
+    }
+
+    fn records_presence(&self) -> bool {
+        !self.is_full.load(Relaxed)
+    }
+}

@@ -1,0 +1,47 @@
+//! Client methods for edge nodes.
+
+use reqwest::Method;
+
+use super::{escape, ApiClient, ApiResponse, ClientError};
+use crate::edges::{
+    CreateEdgeBody, DesiredModulesView, EdgeConflictList, EdgeList, EdgeRevocationView, EdgeTokenView, EdgeView,
+    ModuleReportBody,
+};
+
+const PATH: &str = "/api/v1/edges";
+
+type Response<T> = Result<ApiResponse<T>, ClientError>;
+
+fn path(name: &str, rest: &str) -> String {
+    format!("{PATH}/{}{rest}", escape(name))
+}
+
+impl ApiClient {
+    pub async fn create_edge(&self, body: &CreateEdgeBody) -> Response<EdgeTokenView> {
+        self.send_as(Method::POST, PATH, Some(body)).await
+    }
+
+    pub async fn list_edges(&self) -> Response<EdgeList> {
+        self.get_as(PATH).await
+    }
+
+    pub async fn edge(&self, name: &str) -> Response<EdgeView> {
+        self.get_as(&path(name, "")).await
+    }
+
+    pub async fn edge_conflicts(&self, name: &str) -> Response<EdgeConflictList> {
+        self.get_as(&path(name, "/conflicts")).await
+    }
+
+    pub async fn revoke_edge(&self, name: &str) -> Response<EdgeRevocationView> {
+        self.send_as(Method::POST, &path(name, "/revoke"), None::<&()>).await
+    }
+
+    pub async fn delete_edge(&self, name: &str) -> Response<()> {
+        self.send_as(Method::DELETE, &path(name, ""), None::<&()>).await
+    }
+
+    pub async fn report_modules(&self, body: &ModuleReportBody) -> Response<DesiredModulesView> {
+        self.send_as(Method::PUT, "/api/v1/node/modules", Some(body)).await
+    }
+}

@@ -1,0 +1,141 @@
+//! Edge nodes: their enrollment, status, conflicts and modules.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateEdgeBody {
+    /// 1 to 64 letters, digits and -._; it is also the id of the device that represents the edge.
+    pub name: String,
+    /// Issue a token although the edge is enrolled. Its key stays valid until the token is used.
+    #[serde(default)]
+    pub replace: bool,
+    /// Let its devices also connect upstream. Default: false, or the setting of the existing edge.
+    #[serde(default)]
+    pub allow_direct: Option<bool>,
+    /// Lifetime of the token, 1 to 7776000 seconds. Default 604800 (7 days).
+    #[serde(default)]
+    pub ttl_secs: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeTokenView {
+    pub name: String,
+    /// For `holdfast edge init`; valid once.
+    pub token: String,
+    pub expires_at: String,
+}
+
+/// Upstream, the figures are those of the last contact.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct EdgeView {
+    pub name: String,
+    /// `pending` (not enrolled), `connected`, `disconnected` or `revoked`. The edge itself reports `denied` instead of
+    /// `revoked`, with the reason among its problems.
+    pub state: String,
+    pub connected: bool,
+    pub last_contact: Option<String>,
+    /// Null on the edge.
+    pub allow_direct: Option<bool>,
+    pub version: Option<String>,
+    /// Devices that the edge has.
+    pub devices: u64,
+    /// Null until the edge has connected.
+    pub backlog: Option<EdgeBacklogView>,
+    /// Messages that upstream has confirmed, including rejected and resent ones.
+    pub uploaded: u64,
+    /// Low-priority messages that were dropped from a full buffer.
+    pub dropped: u64,
+    /// Messages and reports that upstream did not accept, for example from a deleted device.
+    pub rejected: u64,
+    pub modules: Vec<EdgeModuleView>,
+    pub problems: Vec<String>,
+    /// The number of conflicts. Only upstream, in the response for one edge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeBacklogView {
+    /// Messages and state changes that upstream has not confirmed.
+    pub messages: u64,
+    pub bytes: u64,
+    /// `edge.buffer_bytes`.
+    pub limit_bytes: u64,
+    pub oldest_unsent_at: Option<String>,
+    /// `messages` for `state`, `high`, `normal` and `low`.
+    pub by_priority: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EdgeModuleStatus {
+    /// `pending`, `starting`, `running`, `backoff`, `rolled-back`, `rejected` or `unknown`.
+    pub state: String,
+    /// The artifact that runs.
+    pub sha256: Option<String>,
+    pub restarts: u64,
+    pub error: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeModuleView {
+    pub name: String,
+    pub healthy: bool,
+    #[serde(flatten)]
+    pub status: EdgeModuleStatus,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeList {
+    /// Whether this node is an edge. It is then the only item.
+    pub is_edge: bool,
+    pub items: Vec<EdgeView>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeRevocationView {
+    pub name: String,
+    /// The devices whose symmetric keys the edge may have.
+    pub keys_to_rotate: Vec<String>,
+}
+
+/// A value that a rule wrote on the edge, and that upstream did not apply.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeConflictView {
+    pub device: String,
+    /// Such as `desired.valve`.
+    pub path: String,
+    /// When the rule wrote it.
+    pub at: String,
+    pub edge_value: Value,
+    /// The value that was kept.
+    pub upstream_value: Value,
+    pub reason: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeConflictList {
+    pub total: u64,
+    /// The newest 1,000, newest first.
+    pub items: Vec<EdgeConflictView>,
+}
+
+/// The agent's report, which becomes the reported properties of the edge.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ModuleReportBody {
+    /// The specification of each healthy module. It completes the job that wrote it.
+    pub modules: BTreeMap<String, Value>,
+    pub module_status: BTreeMap<String, EdgeModuleStatus>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DesiredModulesView {
+    /// `desired.modules` of the edge.
+    #[serde(default)]
+    pub modules: BTreeMap<String, Value>,
+}

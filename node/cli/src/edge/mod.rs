@@ -1,0 +1,151 @@
+//! `holdfast edge …`: manages edges upstream, and sets one up on site.
+
+mod files;
+mod init;
+mod modules;
+mod report;
+
+use std::time::Duration;
+
+use actors::wire::duration;
+use clap::{Args, Subcommand};
+use node_api::client::{ApiClient, ApiResponse};
+use node_api::edges::CreateEdgeBody;
+
+pub use init::uplink_route;
+
+use crate::device::{client, ClusterTarget};
+use crate::failure::{CliError, Exit};
+use crate::output::{self, OutputMode};
+use crate::value_parsers;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum EdgeCliCommand {
+    /// Upstream: create an edge and print its one-time token
+    #[command(after_help = "Example:\n  holdfast edge create plant-7 --dir /tmp/hf > token")]
+    Create {
+        #[command(flatten)]
+        edge: NamedEdge,
+        /// Issue a token for an edge that is enrolled, to replace its hardware or its key
+        #[arg(long)]
+        replace: bool,
+        /// Let its devices also connect upstream [default: false, or the setting of the existing edge]
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        allow_direct: Option<bool>,
+        /// Lifetime of the token, at most 90d
+        #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration::parse)]
+        ttl: Duration,
+    },
+    /// On site: enroll with the token and write the edge's directory
+    #[command(
+        after_help = "Example:\n  holdfast edge init --upstream https://eu.example.com:8443 --token-file token --dir /tmp/plant-7"
+    )]
+    Init(init::EdgeInitArgs),
+    /// List the edges with their connection, backlog and modules
+    #[command(after_help = "Example:\n  holdfast edge list --dir /tmp/hf")]
+    List(ClusterTarget),
+    /// Show one edge, upstream or on site
+    #[command(
+        visible_alias = "show",
+        after_help = "Example:\n  holdfast edge status plant-7 --dir /tmp/hf"
+    )]
+    Status {
+        /// Name of the edge; optional if there is only one
+        #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
+        name: Option<String>,
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
+    /// List the twin values of local rules that upstream did not apply
+    #[command(after_help = "Example:\n  holdfast edge conflicts plant-7 --dir /tmp/hf")]
+    Conflicts(NamedEdge),
+    /// Disconnect an edge, and list the device keys to rotate
+    #[command(after_help = "Example:\n  holdfast edge revoke plant-7 --dir /tmp/hf")]
+    Revoke(NamedEdge),
+    /// Delete a revoked edge that has no devices
+    #[command(after_help = "Example:\n  holdfast edge delete plant-7 --dir /tmp/hf")]
+    Delete(NamedEdge),
+    /// Sign a program, and print its entry for desired.modules
+    #[command(after_help = "Example:\n  holdfast edge sign examples/edge_aggregate.py --key signing.pem")]
+    Sign(modules::SignArgs),
+    /// On site: run the edge's modules
+    #[command(after_help = "Example:\n  holdfast edge agent --dir /tmp/plant-7")]
+    Agent(modules::ModuleAgentArgs),
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct NamedEdge {
+    /// Name of the edge: 1 to 64 letters, digits and -._
+    #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
+    name: String,
+    #[command(flatten)]
+    target: ClusterTarget,
+}
+
+/// # Errors
+/// Returns the failure with its exit code.
+pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliError> {
+    match command {
+        EdgeCliCommand::Create {
+            edge: NamedEdge { name, target },
+            replace,
+            allow_direct,
+            ttl,
+        } => {
+            let body = CreateEdgeBody {
+                name,
+                replace,
+                allow_direct,
+                ttl_secs: Some(ttl.as_secs()),
+            };
+            print(client(&target)?.create_edge(&body).await?, mode, report::token);
+        }
+        EdgeCliCommand::Init(args) => init::run(args, mode).await?,
+        EdgeCliCommand::List(target) => print(client(&target)?.list_edges().await?, mode, report::list),
+        EdgeCliCommand::Status { name, target } => {
+            let client = client(&target)?;
+            let name = match name {
+                Some(name) => name,
+                None => only_edge(&client).await?,
+            };
+            print(client.edge(&name).await?, mode, report::status);
+        }
+        EdgeCliCommand::Conflicts(edge) => print(
+            client(&edge.target)?.edge_conflicts(&edge.name).await?,
+            mode,
+            report::conflicts,
+        ),
+        EdgeCliCommand::Revoke(edge) => print(
+            client(&edge.target)?.revoke_edge(&edge.name).await?,
+            mode,
+            report::revocation,
+        ),
+        EdgeCliCommand::Delete(NamedEdge { name, target }) => {
+            client(&target)?.delete_edge(&name).await?;
+            match mode {
+                OutputMode::Json => output::json(&serde_json::json!({ "deleted": name })),
+                OutputMode::Table => output::line(&format!("deleted edge {name}")),
+            }
+        }
+        EdgeCliCommand::Sign(args) => modules::sign(&args)?,
+        EdgeCliCommand::Agent(args) => modules::agent(args).await?,
+    }
+    Ok(())
+}
+
+fn print<T>(response: ApiResponse<T>, mode: OutputMode, as_text: fn(&T)) {
+    match mode {
+        OutputMode::Json => output::json(&response.raw),
+        OutputMode::Table => as_text(&response.body),
+    }
+}
+
+async fn only_edge(client: &ApiClient) -> Result<String, CliError> {
+    match &client.list_edges().await?.body.items[..] {
+        [only] => Ok(only.name.clone()),
+        all => Err(
+            CliError::new(Exit::Usage, format!("the tenant has {} edges", all.len()))
+                .advise("name one of those that `holdfast edge list` shows"),
+        ),
+    }
+}

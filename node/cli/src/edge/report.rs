@@ -1,0 +1,164 @@
+//! The text output of `holdfast edge`.
+
+use node_api::edges::{EdgeConflictList, EdgeList, EdgeRevocationView, EdgeTokenView, EdgeView};
+
+use crate::output;
+
+pub fn token(created: &EdgeTokenView) {
+    output::line(&created.token);
+    output::warn(&format!(
+        "the token of edge {} is secret, and valid once until {}; on site, run `holdfast edge init --upstream URL --token-file FILE --dir DIR`",
+        created.name, created.expires_at
+    ));
+}
+
+pub fn list(edges: &EdgeList) {
+    if edges.items.is_empty() {
+        return output::line("no edges; create one with `holdfast edge create NAME`");
+    }
+    let rows = edges.items.iter().map(|edge| {
+        let (backlog, healthy) = (
+            edge.backlog.as_ref(),
+            edge.modules.iter().filter(|module| module.healthy).count(),
+        );
+        vec![
+            edge.name.clone(),
+            edge.state.clone(),
+            or_dash(edge.last_contact.as_ref()),
+            edge.devices.to_string(),
+            or_dash(backlog.map(|it| format!("{}{}", it.messages, staleness(edge)))),
+            or_dash(backlog.and_then(|it| it.oldest_unsent_at.as_ref())),
+            edge.dropped.to_string(),
+            or_dash((!edge.modules.is_empty()).then(|| format!("{healthy}/{} healthy", edge.modules.len()))),
+            edge.problems.len().to_string(),
+        ]
+    });
+    output::table(
+        &[
+            "edge",
+            "state",
+            "last contact",
+            "devices",
+            "backlog",
+            "oldest unsent",
+            "dropped",
+            "modules",
+            "problems",
+        ],
+        rows.collect(),
+    );
+}
+
+pub fn status(edge: &EdgeView) {
+    let field = |name: &str, value: String| output::line(&format!("{name:<15}{value}"));
+    field("edge", edge.name.clone());
+    field("state", edge.state.clone());
+    field("last contact", or_dash(edge.last_contact.as_ref()));
+    if let Some(backlog) = &edge.backlog {
+        let queues = ["state", "high", "normal", "low"]
+            .map(|name| format!("{name} {}", backlog.by_priority.get(name).unwrap_or(&0)));
+        let percent = 100.0 * backlog.bytes as f64 / backlog.limit_bytes.max(1) as f64;
+        field("version", or_dash(edge.version.as_ref()));
+        field("devices", edge.devices.to_string());
+        field(
+            "backlog",
+            format!(
+                "{} messages{}: {}",
+                backlog.messages,
+                staleness(edge),
+                queues.join(", ")
+            ),
+        );
+        field(
+            "buffer",
+            format!("{percent:.1} % of {}", node_config::bytes::show(backlog.limit_bytes)),
+        );
+        field("oldest unsent", or_dash(backlog.oldest_unsent_at.as_ref()));
+        field(
+            "messages",
+            format!(
+                "{} uploaded, {} dropped, {} rejected upstream",
+                edge.uploaded, edge.dropped, edge.rejected
+            ),
+        );
+    }
+    if edge.allow_direct == Some(true) {
+        field("allow direct", "its devices may also connect upstream".to_owned());
+    }
+    if let Some(count @ 1..) = edge.conflicts {
+        field(
+            "conflicts",
+            format!("{count}; see `holdfast edge conflicts {}`", edge.name),
+        );
+    }
+    edge.problems
+        .iter()
+        .for_each(|problem| field("problem", problem.clone()));
+    let rows = edge.modules.iter().map(|module| {
+        let (status, digest) = (
+            &module.status,
+            module.status.sha256.as_ref().map(|digest| format!("{digest:.12}")),
+        );
+        vec![
+            module.name.clone(),
+            status.state.clone(),
+            or_dash(digest),
+            status.restarts.to_string(),
+            or_dash(status.error.as_ref()),
+        ]
+    });
+    if !edge.modules.is_empty() {
+        output::wrapped_table(&["module", "state", "artifact", "restarts", "error"], rows.collect());
+    }
+}
+
+pub fn conflicts(list: &EdgeConflictList) {
+    if list.items.is_empty() {
+        return output::line("no conflicts");
+    }
+    let rows = list.items.iter().cloned().map(|it| {
+        vec![
+            it.at,
+            it.device,
+            it.path,
+            it.edge_value.to_string(),
+            it.upstream_value.to_string(),
+            it.reason,
+        ]
+    });
+    output::wrapped_table(
+        &["time", "device", "path", "edge wrote", "upstream kept", "reason"],
+        rows.collect(),
+    );
+    if list.total > list.items.len() as u64 {
+        output::warn(&format!(
+            "these are the newest {} of {} conflicts",
+            list.items.len(),
+            list.total
+        ));
+    }
+}
+
+pub fn revocation(revoked: &EdgeRevocationView) {
+    output::line(&match revoked.keys_to_rotate.len() {
+        0 => format!("edge {} is revoked; it has no device keys to rotate", revoked.name),
+        count => format!(
+            "edge {} is revoked; rotate the keys of these {count} devices with `holdfast device keys ID --generate`:",
+            revoked.name
+        ),
+    });
+    revoked.keys_to_rotate.iter().for_each(|device| output::line(device));
+}
+
+/// Upstream does not know the backlog of a disconnected edge.
+fn staleness(edge: &EdgeView) -> &'static str {
+    if edge.connected || edge.allow_direct.is_none() {
+        ""
+    } else {
+        " at last contact"
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

@@ -1,0 +1,72 @@
+//! The API of a node that is an edge: the endpoint of the module agent, and the routes that only upstream accepts.
+
+use actix_web::dev::ServiceRequest;
+use actix_web::{web, HttpResponse};
+use actors::device::TwinSection;
+use node_api::edges::{DesiredModulesView, ModuleReportBody};
+
+use crate::body::{HttpRequestBody, JSON};
+use crate::context::{HttpAppState, HttpRequestContext};
+use crate::problem::{HttpProblem, ProblemKind};
+
+/// Routes that change what upstream owns, or that need more than one node or tenant. Device actors reject the others.
+const UPSTREAM_ROUTES: [&str; 13] = [
+    "/api/v1/rules/{name}",
+    "/api/v1/tables/{name}",
+    "/api/v1/jobs",
+    "/api/v1/configurations/{id}",
+    "/api/v1/enrollments/{id}",
+    "/api/v1/artifacts",
+    "/api/v1/tenants",
+    "/api/v1/stamps",
+    "/api/v1/stamps/invitations",
+    "/api/v1/cluster/nodes",
+    "/api/v1/cluster/tokens",
+    "/jobs/v2/{id}",
+    "/configurations/{id}",
+];
+
+pub fn managed_upstream() -> HttpProblem {
+    HttpProblem::new(
+        ProblemKind::ClusterConflict,
+        "this node is an edge; send the request to its upstream cluster",
+    )
+}
+
+/// # Errors
+/// 409 if this node is an edge, and the request must go upstream.
+pub fn check_route(request: &ServiceRequest) -> Result<(), HttpProblem> {
+    let services = request
+        .app_data::<web::Data<HttpAppState>>()
+        .and_then(|app| app.config.data_services.as_ref());
+    let is_local_write = services.is_some_and(|it| it.edges.uplink.is_some()) && !request.method().is_safe();
+    match is_local_write
+        && request
+            .match_pattern()
+            .is_some_and(|route| UPSTREAM_ROUTES.contains(&route.as_str()))
+    {
+        true => Err(managed_upstream()),
+        false => Ok(()),
+    }
+}
+
+#[utoipa::path(put, path = "/api/v1/node/modules", tag = "edges", operation_id = "reportModules",
+    request_body = ModuleReportBody,
+    responses((status = 200, description = "The modules that the agent is to run", body = DesiredModulesView),
+              (status = 409, description = "This node is not an edge, or desired.modules is not an object")))]
+pub async fn report_modules(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
+    let conflict = |detail| HttpProblem::new(ProblemKind::ClusterConflict, detail);
+    let uplink = context
+        .data_services()?
+        .edges
+        .uplink
+        .as_ref()
+        .ok_or_else(|| conflict("this node is not an edge"))?;
+    let report: ModuleReportBody = body.object(&[JSON])?;
+    let state = uplink.report_modules(serde_json::json!(report).to_string()).await?;
+    let desired = serde_json::from_str::<DesiredModulesView>(
+        state.twin.section(TwinSection::Desired).json.as_deref().unwrap_or("{}"),
+    );
+    Ok(HttpResponse::Ok()
+        .json(desired.map_err(|_| conflict("desired.modules must be an object with one member per module"))?))
+}

@@ -1,0 +1,114 @@
+//! Converts the status of an edge to its API form. Text from an edge is not trusted, and may reach a terminal.
+
+use actors::device::DeviceState;
+use actors::edge::{EdgeQueue, TwinConflict};
+use actors::id::DeviceId;
+use cluster::api::EdgeReport;
+use cluster::services::edge::protocol::EdgeError;
+use cluster::services::edge::{module_health, EdgeStatus, UplinkStatus};
+use node_api::edges::{EdgeBacklogView, EdgeConflictView, EdgeModuleStatus, EdgeModuleView, EdgeView};
+use node_base::rfc3339;
+
+pub fn of_edge(status: EdgeStatus) -> EdgeView {
+    let identity = status.state.edge_identity();
+    let state = match identity.filter(|it| it.revoked_at.is_none()) {
+        None => "revoked",
+        Some(identity) if identity.public_key.is_empty() => "pending",
+        Some(_) if status.link.as_ref().is_some_and(|link| link.is_connected) => "connected",
+        Some(_) => "disconnected",
+    };
+    let last_contact = status
+        .link
+        .map(|link| link.last_contact)
+        .max(identity.and_then(|it| it.last_contact));
+    let has_agent = state == "connected" && status.report.as_ref().is_some_and(|report| report.has_agent);
+    EdgeView {
+        name: status.name.to_string(),
+        state: state.to_owned(),
+        connected: state == "connected",
+        last_contact: last_contact.map(rfc3339::text),
+        allow_direct: Some(status.options.allow_direct),
+        modules: modules(&status.state, has_agent),
+        ..status.report.map(of_report).unwrap_or_default()
+    }
+}
+
+pub fn of_uplink(mut status: UplinkStatus) -> EdgeView {
+    let state = match &status.error {
+        Some(EdgeError::Denied(_) | EdgeError::NotFound(_)) => "denied",
+        _ if status.is_connected => "connected",
+        _ => "disconnected",
+    };
+    status
+        .report
+        .problems
+        .extend(status.error.map(|error| format!("the uplink failed: {error}")));
+    EdgeView {
+        name: status.name.to_string(),
+        state: state.to_owned(),
+        connected: status.is_connected,
+        last_contact: status.last_contact.map(rfc3339::text),
+        modules: modules(&status.state, status.report.has_agent),
+        ..of_report(status.report)
+    }
+}
+
+pub fn of_conflict((device, conflict): (&DeviceId, &TwinConflict)) -> EdgeConflictView {
+    let reason = if conflict.has_rule {
+        "changed or managed upstream"
+    } else {
+        "no edge rule has this action"
+    };
+    EdgeConflictView {
+        device: device.to_string(),
+        path: format!("{}.{}", conflict.section.name(), conflict.path.join(".")),
+        at: rfc3339::text(conflict.at),
+        edge_value: serde_json::from_str(&conflict.edge_value).unwrap_or_default(),
+        upstream_value: serde_json::from_str(&conflict.upstream_value).unwrap_or_default(),
+        reason: reason.to_owned(),
+    }
+}
+
+fn of_report(report: EdgeReport) -> EdgeView {
+    let queues = EdgeQueue::ALL.into_iter().zip(report.queues);
+    EdgeView {
+        backlog: Some(EdgeBacklogView {
+            messages: report.backlog().records,
+            bytes: report.backlog().bytes,
+            limit_bytes: report.buffer_bytes,
+            oldest_unsent_at: report
+                .oldest_unsent_at
+                .map(|at| rfc3339::text(at.min(node_base::clock::now()))),
+            by_priority: queues
+                .map(|(queue, total)| (queue.name().to_owned(), total.records))
+                .collect(),
+        }),
+        version: Some(printable(report.version)),
+        devices: report.devices,
+        uploaded: report.uploaded,
+        dropped: report.dropped,
+        rejected: report.rejected,
+        problems: report.problems.into_iter().map(printable).collect(),
+        ..EdgeView::default()
+    }
+}
+
+fn modules(edge: &DeviceState, has_agent: bool) -> Vec<EdgeModuleView> {
+    let views = module_health(edge, has_agent)
+        .into_iter()
+        .map(|(name, health)| EdgeModuleView {
+            name,
+            healthy: health.is_healthy(),
+            status: EdgeModuleStatus {
+                state: printable(health.state),
+                sha256: health.sha256.map(printable),
+                restarts: health.restarts,
+                error: health.error.map(printable),
+            },
+        });
+    views.collect()
+}
+
+fn printable(text: String) -> String {
+    text.replace(char::is_control, " ")
+}

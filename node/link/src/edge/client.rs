@@ -1,0 +1,105 @@
+//! The edge's side of the uplink: one connection for polls, and up to three for uploads and downloads.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster::services::edge::UplinkTransport;
+use futures::future::BoxFuture;
+use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
+use rustls::pki_types::CertificateDer;
+
+use super::{EdgeAccess, PING_INTERVAL, SILENCE_MAX};
+use crate::connection::{Connection, Dialer};
+use crate::tls::{self, LinkKey};
+use crate::tunnel::{ProxyChoice, TunnelOptions};
+use crate::HttpProxy;
+
+const BULK_CONNECTIONS_MAX: usize = 3;
+const CONTROL_SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// How an edge reaches upstream.
+#[derive(Clone)]
+pub struct UplinkRoute {
+    pub urls: Vec<String>,
+    /// With the edge's private key as its secret.
+    pub access: EdgeAccess,
+    /// `None` follows the environment.
+    pub proxy: Option<HttpProxy>,
+    /// If there are any, the HTTPS certificate is verified too.
+    pub roots: Vec<CertificateDer<'static>>,
+}
+
+#[derive(Default)]
+struct UplinkPool {
+    connections: Vec<Connection>,
+    /// Selects the URL that a new connection tries first.
+    failures: usize,
+}
+
+pub struct UplinkClient {
+    route: Box<dyn Fn() -> Result<UplinkRoute, String> + Send + Sync>,
+    /// By `is_bulk`.
+    pools: [Mutex<UplinkPool>; 2],
+}
+
+impl UplinkClient {
+    /// `route` is called for each new connection, so a new key or URL needs no restart.
+    pub fn new(route: impl Fn() -> Result<UplinkRoute, String> + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            route: Box::new(route),
+            pools: Default::default(),
+        })
+    }
+
+    fn pool(&self, is_bulk: bool) -> MutexGuard<'_, UplinkPool> {
+        self.pools[usize::from(is_bulk)]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn connection(&self, is_bulk: bool) -> Result<Connection, String> {
+        let mut pool = self.pool(is_bulk);
+        if let Some(open) =
+            Connection::least_loaded(&mut pool.connections, if is_bulk { BULK_CONNECTIONS_MAX } else { 1 })
+        {
+            return Ok(open);
+        }
+        let UplinkRoute {
+            urls,
+            access,
+            proxy,
+            roots,
+        } = (self.route)()?;
+        let name = utf8_percent_encode(access.edge.device.as_str(), NON_ALPHANUMERIC);
+        let dialer = Dialer {
+            config: LinkKey::from_seed(&access.secret).client_config(access.upstream_key),
+            wrong_key: super::WRONG_KEY,
+            tunnel: TunnelOptions {
+                query: format!("edge={name}&tenant={}&bulk={is_bulk}", access.edge.tenant.0),
+                url_key: "edge.upstream",
+                https: tls::outer_config(roots),
+                proxy: proxy.map_or(ProxyChoice::Environment, ProxyChoice::Fixed),
+                ping_interval: PING_INTERVAL,
+                silence_max: if is_bulk { SILENCE_MAX } else { CONTROL_SILENCE_MAX },
+            },
+        };
+        let connection = Connection::open((urls, pool.failures), dialer, &tokio::runtime::Handle::current());
+        pool.connections.push(connection.clone());
+        Ok(connection)
+    }
+}
+
+impl UplinkTransport for UplinkClient {
+    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, String>> {
+        let connection = self.connection(is_bulk);
+        Box::pin(async move { connection?.send(request).await })
+    }
+
+    fn reconnect(&self, is_bulk: bool) {
+        let mut pool = self.pool(is_bulk);
+        // A connection closes when its last call has ended.
+        pool.connections.clear();
+        pool.failures = pool.failures.wrapping_add(1);
+    }
+}

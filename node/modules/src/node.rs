@@ -1,0 +1,104 @@
+//! The agent's requests to the edge's node.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use actors::id::ImageId;
+use node_api::artifacts::LinkBody;
+use node_api::client::ApiClient;
+use node_api::edges::ModuleReportBody;
+use node_api::tokens::NewApiToken;
+use serde_json::Value;
+use tokio::io::AsyncWriteExt as _;
+
+use crate::AgentSettings;
+
+/// The longest that the node allows.
+pub const TOKEN_LIFETIME: Duration = Duration::from_secs(366 * 86_400);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct LocalNode {
+    pub settings: AgentSettings,
+    api: ApiClient,
+    downloads: reqwest::Client,
+}
+
+impl LocalNode {
+    pub fn new(settings: AgentSettings) -> Result<Self, String> {
+        let api = ApiClient::new(vec![format!("http://{}", settings.http)], &settings.token).map_err(text)?;
+        Ok(Self {
+            settings,
+            api,
+            downloads: reqwest::Client::builder()
+                .no_proxy()
+                .read_timeout(READ_TIMEOUT)
+                .build()
+                .map_err(text)?,
+        })
+    }
+
+    /// Returns the desired modules.
+    pub async fn report(&self, report: &ModuleReportBody) -> Result<BTreeMap<String, Value>, String> {
+        Ok(self.api.report_modules(report).await.map_err(text)?.body.modules)
+    }
+
+    /// Revokes the module's earlier tokens. Without permissions it gets no new one, which would be unrestricted.
+    pub async fn replace_token(&self, module: &str, permissions: &[String]) -> Result<Option<String>, String> {
+        let name = format!("module {module}");
+        for old in self
+            .api
+            .list_api_tokens()
+            .await
+            .map_err(text)?
+            .body
+            .items
+            .iter()
+            .filter(|token| token.name == name)
+        {
+            self.api.revoke_api_token(&old.id).await.map_err(text)?;
+        }
+        if permissions.is_empty() {
+            return Ok(None);
+        }
+        let new = NewApiToken {
+            name,
+            role: "developer".to_owned(),
+            scopes: permissions.to_vec(),
+            ttl_secs: Some(TOKEN_LIFETIME.as_secs()),
+        };
+        Ok(self.api.create_api_token(&new).await.map_err(text)?.body.token)
+    }
+
+    /// Copies an artifact from the node's cache.
+    pub async fn download(&self, id: ImageId, to: &Path) -> Result<(), String> {
+        let missing = || {
+            "the artifact has not reached the edge yet; check that `holdfast artifact list` shows it upstream"
+                .to_owned()
+        };
+        let link = self
+            .api
+            .create_artifact_link(&id.to_string(), &LinkBody { ttl_secs: None })
+            .await
+            .map_err(|_| missing())?;
+        // The link has the address that devices use.
+        let (_, path) = link.body.url.rsplit_once("/artifacts/").ok_or_else(missing)?;
+        let response = self
+            .downloads
+            .get(format!("http://{}/artifacts/{path}", self.settings.http))
+            .send()
+            .await;
+        let mut response = response
+            .and_then(reqwest::Response::error_for_status)
+            .map_err(|_| missing())?;
+        let mut file = tokio::fs::File::create(to).await.map_err(text)?;
+        while let Some(chunk) = response.chunk().await.map_err(|error| text(error.without_url()))? {
+            file.write_all(&chunk).await.map_err(text)?;
+        }
+        file.sync_all().await.map_err(text)
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}

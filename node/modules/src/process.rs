@@ -1,0 +1,210 @@
+//! The process group of a running module: its user, memory limit, heartbeat and log.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant, SystemTime};
+
+use nix::sys::signal::{killpg, Signal};
+use nix::unistd::Pid;
+use rustix::process::{prlimit, Resource, Rlimit};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe::Receiver;
+use tokio::process::{Child, Command};
+use tokio::task::JoinHandle;
+
+use crate::spec::ModuleSpec;
+use crate::store::{private_file, ModuleStore};
+use crate::AgentSettings;
+
+/// Size of each of the two log files.
+const LOG_BYTES_MAX: u64 = 1 << 20;
+/// The pause after each read of the output, which limits a module to about 3 MiB of it per second.
+const LOG_PAUSE: Duration = Duration::from_millis(20);
+const STOP_GRACE: Duration = Duration::from_secs(5);
+/// Runtimes map much more than they use, so the kernel's limit is only a backstop between two samples.
+const MAPPED_EXTRA_BYTES: u64 = 1 << 30;
+
+/// Identifies a process across restarts of the agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessIdentity {
+    pid: i32,
+    /// The boot id and the start time.
+    started: String,
+}
+
+impl ProcessIdentity {
+    fn of(pid: i32) -> Option<Self> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        Some(Self {
+            pid,
+            started: boot + &stat_field(Path::new(&format!("/proc/{pid}")), 22)?,
+        })
+    }
+
+    /// Ends a module that a killed agent has left behind.
+    pub fn kill_if_running(&self) {
+        if Self::of(self.pid).as_ref() == Some(self) {
+            let _ = killpg(Pid::from_raw(self.pid), Signal::SIGKILL);
+        }
+    }
+}
+
+pub struct ModuleProcess {
+    pub started: Instant,
+    child: Child,
+    group: Pid,
+    /// Ends with the last line of the output.
+    log: JoinHandle<String>,
+    heartbeat: PathBuf,
+    /// The modification time of the heartbeat file, and when it last changed.
+    last_beat: (Option<SystemTime>, Instant),
+}
+
+impl ModuleProcess {
+    pub fn start(
+        settings: &AgentSettings,
+        store: &ModuleStore,
+        spec: &ModuleSpec,
+        token: Option<String>,
+    ) -> io::Result<Self> {
+        let ((output, writer), heartbeat) = (io::pipe()?, store.data().join("heartbeat"));
+        let output = Receiver::from_owned_fd(output.into())?;
+        let mut command = Command::new(store.program(spec.artifact));
+        command.env_clear().envs([
+            ("PATH", "/usr/local/bin:/usr/bin:/bin"),
+            ("LANG", "C.UTF-8"),
+            ("PYTHONUNBUFFERED", "1"),
+        ]);
+        command.envs([("HOME", store.data()), ("HOLDFAST_HEARTBEAT_FILE", heartbeat.clone())]);
+        command.envs([
+            ("HOLDFAST_EDGE", &settings.edge),
+            ("HOLDFAST_MODULE", &store.name),
+            ("HOLDFAST_MODULE_CONFIG", &spec.config),
+        ]);
+        command.envs([
+            ("HOLDFAST_URL", format!("http://{}", settings.http)),
+            ("HOLDFAST_MQTT", settings.mqtt.to_string()),
+        ]);
+        command.envs(token.map(|token| ("HOLDFAST_TOKEN", token)));
+        command
+            .current_dir(store.data())
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
+        if let Some((uid, gid)) = store.user {
+            command.uid(uid).gid(gid);
+        }
+        let child = command.spawn()?;
+        let pid = child.id().expect("the child was not awaited yet").cast_signed();
+        // Both fail if the process has exited already, and sampling enforces the limit in any case.
+        let mapped = Some(spec.memory_bytes.saturating_add(MAPPED_EXTRA_BYTES));
+        let _ = prlimit(
+            rustix::process::Pid::from_raw(pid),
+            Resource::Data,
+            Rlimit {
+                current: mapped,
+                maximum: mapped,
+            },
+        );
+        let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "1000");
+        let (started, log) = (
+            Instant::now(),
+            tokio::spawn(copy_output(output, store.dir.join("module.log"))),
+        );
+        Ok(Self {
+            started,
+            child,
+            group: Pid::from_raw(pid),
+            log,
+            last_beat: (modified(&heartbeat), started),
+            heartbeat,
+        })
+    }
+
+    pub fn identity(&self) -> Option<ProcessIdentity> {
+        ProcessIdentity::of(self.group.as_raw())
+    }
+
+    /// Why the process must be replaced, if it must. It is killed then.
+    pub fn check(&mut self, spec: &ModuleSpec) -> Option<String> {
+        let beat = modified(&self.heartbeat);
+        if beat != self.last_beat.0 {
+            self.last_beat = (beat, Instant::now());
+        }
+        let failure = if let Ok(Some(status)) = self.child.try_wait() {
+            format!("it ended with {status}")
+        } else if resident_bytes(self.group) > spec.memory_bytes {
+            format!("it exceeded its memory limit of {} MiB", spec.memory_bytes >> 20)
+        } else {
+            let limit = spec.watchdog.filter(|limit| self.last_beat.1.elapsed() > *limit)?;
+            format!("it sent no heartbeat for {} s", limit.as_secs())
+        };
+        let _ = killpg(self.group, Signal::SIGKILL);
+        Some(failure)
+    }
+
+    /// Returns the last line of its output.
+    pub async fn stop(mut self) -> String {
+        let _ = killpg(self.group, Signal::SIGTERM);
+        let _ = tokio::time::timeout(STOP_GRACE, self.child.wait()).await;
+        let _ = killpg(self.group, Signal::SIGKILL);
+        let line = tokio::time::timeout(Duration::from_secs(1), &mut self.log).await;
+        self.log.abort();
+        line.ok().and_then(Result::ok).unwrap_or_default()
+    }
+}
+
+async fn copy_output(mut output: Receiver, file: PathBuf) -> String {
+    let (mut buffer, mut last_line) = (vec![0; 64 * 1024], String::new());
+    while let Ok(length @ 1..) = output.read(&mut buffer).await {
+        if fs::metadata(&file).is_ok_and(|it| it.len() + length as u64 > LOG_BYTES_MAX) {
+            let _ = fs::rename(&file, file.with_extension("log.1"));
+        }
+        // On a full disk the output is lost, and the module continues.
+        let _ = private_file(&file).and_then(|mut file| file.write_all(&buffer[..length]));
+        if let Some(line) = String::from_utf8_lossy(&buffer[..length])
+            .lines()
+            .rfind(|line| !line.trim().is_empty())
+        {
+            line.clone_into(&mut last_line);
+        }
+        tokio::time::sleep(LOG_PAUSE).await;
+    }
+    last_line
+}
+
+fn modified(file: &Path) -> Option<SystemTime> {
+    fs::symlink_metadata(file).ok()?.modified().ok()
+}
+
+/// The anonymous, shared and swapped memory of all processes in a group.
+fn resident_bytes(group: Pid) -> u64 {
+    let pids = fs::read_dir("/proc")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let members = pids.filter(|pid| nix::unistd::getpgid(Some(Pid::from_raw(*pid))) == Ok(group));
+    let status: String = members
+        .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok())
+        .collect();
+    let lines = status.lines().filter(|line| {
+        ["RssAnon:", "RssShmem:", "VmSwap:"]
+            .iter()
+            .any(|name| line.starts_with(name))
+    });
+    lines
+        .filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok())
+        .sum::<u64>()
+        * 1024
+}
+
+/// A field of `stat`, numbered as in proc(5).
+fn stat_field(process: &Path, number: usize) -> Option<String> {
+    let stat = fs::read_to_string(process.join("stat")).ok()?;
+    Some(stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.to_owned())
+}

@@ -1,0 +1,81 @@
+//! Starts the edge service: the hub that serves edges, and on an edge its uplink.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use actors::id::TenantId;
+use cluster::services::edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings};
+use cluster::Cluster;
+use node_auth::identity::SecurityMode;
+use node_config::control::Control;
+use node_config::NodeConfig;
+use node_http::EdgeServices;
+use node_images::ImageServer;
+use node_link::edge::{UplinkClient, UplinkServer};
+
+use super::stamps::LinkThread;
+
+pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thread: &LinkThread) -> EdgeServices {
+    let (config, latest) = (control.start(), LatestConfig::follow(control));
+    let current = latest.clone();
+    let settings = HubSettings {
+        is_production: config.security.mode == SecurityMode::Production,
+        device_ca: Arc::new(move || device_ca(&current.get())),
+    };
+    let hub = EdgeHub::start(cluster, settings, &thread.arbiter);
+    let uplink = config.edge.as_ref().and_then(|section| {
+        let (origin, current) = (format!("http://{}", config.listen.http), latest.clone());
+        let settings = UplinkSettings {
+            tenant: section.tenant.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            image_bytes_max: config.artifacts.bytes_max,
+            image_link: Arc::new(move |id, until| images.link(&origin, (TenantId::DEFAULT, id), until)),
+            has_destination: Arc::new(move |name| current.get().destinations.contains_key(name)),
+        };
+        let client = UplinkClient::new(move || {
+            node_cli::uplink_route(latest.get().edge.as_ref().ok_or("edge.upstream is not set")?)
+        });
+        EdgeUplink::start(cluster, settings, client, &thread.arbiter)
+    });
+    if let Some(uplink) = uplink.clone() {
+        control.on_reload(move |config| {
+            config
+                .edge
+                .iter()
+                .for_each(|section| uplink.reconfigure(section.limits.clone()))
+        });
+    }
+    EdgeServices {
+        server: UplinkServer::new(hub.clone(), thread.runtime.clone()),
+        hub,
+        uplink,
+    }
+}
+
+/// The configuration as of the last reload.
+#[derive(Clone)]
+struct LatestConfig(Arc<RwLock<Arc<NodeConfig>>>);
+
+impl LatestConfig {
+    fn follow(control: &Control) -> Self {
+        let latest = Self(Arc::new(RwLock::new(Arc::new(control.start().clone()))));
+        let reloaded = latest.0.clone();
+        control.on_reload(move |config| {
+            *reloaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config.clone())
+        });
+        latest
+    }
+
+    fn get(&self) -> Arc<NodeConfig> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+fn device_ca(config: &NodeConfig) -> Option<String> {
+    let roots: Vec<_> = config
+        .tls
+        .device_roots
+        .iter()
+        .map(|der| pem::Pem::new("CERTIFICATE", der.to_vec()))
+        .collect();
+    (!roots.is_empty()).then(|| pem::encode_many(&roots))
+}
