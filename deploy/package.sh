@@ -43,7 +43,7 @@ gzip -9n "$share"/man/man1/*
 "$program" completions bash >"$share/bash-completion/completions/holdfast"
 "$program" completions zsh >"$share/zsh/site-functions/_holdfast"
 "$program" completions fish >"$share/fish/vendor_completions.d/holdfast.fish"
-cp deploy/systemd/holdfast.service deploy/systemd/holdfast-agent.service "$tree/lib/systemd/system/"
+cp deploy/systemd/*.service "$tree/lib/systemd/system/"
 # Keep the repository layout, so that relative links work.
 cp -r README.md CHANGELOG.md LICENSE docs "$doc/"
 deploy/notices.sh >"$doc/THIRD-PARTY"

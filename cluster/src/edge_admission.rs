@@ -43,6 +43,8 @@ pub struct EdgeAdmission {
     /// Set by the uplink service, like `is_expired`.
     pub(crate) is_full: AtomicBool,
     pub(crate) is_expired: AtomicBool,
+    /// An edge with an empty data directory is fetching its devices.
+    pub(crate) is_initializing: AtomicBool,
 }
 
 impl EdgeAdmission {
@@ -52,6 +54,7 @@ impl EdgeAdmission {
             limits: RwLock::new(Arc::new(limits)),
             is_full: AtomicBool::default(),
             is_expired: AtomicBool::default(),
+            is_initializing: AtomicBool::default(),
         }
     }
 
@@ -67,7 +70,11 @@ impl EdgeAdmission {
     pub(crate) fn rejection(&self, device: &DeviceId, command: &Command, heads: &OutboxHeads) -> Option<&'static str> {
         let limits = self.limits();
         let has_room = |queue| match queue {
-            EdgeQueue::State | EdgeQueue::High => heads.guaranteed_bytes() < limits.buffer_bytes,
+            // Normal messages that were in flight when the buffer filled up do not use the reserve.
+            EdgeQueue::State | EdgeQueue::High => {
+                let normal = heads.queue(EdgeQueue::Normal).pending.bytes;
+                heads.guaranteed_bytes() - normal.saturating_sub(limits.buffer_bytes / 16 * 15) < limits.buffer_bytes
+            }
             EdgeQueue::Normal => !limits.is_full(heads),
             EdgeQueue::Low => heads.pending_bytes() < limits.buffer_bytes,
         };
@@ -77,6 +84,10 @@ impl EdgeAdmission {
             Command::RecordTelemetry { telemetry, .. } => fits(telemetry),
             Command::RecordBatch { telemetry, .. } => telemetry.iter().all(fits),
             Command::UpdateTwin { .. } => has_room(EdgeQueue::State),
+            // Many devices do not retry after "not authorized".
+            Command::OpenSession(_) if heads.contact_at.is_none() || self.is_initializing.load(Relaxed) => {
+                return Some("the edge has not fetched its devices yet")
+            }
             Command::OpenSession(open) => open.will.is_none() || has_room(EdgeQueue::State),
             _ => return None,
         };

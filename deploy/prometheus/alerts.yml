@@ -359,6 +359,45 @@ groups:
           summary: "An erasure on {{ $labels.job }} has been unfinished for more than a day"
           runbook: docs/operations.md#holdfasterasurestalled
 
+      - alert: HoldfastEdgeDisconnected
+        expr: max by (job, tenant, edge) (holdfast_edge_connected) == 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Edge {{ $labels.edge }} has lost its uplink"
+          runbook: docs/operations.md#holdfastedgedisconnected
+
+      - alert: HoldfastEdgeBacklogOld
+        expr: max by (job, tenant, edge) (holdfast_edge_oldest_unsent_seconds) > 3600
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Edge {{ $labels.edge }} has unsent messages that are older than an hour"
+          runbook: docs/operations.md#holdfastedgebacklogold
+
+      - alert: HoldfastEdgeBufferFull
+        expr: max by (job, tenant, edge) (holdfast_edge_backlog_bytes / holdfast_edge_buffer_limit_bytes) > 0.8
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "Edge {{ $labels.edge }} has used 80 % of its buffer"
+          runbook: docs/operations.md#holdfastedgebufferfull
+
+      - alert: HoldfastEdgeLostMessages
+        expr: max by (job, tenant, edge) (increase(holdfast_edge_dropped_messages_total[15m]) + increase(holdfast_edge_rejected_messages_total[15m])) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "Edge {{ $labels.edge }} has dropped messages, or upstream has rejected them"
+          runbook: docs/operations.md#holdfastedgelostmessages
+
+      - alert: HoldfastEdgeUnhealthy
+        expr: max by (job, tenant, edge) (holdfast_edge_modules_unhealthy + holdfast_edge_problems) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Edge {{ $labels.edge }} has a problem or an unhealthy module"
+          runbook: docs/operations.md#holdfastedgeunhealthy
+
       - alert: HoldfastReplicationLag
         expr: max by (job, tenant) (holdfast_replication_lag_seconds) > 30
         for: 1m

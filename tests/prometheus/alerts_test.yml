@@ -810,3 +810,74 @@ tests:
             exp_annotations:
               summary: Delivery of alarm notifications is failing
               runbook: docs/operations.md#holdfastnotificationsfailing
+
+  - name: edges
+    interval: 1m
+    input_series:
+      - series: 'holdfast_edge_connected{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '1x4 0x15'
+      - series: 'holdfast_edge_oldest_unsent_seconds{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x4 4000x15'
+      - series: 'holdfast_edge_backlog_bytes{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x4 90x15'
+      - series: 'holdfast_edge_buffer_limit_bytes{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '100x20'
+      - series: 'holdfast_edge_dropped_messages_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x4 1x15'
+      - series: 'holdfast_edge_rejected_messages_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x20'
+      - series: 'holdfast_edge_modules_unhealthy{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x4 1x15'
+      - series: 'holdfast_edge_problems{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HoldfastEdgeDisconnected
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeDisconnected
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 has lost its uplink
+              runbook: docs/operations.md#holdfastedgedisconnected
+      - eval_time: 2m
+        alertname: HoldfastEdgeBacklogOld
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeBacklogOld
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 has unsent messages that are older than an hour
+              runbook: docs/operations.md#holdfastedgebacklogold
+      - eval_time: 2m
+        alertname: HoldfastEdgeBufferFull
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeBufferFull
+        exp_alerts:
+          - exp_labels: { severity: page, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 has used 80 % of its buffer
+              runbook: docs/operations.md#holdfastedgebufferfull
+      - eval_time: 2m
+        alertname: HoldfastEdgeLostMessages
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeLostMessages
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 has dropped messages, or upstream has rejected them
+              runbook: docs/operations.md#holdfastedgelostmessages
+      - eval_time: 2m
+        alertname: HoldfastEdgeUnhealthy
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeUnhealthy
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 has a problem or an unhealthy module
+              runbook: docs/operations.md#holdfastedgeunhealthy

@@ -130,7 +130,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
         }
         Event::FailedOver(mark) => {
             require(mark.is_pending_for(state), "the device needs no new counters")?;
-            state.restored(mark.at, mark.count);
+            state.failed_over(*mark);
             return Ok(());
         }
     }

@@ -196,6 +196,12 @@ impl Command {
     }
 }
 
+impl From<super::RecoveryCommand> for Command {
+    fn from(command: super::RecoveryCommand) -> Self {
+        Self::Recover(Box::new(command))
+    }
+}
+
 impl From<EdgeCommand> for Command {
     fn from(command: EdgeCommand) -> Self {
         Self::Edge(Box::new(command))

@@ -24,6 +24,16 @@ impl FailoverMark {
     }
 }
 
+impl DeviceState {
+    pub(crate) fn failed_over(&mut self, mark: FailoverMark) {
+        self.restored(mark.at, mark.count);
+        self.edge
+            .iter_mut()
+            .flat_map(|edge| &mut edge.cursors)
+            .for_each(|cursor| cursor.resumed_at = None);
+    }
+}
+
 /// Reapplies unreplicated writes. Both variants are idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RecoveryCommand {
@@ -31,7 +41,8 @@ pub enum RecoveryCommand {
     /// Stores the messages once per `key`, also for a disabled device. Rules do not evaluate them.
     Telemetry {
         key: String,
-        messages: Vec<TelemetryMessage>,
+        /// Each with the upload that contained it, if it came through an edge. It is skipped if the edge sends it again.
+        messages: Vec<(TelemetryMessage, Option<crate::edge::UploadCursor>)>,
     },
 }
 

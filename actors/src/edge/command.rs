@@ -73,7 +73,7 @@ impl EdgeDeviceState {
 /// The current upstream state of a device, as far as its edge needs it. Part of the edge protocol.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceSnapshot {
-    /// Changes with everything but `connection` and the reported properties. Never 0.
+    /// Changes with everything but `connection` and the reported properties. 0 if the snapshot is incomplete.
     pub digest: u64,
     pub created_at: Timestamp,
     pub status: RegistrationStatus,

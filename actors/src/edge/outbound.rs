@@ -97,6 +97,8 @@ pub(crate) fn outbound_event(
     let mirror = state.mirror()?;
     let record_of = |(index, event): (usize, &Event)| {
         Some(OutboundRecord::State(match event {
+            // Devices reconnect while the buffer is full, and their wills would use up the reserve for alarms.
+            Event::TelemetryRecorded(recorded) if recorded.will && !edge.outbound.records_presence() => return None,
             Event::TelemetryRecorded(recorded) => {
                 let queue = edge.outbound.queue_of(device, &recorded.telemetry)?;
                 return Some(OutboundRecord::Telemetry { event: index, queue });

@@ -32,6 +32,8 @@ pub struct EdgeState {
     pub identity: Option<EdgeIdentity>,
     /// Set on the edge.
     pub mirror: Option<DeviceMirror>,
+    /// When the device was last disabled.
+    pub disabled_at: Option<Timestamp>,
 }
 
 /// An edge from which a device was removed. It may still upload the telemetry that it had received by then.
@@ -59,7 +61,11 @@ impl FormerEdge {
 pub struct UploadCursor {
     pub queue: EdgeQueue,
     pub run: u64,
+    /// The first and the last number of the last upload.
+    pub first: u64,
     pub number: u64,
+    /// The first number that the edge has sent to this stamp since the last failover.
+    pub resumed_at: Option<u64>,
     /// How many records of the last upload were rejected, so that a retry gets the same response.
     pub rejected: u64,
 }
@@ -142,6 +148,7 @@ pub enum EdgeEvent {
         run: u64,
         records: Vec<OutboundRecord>,
     },
+    Disabled(Timestamp),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -188,6 +195,7 @@ impl EdgeEvent {
         let edge = state.edge.get_or_insert_default();
         match self {
             Self::IdentityChanged(identity) => edge.identity = Some(identity.clone()),
+            Self::Disabled(at) => edge.disabled_at = Some(*at),
             Self::Uploaded(cursor) => edge.advance(*cursor),
             Self::Unassigned(previous) => {
                 edge.former_edges.retain(|known| known.name != previous.name);

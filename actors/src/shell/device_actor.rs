@@ -219,7 +219,7 @@ impl DeviceActor {
             return;
         };
         let (prev_version, at) = (self.head.version, self.shared.rules.clock.now());
-        self.head.restored(mark.at, mark.count);
+        self.head.failed_over(mark);
         self.submit_alone(prev_version, Some(Event::FailedOver(mark)), ReplyTo::discard(), at);
     }
 

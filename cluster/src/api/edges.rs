@@ -23,6 +23,8 @@ pub struct EdgeReport {
     pub rejected: u64,
     /// Whether `holdfast edge agent` has reported recently.
     pub has_agent: bool,
+    /// Whether the edge has applied all upstream changes that it knows of.
+    pub is_synchronized: bool,
     pub problems: Vec<String>,
 }
 

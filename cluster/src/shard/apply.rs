@@ -352,7 +352,7 @@ fn change(
             event => matches!(event, Event::Rejections(_)),
         };
         cached.is_edge_state_dirty |= match event {
-            Event::DeviceDeleted => cached.state.edge.is_some(),
+            Event::DeviceDeleted | Event::FailedOver(_) => cached.state.edge.is_some(),
             event => matches!(event, Event::Edge(event) if event.changes_row()),
         };
         if let Err(reason) = apply(&mut cached.state, event, item.at) {

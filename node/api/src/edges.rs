@@ -38,6 +38,8 @@ pub struct EdgeView {
     /// `revoked`, with the reason among its problems.
     pub state: String,
     pub connected: bool,
+    /// Whether it had applied all upstream changes as of its last contact.
+    pub synchronized: bool,
     pub last_contact: Option<String>,
     /// Null on the edge.
     pub allow_direct: Option<bool>,
@@ -130,6 +132,8 @@ pub struct EdgeConflictList {
 pub struct ModuleReportBody {
     /// The specification of each healthy module. It completes the job that wrote it.
     pub modules: BTreeMap<String, Value>,
+    /// The specifications that were rejected or did not become healthy. Each fails the job that wrote it.
+    pub failed_modules: BTreeMap<String, Value>,
     pub module_status: BTreeMap<String, EdgeModuleStatus>,
 }
 

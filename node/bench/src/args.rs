@@ -47,6 +47,8 @@ pub enum BenchSection {
     Archive,
     /// Latency of connected devices while thousands of others disconnect and connect at once
     Storm,
+    /// Resources of an idle edge, and how fast it uploads a backlog; runs only if selected
+    Edge,
     /// CPU cost and lag of replicating to a second stamp that is 150 ms away
     Replication,
     /// Sockets, memory and query requests per node in a cluster of many nodes; runs only on request
@@ -93,6 +95,9 @@ pub struct BenchArgs {
     /// Devices that reconnect at once in `storm`
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
     pub storm_devices: u32,
+    /// Messages that the edge buffers in `edge`
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(10_000..=10_000_000))]
+    pub edge_backlog: u64,
     /// Size of the cluster in `nodes`
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(3..=64))]
     pub cluster_nodes: u16,
@@ -131,7 +136,10 @@ pub struct BenchArgs {
 impl BenchArgs {
     pub(crate) fn is_selected(&self, section: BenchSection) -> bool {
         match self.sections.is_empty() {
-            true => !matches!(section, BenchSection::Scale | BenchSection::Nodes | BenchSection::Sql),
+            true => !matches!(
+                section,
+                BenchSection::Scale | BenchSection::Nodes | BenchSection::Edge | BenchSection::Sql
+            ),
             false => self.sections.contains(&section),
         }
     }

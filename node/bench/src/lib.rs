@@ -13,6 +13,7 @@ mod args;
 mod bulk;
 mod comparison;
 mod consumers;
+pub mod edge;
 mod failover;
 mod fleet;
 pub mod harness;
@@ -165,6 +166,9 @@ fn sections(
     }
     if args.is_selected(BenchSection::Replication) {
         replication::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Edge) {
+        edge::measure(args, launcher, report, interrupt)?;
     }
     if args.is_selected(BenchSection::Nodes) {
         nodes::measure(args, launcher, report, interrupt)?;

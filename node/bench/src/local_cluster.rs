@@ -51,6 +51,8 @@ pub struct LocalClusterOptions {
     pub parent: Option<PathBuf>,
     /// Additional environment variables for the nodes.
     pub env: Vec<(&'static str, String)>,
+    /// Makes it an edge: the upstream URL and the token.
+    pub edge_of: Option<(String, String)>,
 }
 
 impl LocalCluster {
@@ -92,6 +94,20 @@ impl LocalCluster {
             interrupt: interrupt.clone(),
         };
         let (nodes, base) = (nodes.to_string(), base.to_string());
+        if let Some((url, token)) = plan.edge_of {
+            let file = dir.join("edge-token");
+            fs::write(&file, token).map_err(|error| HarnessError::new(file.display(), error))?;
+            cluster.command(&[
+                "edge",
+                "init",
+                "--upstream",
+                &url,
+                "--token-file",
+                &file.to_string_lossy(),
+                "--base-port",
+                &base,
+            ])?;
+        }
         let mut arguments = vec!["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"];
         let shards = plan.shards.map(|shards| shards.to_string());
         arguments.extend(shards.iter().flat_map(|shards| ["--shards", shards]));

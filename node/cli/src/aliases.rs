@@ -9,12 +9,12 @@ const VERBS: &[(&str, &[&str])] = &[
     ("revoke", &["delete", "remove"]),
 ];
 
-/// Adds the aliases of [`VERBS`] to all subcommands.
+/// Adds the aliases of [`VERBS`] to all subcommands, except those that already name another subcommand.
 pub fn add_verb_aliases(mut command: Command) -> Command {
-    if let Some((_, aliases)) = VERBS.iter().find(|(verb, _)| *verb == command.get_name()) {
+    for (verb, aliases) in VERBS {
         for alias in aliases.iter().copied() {
-            if !command.get_all_aliases().any(|declared| declared == alias) {
-                command = command.alias(alias);
+            if command.find_subcommand(alias).is_none() {
+                command = command.mut_subcommands(|it| if it.get_name() == *verb { it.alias(alias) } else { it });
             }
         }
     }
@@ -53,6 +53,7 @@ mod tests {
         "device messages d get/show m",
         "device remove/delete d",
         "device series d --time device --late/--max-lateness 1h",
+        "edge remove/delete plant-7",
         "enrollment create g --authority/--ca-cert ca.pem",
         "enrollment get/show g",
         "feed tail --from earliest/oldest",

@@ -21,7 +21,7 @@ use simulator::report::{SimulatorReport, SimulatorVerdict};
 use simulator::run::{self, RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
-use super::chaos::stamps;
+use super::chaos::{scripted, stamps};
 use super::launcher::CurrentBinaryLauncher;
 
 /// Downtime of the killed node.
@@ -80,7 +80,7 @@ async fn regions(args: &DemoArgs) -> Result<u8, HarnessError> {
         .disable_cleanup(args.keep)
         .tempdir();
     let out = out.map_err(|error| HarnessError::new("failed to create a temporary directory", error))?;
-    let options = stamps::StampDrillOptions {
+    let options = scripted::ScriptOptions {
         devices: args.devices,
         nodes: args.nodes,
         steady: args.duration / 3,
@@ -88,7 +88,7 @@ async fn regions(args: &DemoArgs) -> Result<u8, HarnessError> {
         seed: 1,
         rerun: "holdfast demo --regions".to_owned(),
     };
-    let result = stamps::run(&stamps::LOSS, options, out.path()).await;
+    let result = scripted::run(&stamps::LOSS, options, out.path()).await;
     let result = result.map_err(|error| HarnessError::new(error.message, error.cause))?;
     if args.keep {
         println!("report: {}", out.path().join("report.html").display());

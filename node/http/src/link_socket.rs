@@ -42,7 +42,7 @@ pub async fn upgrade(
             .await
         {
             // Unlike 404, this cannot come from a wrong URL.
-            Err(EdgeError::NotFound(_)) => return Ok(HttpResponse::Gone().finish()),
+            Err(EdgeError::NotFound(detail)) => return Err(HttpProblem::new(ProblemKind::EdgeGone, detail)),
             accepted => (
                 accepted.map_err(|_| not_ready())?,
                 (node_link::edge::PING_INTERVAL, node_link::edge::SILENCE_MAX),

@@ -96,7 +96,8 @@ kinds! {
     RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
     ErasureNotFound = 404 "erasure-not-found" "The tenant has no such erasure";
     EdgeNotFound = 404 "edge-not-found" "Edge not found";
-    StampNotFound =  404 "stamp-not-found" "The stamp is not linked";
+    EdgeGone = 410 "edge-gone" "The cluster does not know this edge";
+    StampNotFound = 404 "stamp-not-found" "The stamp is not linked";
     RunNotFound = 404 "run-not-found" "The node has no such drill run";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";

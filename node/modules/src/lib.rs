@@ -73,7 +73,7 @@ struct ModuleAgent {
     node: Arc<LocalNode>,
     modules: BTreeMap<String, ModuleHandle>,
     /// Desired modules that have no supervisor, with the reason.
-    refused: BTreeMap<String, String>,
+    refused: BTreeMap<String, (Value, String)>,
 }
 
 impl ModuleAgent {
@@ -96,11 +96,16 @@ impl ModuleAgent {
     fn report(&self) -> ModuleReportBody {
         let mut report = ModuleReportBody::default();
         for (name, module) in &self.modules {
-            let (status, healthy) = module.status();
-            report.modules.extend(healthy.map(|spec| (name.clone(), spec)));
+            let (status, outcome) = module.status();
+            match outcome {
+                Some(Ok(spec)) => report.modules.insert(name.clone(), spec),
+                Some(Err(spec)) => report.failed_modules.insert(name.clone(), spec),
+                None => None,
+            };
             report.module_status.insert(name.clone(), status);
         }
-        for (name, reason) in self.refused.iter().take(MODULES_MAX as usize) {
+        for (name, (spec, reason)) in self.refused.iter().take(MODULES_MAX as usize) {
+            report.failed_modules.insert(name.clone(), spec.clone());
             report.module_status.insert(
                 name.clone(),
                 EdgeModuleStatus {
@@ -116,9 +121,9 @@ impl ModuleAgent {
     fn reconcile(&mut self, mut desired: BTreeMap<String, Value>) {
         self.modules.retain(|_, module| !module.has_ended());
         self.refused.clear();
-        for name in desired.keys() {
+        for (name, spec) in &desired {
             if let Err(reason) = self.add(name) {
-                self.refused.insert(name.clone(), reason);
+                self.refused.insert(name.clone(), (spec.clone(), reason));
             }
         }
         self.modules

@@ -1,6 +1,7 @@
 //! The agent's requests to the edge's node.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use node_api::tokens::NewApiToken;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::AgentSettings;
+use crate::{AgentSettings, MODULES_MAX};
 
 /// The longest that the node allows.
 pub const TOKEN_LIFETIME: Duration = Duration::from_secs(366 * 86_400);
@@ -38,16 +39,30 @@ impl LocalNode {
         })
     }
 
+    /// Fails unless the node listens: while it restarts, a module could bind its port and receive the operator token.
+    fn api(&self) -> Result<&ApiClient, String> {
+        let Some(first) = self.settings.first_uid else {
+            return Ok(&self.api);
+        };
+        match listener_uid(self.settings.http.port()) {
+            Some(uid) if uid.wrapping_sub(first) >= MODULES_MAX => Ok(&self.api),
+            Some(uid) => Err(format!(
+                "a module with the user id {uid} listens on the node's HTTP port"
+            )),
+            None => Err(format!("the node does not listen on {}", self.settings.http)),
+        }
+    }
+
     /// Returns the desired modules.
     pub async fn report(&self, report: &ModuleReportBody) -> Result<BTreeMap<String, Value>, String> {
-        Ok(self.api.report_modules(report).await.map_err(text)?.body.modules)
+        Ok(self.api()?.report_modules(report).await.map_err(text)?.body.modules)
     }
 
     /// Revokes the module's earlier tokens. Without permissions it gets no new one, which would be unrestricted.
     pub async fn replace_token(&self, module: &str, permissions: &[String]) -> Result<Option<String>, String> {
         let name = format!("module {module}");
         for old in self
-            .api
+            .api()?
             .list_api_tokens()
             .await
             .map_err(text)?
@@ -56,7 +71,7 @@ impl LocalNode {
             .iter()
             .filter(|token| token.name == name)
         {
-            self.api.revoke_api_token(&old.id).await.map_err(text)?;
+            self.api()?.revoke_api_token(&old.id).await.map_err(text)?;
         }
         if permissions.is_empty() {
             return Ok(None);
@@ -67,7 +82,7 @@ impl LocalNode {
             scopes: permissions.to_vec(),
             ttl_secs: Some(TOKEN_LIFETIME.as_secs()),
         };
-        Ok(self.api.create_api_token(&new).await.map_err(text)?.body.token)
+        Ok(self.api()?.create_api_token(&new).await.map_err(text)?.body.token)
     }
 
     /// Copies an artifact from the node's cache.
@@ -77,7 +92,7 @@ impl LocalNode {
                 .to_owned()
         };
         let link = self
-            .api
+            .api()?
             .create_artifact_link(&id.to_string(), &LinkBody { ttl_secs: None })
             .await
             .map_err(|_| missing())?;
@@ -101,4 +116,30 @@ impl LocalNode {
 
 fn text(error: impl ToString) -> String {
     error.to_string()
+}
+
+/// The owner of the socket that listens on a TCP port; see `proc_net(5)`.
+fn listener_uid(port: u16) -> Option<u32> {
+    let port = format!(":{port:04X}");
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"]
+        .into_iter()
+        .flat_map(std::fs::File::open);
+    tables
+        .flat_map(|table| BufReader::new(table).lines().map_while(Result::ok))
+        .find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
+            [_, local, _, "0A", _, _, _, uid, ..] if local.ends_with(&port) => uid.parse().ok(),
+            _ => None,
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_owner_of_a_listener_is_found() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        assert_eq!(
+            super::listener_uid(listener.local_addr().unwrap().port()),
+            Some(nix::unistd::getuid().as_raw())
+        );
+    }
 }

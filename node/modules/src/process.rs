@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
 
-use nix::sys::signal::{killpg, Signal};
+use nix::sys::signal::{kill, killpg, Signal};
 use nix::unistd::Pid;
 use rustix::process::{prlimit, Resource, Rlimit};
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,7 @@ pub struct ModuleProcess {
     pub started: Instant,
     child: Child,
     group: Pid,
+    uid: Option<u32>,
     /// Ends with the last line of the output.
     log: JoinHandle<String>,
     heartbeat: PathBuf,
@@ -96,6 +97,7 @@ impl ModuleProcess {
             .stdout(writer.try_clone()?)
             .stderr(writer);
         if let Some((uid, gid)) = store.user {
+            kill_all_of(uid);
             command.uid(uid).gid(gid);
         }
         let child = command.spawn()?;
@@ -119,6 +121,7 @@ impl ModuleProcess {
             started,
             child,
             group: Pid::from_raw(pid),
+            uid: store.user.map(|(uid, _)| uid),
             log,
             last_beat: (modified(&heartbeat), started),
             heartbeat,
@@ -137,7 +140,7 @@ impl ModuleProcess {
         }
         let failure = if let Ok(Some(status)) = self.child.try_wait() {
             format!("it ended with {status}")
-        } else if resident_bytes(self.group) > spec.memory_bytes {
+        } else if exceeds_memory(self.group, spec.memory_bytes) {
             format!("it exceeded its memory limit of {} MiB", spec.memory_bytes >> 20)
         } else {
             let limit = spec.watchdog.filter(|limit| self.last_beat.1.elapsed() > *limit)?;
@@ -152,6 +155,7 @@ impl ModuleProcess {
         let _ = killpg(self.group, Signal::SIGTERM);
         let _ = tokio::time::timeout(STOP_GRACE, self.child.wait()).await;
         let _ = killpg(self.group, Signal::SIGKILL);
+        self.uid.into_iter().for_each(kill_all_of);
         let line = tokio::time::timeout(Duration::from_secs(1), &mut self.log).await;
         self.log.abort();
         line.ok().and_then(Result::ok).unwrap_or_default()
@@ -181,26 +185,52 @@ fn modified(file: &Path) -> Option<SystemTime> {
     fs::symlink_metadata(file).ok()?.modified().ok()
 }
 
-/// The anonymous, shared and swapped memory of all processes in a group.
-fn resident_bytes(group: Pid) -> u64 {
-    let pids = fs::read_dir("/proc")
+fn all_pids() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc")
         .into_iter()
         .flatten()
         .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let members = pids.filter(|pid| nix::unistd::getpgid(Some(Pid::from_raw(*pid))) == Ok(group));
-    let status: String = members
-        .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok())
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Ends the processes that have left a module's process group. They would share the user with the next module.
+fn kill_all_of(uid: u32) {
+    let line = format!("\nUid:\t{uid}\t");
+    for pid in all_pids()
+        .filter(|pid| fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| status.contains(&line)))
+    {
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+}
+
+/// Compares the anonymous, shared and swapped memory of all processes in a group with `limit`.
+fn exceeds_memory(group: Pid, limit: u64) -> bool {
+    let members: Vec<i32> = all_pids()
+        .filter(|pid| nix::unistd::getpgid(Some(Pid::from_raw(*pid))) == Ok(group))
         .collect();
-    let lines = status.lines().filter(|line| {
-        ["RssAnon:", "RssShmem:", "VmSwap:"]
-            .iter()
-            .any(|name| line.starts_with(name))
-    });
-    lines
-        .filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok())
-        .sum::<u64>()
-        * 1024
+    let resident = |pid: &i32| sum_sizes(*pid, "status", ["RssAnon:", "RssShmem:", "VmSwap:"]);
+    // This counts pages that forked workers share only once, but is expensive to read.
+    let proportional =
+        |pid: &i32| sum_sizes(*pid, "smaps_rollup", ["Pss_Anon:", "Pss_Shmem:", "SwapPss:"]).or_else(|| resident(pid));
+    members.iter().filter_map(resident).sum::<u64>() > limit
+        && members.iter().filter_map(proportional).sum::<u64>() > limit
+}
+
+/// In bytes. `None` if the file lacks one of the fields.
+fn sum_sizes(pid: i32, file: &str, fields: [&str; 3]) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    let size = |field: &str| {
+        Some(
+            text.lines()
+                .find_map(|line| line.strip_prefix(field))?
+                .split_whitespace()
+                .next()?
+                .parse::<u64>()
+                .ok()?
+                * 1024,
+        )
+    };
+    fields.into_iter().map(size).sum()
 }
 
 /// A field of `stat`, numbered as in proc(5).

@@ -1,6 +1,6 @@
 //! Module signatures: Ed25519 over the text `sha256:HEX`, in Base64. Keys are PEM files as OpenSSL writes them.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use actors::id::ImageId;
@@ -30,6 +30,19 @@ pub fn sign(artifact: ImageId, key_file: &Path) -> Result<String, String> {
     Ok(STANDARD.encode(key.sign(signed_text(artifact).as_bytes())))
 }
 
+/// # Errors
+/// The file is neither a Linux binary nor a script that Linux can start.
+pub fn check_format(file: &Path) -> Result<(), String> {
+    let mut head = Vec::new();
+    let read = std::fs::File::open(file).and_then(|file| file.take(256).read_to_end(&mut head));
+    read.map_err(|error| error.to_string())?;
+    match head.split(|byte| *byte == b'\n').next().unwrap_or_default() {
+        [b'#', b'!', .., b'\r'] => Err("it has Windows line endings; save it with LF".to_owned()),
+        [b'#', b'!', ..] | [0x7f, b'E', b'L', b'F', ..] => Ok(()),
+        _ => Err("it must be a Linux binary, or a script that starts with #! and has no byte order mark".to_owned()),
+    }
+}
+
 pub(crate) fn verify(artifact: ImageId, signature: &str, keys_file: &Path) -> Result<(), String> {
     let blocks = blocks(keys_file)
         .map_err(|reason| format!("the signature cannot be verified: edge.module_keys_file: {reason}"))?;
@@ -39,7 +52,9 @@ pub(crate) fn verify(artifact: ImageId, signature: &str, keys_file: &Path) -> Re
         .collect();
     let signature = STANDARD
         .decode(signature.split_whitespace().collect::<String>())
-        .unwrap_or_default();
+        .ok()
+        .filter(|bytes| bytes.len() == 64)
+        .ok_or("the signature must be 64 bytes in Base64, as `holdfast edge sign` prints it")?;
     match keys.iter().any(|key| {
         UnparsedPublicKey::new(&ED25519, key)
             .verify(signed_text(artifact).as_bytes(), &signature)

@@ -41,6 +41,14 @@ pub struct ModuleSpec {
 
 impl ModuleSpec {
     pub fn parse(json: &Value) -> Result<Self, String> {
+        let members = json
+            .as_object()
+            .ok_or("the specification must be an object, as `holdfast edge sign` prints it")?;
+        for (key, example) in [("memory", "64MiB"), ("healthy_after", "60s"), ("watchdog", "30s")] {
+            if members.get(key).is_some_and(Value::is_number) {
+                return Err(format!("{key} needs a unit, as in {example:?}"));
+            }
+        }
         let raw = RawModuleSpec::deserialize(json).map_err(|error| format!("the specification is invalid: {error}"))?;
         let permissions = raw
             .permissions

@@ -66,7 +66,11 @@ impl ModuleStore {
     pub fn open_all(settings: &AgentSettings) -> io::Result<Vec<Self>> {
         let entries = fs::read_dir(&settings.state_dir)?.flatten();
         let found = entries.filter_map(|entry| {
-            let state = serde_json::from_slice(&fs::read(entry.path().join(STATE_FILE)).ok()?).ok()?;
+            let file = entry.path().join(STATE_FILE);
+            let state = serde_json::from_slice(&fs::read(&file).ok()?);
+            let state = state
+                .inspect_err(|error| tracing::warn!(?file, %error, "ignoring the corrupt state of a module"))
+                .ok()?;
             Some(Self::open(settings, entry.file_name().to_str()?, state))
         });
         found.collect()

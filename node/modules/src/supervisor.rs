@@ -25,12 +25,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const FAILURES_MAX: u32 = 3;
 const ERROR_CHARS_MAX: usize = 240;
 
-/// With the specification, if the module is healthy.
-type ModuleReport = (EdgeModuleStatus, Option<Value>);
+/// With the desired specification once it is healthy (`Ok`) or has failed (`Err`).
+type ModuleReport = (EdgeModuleStatus, Option<Result<Value, Value>>);
 
 #[derive(Clone, PartialEq)]
 enum ModuleGoal {
-    /// The node has not answered yet.
+    /// The node has sent no valid specification yet, so the last healthy version runs.
     Unknown,
     Run(Value),
     Remove,
@@ -131,7 +131,8 @@ struct ModuleSupervisor {
     node: Arc<LocalNode>,
     store: ModuleStore,
     active: Option<ActiveVersion>,
-    obstacle: Option<(InstallError, Instant)>,
+    /// With the specification and the time of the attempt.
+    obstacle: Option<(InstallError, Value, Instant)>,
     restarts: u64,
 }
 
@@ -145,7 +146,7 @@ impl ModuleSupervisor {
                     self.follow(desired).await;
                     self.supervise().await;
                 }
-                ModuleGoal::Unknown => {}
+                ModuleGoal::Unknown => self.supervise().await,
             }
             let report = self.report();
             if reports.send_replace(report.clone()).0 != report.0 {
@@ -193,9 +194,13 @@ impl ModuleSupervisor {
         } else if self
             .obstacle
             .as_ref()
-            .is_none_or(|(_, at)| at.elapsed() >= INSTALL_RETRY)
+            .is_none_or(|(_, tried, at)| tried != desired || at.elapsed() >= INSTALL_RETRY)
         {
-            self.obstacle = self.install(desired).await.err().map(|error| (error, Instant::now()));
+            self.obstacle = self
+                .install(desired)
+                .await
+                .err()
+                .map(|error| (error, desired.clone(), Instant::now()));
             if self.obstacle.is_none() {
                 self.activate(ActiveVersion::of(desired)).await;
             }
@@ -261,6 +266,7 @@ impl ModuleSupervisor {
             } else {
                 format!("{reason}; last output: {output}")
             };
+            tracing::warn!(module = self.store.name, reason, "a module has failed");
             active.start_at = Instant::now() + BACKOFF_MAX.min(Duration::from_secs(1 << active.failures.min(6)));
             (active.failures, active.error, self.restarts) =
                 (active.failures + 1, Some(reason.clone()), self.restarts + 1);
@@ -316,7 +322,7 @@ impl ModuleSupervisor {
         let healthy = active
             .filter(|it| it.process.is_some() && it.failures == 0 && stored.healthy.as_ref() == Some(&it.spec.json));
         let (state, error) = match (&self.obstacle, &stored.rolled_back, active) {
-            (Some(((state, reason), _)), ..) => (*state, Some(reason)),
+            (Some(((state, reason), ..)), ..) => (*state, Some(reason)),
             (_, Some((_, reason)), _) => ("rolled-back", Some(reason)),
             (.., None) => ("pending", None),
             _ if healthy.is_some() => ("running", None),
@@ -329,6 +335,21 @@ impl ModuleSupervisor {
             restarts: self.restarts,
             error: error.map(|text| text.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect()),
         };
-        (status, healthy.map(|active| active.spec.json.clone()))
+        let rejected = self
+            .obstacle
+            .as_ref()
+            .filter(|_| state == "rejected")
+            .map(|(_, json, _)| json);
+        let crashing = active.filter(|it| it.failures >= FAILURES_MAX).map(|it| &it.spec.json);
+        let failed = rejected
+            .or(stored.rolled_back.as_ref().map(|(json, _)| json))
+            .or(crashing);
+        (
+            status,
+            failed
+                .cloned()
+                .map(Err)
+                .or(healthy.map(|active| Ok(active.spec.json.clone()))),
+        )
     }
 }

@@ -302,9 +302,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 self.message_pushed(*pushed);
                 Ok(())
             }
-            DownlinkBody::Message(_) | // The cluster passes it to the edge service instead.
-DownlinkBody::EdgeDeviceChanged(_) => Ok(()),
-DownlinkBody::MessagesWaiting => {
+            // The cluster passes it to the edge service instead.
+            DownlinkBody::EdgeDeviceChanged(_) => Ok(()),
+            DownlinkBody::Message(_) | DownlinkBody::MessagesWaiting => {
                 if *device == self.key.device {
                     self.messages.mark_available();
                     // Without subscriptions there is no fetch to show that the device is connected, so the session is

@@ -532,6 +532,10 @@ impl WorkingState<'_> {
         execution: &mut JobExecution,
         trigger: &ExecutionTrigger,
     ) -> bool {
+        if let Some(detail) = self.module_failure(&spec.action) {
+            self.end(spec, execution.clone(), ExecutionReason::Error, &detail);
+            return true;
+        }
         match &spec.action {
             JobAction::Twin { desired: Some(_), .. }
                 if spec.success == SuccessCriterion::Seen && execution.reason != ExecutionReason::Delivered =>

@@ -11,7 +11,7 @@ impl DecisionContext<'_> {
         match command {
             RecoveryCommand::Telemetry { key, messages } => {
                 self.registered()?;
-                self.record_batch_once(messages, key)
+                self.recover_telemetry(messages, key)
             }
             RecoveryCommand::Changes(changes) => {
                 let mut working = WorkingState::new(self);

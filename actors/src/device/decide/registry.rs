@@ -55,6 +55,9 @@ impl DecisionContext<'_> {
         self.check_precondition(condition)?;
         let change = status.filter(|status| *status != registration.status);
         let mut events = Vec::from_iter(change.map(|status| Event::StatusChanged { status }));
+        if change == Some(RegistrationStatus::Disabled) && self.policy.edge_of(self.key, self.state).is_some() {
+            events.push(EdgeEvent::Disabled(self.now).into());
+        }
         if let Some(gateway) = gateway {
             self.assign_gateway(registration.gateway.as_ref(), gateway, &mut events)?;
         }

@@ -23,8 +23,13 @@ pub fn apply_edge_alarm(
     now: Timestamp,
 ) -> Vec<Event> {
     let rules = policy.rules.for_tenant(key.tenant);
+    // An open alarm may still end after the device has left the rule.
+    let is_allowed = |rule: &Rule, rules| match record.change {
+        AlarmTransition::Raised => rule.is_sent_to_edge(&key.device, state, rules),
+        _ => rule.runs_at_edge,
+    };
     let Some((rules, rule)) =
-        rules.and_then(|rules| Some((rules, rules.get(&record.rule).filter(|it| it.runs_at_edge)?)))
+        rules.and_then(|rules| Some((rules, rules.get(&record.rule).filter(|it| is_allowed(it, rules))?)))
     else {
         return Vec::new();
     };
@@ -37,6 +42,18 @@ pub fn apply_edge_alarm(
 
 impl<'a> RuleEvaluator<'a> {
     fn repeat_transition(&mut self, rule: &Rule, record: &AlarmRecord, by: &str, at: Timestamp) {
+        let is_raised = self
+            .alarm(&rule.name)
+            .is_some_and(|alarm| alarm.raised_at.is_some() && !alarm.shadow);
+        if is_raised && record.change == AlarmTransition::Raised && self.is_raised_by_edge(&rule.name) {
+            let cleared = AlarmRecord {
+                change: AlarmTransition::Cleared,
+                values: String::new(),
+                note: "the edge has lost the state of this alarm".to_owned(),
+                ..record.clone()
+            };
+            self.repeat_transition(rule, &cleared, by, at);
+        }
         let open = self.alarm(&rule.name).cloned();
         let is_raise = record.change == AlarmTransition::Raised && self.has_capacity(&rule.name);
         if is_raise {

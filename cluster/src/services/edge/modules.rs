@@ -51,6 +51,13 @@ pub fn module_health(edge: &DeviceState, has_agent: bool) -> BTreeMap<String, Mo
     with_health.collect()
 }
 
+/// Set if `desired.modules` cannot be read.
+pub fn specification_problem(edge: &DeviceState) -> Option<String> {
+    let desired = section::<serde_json::Value>(edge, TwinSection::Desired);
+    (!desired.get("modules")?.is_object())
+        .then(|| "desired.modules must be an object with one member per module".to_owned())
+}
+
 fn section<T: DeserializeOwned + Default>(state: &DeviceState, section: TwinSection) -> T {
     let json = state.twin.section(section).json.as_deref();
     json.and_then(|json| serde_json::from_str(json).ok())

@@ -13,6 +13,7 @@ use actors::device::{
     check_telemetry, Command, DeviceState, Event, MessageQueued, RecoveredChanges, RecoveryCommand, Refusal,
     TelemetryMessage, TwinSection,
 };
+use actors::edge::{EdgeCommand, EdgeEvent, UploadCursor, EDGE_TIME_PROPERTY};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
 use actors::rules::AlarmTransition;
@@ -50,13 +51,14 @@ struct DeviceTail {
     /// The rules that raised an alarm.
     raised: BTreeSet<Box<str>>,
     queued: Vec<MessageQueued>,
-    telemetry: Vec<(Timestamp, TelemetryMessage)>,
+    telemetry: Vec<(Timestamp, (TelemetryMessage, Option<UploadCursor>))>,
+    is_edge_revoked: bool,
     conflicts: Vec<Conflict>,
 }
 
 impl DeviceTail {
     /// Returns whether the event is recovered.
-    fn add(&mut self, at: Timestamp, event: Event) -> bool {
+    fn add(&mut self, (at, upload): (Timestamp, Option<UploadCursor>), event: Event) -> bool {
         match event {
             // A message that was recovered before stems from this stamp.
             Event::TelemetryRecorded(recorded) if !recorded.will => {
@@ -66,7 +68,7 @@ impl DeviceTail {
                     .iter()
                     .any(|(name, _)| name == RECOVERED_PROPERTY)
                 {
-                    self.telemetry.push((at, recorded.telemetry));
+                    self.telemetry.push((at, (marked(at, recorded.telemetry), upload)));
                 }
             }
             Event::DeviceDeleted => {
@@ -82,6 +84,9 @@ impl DeviceTail {
             Event::CredentialsChanged { .. } => self.changes.has_new_credentials = true,
             Event::TwinSectionChanged(change) => drop(self.sections.insert(change.section)),
             Event::MessageQueued(queued) => self.queued.push(*queued),
+            Event::Edge(event) if matches!(&*event, EdgeEvent::IdentityChanged(it) if it.revoked_at == Some(at)) => {
+                self.is_edge_revoked = true
+            }
             _ => return false,
         }
         true
@@ -189,14 +194,26 @@ fn conflicts(device: &DeviceId, changes: &RecoveredChanges, state: &DeviceState)
     found
 }
 
-fn marked((at, mut message): (Timestamp, TelemetryMessage)) -> TelemetryMessage {
+fn marked(at: Timestamp, mut message: TelemetryMessage) -> TelemetryMessage {
     message.device_time.get_or_insert(at);
+    // The property that upstream added may have taken the message over a limit.
+    if check_telemetry(&message).is_err() {
+        message.properties.retain(|(name, _)| name != EDGE_TIME_PROPERTY);
+    }
     message.properties.push((RECOVERED_PROPERTY.to_owned(), at.to_string()));
     if check_telemetry(&message).is_err() {
         // Another property would exceed the message's limits.
         message.properties.pop();
     }
     message
+}
+
+fn upload_cursor(event: &Event) -> Option<UploadCursor> {
+    let Event::Edge(event) = event else { return None };
+    match **event {
+        EdgeEvent::Uploaded(cursor) => Some(cursor),
+        _ => None,
+    }
 }
 
 /// The index from which the twin changes of one command stem from a rule or a job. An operator's own come first.
@@ -239,6 +256,7 @@ impl PageContents {
             false,
             item.events.len(),
         );
+        let upload = item.events.iter().find_map(upload_cursor);
         let automated_from = first_automated(&item.events);
         for (index, event) in item
             .events
@@ -259,7 +277,7 @@ impl PageContents {
                     continue;
                 }
                 event => {
-                    is_recovered |= tail.add(at, event);
+                    is_recovered |= tail.add((at, upload), event);
                     continue;
                 }
             };
@@ -423,6 +441,10 @@ impl StampService {
         tail: DeviceTail,
         batch_key: &str,
     ) -> Result<Vec<Conflict>> {
+        if tail.is_edge_revoked {
+            // It is rejected if the edge does not exist here.
+            let _ = self.reapply(&key, EdgeCommand::Revoke).await?;
+        }
         let has_changes = tail.has_changes();
         let DeviceTail {
             changes,
@@ -447,7 +469,7 @@ impl StampService {
             ));
         }
         if !telemetry.is_empty() {
-            let (count, messages) = (telemetry.len() as u64, telemetry.into_iter().map(marked).collect());
+            let (count, messages) = (telemetry.len() as u64, telemetry.into_iter().map(|it| it.1).collect());
             match self.reapply(&key, RecoveryCommand::Telemetry { key: batch_key.to_owned(), messages }).await? {
                 Ok(()) => metrics::counter!("holdfast_replication_recovered_messages_total", "tenant" => self.tenant_name(key.tenant)).increment(count),
                 // The device was deleted, or an earlier attempt stored the page before an erasure changed it.
@@ -459,12 +481,8 @@ impl StampService {
     }
 
     /// The inner error is final.
-    async fn reapply(&self, key: &DeviceKey, command: RecoveryCommand) -> Result<Result<(), Refusal>> {
-        match self
-            .cluster
-            .call(key, Command::Recover(Box::new(command)), DEVICE_DEADLINE)
-            .await
-        {
+    async fn reapply(&self, key: &DeviceKey, command: impl Into<Command>) -> Result<Result<(), Refusal>> {
+        match self.cluster.call(key, command.into(), DEVICE_DEADLINE).await {
             Ok(_) => Ok(Ok(())),
             Err(CallError::Refused(refusal)) if refusal != Refusal::TenantInactive => Ok(Err(refusal)),
             Err(error) => Err(error.into()),

@@ -61,13 +61,13 @@ fn drills() -> Vec<ShippedDrill> {
             teaches: drill.teaches,
         })
     };
-    let stamps = super::stamps::ALL.iter().map(|drill| ShippedDrill {
+    let scripts = super::scripted::ALL.iter().map(|drill| ShippedDrill {
         name: drill.name.to_owned(),
         title: drill.title.to_owned(),
         teaches: drill.teaches.to_owned(),
         anywhere: false,
     });
-    builtin::ALL.iter().filter_map(describe).chain(stamps).collect()
+    builtin::ALL.iter().filter_map(describe).chain(scripts).collect()
 }
 
 /// Whether the drill runs on any local cluster and leaves its files, certificates and members unchanged.
@@ -105,8 +105,8 @@ fn allowed_values(sort: ParamType) -> String {
 }
 
 fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
-    if let Some(drill) = super::stamps::find(name) {
-        super::stamps::describe(drill, output);
+    if let Some(drill) = super::scripted::find(name) {
+        super::scripted::describe(drill, output);
         return Ok(Exit::Success as u8);
     }
     if let Some(text) = builtin::source(name) {

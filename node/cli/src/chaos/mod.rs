@@ -4,6 +4,7 @@
 //! implemented in the `chaos` crate.
 
 mod agents;
+mod edges;
 mod environment;
 mod fault_agent;
 mod heal;
@@ -15,6 +16,7 @@ mod permissions;
 mod plan;
 mod run;
 mod schedule;
+pub mod scripted;
 mod soak;
 pub mod stamps;
 mod status;

@@ -1,6 +1,6 @@
 //! `chaos run`: runs a drill and prints its verdict.
 
-use super::stamps;
+use super::scripted;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -74,10 +74,10 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     if let Some(drill) = args
         .drill
         .to_str()
-        .and_then(stamps::find)
+        .and_then(scripted::find)
         .filter(|_| !args.drill.is_file())
     {
-        return run_stamp_drill(drill, args, output);
+        return run_scripted_drill(drill, args, output);
     }
     let mut loaded = plan::load(&args.drill)?;
     if args.brief {
@@ -162,8 +162,8 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     Ok(result.verdict.exit_code())
 }
 
-fn run_stamp_drill(
-    drill: &'static stamps::StampDrill,
+fn run_scripted_drill(
+    drill: &'static scripted::ScriptedDrill,
     args: &ChaosRunArgs,
     output: OutputMode,
 ) -> Result<u8, CliError> {
@@ -175,16 +175,15 @@ fn run_stamp_drill(
         || args.soak.options(true)?.is_some()
     {
         let summary = format!("{} runs only once, on temporary clusters", drill.name);
-        return Err(
-            CliError::new(Exit::Usage, summary).advise("to test your own stamps, follow docs/disaster-recovery.md")
-        );
+        return Err(CliError::new(Exit::Usage, summary)
+            .advise("to test your own, follow docs/disaster-recovery.md or docs/edge.md"));
     }
     if args.dry_run {
-        stamps::describe(drill, output);
+        scripted::describe(drill, output);
         return Ok(Exit::Success as u8);
     }
     let (seed, out) = (args.seed.unwrap_or(1), out(args, drill.name)?);
-    let options = stamps::StampDrillOptions {
+    let options = scripted::ScriptOptions {
         devices: args.devices.unwrap_or(50),
         nodes: 3,
         steady: Duration::from_secs(if args.brief { 2 } else { 6 }),
@@ -192,7 +191,7 @@ fn run_stamp_drill(
         seed,
         rerun: rerun(args, seed),
     };
-    let result = super::super::block_on(async { stamps::run(drill, options, &out).await })?;
+    let result = super::super::block_on(async { scripted::run(drill, options, &out).await })?;
     verdict::print(&result, &out, output);
     Ok(result.verdict.exit_code())
 }

@@ -95,6 +95,10 @@ pub async fn run(args: EdgeInitArgs, mode: OutputMode) -> Result<(), CliError> {
         .map(certificates)
         .transpose()
         .map_err(|reason| CliError::new(Exit::BadInput, "failed to read --ca").because(reason))?;
+    if EdgeAccess::parse(&args.token_file.to_string_lossy(), SecretKind::Token).is_ok() {
+        return Err(CliError::new(Exit::Usage, "--token-file takes a file, not the token")
+            .advise("save the token to a file, or pipe it to `--token-file -`"));
+    }
     let token =
         EdgeAccess::parse(&secret_input::read("token", &args.token_file)?, SecretKind::Token).map_err(|reason| {
             CliError::new(
@@ -200,7 +204,9 @@ async fn enroll(route: &UplinkRoute, token: [u8; 32]) -> Result<Enrollment, CliE
         true => rejected(name.as_str(), failure),
         false => CliError::new(Exit::Unavailable, "failed to reach upstream")
             .because(failure)
-            .advise("check --upstream and the proxy, then run the command again"),
+            .advise(
+                "check the scheme (https or http) and port of --upstream, and the proxy, then run the command again",
+            ),
     })
 }
 
@@ -208,6 +214,5 @@ fn rejected(name: &str, reason: String) -> CliError {
     CliError::new(Exit::BadInput, format!("upstream rejected the token of edge {name}"))
         .because(reason)
         .advise(format!(
-            "get a new token upstream with `holdfast edge create {name} --replace`"
-        ))
+            "get a new token upstream with `holdfast edge create {name} --replace`; enrolling with it invalidates the previous key"))
 }

@@ -53,6 +53,9 @@ pub enum EdgeCliCommand {
         /// Name of the edge; optional if there is only one
         #[arg(value_name = "NAME", value_parser = value_parsers::trimmed)]
         name: Option<String>,
+        /// First wait up to this long until the edge has all earlier changes and has uploaded its backlog
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        wait: Option<Duration>,
         #[command(flatten)]
         target: ClusterTarget,
     },
@@ -102,13 +105,23 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
         }
         EdgeCliCommand::Init(args) => init::run(args, mode).await?,
         EdgeCliCommand::List(target) => print(client(&target)?.list_edges().await?, mode, report::list),
-        EdgeCliCommand::Status { name, target } => {
+        EdgeCliCommand::Status { name, wait, target } => {
             let client = client(&target)?;
             let name = match name {
                 Some(name) => name,
                 None => only_edge(&client).await?,
             };
+            let waited = match wait {
+                Some(limit) => tokio::time::timeout(limit, caught_up(&client, &name)).await,
+                None => Ok(Ok(())),
+            };
             print(client.edge(&name).await?, mode, report::status);
+            waited.map_err(|_| {
+                CliError::new(
+                    Exit::Unavailable,
+                    format!("timed out waiting until edge {name} has caught up"),
+                )
+            })??;
         }
         EdgeCliCommand::Conflicts(edge) => print(
             client(&edge.target)?.edge_conflicts(&edge.name).await?,
@@ -137,6 +150,20 @@ fn print<T>(response: ApiResponse<T>, mode: OutputMode, as_text: fn(&T)) {
     match mode {
         OutputMode::Json => output::json(&response.raw),
         OutputMode::Table => as_text(&response.body),
+    }
+}
+
+async fn caught_up(client: &ApiClient, name: &str) -> Result<(), CliError> {
+    // Only a later contact shows changes and messages from just before this call.
+    let (before, mut first_later) = (client.edge(name).await?.body.last_contact, None);
+    loop {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        let edge = client.edge(name).await?.body;
+        first_later = first_later.or(edge.last_contact.filter(|at| Some(at) != before.as_ref()));
+        let oldest = edge.backlog.and_then(|backlog| backlog.oldest_unsent_at);
+        if edge.connected && edge.synchronized && first_later.is_some() && (oldest.is_none() || oldest > first_later) {
+            return Ok(());
+        }
     }
 }
 

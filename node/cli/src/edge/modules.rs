@@ -51,8 +51,15 @@ pub fn sign(args: &SignArgs) -> Result<(), CliError> {
         CliError::new(Exit::BadInput, format!("failed to read {}", args.file.display())).because(error.to_string())
     };
     let artifact = signature::digest(&args.file).map_err(unreadable)?;
+    signature::check_format(&args.file).map_err(|reason| {
+        CliError::new(
+            Exit::BadInput,
+            format!("{} cannot run as a module", args.file.display()),
+        )
+        .because(reason)
+    })?;
     let signed = signature::sign(artifact, &args.key).map_err(|reason| {
-        CliError::new(Exit::BadInput, reason).advise("create a key with `openssl genpkey -algorithm ed25519 -out FILE`")
+        CliError::new(Exit::BadInput, reason).advise("pass the private key as unencrypted PEM, which `openssl pkey -in FILE` prints, or create one with `openssl genpkey -algorithm ed25519 -out FILE`")
     })?;
     output::json(&serde_json::json!({ "sha256": artifact.digits(), "signature": signed }));
     Ok(())
@@ -113,7 +120,7 @@ pub async fn agent(args: ModuleAgentArgs) -> Result<(), CliError> {
     let result = node_modules::run(settings, node_base::signals::stop_requested()).await;
     result.map_err(|error| {
         CliError::disk(format!("failed to use {}", state_dir.display()), &error)
-            .advise("choose another directory with --state-dir")
+            .advise("run only one agent per edge; if no other one runs, choose another directory with --state-dir")
     })
 }
 

@@ -248,6 +248,7 @@ pub fn rule() -> Value {
         "let": object, "raise": text, "clear": text, "silent": text, "hold": text,
         "severity": { "enum": ["info", "warning", "critical"] },
         "latch": { "type": "boolean" },
+        "run_at": text,
         "remind": text,
         "mode": { "enum": ["live", "shadow", "off"] },
         "time": text,

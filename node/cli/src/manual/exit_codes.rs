@@ -201,7 +201,7 @@ const EXIT_CODES: &[(&str, &str)] = &[
     (
         "edge",
         "0 success; 64 invalid command line; 65 invalid token, name or key, no such edge, or permission denied; 69 the \
-         cluster is unreachable; 74 a file cannot be written",
+         cluster is unreachable, or --wait timed out; 74 a file cannot be written",
     ),
     (
         "stamp",

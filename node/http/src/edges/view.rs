@@ -85,6 +85,7 @@ fn of_report(report: EdgeReport) -> EdgeView {
         }),
         version: Some(printable(report.version)),
         devices: report.devices,
+        synchronized: report.is_synchronized,
         uploaded: report.uploaded,
         dropped: report.dropped,
         rejected: report.rejected,

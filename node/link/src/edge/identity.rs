@@ -59,7 +59,7 @@ impl EdgeAccess {
             .ok_or_else(|| format!("it contains nothing that starts with {}", kind.prefix()))?;
         let mut encoded = String::new();
         for part in rest
-            .split(|c: char| c.is_whitespace() || matches!(c, '"' | '\''))
+            .split(|c: char| c.is_whitespace() || matches!(c, '"' | '\'' | '`' | '“' | '”' | '’'))
             .filter(|part| !part.is_empty())
             .take(64)
         {

@@ -2,6 +2,7 @@
 //! validates what an edge sends, and [`mirror`] runs on the edge.
 
 mod mirror;
+mod modules;
 mod upload;
 
 use super::working_state::WorkingState;

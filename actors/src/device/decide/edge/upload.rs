@@ -4,7 +4,7 @@ use crate::device::decide::working_state::WorkingState;
 use crate::device::decide::DecisionContext;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{leaves, value_at};
-use crate::device::twin::apply_write;
+use crate::device::twin::{apply_write, split_model, with_model};
 use crate::device::{
     check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, RegistrationStatus,
     SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
@@ -13,7 +13,7 @@ use crate::edge::{
     EdgeEvent, RecordBody, RecordUpload, StateRecord, TwinConflict, TwinProposal, UploadCursor, EDGE_TIME_PROPERTY,
 };
 use crate::id::{DeviceId, GatewayId};
-use crate::rules::{self, RuleAction};
+use crate::rules;
 use crate::time::Timestamp;
 
 /// Maximum size of a value in a conflict.
@@ -31,6 +31,11 @@ impl DecisionContext<'_> {
         #[cfg(feature = "planted")]
         let stored = stored.filter(|_| !crate::planted::is(crate::planted::Planted::EdgeRetryDuplicates));
         let (mut last, mut rejected) = (stored.map(|cursor| cursor.number), 0);
+        let first = upload
+            .records
+            .iter()
+            .map(|record| record.0)
+            .find(|number| Some(*number) > last);
         let mut working = WorkingState::new(self);
         for (number, at, body) in &upload.records {
             if Some(*number) <= last {
@@ -38,7 +43,12 @@ impl DecisionContext<'_> {
             }
             last = Some(*number);
             let at = at.map(|at| at.min(self.now));
-            let is_late = body.is_device_data() && cutoff.is_some_and(|cutoff| at.is_none_or(|at| at >= cutoff));
+            let has_effects = body.is_device_data()
+                || match body {
+                    RecordBody::State(StateRecord::Alarm(alarm)) => alarm.change == rules::AlarmTransition::Raised,
+                    body => matches!(body, RecordBody::State(StateRecord::TwinProposal(_))),
+                };
+            let is_late = has_effects && cutoff.is_some_and(|cutoff| at.is_none_or(|at| at >= cutoff));
             let result = match body {
                 RecordBody::Telemetry(message) if !is_late => {
                     working.run_decision(|it| it.upload_telemetry(message, at))
@@ -50,12 +60,14 @@ impl DecisionContext<'_> {
             };
             rejected += u64::from(result.is_err() && body.is_device_data());
         }
-        if let Some(number) = last.filter(|last| stored.is_none_or(|cursor| cursor.number != *last)) {
+        if let Some((first, number)) = first.zip(last) {
             working.push(
                 EdgeEvent::Uploaded(UploadCursor {
                     queue: upload.queue,
                     run: upload.run,
+                    first,
                     number,
+                    resumed_at: stored.and_then(|cursor| cursor.resumed_at).or(Some(first)),
                     rejected,
                 })
                 .into(),
@@ -64,10 +76,52 @@ impl DecisionContext<'_> {
         Ok(working.events)
     }
 
+    /// Stores telemetry from the previously active stamp, except what an edge has resent or is about to resend.
+    pub(in crate::device::decide) fn recover_telemetry(
+        &self,
+        messages: &[(TelemetryMessage, Option<UploadCursor>)],
+        key: &str,
+    ) -> Result<Vec<Event>, Refusal> {
+        let (mut working, mut missing) = (WorkingState::new(self), Vec::new());
+        for (message, upload) in messages {
+            if let Some(upload) = upload {
+                let own = working
+                    .state
+                    .edge
+                    .as_ref()
+                    .and_then(|edge| edge.cursor(upload.queue, upload.run));
+                if own
+                    .and_then(|own| own.resumed_at)
+                    .is_some_and(|resumed_at| resumed_at <= upload.first)
+                {
+                    continue;
+                }
+                if own.is_none_or(|own| own.resumed_at.is_none() && own.number < upload.number) {
+                    working.push(
+                        EdgeEvent::Uploaded(UploadCursor {
+                            resumed_at: None,
+                            ..*upload
+                        })
+                        .into(),
+                    );
+                }
+            }
+            missing.push(message.clone());
+        }
+        working.run_decision(|it| it.record_batch_once(&missing, key))?;
+        Ok(working.events)
+    }
+
     /// The time from which the device's data is rejected, because it was disabled or removed from the edge then.
     fn upload_cutoff(&self, edge: &DeviceId, is_in_scope: bool) -> Result<Option<Timestamp>, Refusal> {
         let registration = self.registered()?;
-        let disabled_at = (registration.status == RegistrationStatus::Disabled).then_some(registration.updated_at);
+        let since = self
+            .state
+            .edge
+            .as_ref()
+            .and_then(|edge| edge.disabled_at)
+            .unwrap_or(registration.updated_at);
+        let disabled_at = (registration.status == RegistrationStatus::Disabled).then_some(since);
         match self
             .state
             .edge
@@ -75,7 +129,7 @@ impl DecisionContext<'_> {
             .and_then(|it| it.former_edges.iter().find(|former| former.name == *edge))
         {
             _ if is_in_scope => Ok(disabled_at),
-            Some(former) => Ok(Some(former.removed_at)),
+            Some(former) => Ok(disabled_at.into_iter().chain([former.removed_at]).min()),
             None => Err(Refusal::NotGateway { gateway: edge.clone() }),
         }
     }
@@ -116,11 +170,11 @@ impl DecisionContext<'_> {
                 return Err(Refusal::SectionForbidden { section: write.section })
             }
             StateRecord::Reported(write) => {
-                let json = apply_write(
-                    self.state.twin.section(write.section).json.as_deref(),
-                    write,
-                    self.policy,
-                )?;
+                let stored = self.state.twin.section(write.section).json.as_deref();
+                let json = apply_write(stored, write, self.policy)?;
+                // A replacement keeps the model id, which only a new connection reports.
+                let model = stored.and_then(|stored| split_model(stored).1);
+                let json = model.and_then(|model| with_model(Some(&json), &model)).unwrap_or(json);
                 command = Command::UpdateTwin {
                     origin: WriteOrigin::Operator,
                     writes: vec![write.clone()],
@@ -207,22 +261,13 @@ impl DecisionContext<'_> {
     }
 
     fn is_edge_rule_action(&self, section: TwinSection, patch: &CanonicalObject) -> bool {
-        let rules = self
-            .policy
-            .rules
-            .for_tenant(self.key.tenant)
-            .into_iter()
-            .flat_map(|rules| &rules.all);
-        let mut actions = rules
-            .filter(|rule| rule.runs_at_edge)
-            .flat_map(|rule| rule.then.iter().chain(&rule.after));
-        let is_same =
-            |write: &SectionWrite| write.section == section && parse_object(&write.json).is_ok_and(|own| own == *patch);
-        actions.any(|action| match action {
-            RuleAction::Execute(command) => {
-                matches!(&**command, Command::UpdateTwin { writes, .. } if writes.iter().any(is_same))
-            }
-            RuleAction::Notify(_) => false,
+        let Some(rules) = self.policy.rules.for_tenant(self.key.tenant) else {
+            return false;
+        };
+        rules.all.iter().any(|rule| {
+            rule.twin_patches(section)
+                .any(|json| parse_object(json).is_ok_and(|own| own == *patch))
+                && rule.is_sent_to_edge(&self.key.device, self.state, rules)
         })
     }
 }

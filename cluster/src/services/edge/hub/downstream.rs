@@ -76,7 +76,7 @@ impl EdgeHub {
                 .filter(|_| section != TwinSection::Reported || known.is_none());
             (stored.version, json.unwrap_or("{}").to_owned())
         });
-        let snapshot = DeviceSnapshot {
+        let mut snapshot = DeviceSnapshot {
             digest: entry.digest,
             created_at: registration.created_at,
             status: registration.status,
@@ -97,6 +97,10 @@ impl EdgeHub {
             self.cluster.images().borrow().clone(),
             BTreeSet::from_iter(images_in_desired(&state)),
         );
+        if key == *edge && ids.iter().any(|id| registry.get(edge.tenant, *id).is_none()) {
+            // The edge fetches its modules again at each resync, until their artifacts have been uploaded.
+            snapshot.digest = 0;
+        }
         let images = ids
             .into_iter()
             .filter_map(|id| Some((id, registry.get(edge.tenant, id)?.size)));

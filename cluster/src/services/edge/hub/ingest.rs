@@ -15,6 +15,8 @@ use crate::quota::billable_messages;
 use crate::services::edge::protocol::{UploadResponse, UploadRow, EARLIEST};
 use crate::services::edge::{Result, DEADLINE};
 
+/// The runs of an upload are stored one after the other. The edge sends the remaining ones again.
+const RUNS_PER_UPLOAD: usize = 16;
 /// Devices per upload with a command in flight.
 const DEVICE_CONCURRENCY: usize = 512;
 /// The size at which a command is closed.
@@ -28,13 +30,14 @@ type DeviceUploads = (Vec<RecordUpload>, usize);
 
 impl EdgeHub {
     pub(super) async fn ingest(&self, edge: &DeviceKey, mut rows: Vec<UploadRow>) -> Result<UploadResponse> {
-        let _permit = self.uploads.acquire().await;
+        let is_same_run = |a: &UploadRow, b: &UploadRow| (a.queue, a.row.run) == (b.queue, b.row.run);
+        rows.truncate(rows.chunk_by(is_same_run).take(RUNS_PER_UPLOAD).map(<[_]>::len).sum());
         rows.truncate(self.admit(edge, &rows));
         let mut response = UploadResponse {
             rows: rows.len(),
             rejected: 0,
         };
-        for rows in rows.chunk_by(|a, b| (a.queue, a.row.run) == (b.queue, b.row.run)) {
+        for rows in rows.chunk_by(is_same_run) {
             let devices = by_device(&edge.device, rows, &mut response.rejected);
             let calls = stream::iter(devices)
                 .map(|(device, (uploads, _))| self.store(DeviceKey::new(edge.tenant, device), uploads));

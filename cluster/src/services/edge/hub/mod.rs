@@ -4,6 +4,7 @@ mod downstream;
 mod ingest;
 mod monitor;
 mod registry;
+mod upload_slots;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use tokio::sync::Semaphore;
 
 pub use registry::{EdgeInvitation, EdgeStatus};
 
+use self::upload_slots::UploadSlots;
 use super::protocol::{EdgeError, EdgeRequest, Enrollment, Poll, PollResponse};
 use super::Result;
 use crate::api::{EdgeReport, MethodError, MethodResult, METHOD_BYTES_MAX};
@@ -29,8 +31,8 @@ use crate::Cluster;
 
 const POLL_WAIT_MAX: Duration = Duration::from_secs(5);
 const REPORT_BYTES_MAX: usize = 8 * 1024;
-/// Uploads that one node decodes and stores at once.
-const UPLOADS_MAX: usize = 16;
+/// A larger request is decoded only with an upload slot, because it expands in memory.
+const SMALL_REQUEST_BYTES: usize = 2 * METHOD_BYTES_MAX;
 /// Scans of all shards that one node runs at once for its edges.
 const SCANS_MAX: usize = 2;
 /// A restore or failover raises a device's version by more than this; see [`actors::device::after_restore`].
@@ -46,7 +48,7 @@ pub struct HubSettings {
 pub struct EdgeHub {
     cluster: Cluster,
     settings: HubSettings,
-    uploads: Semaphore,
+    uploads: UploadSlots,
     scans: Semaphore,
 }
 
@@ -56,7 +58,7 @@ impl EdgeHub {
         let hub = Arc::new(Self {
             cluster: cluster.clone(),
             settings,
-            uploads: Semaphore::new(UPLOADS_MAX),
+            uploads: UploadSlots::default(),
             scans: Semaphore::new(SCANS_MAX),
         });
         let running = hub.clone();
@@ -132,6 +134,11 @@ impl EdgeHub {
     }
 
     async fn dispatch(&self, edge: &DeviceKey, public_key: &[u8], request: &[u8]) -> Result<Vec<u8>> {
+        let mut slot = None;
+        if request.len() > SMALL_REQUEST_BYTES {
+            self.authorize(edge, public_key).await?;
+            slot = Some(self.uploads.acquire(edge).await?);
+        }
         let request = EdgeRequest::decode(request)?;
         let state = match request {
             EdgeRequest::Enroll { .. } => DeviceState::default(),
@@ -145,7 +152,13 @@ impl EdgeHub {
                     "upstream was restored or has failed over".to_owned(),
                 ))
             }
-            EdgeRequest::Upload { rows, .. } => codec::encode(&self.ingest(edge, rows).await),
+            EdgeRequest::Upload { rows, .. } => {
+                let _slot = match slot {
+                    Some(slot) => slot,
+                    None => self.uploads.acquire(edge).await?,
+                };
+                codec::encode(&self.ingest(edge, rows).await)
+            }
             EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
             EdgeRequest::Definitions { digest } => codec::encode(&self.definitions(edge, digest).await),

@@ -50,10 +50,10 @@ impl EdgeHub {
     }
 
     async fn share_contacts(&self) {
-        let mut leaders = self.cluster.leadership_changes();
+        let (mut leaders, mut images) = (self.cluster.leadership_changes(), self.cluster.images());
         loop {
-            // A leader may have failed between a commit and its notification.
-            if leaders.borrow_and_update().has_changed() {
+            // A leader may have failed between a commit and its notification, and a module may wait for its artifact.
+            if leaders.borrow_and_update().has_changed() || images.borrow_and_update().has_changed() {
                 self.cluster.running.service.edge_links.resync_all();
             }
             self.cluster.running.rpc.refresh_edge_links().await;

@@ -94,6 +94,14 @@ struct SyncWork {
     /// Whether the tenant has any edge rules.
     has_rules: bool,
     changed: BTreeSet<DeviceId>,
+    /// The task has taken work, and has not finished it.
+    is_busy: bool,
+}
+
+impl SyncWork {
+    fn is_due(&self) -> bool {
+        self.needs_resync || self.needs_definitions || !self.changed.is_empty()
+    }
 }
 
 pub struct EdgeUplink {

@@ -1,5 +1,6 @@
 //! Keeps one long poll open: it carries the edge's status up, and change notifications and method calls down.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::services::edge::protocol::{EdgeRequest, Poll, PollResponse};
 use crate::services::edge::{metrics, millis, Result};
 
 const IDLE_WAIT_MS: u64 = 4_000;
-/// While there is a backlog, its size is reported more often.
+/// While the edge uploads or synchronizes, its status is reported more often.
 const BUSY_WAIT_MS: u64 = 1_000;
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
@@ -72,7 +73,7 @@ impl EdgeUplink {
         let poll = Poll {
             id,
             previous,
-            wait_ms: if figures.backlog.records > 0 {
+            wait_ms: if figures.backlog.records > 0 || !status.report.is_synchronized {
                 BUSY_WAIT_MS
             } else {
                 IDLE_WAIT_MS
@@ -93,6 +94,9 @@ impl EdgeUplink {
             era: response.era,
             at: now,
         };
+        if heads.contact_at.is_none() && response.notices.needs_resync {
+            self.admission.is_initializing.store(true, Relaxed);
+        }
         if heads.era != response.era {
             self.change_outbox(contact).await?;
             tracing::info!(

@@ -13,6 +13,7 @@ use super::EdgeUplink;
 use crate::api::EdgeReport;
 use crate::clock::OFFSET_MAX_MS;
 use crate::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
+use crate::services::edge::modules::specification_problem;
 use crate::services::edge::protocol::{EdgeError, OutboxRow, EARLIEST};
 use crate::services::edge::{lock, millis, Result, DEADLINE};
 use crate::storage::reserve::DiskLevel;
@@ -57,7 +58,10 @@ impl EdgeUplink {
             .copied()
             .unwrap_or(0);
 
+        let is_synchronized =
+            self.wanted.borrow().is_empty() && !self.work.borrow().is_due() && !self.work.borrow().is_busy;
         let mut problems = Vec::from_iter(self.clock_problem());
+        problems.extend(specification_problem(&state));
         problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
         problems.extend(
             self.admission
@@ -87,6 +91,7 @@ impl EdgeUplink {
                 dropped: heads.dropped,
                 rejected: heads.rejected,
                 has_agent: lock(&self.agent_contact).is_some_and(|at| at.elapsed() < AGENT_SILENCE_MAX),
+                is_synchronized,
                 problems,
             },
             state,
@@ -107,9 +112,11 @@ impl EdgeUplink {
         *lock(&self.agent_contact) = Some(Instant::now());
         // A module that keeps crashing must not use the space that is reserved for alarms. The agent repeats its report.
         if !self.admission.is_full.load(Relaxed) && !self.is_disk_low() {
-            self.cluster
+            let stored = self
+                .cluster
                 .call(&self.key(), EdgeCommand::ReplaceReported(reported).into(), DEADLINE)
-                .await?;
+                .await;
+            self.track("store the state of the modules", stored.map_err(EdgeError::from));
         }
         Ok(state)
     }

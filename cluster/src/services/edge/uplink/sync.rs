@@ -1,6 +1,7 @@
 //! Mirrors the edge's devices. It fetches their current state, never their history, and revocations first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actors::device::{DeviceState, KeyOwner, Refusal, TwinSection};
@@ -36,7 +37,7 @@ impl EdgeUplink {
     pub(super) async fn sync_devices(&self) {
         let (mut work, mut progress) = (self.work.subscribe(), SyncProgress::default());
         loop {
-            let has_work = work.wait_for(|it| it.needs_resync || it.needs_definitions || !it.changed.is_empty());
+            let has_work = work.wait_for(SyncWork::is_due);
             match progress.proposals.is_empty() && progress.failed.is_empty() {
                 true => drop(has_work.await),
                 false => drop(timeout_at(Instant::now() + PROPOSAL_INTERVAL, has_work).await),
@@ -44,7 +45,7 @@ impl EdgeUplink {
             self.connected().await;
             let mut taken = SyncWork::default();
             self.work.send_modify(|work| {
-                taken.has_rules = work.has_rules;
+                (taken.has_rules, taken.is_busy) = (work.has_rules, true);
                 std::mem::swap(work, &mut taken);
             });
             if self
@@ -54,12 +55,15 @@ impl EdgeUplink {
                 self.work.send_modify(|work| work.needs_resync = true);
                 sleep(RETRY_PAUSE).await;
             }
+            self.admission.is_initializing.store(false, Relaxed);
             let failure = progress
                 .failed
                 .iter()
                 .next()
                 .map(|(id, (error, _))| EdgeError::Invalid(format!("{id}: {error}")));
             self.track("synchronize a device", failure.map_or(Ok(()), Err));
+            self.work
+                .send_modify(|work| work.is_busy = !progress.proposals.is_empty() || !progress.failed.is_empty());
         }
     }
 

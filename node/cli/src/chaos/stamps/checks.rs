@@ -6,7 +6,8 @@ use node_api::telemetry::TelemetryList;
 use simulator::audit::{AuditFindings, AuditInvariant};
 
 use super::fleet::{device_id, Write};
-use super::regions::{DrillFailure, Regions, NAMES};
+use super::regions::{Regions, NAMES};
+use crate::chaos::scripted::DrillFailure;
 
 /// The number of a stored message, and whether it was recovered after a failover.
 type StoredMessage = (u64, bool);
@@ -68,6 +69,7 @@ pub fn audit(regions: &mut Regions, active: usize, writes: &[Write]) -> Result<A
     };
     if recovered > 0 {
         regions
+            .log
             .notes
             .push(format!("{recovered} unreplicated messages were recovered"));
     }
@@ -75,20 +77,22 @@ pub fn audit(regions: &mut Regions, active: usize, writes: &[Write]) -> Result<A
         format!("{} stored messages", copies.len()),
         format!("{} devices", regions.fleet.devices),
     );
-    regions.rule(
+    regions.log.rule(
         "acked_survive",
         "Every acknowledged message is stored.",
         format!("{} acknowledged messages", acked.len()),
         lost,
     );
-    regions.rule("stored_once", "No message is stored twice.", stored, repeated);
-    regions.rule(
+    regions
+        .log
+        .rule("stored_once", "No message is stored twice.", stored, repeated);
+    regions.log.rule(
         "device_order",
         "Each device's messages are stored in order.",
         devices.clone(),
         reordered,
     );
-    regions.rule(
+    regions.log.rule(
         "stamps_agree",
         "Both stamps have the same data.",
         format!("the telemetry of {devices}, and the digests"),
@@ -142,7 +146,7 @@ pub fn one_active_stamp(regions: &mut Regions, writes: &[Write]) {
         ))
     };
     let violations = writes.iter().filter_map(overlap).collect();
-    regions.rule(
+    regions.log.rule(
         "one_active_stamp",
         "Two stamps never acknowledge writes at the same time.",
         format!("receipts of {} epochs", epochs.len()),

@@ -1,10 +1,7 @@
 //! The temporary stamps of a drill, with the operations that its script uses.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chaos::check::{InvariantResult, InvariantStatus, InvariantViolation};
-use chaos::run::FaultRecord;
 use node_api::client::{ApiClient, ClientError};
 use node_api::stamps::ReplicationView;
 use node_bench::harness::{HarnessError, Interrupt};
@@ -13,7 +10,7 @@ use node_bench::stamps::{self, NetworkState, PORTS_PER_NODE};
 use tokio::sync::watch;
 
 use super::fleet::Fleet;
-use super::StampDrillOptions;
+use crate::chaos::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
 use crate::launcher::CurrentBinaryLauncher;
 use crate::output;
 
@@ -21,37 +18,19 @@ pub const NAMES: [&str; 3] = ["eu", "us", "witness"];
 pub const EU: usize = 0;
 pub const US: usize = 1;
 pub const TENANT: &str = "default";
-pub const SHARDS: u16 = 4;
-/// How long the stamps may take to reach an expected state.
-const PATIENCE: Duration = Duration::from_secs(90);
-const VIOLATIONS_MAX: usize = 100;
-
-pub enum DrillFailure {
-    /// The stamps did not do what was asked.
-    Product(String),
-    Harness(HarnessError),
-}
-
-impl From<HarnessError> for DrillFailure {
-    fn from(error: HarnessError) -> Self {
-        Self::Harness(error)
-    }
-}
 
 pub struct Regions {
     pub fleet: Fleet,
     pub stamps: Vec<LocalCluster>,
     pub network: watch::Sender<NetworkState>,
-    pub faults: Vec<FaultRecord>,
-    pub rulings: Vec<InvariantResult>,
-    pub notes: Vec<String>,
+    pub log: DrillLog,
     pub interrupt: Interrupt,
     steady: Duration,
 }
 
 impl Regions {
     /// Starts and links the stamps, replicates the tenant from `eu` to `us`, and starts the fleet.
-    pub fn start(options: &StampDrillOptions, has_witness: bool, interrupt: Interrupt) -> Result<Self, HarnessError> {
+    pub fn start(options: &ScriptOptions, has_witness: bool, interrupt: Interrupt) -> Result<Self, HarnessError> {
         let runtime = stamps::proxy_runtime()?;
         let (network, mut stamps) = (watch::Sender::new(NetworkState::default()), Vec::<LocalCluster>::new());
         output::warn(&format!(
@@ -90,9 +69,7 @@ impl Regions {
             fleet: Fleet::start(runtime, nodes.collect(), options.devices, options.seed),
             stamps,
             network,
-            faults: Vec::new(),
-            rulings: Vec::new(),
-            notes: Vec::new(),
+            log: DrillLog::new(2 * u64::from(options.nodes)),
             interrupt,
             steady: options.steady,
         })
@@ -105,20 +82,9 @@ impl Regions {
         what: &str,
         action: impl FnOnce(&mut Self) -> Result<(), DrillFailure>,
     ) -> Result<(), DrillFailure> {
-        let from_us = self.fleet.elapsed_us();
-        output::warn(&format!("{:>5.1} s  {what}", from_us as f64 / 1e6));
+        self.log.begin_step(("stamp", id), what, self.fleet.elapsed_us());
         let result = action(self);
-        self.faults.push(FaultRecord {
-            id: id.to_owned(),
-            kind: id.to_owned(),
-            mechanism: "stamp".to_owned(),
-            from_us,
-            to_us: self.fleet.elapsed_us(),
-            outcome: "installed".to_owned(),
-            why: what.to_owned(),
-            healed_by: Some("asked".to_owned()),
-            ..FaultRecord::default()
-        });
+        self.log.end_step(self.fleet.elapsed_us());
         result
     }
 
@@ -154,14 +120,7 @@ impl Regions {
     }
 
     pub fn wait_until(&self, what: &str, condition: impl Fn(&Self) -> bool) -> Result<(), DrillFailure> {
-        let end = Instant::now() + PATIENCE;
-        while !condition(self) {
-            if Instant::now() >= end {
-                return Err(DrillFailure::Product(format!("timed out waiting until {what}")));
-            }
-            self.interrupt.sleep(Duration::from_millis(100))?;
-        }
-        Ok(())
+        scripted::wait_until(&self.interrupt, what, || condition(self))
     }
 
     /// Waits until the stamp serves the fleet, and lets it do so for a while.
@@ -171,40 +130,5 @@ impl Regions {
             it.fleet.is_served_by(stamp, since_us)
         })?;
         Ok(self.interrupt.sleep(self.steady)?)
-    }
-
-    /// Records the result of checking an invariant.
-    pub fn rule(&mut self, invariant: &str, sentence: &str, evidence: String, violations: Vec<String>) {
-        let violation = |what| InvariantViolation {
-            what,
-            file: "result.json".to_owned(),
-            ..InvariantViolation::default()
-        };
-        self.rulings.push(InvariantResult {
-            invariant: invariant.to_owned(),
-            sentence: sentence.to_owned(),
-            holds: if violations.is_empty() {
-                InvariantStatus::Yes
-            } else {
-                InvariantStatus::No
-            },
-            evidence,
-            count: violations.len() as u64,
-            breaches: violations.into_iter().take(VIOLATIONS_MAX).map(violation).collect(),
-        });
-    }
-
-    /// Best effort: the verdict does not depend on the logs.
-    pub fn save_logs(&self, out: &Path) {
-        let logs = out.join("nodes");
-        let _ = std::fs::create_dir_all(&logs);
-        for (name, stamp) in NAMES.iter().zip(&self.stamps) {
-            for node in &stamp.file.nodes {
-                let _ = std::fs::copy(
-                    stamp.dir().join(&node.log),
-                    logs.join(format!("{name}-{}.log", node.id)),
-                );
-            }
-        }
     }
 }

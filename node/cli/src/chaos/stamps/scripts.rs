@@ -7,14 +7,12 @@ use node_bench::harness::HarnessError;
 use reqwest::Method;
 use serde_json::{json, Value};
 
-use super::regions::{DrillFailure, Regions, EU, NAMES, TENANT, US};
-use super::StampDrill;
+use super::regions::{Regions, EU, NAMES, TENANT, US};
+use crate::chaos::scripted::{DrillFailure, ScriptedDrill};
 
 type Result<T = ()> = std::result::Result<T, DrillFailure>;
 
-pub static ALL: [&StampDrill; 3] = [&SWITCHOVER, &LOSS, &PARTITION];
-
-static SWITCHOVER: StampDrill = StampDrill {
+pub static SWITCHOVER: ScriptedDrill = ScriptedDrill {
     name: "stamp-switchover",
     title: "Planned switchover between two regions",
     teaches:
@@ -25,11 +23,10 @@ static SWITCHOVER: StampDrill = StampDrill {
         "kill the busiest leader of eu, and congest the link",
         "switch back to eu",
     ],
-    has_witness: false,
-    script: switchover,
+    execute: |options, out, interrupt| super::execute((switchover, false), options, out, interrupt),
 };
 
-pub static LOSS: StampDrill = StampDrill {
+pub static LOSS: ScriptedDrill = ScriptedDrill {
     name: "stamp-loss",
     title: "Loss of an entire region",
     teaches:
@@ -42,11 +39,10 @@ pub static LOSS: StampDrill = StampDrill {
         "restart eu, and wait until its unreplicated writes are recovered",
         "switch back to eu",
     ],
-    has_witness: false,
-    script: loss,
+    execute: |options, out, interrupt| super::execute((loss, false), options, out, interrupt),
 };
 
-static PARTITION: StampDrill = StampDrill {
+pub static PARTITION: ScriptedDrill = ScriptedDrill {
     name: "stamp-partition",
     title: "A region is isolated, and both regions have devices",
     teaches:
@@ -57,8 +53,7 @@ static PARTITION: StampDrill = StampDrill {
         "wait for the automatic failover",
         "end the partition, and wait until the unreplicated writes are recovered",
     ],
-    has_witness: true,
-    script: partition,
+    execute: |options, out, interrupt| super::execute((partition, true), options, out, interrupt),
 };
 
 fn switchover(regions: &mut Regions) -> Result<usize> {
@@ -99,7 +94,7 @@ fn loss(regions: &mut Regions) -> Result<usize> {
         let (outage_ms, lag_ms) = (cut.elapsed().as_millis() as u64, it.status(US)?.lag_ms.unwrap_or(0));
         let evidence = format!("{outage_ms} ms after the cut, the standby reported a lag of {lag_ms} ms");
         let violations = Vec::from_iter((lag_ms < outage_ms).then(|| evidence.clone()));
-        it.rule(
+        it.log.rule(
             "lag_covers_outage",
             "The reported lag covers every unreplicated write.",
             evidence,
@@ -112,7 +107,8 @@ fn loss(regions: &mut Regions) -> Result<usize> {
     regions.step("stamp.failover", "failing over to us", |it| {
         let started = Instant::now();
         it.operate(US, "failover", &["--accept-data-loss"])?;
-        it.notes
+        it.log
+            .notes
             .push(format!("the failover took {:.1} s", started.elapsed().as_secs_f64()));
         write(it, US, Method::PATCH, "contested/twin/desired", json!({ "by": "us" }))
     })?;
@@ -225,7 +221,7 @@ fn check_recovered_changes(regions: &mut Regions) -> Result {
         .map(|(_, what)| (*what).to_owned())
         .collect();
     let evidence = format!("3 unreplicated changes; conflicts: {}", conflicts.len());
-    regions.rule(
+    regions.log.rule(
         "changes_recovered",
         "Every unreplicated change is reapplied or listed as a conflict.",
         evidence,
