@@ -12,6 +12,7 @@ import { Alarms, AlarmView } from './pages/alarms';
 import { Archive } from './pages/archive';
 import { Audit } from './pages/audit';
 import { Backups } from './pages/backups';
+import { Edges } from './pages/edges';
 import { Regions } from './pages/regions';
 import { Cluster } from './pages/cluster';
 import { Device } from './pages/device';
@@ -39,6 +40,7 @@ const VIEWS = [
   { path: 'routes', label: 'Routes', needs: 'devices:read' },
   { path: 'sql', label: 'SQL', needs: 'devices:read' },
   { path: 'archive', label: 'Archive', needs: 'devices:read' },
+  { path: 'edges', label: 'Edges', needs: 'devices:read' },
   { path: 'cluster', label: 'Cluster', needs: 'cluster:read' },
   { path: 'regions', label: 'Regions', needs: 'cluster:read' },
   { path: 'drills', label: 'Drills', needs: 'cluster:read' },
@@ -177,6 +179,8 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
       return <Access />;
     case 'audit':
       return <Audit />;
+    case 'edges':
+      return <Edges />;
     case 'regions':
       return <Regions />;
     case 'backups':

@@ -4,6 +4,7 @@
 
 // Third-party clients.
 pub mod clients;
+pub mod scenarios;
 
 // Fault testing: process clusters, fault injection and checkers.
 pub mod harness;

@@ -44,6 +44,7 @@ mod deploy_files;
 mod deploy_kubernetes;
 mod deploy_prometheus;
 mod deploy_restore;
+mod edges;
 mod erasure;
 mod fault_catchup;
 mod fault_corruption;

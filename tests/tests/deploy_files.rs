@@ -43,10 +43,15 @@ fn systemd_accepts_the_unit() {
 }
 
 #[test]
-fn systemd_accepts_the_agent_unit() {
+fn systemd_accepts_the_agent_units() {
     let program = format!("={} ", harness::program().display());
-    let (_dir, file) = unit(|_| deploy::text("deploy/systemd/holdfast-agent.service").replace("=holdfast ", &program));
-    assert_eq!(verify(&file), [] as [&str; 0]);
+    for path in [
+        "deploy/systemd/holdfast-agent.service",
+        "deploy/systemd/holdfast-edge-agent.service",
+    ] {
+        let (_dir, file) = unit(|_| deploy::text(path).replace("=holdfast ", &program));
+        assert_eq!(verify(&file), [] as [&str; 0], "{path}");
+    }
 }
 
 #[test]

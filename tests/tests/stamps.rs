@@ -1,34 +1,10 @@
 //! Replication between stamps, and resharding. The scenarios are in `tests/python/stamps*.py`.
 #![allow(clippy::unwrap_used)]
 
-use std::process::Command;
-
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
-
-fn run_script(python: &str, script: &str, scenario: &str) {
-    let directory = tempfile::tempdir().unwrap();
-    let output = Command::new(std::env::var(python).expect("`make test` sets the path of Python"))
-        .args([&format!("{}/python/{script}", env!("CARGO_MANIFEST_DIR")), scenario])
-        .args([&binary(), directory.path()])
-        .arg(free_ports(60).to_string())
-        .output();
-    let (code, text) = exit_and_output(&output.unwrap());
-    assert_eq!(code, 0, "{text}");
-}
+use holdfast_tests::scenarios::{drill, run_script};
 
 fn run(scenario: &str) {
     run_script("HOLDFAST_PYTHON", "stamps.py", scenario);
-}
-
-fn drill(name: &str) {
-    let directory = tempfile::tempdir().unwrap();
-    let output = Command::new(binary())
-        .args(["chaos", "run", name, "--brief", "--devices", "20", "--out"])
-        .arg(directory.path())
-        .args(["--base-port", &free_ports(70).to_string()])
-        .output();
-    let (code, text) = exit_and_output(&output.unwrap());
-    assert!(code == 0 && text.contains("verdict: pass"), "{text}");
 }
 
 #[test]

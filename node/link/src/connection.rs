@@ -46,7 +46,7 @@ impl Connection {
         Self(requests)
     }
 
-    /// `None` if all connections are busy and the pool has room for another.
+    /// `None` if all connections are busy and the pool has capacity for another.
     pub fn least_loaded(pool: &mut Vec<Self>, size_max: usize) -> Option<Self> {
         pool.retain(Self::is_open);
         let best = pool.iter().min_by_key(|connection| connection.0.strong_count());

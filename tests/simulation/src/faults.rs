@@ -174,7 +174,7 @@ impl FaultInjector {
         let first = elected
             .filter(|_| fault.after_election)
             .or(leader)
-            .filter(|_| world.schedule.stamps.is_none());
+            .filter(|_| world.schedule.stamps.is_none() && world.schedule.edge.is_none());
         let all = world.node_ids();
         let offset = all.iter().position(|id| Some(*id) == first).unwrap_or(0);
         let active = ActiveFault {

@@ -16,7 +16,7 @@ use crate::machine::env::SimulatedEnv;
 use crate::machine::network::TcpStream;
 use crate::schedule::STAMP_NODES;
 
-const LINK_PORT: u16 = 8080;
+pub const LINK_PORT: u16 = 8080;
 
 /// Starts the stamp service of a node, and serves the other stamps.
 pub fn start(cluster: &Cluster, env: &SimulatedEnv) -> Arc<StampService> {
@@ -58,11 +58,11 @@ async fn answer(service: Arc<StampService>, mut stream: TcpStream) -> io::Result
     Ok(())
 }
 
-fn frame(payload: &[u8]) -> Vec<u8> {
+pub fn frame(payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes(), payload].concat()
 }
 
-async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+pub async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let mut payload = vec![0; stream.read_u32().await? as usize];
     stream.read_exact(&mut payload).await?;
     Ok(payload)

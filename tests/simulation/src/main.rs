@@ -11,6 +11,7 @@ mod schedule;
 mod scheduler;
 mod seeds;
 mod trace;
+mod uplink;
 mod verdict;
 mod workloads;
 mod world;
@@ -45,6 +46,9 @@ struct Arguments {
     /// Draws schedules with two linked clusters and a witness
     #[arg(long)]
     stamps: bool,
+    /// Draws schedules with a cluster and an edge
+    #[arg(long, conflicts_with = "stamps")]
+    edge: bool,
     /// Enables a planted bug
     #[arg(long, value_name = "NAME")]
     plant: Option<String>,
@@ -98,13 +102,14 @@ fn run(arguments: Arguments) -> io::Result<bool> {
     child::select_planted_bug(arguments.plant.as_deref()).map_err(io::Error::other)?;
     let files = arguments.schedule.iter().map(|file| read_schedule(file));
     let files: Vec<NamedSchedule> = files.collect::<io::Result<_>>()?;
+    let (draw, option): (fn(u64) -> Schedule, _) = match (arguments.stamps, arguments.edge) {
+        (true, _) => (Schedule::draw_stamps, " ARGS=--stamps"),
+        (_, true) => (Schedule::draw_edge, " ARGS=--edge"),
+        _ => (Schedule::draw, ""),
+    };
     let drawn = arguments.seeds.into_iter().flatten().map(|seed| NamedSchedule {
-        schedule: if arguments.stamps {
-            Schedule::draw_stamps(seed)
-        } else {
-            Schedule::draw(seed)
-        },
-        replay: format!("SEEDS={seed}{}", if arguments.stamps { " ARGS=--stamps" } else { "" }),
+        schedule: draw(seed),
+        replay: format!("SEEDS={seed}{option}"),
     });
     let schedules = files.into_iter().chain(drawn);
     if arguments.print {

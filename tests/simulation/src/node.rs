@@ -15,6 +15,7 @@ use actors::shell::LivePolicy;
 use actors::time::{Clock, ClockSteps, Timestamp};
 use cluster::config::{ClusterConfig, ClusterMember, ClusterSecret, FeedLimits};
 use cluster::fitness::UnhealthyReason;
+use cluster::services::edge::{EdgeHub, EdgeUplink};
 use cluster::services::stamps::StampService;
 use cluster::{Cluster, NodeAddress};
 use node_auth::identity::{Authenticator, HubHosts, SecurityMode};
@@ -29,7 +30,8 @@ use tokio::sync::Notify;
 use crate::machine::env::{address, MachineClock, SimulatedEnv};
 use crate::machine::network::TcpStream;
 use crate::machine::time;
-use crate::schedule::{Schedule, STAMP_NODES};
+use crate::schedule::{Schedule, EDGE_NODE, STAMP_NODES};
+use crate::uplink;
 
 const CLUSTER_ID: &str = "simulation";
 
@@ -56,6 +58,9 @@ pub struct NodeControl {
     pub cluster: OnceCell<Cluster>,
     /// Set with `cluster`, if the schedule has stamps.
     pub stamps: OnceCell<Arc<StampService>>,
+    /// One of these is set with `cluster`, if the schedule has an edge.
+    pub hub: OnceCell<Arc<EdgeHub>>,
+    pub uplink: OnceCell<Arc<EdgeUplink>>,
     /// The equivalent of SIGTERM.
     pub stop: Notify,
     pub exit: RefCell<Option<NodeExit>>,
@@ -78,7 +83,15 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
     let stamp = STAMP_NODES
         .into_iter()
         .find(|(_, nodes)| schedule.stamps.is_some() && nodes.contains(&env.node));
-    let (cluster_id, nodes) = stamp.unwrap_or((CLUSTER_ID, 1..=settings.nodes));
+    let edge = schedule.edge.filter(|_| env.node == EDGE_NODE).map(uplink::admission);
+    let side = schedule.edge.map(|_| {
+        if edge.is_some() {
+            (uplink::EDGE, EDGE_NODE..=EDGE_NODE)
+        } else {
+            (uplink::UPSTREAM, 1..=EDGE_NODE - 1)
+        }
+    });
+    let (cluster_id, nodes) = stamp.or(side).unwrap_or((CLUSTER_ID, 1..=settings.nodes));
     let (replication, initial_members) = (settings.replication.min(nodes.clone().count() as u8), nodes.map(member));
     ClusterConfig {
         seed: env.seeds.rng("cluster").random(),
@@ -90,7 +103,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         members: initial_members.filter(|_| joined_as.is_none()).collect(),
         fresh_uuid: joined_as,
         data_dir: env.disk.dir.clone(),
-        shards: settings.shards,
+        shards: if edge.is_some() { 1 } else { settings.shards },
         replication,
         workers: 1,
         heartbeat: Duration::from_millis(100),
@@ -114,7 +127,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         unsafe_skip_vote_fsync: false,
         allow_drills: false,
         peer_tls: None,
-        edge: None,
+        edge,
     }
 }
 
@@ -138,7 +151,7 @@ async fn serve(
     control: &NodeControl,
     mut calls: UnboundedReceiver<OperatorCall>,
 ) -> Result<(), String> {
-    let (registry, is_stamp) = (Registry::new(), config.cluster_id != CLUSTER_ID);
+    let (registry, cluster_id) = (Registry::new(), config.cluster_id.clone());
     let started = Cluster::start(config, Arc::new(env.clone()), Arc::new(clock), registry.clone()).await;
     let cluster = started.map_err(|error| format!("failed to start: {error}"))?;
     if let Some(reason) = cluster.quarantine() {
@@ -146,8 +159,11 @@ async fn serve(
     }
     let _ = control.cluster.set(cluster.clone());
     cluster::services::start(&cluster);
-    if is_stamp {
-        let _ = control.stamps.set(crate::link::start(&cluster, &env));
+    match cluster_id.as_str() {
+        CLUSTER_ID => {}
+        uplink::UPSTREAM => drop(control.hub.set(uplink::start_hub(&cluster, &env))),
+        uplink::EDGE => drop(control.uplink.set(uplink::start_edge(&cluster, &env))),
+        _ => drop(control.stamps.set(crate::link::start(&cluster, &env))),
     }
     let gateway = start_gateway(&cluster, registry).map_err(|error| error.to_string())?;
     actix_rt::spawn(accept_devices(env.network.listen(env.node, MQTT_PORT), gateway.pipes()));

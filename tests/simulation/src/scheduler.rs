@@ -266,6 +266,7 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
     scheduler.clients.spawn(async move {
         let outcome = match shared.schedule.stamps {
             Some(layout) => workloads::stamps::run(shared.clone(), layout).await.map(|()| None),
+            None if shared.schedule.edge.is_some() => workloads::edge::run(&shared).await.map(|()| None),
             None => workloads::run(workloads).await.map(Some),
         };
         match outcome {
@@ -282,7 +283,7 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
             return Err(violation);
         }
         if let Some(evidence) = collected.take() {
-            // A run with stamps has done its own checks.
+            // A run with stamps or an edge has done its own checks.
             let Some(mut evidence) = evidence else { return Ok(()) };
             evidence.leader_observations = std::mem::take(&mut scheduler.injector.observations);
             evidence.faults = std::mem::take(&mut scheduler.injector.intervals);

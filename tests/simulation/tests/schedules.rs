@@ -75,6 +75,12 @@ fn two_stamps_keep_their_guarantees() {
     );
 }
 
+#[test]
+fn an_edge_keeps_its_guarantees() {
+    let output = simulate(&["--edge", "--seeds", "1-24", "--coverage"]);
+    assert_reached(&output, &["edge: messages were dropped", "edge: the buffer was full"]);
+}
+
 /// The seeds are derived from the committed tree, so every change tries new ones and a rerun tries the same.
 #[test]
 fn fresh_seeds_pass() {

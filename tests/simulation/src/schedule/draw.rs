@@ -97,6 +97,7 @@ impl Schedule {
             load,
             faults,
             stamps: None,
+            edge: None,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The input of one run: the cluster, the load and the faults. A schedule is drawn from a seed or read from JSON.
 
 mod draw;
+mod edge;
 mod stamps;
 mod validate;
 
@@ -8,6 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use edge::{EdgeLayout, EDGE_NODE};
 pub use stamps::{StampLayout, STAMP_NODES};
 
 /// Duration of the phase in which faults are injected. Setup precedes it; recovery and the audit follow.
@@ -25,6 +27,9 @@ pub struct Schedule {
     /// Divides the nodes into linked clusters.
     #[serde(default)]
     pub stamps: Option<StampLayout>,
+    /// Makes the last of four nodes an edge of the others.
+    #[serde(default)]
+    pub edge: Option<EdgeLayout>,
 }
 
 /// Intervals and limits are often far below their defaults, so that a short run reaches flushes and snapshots.
@@ -65,7 +70,7 @@ pub struct LoadSettings {
 }
 
 /// Identifies a node when its fault starts: 0 is the leader of the fault's group, and the other nodes follow in the
-/// order of their ids, starting after the leader. With stamps, rank 0 is always node 1.
+/// order of their ids, starting after the leader. With stamps or an edge, rank 0 is always node 1.
 pub type Rank = usize;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -192,6 +197,9 @@ impl fmt::Display for Schedule {
         writeln!(f, "{{\n  \"seed\": {},", self.seed)?;
         writeln!(f, "  \"cluster\": {},", json(&self.cluster)?)?;
         writeln!(f, "  \"machines\": {},", json(&self.machines)?)?;
+        if let Some(edge) = &self.edge {
+            writeln!(f, "  \"edge\": {},", json(edge)?)?;
+        }
         if let Some(stamps) = &self.stamps {
             writeln!(f, "  \"stamps\": {},", json(stamps)?)?;
         }

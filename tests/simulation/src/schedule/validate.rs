@@ -54,6 +54,10 @@ impl Schedule {
         ] {
             check(field, value, allowed)?;
         }
+        if let Some(edge) = self.edge {
+            check("cluster.nodes", cluster.nodes, 4..=4)?;
+            check("edge.buffer_bytes", edge.buffer_bytes, 1 << 16..=1 << 30)?;
+        }
         if self.stamps.is_some() {
             check("cluster.nodes", cluster.nodes, 7..=7)?;
         }
@@ -84,6 +88,9 @@ impl Schedule {
                 fault.kind.name(),
                 if self.stamps.is_some() { "with" } else { "without" }
             ));
+        }
+        if self.edge.is_some() && !fault.kind.applies_to(true) {
+            return Err(format!("{} is not available with an edge", fault.kind.name()));
         }
         let counts = match fault.kind {
             FaultKind::AddNode | FaultKind::CreateJob | FaultKind::CreateRule | FaultKind::RevokeToken => 0..=0,

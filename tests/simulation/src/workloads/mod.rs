@@ -4,6 +4,7 @@
 mod audit;
 mod catalog;
 mod device;
+pub mod edge;
 mod feeds;
 mod jobs;
 mod liveness;

@@ -1,0 +1,122 @@
+/** Edge nodes: connection, backlog, modules and conflicts. On an edge, the page shows that edge. */
+
+import { useState } from 'react';
+
+import { encodeSegment, request } from '../api/client';
+import { useQuery } from '../api/hooks';
+import type { Edge, EdgeConflicts, EdgeRevocation, Edges as EdgeList, EdgeToken } from '../api/types';
+import { bytes } from '../format';
+import { usePermissions } from '../session';
+import type { Tone } from '../ui/basics';
+import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
+
+const PATH = '/api/v1/edges';
+const TONES: Record<string, Tone> = { connected: 'good', running: 'good', pending: 'busy', starting: 'busy', revoked: 'plain', unknown: 'warn' };
+
+const State = ({ state }: { state: string }) => <Badge tone={TONES[state] ?? 'bad'}>{state}</Badge>;
+
+const time = (at?: string | null) => (at ? <RelativeTime at={at} /> : '–');
+
+export function Edges() {
+  const can = usePermissions();
+  const edges = useQuery<EdgeList>({ path: PATH }, 3_000);
+  const [isCreating, setCreating] = useState(false);
+  const [created, setCreated] = useState<EdgeToken>();
+  const [revoked, setRevoked] = useState<EdgeRevocation>();
+  const [selected, select] = useState<string>();
+  const items = edges.body?.items ?? [];
+  const isUpstream = edges.body?.is_edge === false;
+  const canManage = isUpstream && can('credentials:manage');
+  const shown = items.find(({ name }) => name === selected) ?? items[0];
+  const revoke = async (name: string) => {
+    setRevoked((await request<EdgeRevocation>({ method: 'POST', path: `${PATH}/${encodeSegment(name)}/revoke` })).body);
+    edges.refresh();
+  };
+  const backlog = ({ backlog, connected }: Edge) =>
+    backlog ? `${backlog.messages} (${bytes(backlog.bytes)} of ${bytes(backlog.limit_bytes)})${isUpstream && !connected ? ' at last contact' : ''}` : '–';
+  return (
+    <View title="Edges" apiRequest={{ path: PATH }} command="holdfast edge list" problem={edges.problem}>
+      <Panel title={edges.body?.is_edge ? 'This edge' : 'Edges of the tenant'} headerActions={canManage && (<button type="button" onClick={() => setCreating(true)}>New edge</button>)}>
+        {created && (
+          <p role="status">
+            Token for <code>holdfast edge init</code> on {created.name} (shown only once): <code>{created.token}</code> <Copy text={created.token} />
+          </p>
+        )}
+        {revoked && (
+          <p role="status">
+            {revoked.name} is revoked. Devices whose keys to rotate: {revoked.keys_to_rotate.length} <Copy text={revoked.keys_to_rotate.join('\n')} />
+          </p>
+        )}
+        <Table
+          label="Edges"
+          rows={items}
+          id={({ name }) => name}
+          empty={emptyText(edges, 'The tenant has no edges.')}
+          columns={[
+            { title: 'Edge', cell: ({ name }) => (<button type="button" aria-pressed={name === shown?.name} onClick={() => select(name)}>{name}</button>) },
+            { title: 'State', cell: ({ state }) => <State state={state} /> },
+            { title: 'Last contact', cell: ({ last_contact }) => time(last_contact) },
+            { title: 'Devices', cell: ({ devices }) => devices },
+            { title: 'Backlog', cell: backlog },
+            { title: 'Oldest unsent', cell: ({ backlog }) => time(backlog?.oldest_unsent_at) },
+            { title: 'Dropped', cell: ({ dropped }) => dropped },
+            { title: 'Rejected', cell: ({ rejected }) => rejected },
+            { title: 'Modules', cell: ({ modules }) => (modules.length ? `${modules.filter(({ healthy }) => healthy).length} of ${modules.length} healthy` : '–') },
+            { title: 'Problem', cell: ({ problems }) => problems.join('; ') || '–' },
+            { title: 'Actions', cell: ({ name, state }) => canManage && state !== 'revoked' && (<Action action={() => revoke(name)} confirmText={`${name} will be disconnected, and can upload its backlog only after it enrolls again.`}>Revoke</Action>) },
+          ]}
+        />
+      </Panel>
+      {shown && <Modules edge={shown} />}
+      {shown && isUpstream && <Conflicts key={shown.name} name={shown.name} />}
+      {isCreating && (
+        <FormDialog title="New edge" submitLabel="Create" close={() => setCreating(false)}
+          action={async (data) => {
+            setCreated((await request<EdgeToken>({ method: 'POST', path: PATH, body: { name: formValue(data, 'name') } })).body);
+            edges.refresh();
+          }}
+        >
+          <Field label="Name" hint="Up to 64 letters, digits and -._">
+            <input name="name" required />
+          </Field>
+        </FormDialog>
+      )}
+    </View>
+  );
+}
+
+function Modules({ edge }: { edge: Edge }) {
+  return (
+    <Panel title={`Modules of ${edge.name}`}>
+      <Table label="Modules" rows={edge.modules} id={({ name }) => name} empty="The edge has no modules."
+        columns={[
+          { title: 'Module', cell: ({ name }) => name },
+          { title: 'State', cell: ({ state }) => <State state={state} /> },
+          { title: 'Artifact', cell: ({ sha256 }) => sha256?.slice(0, 12) ?? '–' },
+          { title: 'Restarts', cell: ({ restarts }) => restarts },
+          { title: 'Error', cell: ({ error }) => error ?? '–' },
+        ]}
+      />
+    </Panel>
+  );
+}
+
+function Conflicts({ name }: { name: string }) {
+  const conflicts = useQuery<EdgeConflicts>({ path: `${PATH}/${encodeSegment(name)}/conflicts` }, 30_000);
+  return (
+    <Panel title={`Conflicts of ${name}`}>
+      <ErrorMessage problem={conflicts.problem} />
+      <Table label="Conflicts" rows={conflicts.body?.items ?? []} id={({ device, path }) => `${device} ${path}`} empty={emptyText(conflicts, 'Upstream has applied all twin changes of local rules.')}
+        columns={[
+          { title: 'Time', cell: ({ at }) => time(at) },
+          { title: 'Device', cell: ({ device }) => device },
+          { title: 'Path', cell: ({ path }) => path },
+          { title: 'Edge wrote', cell: ({ edge_value }) => JSON.stringify(edge_value) },
+          { title: 'Upstream kept', cell: ({ upstream_value }) => JSON.stringify(upstream_value) },
+          { title: 'Reason', cell: ({ reason }) => reason },
+        ]}
+      />
+    </Panel>
+  );
+}

@@ -1,0 +1,33 @@
+//! Runs the Python scenarios and the scripted drills, which start their own clusters.
+
+use std::process::Command;
+
+use crate::clients::dev::{binary, exit_and_output, free_ports};
+
+/// `python` is the variable with the path of the interpreter.
+pub fn run_script(python: &str, script: &str, scenario: &str) {
+    run_script_with(python, script, scenario, &[]);
+}
+
+pub fn run_script_with(python: &str, script: &str, scenario: &str, env: &[(&str, String)]) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let output = Command::new(std::env::var(python).expect("`make test` sets the path of Python"))
+        .args([&format!("{}/python/{script}", env!("CARGO_MANIFEST_DIR")), scenario])
+        .args([&binary(), directory.path()])
+        .arg(free_ports(60).to_string())
+        .envs(env.iter().cloned())
+        .output();
+    let (code, text) = exit_and_output(&output.expect("the program starts"));
+    assert_eq!(code, 0, "{text}");
+}
+
+pub fn drill(name: &str) {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let output = Command::new(binary())
+        .args(["chaos", "run", name, "--brief", "--devices", "20", "--out"])
+        .arg(directory.path())
+        .args(["--base-port", &free_ports(70).to_string()])
+        .output();
+    let (code, text) = exit_and_output(&output.expect("the program starts"));
+    assert!(code == 0 && text.contains("verdict: pass"), "{text}");
+}

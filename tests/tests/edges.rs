@@ -1,0 +1,74 @@
+//! Edge nodes. The scenarios are in `tests/python/edges*.py`.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+
+use holdfast_tests::scenarios::{drill, run_script, run_script_with};
+
+fn run(scenario: &str) {
+    run_script("HOLDFAST_PYTHON", "edges.py", scenario);
+}
+
+#[test]
+fn messages_and_changes_cross_an_outage_once_and_in_order() {
+    run("outage");
+}
+
+#[test]
+fn local_rules_act_offline_and_an_outage_is_one_alarm() {
+    run("rules");
+}
+
+#[test]
+fn jobs_and_cached_firmware_reach_devices() {
+    run("jobs");
+}
+
+#[test]
+fn only_low_priority_is_dropped_at_any_limit() {
+    run("limits");
+}
+
+#[test]
+fn a_token_works_once_and_a_revoked_edge_keeps_its_buffer() {
+    run("enrollment");
+}
+
+#[test]
+fn a_failover_or_a_reverted_disk_loses_and_repeats_nothing() {
+    run("lost_state");
+}
+
+#[test]
+fn modules_are_verified_limited_and_rolled_back() {
+    run_script("HOLDFAST_PYTHON", "edges_modules.py", "lifecycle");
+}
+
+#[test]
+fn azures_sdk_uses_an_edge_as_its_gateway() {
+    run_script("HOLDFAST_PYTHON_AZURE", "edges_azure.py", "gateway");
+}
+
+#[test]
+fn the_offline_drill_passes() {
+    drill("edge-offline");
+}
+
+#[test]
+fn the_scope_drill_passes() {
+    drill("edge-scope");
+}
+
+#[test]
+fn an_edge_in_1970_serves_and_corrects_its_times() {
+    let dir = tempfile::tempdir().unwrap();
+    let variables = BTreeMap::from_iter(chaos::clocks::prepare(dir.path()).unwrap());
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    chaos::clocks::set(&chaos::clocks::file(dir.path(), 1), 1_000 - now_ms).unwrap();
+    run_script_with(
+        "HOLDFAST_PYTHON",
+        "edges.py",
+        "unset_clock",
+        &[("CLOCK_1970", serde_json::to_string(&variables).unwrap())],
+    );
+}
