@@ -149,7 +149,7 @@ def rules(cloud: Stamp, edge: Stamp) -> None:
     site.api("PATCH", "devices/pump/twin", {"desired": {"fan": 5}})
     eventually("two alarms", lambda: len(site.alarms()) >= 2)
     assert site.alarms() == [("edge-offline", NAME), ("quiet", "direct")]
-    assert site.api("GET", "devices/pump")["connection"]["state"] == "offline"
+    assert site.api("GET", "devices/pump")["connection"]["state"] == "disconnected"
 
     site.plug()
     merged = {"valve": "closed", "fan": 5}
@@ -161,7 +161,7 @@ def rules(cloud: Stamp, edge: Stamp) -> None:
     eventually(
         "real silence is found", lambda: site.alarms() == [("hot", "pump"), ("quiet", "direct"), ("quiet", "pump")]
     )
-    assert site.api("GET", "devices/pump")["connection"]["state"] == "online"
+    assert site.api("GET", "devices/pump")["connection"]["state"] == "connected"
     assert (len(siren), len(pager), site.api("GET", "deliveries")["items"]) == (1, 1, [])
     site.api("POST", f"alarms/{site.api('GET', 'alarms?rule=hot')['items'][0]['id']}/acknowledge", {})
     eventually(

@@ -39,7 +39,7 @@ pub fn page(result: &DrillResult, timeline: &ShardTimeline, windows: &[StatsWind
     timeline_section(result, timeline, windows, &mut out);
     faults(result, &mut out);
     super::user_checks::sections(result, &mut out);
-    if !result.spans_stamps() {
+    if !result.spans_clusters() {
         impact(result, &mut out);
     }
     invariants(result, &mut out);

@@ -208,8 +208,9 @@ pub struct DrillResult {
 
 impl DrillResult {
     /// Whether the drill ran on several clusters. Such drills predict no impact.
-    pub fn spans_stamps(&self) -> bool {
-        self.name.starts_with("stamp-") && self.faults.iter().all(|fault| fault.mechanism == "stamp")
+    pub fn spans_clusters(&self) -> bool {
+        let kind = self.name.split_once('-').map_or("", |(kind, _)| kind);
+        matches!(kind, "stamp" | "edge") && self.faults.iter().all(|fault| fault.mechanism == kind)
     }
 
     /// The violated invariants in check order, most important first.

@@ -7,7 +7,7 @@ pub const TOPICS: &[(&str, &[&str])] = &[
     ("Getting started", &["demo", "dev", "console"]),
     (
         "Cluster operations",
-        &["status", "cluster", "node", "config", "backup", "stamp"],
+        &["status", "cluster", "node", "config", "backup", "stamp", "edge"],
     ),
     (
         "Devices and firmware",

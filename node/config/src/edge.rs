@@ -52,7 +52,7 @@ pub(super) fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Option<Ed
         ),
         high: condition(reader, "high", "stream = 'alarm'"),
         low: condition(reader, "low", "stream = 'debug'"),
-        local: condition(reader, "local", ""),
+        local: condition(reader, "local", "false"),
     };
     if (1..1 << 10).contains(&limits.rate_bytes) {
         reader.reject(SECTION, "rate_bytes", "must be at least 1KiB, or 0 for no limit");
@@ -122,9 +122,9 @@ pub fn is_loopback(host: &str) -> bool {
             .is_ok_and(|ip| ip.is_loopback())
 }
 
-/// An empty text matches nothing.
+/// `None` matches nothing.
 fn condition(reader: &mut ConfigReader<'_>, key: &'static str, default: &str) -> Option<Expr> {
-    let text = Some(reader.text_or(SECTION, key, default)).filter(|text| !text.trim().is_empty())?;
+    let text = Some(reader.text_or(SECTION, key, default)).filter(|text| text != "false")?;
     let parsed = Expr::parse(&text, ExprDialect::Event)
         .map_err(|error| reader.reject(SECTION, key, error.to_string()))
         .ok()?;

@@ -89,7 +89,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
     let score = impacts.score.map_or(String::new(), |score| {
         format!(", {:.0} % predicted correctly", score * 100.0)
     });
-    if !result.spans_stamps() {
+    if !result.spans_clusters() {
         output::line(&format!(
             "impact, predicted and measured: {} and {} shards without a leader, {} and {} devices reconnected{score}",
             impacts.predicted.shards_leaderless,

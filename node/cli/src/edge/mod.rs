@@ -47,6 +47,7 @@ pub enum EdgeCliCommand {
     /// Show one edge, upstream or on site
     #[command(
         visible_alias = "show",
+        alias = "get",
         after_help = "Example:\n  holdfast edge status plant-7 --dir /tmp/hf"
     )]
     Status {
