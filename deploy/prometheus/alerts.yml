@@ -385,6 +385,7 @@ groups:
 
       - alert: HoldfastEdgeLostMessages
         expr: max by (job, tenant, edge) (increase(holdfast_edge_dropped_messages_total[15m]) + increase(holdfast_edge_rejected_messages_total[15m])) > 0
+        for: 0s
         labels: { severity: ticket }
         annotations:
           summary: "Edge {{ $labels.edge }} has dropped messages, or upstream has rejected them"
