@@ -16,6 +16,7 @@ import threading
 from typing import Any
 
 from kafka import KafkaConsumer
+from kafka.errors import KafkaConnectionError
 from stamp_cluster import Stamp, eventually, run_scenario
 
 TELEMETRY = "/api/v1/devices/pump-1/telemetry"
@@ -142,8 +143,10 @@ def kafka_redirect(eu: Stamp, us: Stamp) -> None:
             sasl_plain_username="token",
             sasl_plain_password=token,
         )
-        for message in consumer:
-            received.append(int(message.value))
+        while True:
+            # The client raises this if a switchover closes its connection during a coordinator lookup.
+            with contextlib.suppress(KafkaConnectionError):
+                received.extend(int(message.value) for batch in consumer.poll(1000).values() for message in batch)
 
     threading.Thread(target=consume, daemon=True).start()
     for value, stamp in ((2, us), (3, eu)):

@@ -50,7 +50,9 @@ fn systemd_accepts_the_agent_units() {
         "deploy/systemd/holdfast-edge-agent.service",
     ] {
         let (_dir, file) = unit(|_| deploy::text(path).replace("=holdfast ", &program));
-        assert_eq!(verify(&file), [] as [&str; 0], "{path}");
+        let agent = file.with_file_name("holdfast-agent.service");
+        fs::rename(&file, &agent).expect("failed to rename the unit");
+        assert_eq!(verify(&agent), [] as [&str; 0], "{path}");
     }
 }
 

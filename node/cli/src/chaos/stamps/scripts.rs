@@ -1,5 +1,6 @@
 //! The stamp drills.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use node_api::client::ApiRequest;
@@ -149,7 +150,15 @@ fn switch(regions: &mut Regions, (from, to): (usize, usize), options: &[&str]) -
         if options.is_empty() {
             it.operate(from, "replicate", &["--to", NAMES[to], "--wait"])?;
         }
-        it.operate(from, "switchover", &[&["--to", NAMES[to]], options].concat())
+        let outcome = Cell::new(Ok(()));
+        it.wait_until("the replication lag allows a switchover", |it| {
+            let result = it.operate(from, "switchover", &[&["--to", NAMES[to]], options].concat());
+            let is_lagging =
+                matches!(&result, Err(DrillFailure::Product(why)) if why.contains("the replication lag is"));
+            outcome.set(result);
+            !is_lagging
+        })?;
+        outcome.into_inner()
     })?;
     regions.run_on(to)
 }
