@@ -25,6 +25,8 @@ const TICK_MS: u64 = 1_000;
 const FRAME_BYTES: usize = 1 << 20;
 /// An idle node stores its watermarks in a log object this often, because progress files are overwritten.
 const WATERMARK_INTERVAL_MS: u64 = 3600 * 1000;
+/// For this long after a full backup, every watermark is written to the log.
+const NEW_BASE_MS: u64 = 3_000;
 /// Timeout for confirming leadership.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for reading progress from the store.
@@ -247,7 +249,11 @@ impl<'a> BackupLogCollector<'a> {
     fn seal(&mut self, now: Timestamp) {
         let groups = &self.shared.groups;
         let me = (groups.node(), groups.boot());
-        let are_due = now.0.saturating_sub(self.sealed.0) >= WATERMARK_INTERVAL_MS;
+        // The progress file is overwritten, so a full backup needs a watermark in the log to stay restorable after a gap.
+        let checkpoints = self.shared.lock().checkpoints(now);
+        let mut bases = checkpoints.iter().filter_map(|checkpoint| checkpoint.base);
+        let has_new_base = bases.any(|base| base.at.plus_millis(NEW_BASE_MS) >= self.sealed);
+        let are_due = has_new_base || now.0.saturating_sub(self.sealed.0) >= WATERMARK_INTERVAL_MS;
         let log = match self.open.has_unsealed_entries() || are_due && self.open.has_watermarks() {
             true => match self.open.seal(me, now) {
                 Ok(log) => {
@@ -266,7 +272,7 @@ impl<'a> BackupLogCollector<'a> {
             boot: me.1,
             written: now,
             shard_count: groups.shard_count(),
-            shards: self.shared.lock().checkpoints(now),
+            shards: checkpoints,
         };
         self.shared.send(PendingBackupUpload { log, reached });
         // Use the same time as the seal, which determined whether a newer version follows.
