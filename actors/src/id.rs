@@ -162,7 +162,7 @@ pub struct GatewayId {
 }
 
 impl GatewayId {
-    /// Stands for the edge that holds a connection. No node has the id 0.
+    /// Represents the edge that holds a connection. No node has the id 0.
     pub const EDGE: Self = Self { node: 0, boot: 0 };
 }
 

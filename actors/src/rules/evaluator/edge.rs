@@ -124,7 +124,7 @@ impl<'a> RuleEvaluator<'a> {
             .map(|_| (RuleTrigger::Session, RuleInput::Other(input)))
     }
 
-    /// Whether the device stands for an edge, upstream or on the edge itself. It is not expected to send telemetry.
+    /// Whether the device represents an edge, upstream or on the edge itself. It is not expected to send telemetry.
     pub(super) fn represents_edge(&self) -> bool {
         let has_no_gateway = || self.state.registration.as_ref().is_some_and(|it| it.gateway.is_none());
         self.state.edge_identity().is_some() || self.state.mirror().is_some() && has_no_gateway()

@@ -140,7 +140,7 @@ impl DecisionContext<'_> {
         events
     }
 
-    /// The session, if it stands for a connection to an edge that may still exist.
+    /// The session, if it represents a connection to an edge that may still exist.
     fn edge_session(&self) -> Option<&DeviceSession> {
         self.state
             .session
