@@ -1,0 +1,52 @@
+//! API tokens that single sign-on has issued. They have limits of their own, so that people and applications cannot
+//! crowd each other out. They require [`actors::level::Level::SECURITY`].
+
+use super::access::{hash, AccessControl, ApiToken};
+use super::token::hex;
+
+/// A further sign-in ends the person's oldest one.
+pub const PER_PERSON_MAX: usize = 3;
+pub const TOTAL_MAX: usize = 2_000;
+const PREFIX: &str = "oidc:";
+const SUBJECT_BYTES_MAX: usize = 50;
+
+/// The value of [`ApiToken::created_by`] for a person.
+pub fn creator(issuer: &str, subject: &str) -> String {
+    format!("{PREFIX}{}:{}", hex(&hash(issuer)[..4]), stored_subject(subject))
+}
+
+/// The subject, or its hash if it is long or not printable.
+pub fn stored_subject(subject: &str) -> String {
+    match subject.len() <= SUBJECT_BYTES_MAX && subject.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => subject.to_owned(),
+        false => hex(&hash(subject)[..20]),
+    }
+}
+
+impl ApiToken {
+    /// The [`stored_subject`] of the person who signed in; `None` for other tokens.
+    pub fn subject(&self) -> Option<&str> {
+        Some(self.created_by.strip_prefix(PREFIX)?.split_once(':')?.1)
+    }
+}
+
+impl AccessControl {
+    /// Removes expired and surplus sign-ins. Returns `false`, and changes nothing, if the new one does not fit.
+    pub(super) fn make_room_for_sign_in(&mut self, new: &ApiToken) -> bool {
+        let valid = || {
+            self.tokens
+                .iter()
+                .filter(|(_, it)| it.subject().is_some() && it.expires > new.created)
+        };
+        let own = || valid().filter(|(_, it)| it.created_by == new.created_by);
+        let oldest = own().min_by_key(|(_, it)| it.created).map(|(id, _)| id.clone());
+        let is_full = valid().count() >= TOTAL_MAX;
+        let replaced = oldest.filter(|_| is_full || own().count() >= PER_PERSON_MAX);
+        if is_full && replaced.is_none() {
+            return false;
+        }
+        self.tokens
+            .retain(|id, it| it.subject().is_none() || it.expires > new.created && Some(id) != replaced.as_ref());
+        true
+    }
+}

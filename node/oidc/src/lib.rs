@@ -1,0 +1,24 @@
+//! Single sign-on with OpenID Connect: the authorization code flow with PKCE, and the device flow (`docs/adr/0100`).
+//! This crate establishes who a person is and which role applies. `node/http` then issues an API token.
+
+mod id_token;
+mod person;
+mod provider;
+mod signature;
+
+pub use person::Person;
+pub use provider::{AuthorizationState, DeviceAuthorization, OidcProvider};
+
+/// No message contains a token or a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OidcError {
+    #[error("the identity provider is unavailable: {0}")]
+    Unavailable(String),
+    #[error("the identity provider rejected the sign-in: {0}")]
+    Rejected(String),
+    #[error("the ID token is invalid: {0}")]
+    InvalidToken(String),
+    /// The person has not completed the device flow yet.
+    #[error("the sign-in is not complete yet")]
+    Pending { slow_down: bool },
+}
