@@ -1,0 +1,136 @@
+//! Identities that are stored like devices: modules and individual enrollments (`docs/adr/0101`). Their ids contain a
+//! slash, which no device id does. They require [`crate::level::Level::SECURITY`].
+
+use super::{DeviceId, DeviceKey, InvalidDeviceId};
+
+const MODULE_INFIX: &str = "/modules/";
+const ENROLLMENT_PREFIX: char = '/';
+/// Maximum combined length of the ids of a module and its device.
+pub const MODULE_IDS_LEN_MAX: usize = 240;
+pub const MODULES_PER_DEVICE_MAX: usize = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IdentityKind {
+    Device,
+    /// `DEVICE/modules/MODULE`
+    Module,
+    /// `/REGISTRATION`
+    Enrollment,
+}
+
+impl IdentityKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Device => "device",
+            Self::Module => "module",
+            Self::Enrollment => "enrollment",
+        }
+    }
+}
+
+impl DeviceId {
+    /// Parses the id of a device or a module.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_with_module(text: &str) -> Result<Self, InvalidDeviceId> {
+        Self::parse(text).or_else(|error| {
+            let (device, module) = text.split_once(MODULE_INFIX).ok_or(error)?;
+            Self::parse(device)?.with_module(module)
+        })
+    }
+
+    /// Parses an id of any kind. Not for the input of clients.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_stored(text: &str) -> Result<Self, InvalidDeviceId> {
+        text.strip_prefix(ENROLLMENT_PREFIX)
+            .map_or_else(|| Self::parse_with_module(text), Self::of_enrollment)
+    }
+
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn of_enrollment(registration: &str) -> Result<Self, InvalidDeviceId> {
+        Self::parse(registration).map(|id| Self(format!("{ENROLLMENT_PREFIX}{id}").into()))
+    }
+
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn with_module(&self, module: &str) -> Result<Self, InvalidDeviceId> {
+        if self.owner().len() + module.len() > MODULE_IDS_LEN_MAX {
+            return Err(InvalidDeviceId::ModuleTooLong);
+        }
+        Self::parse(module).map(|module| Self(format!("{}{module}", self.module_prefix()).into()))
+    }
+
+    /// The start of the ids of this device's modules.
+    pub fn module_prefix(&self) -> String {
+        format!("{}{MODULE_INFIX}", self.owner())
+    }
+
+    pub fn kind(&self) -> IdentityKind {
+        match self.0.find('/') {
+            None => IdentityKind::Device,
+            Some(0) => IdentityKind::Enrollment,
+            Some(_) => IdentityKind::Module,
+        }
+    }
+
+    pub fn is_device(&self) -> bool {
+        self.kind() == IdentityKind::Device
+    }
+
+    pub fn is_enrollment(&self) -> bool {
+        self.0.starts_with(ENROLLMENT_PREFIX)
+    }
+
+    /// The device id or the registration id. It determines the shard.
+    pub fn owner(&self) -> &str {
+        match self.0.split_once('/') {
+            None => &self.0,
+            Some(("", registration)) => registration,
+            Some((device, _)) => device,
+        }
+    }
+
+    pub fn module(&self) -> Option<&str> {
+        self.0[self.0.find('/')?..].strip_prefix(MODULE_INFIX)
+    }
+}
+
+impl DeviceKey {
+    /// The device of a module.
+    pub fn parent(&self) -> Option<Self> {
+        self.device
+            .module()
+            .map(|_| Self::new(self.tenant, DeviceId(self.device.owner().into())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{ShardMap, TenantId};
+
+    #[test]
+    fn identities_are_stored_on_the_shard_of_their_device() {
+        let shard =
+            |id| ShardMap::new(1024).shard_of(&DeviceKey::new(TenantId::DEFAULT, DeviceId::parse_stored(id).unwrap()));
+        assert_eq!([shard("lamp/modules/m"), shard("/lamp")], [shard("lamp"); 2]);
+    }
+
+    #[test]
+    fn clients_cannot_name_enrollments_or_nested_modules() {
+        for id in [
+            "/lamp",
+            "a/b",
+            "/modules/m",
+            "a/modules/",
+            "a/modules/m/modules/n",
+            "/a/modules/m",
+        ] {
+            assert!(DeviceId::parse_with_module(id).is_err(), "{id}");
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! A tenant's CA, which issues device certificates over EST.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeviceCaBody {
+    /// Lifetime of issued certificates, 10 seconds to 10 years. Default 90 days, or unchanged.
+    pub lifetime_secs: Option<u64>,
+    /// How long an expired certificate can still be renewed, up to 10 years. Default 30 days, or unchanged.
+    pub grace_secs: Option<u64>,
+    /// To import a CA: its certificate and chain in PEM.
+    pub certificate: Option<String>,
+    /// To import a CA: its unencrypted PKCS#8 key in PEM.
+    pub private_key: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DeviceCaView {
+    pub subject: String,
+    pub sha256: String,
+    pub expires_at: String,
+    pub lifetime_secs: u64,
+    pub grace_secs: u64,
+    /// The path of the EST endpoints on `listen.https`.
+    pub est_path: String,
+    /// A certificate with less validity left counts as expiring.
+    pub warning_secs: u64,
+    /// Enabled devices whose newest certificate is expiring or has expired; null if a shard did not respond.
+    pub devices_expiring: Option<u64>,
+    /// The certificate and its chain in PEM.
+    pub certificate: String,
+}

@@ -1,0 +1,7 @@
+//! Device certificates: a CA per tenant, and enrollment over EST (RFC 7030). `node/http` serves the endpoints. The
+//! design is in `docs/adr/0101`.
+
+pub mod ca;
+pub mod enrollment;
+pub mod expiry;
+pub mod wire;

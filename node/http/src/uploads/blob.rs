@@ -1,0 +1,193 @@
+//! The operations of Azure Blob Storage that write a block blob: Put Blob, Put Block and Put Block List.
+
+use std::time::Duration;
+
+use actix_web::http::header::{HttpDate, ETAG, LAST_MODIFIED};
+use actix_web::{web, HttpRequest, HttpResponse, ResponseError as _};
+use actors::device::{Command, CommandResponse, Refusal, RegistrationStatus};
+use actors::ports::CallError;
+use futures::StreamExt as _;
+use node_base::observe::metrics::names;
+use quick_xml::escape::escape;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::{UploadGrant, SIGNATURE};
+use crate::body::{self, BodyLimit};
+use crate::context::{params, HttpAppState};
+use crate::middleware::OtherDialect;
+use crate::problem::{AccessKind, HttpProblem, ProblemKind};
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const BLOCK_LIST: BodyLimit = BodyLimit {
+    bytes: 256 << 10,
+    origin: "the limit for block lists",
+};
+
+#[derive(Deserialize)]
+struct BlobParams {
+    #[serde(default)]
+    sig: String,
+    comp: Option<String>,
+    blockid: Option<String>,
+}
+
+#[derive(Deserialize)]
+enum BlockListDocument {
+    BlockList {
+        #[serde(rename = "$value", default)]
+        blocks: Vec<ListedBlock>,
+    },
+}
+
+#[derive(Deserialize)]
+enum ListedBlock {
+    Latest(String),
+    Uncommitted(String),
+}
+
+pub async fn put(
+    app: web::Data<HttpAppState>,
+    request: HttpRequest,
+    name: web::Path<String>,
+    payload: web::Payload,
+) -> HttpResponse {
+    let problem = match write(&app, &request, &name, payload).await {
+        Ok(()) => {
+            let etag = format!("\"0x{:X}\"", node_base::clock::now().0);
+            return HttpResponse::Created()
+                .insert_header((ETAG, etag))
+                .insert_header((LAST_MODIFIED, HttpDate::from(std::time::SystemTime::now())))
+                .finish();
+        }
+        Err(problem) => problem,
+    };
+    let code = match problem.kind.status() {
+        403 => "AuthenticationFailed",
+        409 => "BlobAlreadyExists",
+        413 => "RequestBodyTooLarge",
+        500.. => "ServerBusy",
+        _ => "InvalidInput",
+    };
+    let body = format!(
+        "<Error><Code>{code}</Code><Message>{}</Message></Error>",
+        escape(&problem.detail)
+    );
+    let mut response = HttpResponse::build(problem.status_code())
+        .content_type("application/xml")
+        .insert_header(("x-ms-error-code", code))
+        .body(body);
+    response.extensions_mut().insert(OtherDialect);
+    response
+}
+
+async fn write(
+    app: &HttpAppState,
+    request: &HttpRequest,
+    name: &str,
+    payload: web::Payload,
+) -> Result<(), HttpProblem> {
+    let BlobParams { sig, comp, blockid } = params(request)?;
+    let (grant, store) = (authorize(app, &sig, name).await?, super::store(app)?);
+    let invalid = |detail| HttpProblem::new(ProblemKind::BadRequest, detail);
+    let headers = request.headers();
+    if headers.get("x-ms-blob-type").is_some_and(|kind| kind != "BlockBlob")
+        || headers.contains_key("x-ms-copy-source")
+        || headers.contains_key("x-ms-structured-body")
+    {
+        return Err(invalid("only block blobs with their content in the body are supported"));
+    }
+    if body::content_length(request) > Some(store.settings.file_bytes_max) {
+        return Err(store.too_large());
+    }
+    let _permit = store.admit(&grant.device).await?;
+    if headers.get("if-none-match").is_some_and(|it| it == "*") && store.size(&grant).await?.is_some() {
+        return Err(HttpProblem::new(ProblemKind::Conflict, "the file already exists"));
+    }
+    let end = Instant::now() + store.settings.ttl;
+    let chunks = |payload| {
+        futures::stream::unfold(payload, move |mut payload: web::Payload| async move {
+            let chunk = match tokio::time::timeout_at(end.min(Instant::now() + IDLE_TIMEOUT), payload.next()).await {
+                Ok(chunk) => chunk?.map_err(|_| invalid("the body is incomplete")),
+                Err(_) => Err(HttpProblem::new(
+                    ProblemKind::RequestTimeout,
+                    "the body did not arrive in time",
+                )),
+            };
+            Some((chunk, payload))
+        })
+    };
+    let size = match (comp.as_deref(), blockid) {
+        (None, _) => store.put_file(&grant, chunks(payload)).await?,
+        (Some("block"), Some(id)) => return store.put_block(&grant, &id, chunks(payload)).await,
+        (Some("blocklist"), _) => {
+            let list = body::read(request, payload.into_inner(), BLOCK_LIST).await?;
+            let ids = block_ids(&list.without_bom())
+                .ok_or_else(|| invalid("the body is not a list of uncommitted blocks"))?;
+            store.commit(&grant, &ids).await?
+        }
+        _ => return Err(invalid("only Put Blob, Put Block and Put Block List are supported")),
+    };
+    let tenant = grant.object.split('/').next().unwrap_or_default().to_owned();
+    metrics::counter!(names::UPLOADED_BYTES, "tenant" => tenant).increment(size);
+    Ok(())
+}
+
+async fn authorize(app: &HttpAppState, signature: &str, name: &str) -> Result<UploadGrant, HttpProblem> {
+    let forbidden = || {
+        HttpProblem::new(
+            ProblemKind::Forbidden,
+            "the signature has expired, was revoked or is for another file",
+        )
+    };
+    let is_valid =
+        |it: &UploadGrant| it.blob_name() == name && app.backend.tenants().borrow().is_enabled(it.device.tenant);
+    let grant = app
+        .config
+        .seal
+        .open_for(SIGNATURE, signature)
+        .filter(is_valid)
+        .ok_or_else(forbidden)?;
+    match app
+        .backend
+        .call_active(&grant.device, Command::ReadDevice, app.live.deadline())
+        .await
+    {
+        Ok(CommandResponse::Device(device))
+            if device.status == RegistrationStatus::Enabled
+                && device.credentials != actors::device::CredentialsKind::Issued(None) =>
+        {
+            Ok(grant)
+        }
+        Ok(_) | Err(CallError::Refused(Refusal::NotRegistered)) => Err(forbidden()),
+        Err(error) => Err(HttpProblem::of_call(error, AccessKind::Read)),
+    }
+}
+
+fn block_ids(xml: &[u8]) -> Option<Vec<String>> {
+    let BlockListDocument::BlockList { blocks } = quick_xml::de::from_reader(xml).ok()?;
+    Some(
+        blocks
+            .into_iter()
+            .map(|(ListedBlock::Latest(id) | ListedBlock::Uncommitted(id))| id)
+            .collect(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::block_ids;
+
+    const LIST: &str =
+        "<?xml version='1.0'?><BlockList>\n<Latest>Yg==</Latest><Uncommitted>YQ==</Uncommitted></BlockList>";
+
+    proptest::proptest! {
+        #[test]
+        fn fuzzed_block_lists_are_never_read_in_part(at in 0..LIST.len(), noise in "[<>/!&;\\[\\]a ]{0,6}") {
+            assert_eq!(block_ids(LIST.as_bytes()).unwrap(), ["Yg==", "YQ=="]);
+            assert_eq!(block_ids(&LIST.as_bytes()[..at]), None);
+            let changed = block_ids([&LIST[..at], &noise, &LIST[at..]].concat().as_bytes());
+            assert!(changed.is_none_or(|ids| ids.len() <= 2));
+        }
+    }
+}
