@@ -1,0 +1,181 @@
+//! Decodes telemetry payloads for rules, series, routes, the archive, erasure and the API (`docs/adr/0102`).
+//!
+//! Decoding is pure and happens on read: stored bytes never change. [`DecoderSet::format_of`] selects a message's
+//! [`PayloadFormat`], which converts the payload to JSON.
+
+mod cbor;
+mod decoder;
+mod fields;
+mod model;
+mod protobuf;
+mod senml;
+#[cfg(test)]
+mod tests;
+
+use serde_json::Value as Json;
+
+pub use decoder::{DecoderSet, DecoderSpec, PayloadDecoder};
+pub use fields::MessageFields;
+pub(crate) use model::COMPONENT_PROPERTIES;
+pub use model::{component_of, lookup_in_component, telemetry_field, TenantSchemas};
+pub use protobuf::ProtobufSchema;
+pub use senml::SenmlReading;
+
+use crate::device::TelemetryMessage;
+use crate::time::Timestamp;
+
+/// Maximum nesting of a CBOR, SenML or Protobuf payload.
+pub const DEPTH_MAX: usize = 32;
+/// Maximum number of values in such a payload, including arrays and objects.
+pub const VALUES_MAX: usize = 10_000;
+
+#[derive(Clone, Copy, Debug)]
+pub enum PayloadFormat<'a> {
+    /// Also the format of payloads about which nothing is known.
+    Json,
+    Cbor,
+    /// In JSON or CBOR.
+    Senml,
+    Protobuf(&'a ProtobufSchema),
+}
+
+/// Why a payload could not be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PayloadError(String);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DecodedPayload {
+    /// For SenML, the records as they were sent.
+    pub body: Json,
+    /// Only for SenML: the values of each time, oldest first.
+    pub readings: Vec<SenmlReading>,
+}
+
+/// The values that a message has for one time: its body, or one reading of a SenML pack.
+#[derive(Clone, Copy, Debug)]
+pub enum PayloadItem<'a> {
+    Body(&'a Json),
+    /// With the records of its pack.
+    Reading(&'a SenmlReading, &'a Json),
+}
+
+impl PayloadFormat<'_> {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Json => "json",
+            Self::Cbor => "cbor",
+            Self::Senml => "senml",
+            Self::Protobuf(_) => "protobuf",
+        }
+    }
+
+    pub fn is_json(self) -> bool {
+        matches!(self, Self::Json)
+    }
+
+    /// Relative times count from the message's device time, or else from `stored_at`.
+    ///
+    /// # Errors
+    /// Fails if the payload is malformed or exceeds a limit.
+    pub fn decode(self, message: &TelemetryMessage, stored_at: Timestamp) -> Result<DecodedPayload, PayloadError> {
+        let body = match self {
+            Self::Json => parse_json(&message.body)?,
+            Self::Cbor => cbor::decode(&message.body)?,
+            Self::Senml => return senml::decode(message, stored_at),
+            Self::Protobuf(schema) => schema.decode(&message.body)?,
+        };
+        Ok(DecodedPayload {
+            body,
+            readings: Vec::new(),
+        })
+    }
+
+    /// Validates the whole payload like [`Self::decode`], but builds only the top-level `members`, and passes each to
+    /// `on_value` with its index. `None` if this payload must be decoded in full.
+    pub(crate) fn decode_members(
+        self,
+        bytes: &[u8],
+        members: &[String],
+        on_value: &mut dyn FnMut(usize, Json),
+    ) -> Option<Result<(), PayloadError>> {
+        match self {
+            Self::Cbor if cbor::is_map(bytes) => Some(cbor::decode_members(bytes, members, on_value)),
+            Self::Protobuf(schema) => Some(schema.decode_members(bytes, members, on_value)),
+            _ => None,
+        }
+    }
+}
+
+impl DecodedPayload {
+    /// At least one.
+    pub fn items(&self) -> impl Iterator<Item = PayloadItem<'_>> {
+        let body = self.readings.is_empty().then_some(PayloadItem::Body(&self.body));
+        body.into_iter().chain(
+            self.readings
+                .iter()
+                .map(|reading| PayloadItem::Reading(reading, &self.body)),
+        )
+    }
+}
+
+impl<'a> PayloadItem<'a> {
+    pub fn body(self) -> &'a Json {
+        match self {
+            Self::Body(body) => body,
+            Self::Reading(reading, _) => &reading.body,
+        }
+    }
+
+    pub fn get(self, steps: &[String]) -> Option<&'a Json> {
+        match (self, steps) {
+            (Self::Reading(_, pack), _) if !is_field_path(steps) => crate::expr::lookup(pack, steps),
+            (Self::Reading(reading, _), [name]) => reading.body.get(reading.field_name(name)),
+            _ => crate::expr::lookup(self.body(), steps),
+        }
+    }
+
+    /// The time that the payload's format gives the values.
+    pub fn time(self) -> Option<Timestamp> {
+        match self {
+            Self::Body(_) => None,
+            Self::Reading(reading, _) => reading.time,
+        }
+    }
+}
+
+/// Whether a path below `body` starts with a field name. Other paths address the records of a SenML pack, not its readings.
+pub fn is_field_path(steps: &[String]) -> bool {
+    steps
+        .first()
+        .is_some_and(|first| !first.starts_with('[') && (steps.len() == 1 || first.parse::<u32>().is_err()))
+}
+
+pub(crate) fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+fn parse_json(bytes: &[u8]) -> Result<Json, PayloadError> {
+    serde_json::from_slice(without_bom(bytes)).map_err(|error| PayloadError(format!("invalid JSON: {error}")))
+}
+
+/// Enforces [`DEPTH_MAX`] and [`VALUES_MAX`] while a payload is read.
+#[derive(Default)]
+struct ValueBudget(usize);
+
+impl ValueBudget {
+    /// `depth` is the number of arrays and objects around the values.
+    #[inline]
+    fn spend(&mut self, values: usize, depth: usize) -> Result<(), PayloadError> {
+        self.0 += values;
+        if depth > DEPTH_MAX {
+            return Err(PayloadError(format!(
+                "the payload is nested more than {DEPTH_MAX} levels deep"
+            )));
+        }
+        match self.0 <= VALUES_MAX {
+            true => Ok(()),
+            false => Err(PayloadError(format!("the payload has more than {VALUES_MAX} values"))),
+        }
+    }
+}

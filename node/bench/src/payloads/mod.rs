@@ -1,0 +1,166 @@
+//! Measures the cost of decoders, models and anomaly detection. The same readings are sent in alternating set-ups.
+
+mod publisher;
+mod readings;
+
+use actors::rules::{DetectorInput, DetectorSettings, DeviceRuleState};
+use node_api::client::{ApiClient, ClientError};
+use node_api::models::ModelAssignmentBody;
+use serde_json::{json, Map};
+
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{log_progress, workers, BenchArgs};
+use publisher::BurstPublisher;
+
+const NAME: &str = "bench";
+const MODEL: &str = "dtmi:holdfast:Bench;1";
+const THRESHOLD: &str = "body.vibration > 1000000";
+/// The targets.
+const FORMAT_RATIO_MAX: f64 = 1.0;
+const ANOMALY_RATIO_MAX: f64 = 1.25;
+const ANOMALY_BYTES_MAX: f64 = 512.0;
+
+#[derive(Clone, Copy)]
+struct PayloadSetup {
+    format: &'static str,
+    raise: Option<&'static str>,
+    has_model: bool,
+}
+
+pub fn measure(
+    args: &BenchArgs,
+    launcher: &'static dyn ClusterLauncher,
+    report: &mut BenchReport,
+    interrupt: &Interrupt,
+) -> Result<(), HarnessError> {
+    let plain = PayloadSetup {
+        format: "json",
+        raise: None,
+        has_model: false,
+    };
+    let threshold = |format| PayloadSetup {
+        format,
+        raise: Some(THRESHOLD),
+        ..plain
+    };
+    let setups = [
+        plain,
+        PayloadSetup {
+            raise: Some("anomaly(body.vibration)"),
+            ..plain
+        },
+        PayloadSetup {
+            has_model: true,
+            ..plain
+        },
+        threshold("json"),
+        threshold("cbor"),
+        threshold("protobuf"),
+    ];
+    let mut costs = setups.map(|_| Vec::new());
+    for run in 1..=args.repetitions {
+        log_progress(&format!("payloads: {run}/{}", args.repetitions));
+        for (setup, costs) in setups.iter().zip(&mut costs) {
+            costs.push(cpu_per_message(
+                args,
+                &LocalCluster::up(launcher, args.plan(), interrupt)?,
+                *setup,
+                interrupt,
+            )?);
+        }
+    }
+    let [plain, anomaly, model, json, cbor, protobuf] = costs;
+    report.add(
+        MeasuredSystem::Holdfast,
+        "payloads: server CPU for JSON without rules",
+        "ms/1k msg",
+        &plain,
+    );
+    for (name, cost) in [("CBOR", cbor), ("Protobuf", protobuf)] {
+        report
+            .add_ratio(
+                format!("payloads: server CPU with a rule on {name}, relative to JSON"),
+                &cost,
+                &json,
+            )
+            .at_most(FORMAT_RATIO_MAX);
+    }
+    report.add_ratio("payloads: server CPU with a model, relative to none", &model, &plain);
+    report
+        .add_ratio("anomaly rule: server CPU, relative to no rules", &anomaly, &plain)
+        .at_most(ANOMALY_RATIO_MAX);
+    report
+        .add(
+            MeasuredSystem::Holdfast,
+            "anomaly rule: stored state per device",
+            "bytes",
+            &[anomaly_state_bytes()],
+        )
+        .at_most(ANOMALY_BYTES_MAX);
+    Ok(())
+}
+
+/// In microseconds.
+fn cpu_per_message(
+    args: &BenchArgs,
+    cluster: &LocalCluster,
+    setup: PayloadSetup,
+    interrupt: &Interrupt,
+) -> Result<f64, HarnessError> {
+    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, &readings::encoded(setup.format))?;
+    let defined = cluster.runtime().block_on(define(&cluster.clients()[0], setup));
+    defined.map_err(|error| HarnessError::new("failed to set up the tenant", error))?;
+    publisher.publish(args.warm_up, interrupt)?;
+    let nodes = cluster.processes()?;
+    let before = workers::total_cpu_time(&nodes);
+    let acked = publisher.publish(args.time, interrupt)?;
+    Ok(workers::total_cpu_time(&nodes).saturating_sub(before).as_secs_f64() * 1e6 / acked as f64)
+}
+
+async fn define(client: &ApiClient, setup: PayloadSetup) -> Result<(), ClientError> {
+    if setup.format != "json" {
+        client.put_decoder(NAME, &readings::decoder(setup.format)).await?;
+    }
+    if let Some(raise) = setup.raise {
+        client
+            .put_rule(NAME, &Map::from_iter([("raise".to_owned(), raise.into())]))
+            .await?;
+    }
+    if setup.has_model {
+        let contents = readings::FIELDS.map(|name| json!({ "@type": "Telemetry", "name": name, "schema": "double" }));
+        client
+            .put_model(
+                MODEL,
+                &json!({ "@context": "dtmi:dtdl:context;3", "@id": MODEL, "@type": "Interface", "contents": contents }),
+            )
+            .await?;
+        let mut request = ModelAssignmentBody {
+            condition: "true".to_owned(),
+            remove: false,
+            cursor: None,
+        };
+        while let Some(next) = client.assign_model(MODEL, &request).await?.body.next {
+            request.cursor = Some(next);
+        }
+    }
+    Ok(())
+}
+
+/// The size of a device's row of rule state once its history is full.
+fn anomaly_state_bytes() -> f64 {
+    let mut state = DeviceRuleState::default();
+    let settings = DetectorSettings {
+        inputs: u32::MAX,
+        history: 100_000,
+    };
+    for value in 0..settings.history {
+        state.update_detectors(&DetectorInput {
+            rule: NAME.to_owned(),
+            settings,
+            values: [Some(value.into()), None, None, None],
+        });
+    }
+    actors::wire::codec::encode(&state).len() as f64
+}

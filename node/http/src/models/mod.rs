@@ -1,0 +1,196 @@
+//! Endpoints that store and read device models.
+
+pub mod assignment;
+pub mod report;
+pub mod validation;
+
+use std::sync::Arc;
+
+use actix_web::http::StatusCode;
+use actix_web::{web, HttpResponse};
+use actors::expr::{Expr, ExprDialect};
+use cluster::catalog::{Definition, DefinitionKind};
+use dtdl::{ContentKind, DeviceModel, ModelField, ModelLibrary};
+use node_api::models::{ModelFieldView, ModelList, ModelParams, ModelView};
+use node_base::rfc3339;
+use serde_json::Value;
+
+use crate::body::{HttpRequestBody, JSON};
+use crate::context::{params, HttpRequestContext};
+use crate::definitions::{define, find, not_found, remove};
+use crate::problem::{HttpProblem, ProblemKind};
+use crate::respond::bad_param;
+
+const KIND: DefinitionKind = DefinitionKind::Model;
+/// How many errors or models a message lists.
+const LISTED_MAX: usize = 10;
+
+fn library(context: &HttpRequestContext) -> Arc<ModelLibrary> {
+    context.app.backend.rules().schemas(context.tenant).models.clone()
+}
+
+fn resolve(context: &HttpRequestContext, id: &str) -> Result<Arc<DeviceModel>, HttpProblem> {
+    library(context)
+        .get(id)
+        .ok_or_else(|| not_found(&(context.tenant, KIND, id.to_owned())))
+}
+
+fn has_model(id: &str) -> Result<Expr, HttpProblem> {
+    Expr::parse(&format!("model = '{}'", id.replace('\'', "''")), ExprDialect::Device).map_err(crate::query::bad_filter)
+}
+
+/// Resolving many models takes too long for the HTTP thread.
+async fn blocking<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) -> Result<T, HttpProblem> {
+    web::block(task)
+        .await
+        .map_err(|error| HttpProblem::new(ProblemKind::Internal, error.to_string()))
+}
+
+fn listed(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    items
+        .into_iter()
+        .take(LISTED_MAX)
+        .map(|item| item.to_string())
+        .collect()
+}
+
+fn view(model: &DeviceModel, definition: &Definition) -> ModelView {
+    let count = |kind| {
+        model
+            .fields()
+            .iter()
+            .filter(|field| field.kind == kind && field.path.len() == 1)
+            .count()
+    };
+    ModelView {
+        id: model.id.clone(),
+        display_name: model.display_name.clone(),
+        dtdl_version: model.dtdl_version,
+        telemetry: count(ContentKind::Telemetry),
+        properties: count(ContentKind::Property),
+        commands: count(ContentKind::Command),
+        updated_at: rfc3339::text(definition.changed),
+        by: definition.changed_by.clone(),
+        fields: Vec::new(),
+        warnings: Vec::new(),
+    }
+}
+
+fn field_view(field: &ModelField) -> ModelFieldView {
+    let ModelField {
+        kind,
+        component,
+        path,
+        schema,
+        writable,
+        display_name,
+        unit,
+        unit_symbol,
+        ..
+    } = field.clone();
+    let separator = if kind == ContentKind::Command { "*" } else { "." };
+    let path = component.map(|name| name + separator).unwrap_or_default() + &path.join(".");
+    ModelFieldView {
+        kind: kind.name().to_owned(),
+        path,
+        schema,
+        writable,
+        display_name,
+        unit,
+        unit_symbol,
+    }
+}
+
+#[utoipa::path(get, path = "/api/v1/models", tag = "models", operation_id = "listModels",
+    responses((status = 200, description = "All models of the tenant", body = ModelList)))]
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let (definitions, library, tenant) = (context.app.backend.definitions(), library(&context), context.tenant);
+    let views = move || {
+        definitions
+            .for_tenant(tenant, KIND)
+            .filter_map(|(id, definition)| Some(view(&*library.get(id)?, definition)))
+            .collect()
+    };
+    Ok(HttpResponse::Ok().json(ModelList {
+        items: blocking(views).await?,
+    }))
+}
+
+#[utoipa::path(get, path = "/api/v1/models/{id}", tag = "models", operation_id = "getModel",
+    params(("id" = String, Path, description = "The model's DTMI"), ModelParams),
+    responses((status = 200, description = "The DTDL document, a `ModelView` or a JSON Schema", body = Value),
+        (status = 404, description = "The tenant has no such model")))]
+pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let definition = find(&context, KIND, &id)?;
+    Ok(match params::<ModelParams>(&context.request)?.format.as_deref() {
+        None | Some("dtdl") => HttpResponse::Ok().content_type(JSON).body(definition.text.clone()),
+        Some("json-schema") => HttpResponse::Ok().json(resolve(&context, &id)?.json_schema()),
+        Some("summary") => {
+            let model = resolve(&context, &id)?;
+            HttpResponse::Ok().json(ModelView {
+                fields: model.fields().iter().map(field_view).collect(),
+                ..view(&model, &definition)
+            })
+        }
+        Some(other) => return Err(bad_param("format", other, "dtdl, summary or json-schema")),
+    })
+}
+
+#[utoipa::path(put, path = "/api/v1/models/{id}", tag = "models", operation_id = "putModel",
+    params(("id" = String, Path, description = "The interface's `@id`")),
+    request_body(content = Value, description = "One DTDL v2 or v3 interface. The models that it refers to must exist"),
+    responses((status = 201, description = "The model is stored", body = ModelView),
+        (status = 200, description = "An identical model exists", body = ModelView),
+        (status = 409, description = "This version exists with other content, or a limit on models is reached")))]
+pub async fn put(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let invalid = |detail: String| HttpProblem::new(ProblemKind::InvalidBody, detail);
+    let document = match body.json::<Value>(&[JSON, "application/ld+json"])? {
+        Value::Array(mut only) if only.len() == 1 => only.remove(0),
+        Value::Array(_) => {
+            return Err(invalid(
+                "send one interface per request, or use `holdfast model put`".to_owned(),
+            ))
+        }
+        document => document,
+    };
+    let (text, library) = (document.to_string(), library(&context));
+    let checked = blocking(move || library.check(&[document], false)).await?;
+    let model = &checked
+        .models
+        .first()
+        .ok_or_else(|| invalid(listed(&checked.errors).join("\n")))?
+        .model;
+    if model.id != *id {
+        return Err(invalid(format!("@id is {}, but the path names {id}", model.id)));
+    }
+    let (status, definition) = match find(&context, KIND, &id) {
+        Ok(stored) if stored.text == text => (StatusCode::OK, Definition::clone(&stored)),
+        _ => (
+            StatusCode::CREATED,
+            define(&context, (KIND, id.into_inner()), text, None).await?,
+        ),
+    };
+    Ok(HttpResponse::build(status).json(ModelView {
+        warnings: listed(&checked.warnings),
+        ..view(model, &definition)
+    }))
+}
+
+#[utoipa::path(delete, path = "/api/v1/models/{id}", tag = "models", operation_id = "deleteModel",
+    params(("id" = String, Path, description = "The model's DTMI")),
+    responses((status = 204, description = "The model is deleted. Its devices keep its id, and are no longer validated"),
+        (status = 404, description = "The tenant has no such model"),
+        (status = 409, description = "Another model refers to it")))]
+pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let (library, deleted) = (library(&context), id.clone());
+    let dependents = listed(blocking(move || library.dependents(&deleted)).await?);
+    if !dependents.is_empty() {
+        let detail = format!("{id} is used by {}; delete those first", dependents.join(", "));
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+    }
+    remove(&context, (context.tenant, KIND, id.into_inner())).await
+}
