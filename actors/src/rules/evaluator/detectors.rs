@@ -1,0 +1,56 @@
+//! Evaluates rules with anomaly detectors.
+
+use super::super::context::{EvalContext, EvalSubject, RuleInput};
+use super::super::detector::{DetectorInput, DetectorSettings, DETECTORS_MAX};
+use super::super::verdict::RuleVerdict;
+use super::super::{unevaluated, Rule};
+use super::{reorder, RuleEvaluator};
+use crate::device::Event;
+
+/// The watched values of a reading. Those that are not numbers are counted as unevaluated.
+pub(super) fn watched_values(rule: &Rule, context: &EvalContext<'_>) -> [Option<f64>; DETECTORS_MAX] {
+    let values = std::array::from_fn(|index| rule.aggregates.get(index)?.value(context).ok().flatten());
+    unevaluated::record_unaggregated(rule, context, &values);
+    values
+}
+
+impl RuleEvaluator<'_> {
+    /// Adds a reading to the rule's detectors, and evaluates the rule with their new scores.
+    pub(super) fn detect(
+        &mut self,
+        rule: &Rule,
+        settings: DetectorSettings,
+        input: &RuleInput<'_>,
+        values: [Option<f64>; DETECTORS_MAX],
+    ) {
+        if values.iter().any(Option::is_some) && self.has_capacity(&rule.name) {
+            self.push(Event::DetectorsUpdated(Box::new(DetectorInput {
+                rule: rule.name.clone(),
+                settings,
+                values,
+            })));
+            // A warm-up is not a mistake in the rule.
+            rule.undecided.record(true);
+        }
+        let track = self.state.rules.as_deref().and_then(|tracks| tracks.get(&rule.name));
+        let detectors = track
+            .and_then(|track| track.detectors.as_ref())
+            .filter(|known| known.settings == settings);
+        let Some(device) = self.cache.get_or_refresh(&self.key.device, self.state, self.rules) else {
+            return;
+        };
+        let context = EvalContext {
+            subject: EvalSubject::Device(device),
+            input: Some(input),
+            sums: &[],
+            detectors: detectors.map_or(&[], |known| &known.all),
+            tables: &self.rules.tables,
+        };
+        let verdict = RuleVerdict::of(rule, &context, false, track.and_then(|track| track.alarm.as_deref()));
+        if rule.time.is_none() {
+            return self.apply_verdict(rule, verdict);
+        }
+        let reported = reorder::reported_numbers(rule, &context);
+        self.add_reading(rule, input, verdict, &reported);
+    }
+}
