@@ -1,0 +1,173 @@
+//! The running totals of one tenant in one shard, and their readings at the start of each active hour and day.
+
+use std::collections::VecDeque;
+
+use actors::id::TenantId;
+use actors::time::Timestamp;
+use actors::usage::{DAY_MS, HOUR_MS};
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use crate::api::{UsageCounts, UsageEvent, USAGE_RETENTION_MS};
+use crate::raft::machine::RowWriter;
+use crate::storage::keys::{KeyRange, KeySpace};
+
+/// Followed by the tenant.
+pub(super) const HEADS: &[u8] = b"usage-head/";
+/// Followed by the tenant, the resolution in hours, and the time.
+const READINGS: &[u8] = b"usage/";
+/// A shard with connections writes a heartbeat after this time without an event.
+pub(super) const HEARTBEAT_AFTER_MS: u64 = 240_000;
+/// Connections count for at most this long after the last event. A longer silence is an outage.
+const SILENCE_MS_MAX: u64 = 360_000;
+/// The deduplication window of method calls.
+const RECENT_CALLS_MAX: usize = 256;
+const RECENT_CALLS_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct MeterReading {
+    /// The time of the latest event.
+    pub at: Timestamp,
+    pub connections: i64,
+    pub totals: UsageCounts,
+}
+
+impl MeterReading {
+    /// The totals at a time before the next event.
+    pub fn totals_at(&self, time: Timestamp) -> UsageCounts {
+        let elapsed = time.0.saturating_sub(self.at.0).min(SILENCE_MS_MAX);
+        UsageCounts {
+            connected_ms: self.totals.connected_ms.wrapping_add(self.connections * elapsed as i64),
+            ..self.totals
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct UsageLedger {
+    pub(super) tenant: TenantId,
+    pub(super) current: MeterReading,
+    /// Set if the tenant had devices before metering was enabled.
+    pub(super) counted_since: Option<Timestamp>,
+    /// The reading before a gap of more than a day, and its end, for one more day. It may stem from a wrong clock.
+    gap: Option<(MeterReading, Timestamp)>,
+    recent_calls: VecDeque<(Timestamp, u64)>,
+    #[serde(skip)]
+    is_dirty: bool,
+}
+
+impl UsageLedger {
+    pub(super) fn new(tenant: TenantId) -> Self {
+        Self {
+            tenant,
+            current: MeterReading::default(),
+            counted_since: None,
+            gap: None,
+            recent_calls: VecDeque::new(),
+            is_dirty: false,
+        }
+    }
+
+    pub fn record(&mut self, at: Timestamp, event: UsageEvent, rows: &mut RowWriter<'_>) {
+        self.advance(at, rows);
+        match event {
+            UsageEvent::Heartbeat => {}
+            UsageEvent::MethodCall { id } if self.recent_calls.iter().any(|call| call.1 == id) => {}
+            UsageEvent::MethodCall { id } => {
+                self.current.totals.method_calls += 1;
+                if self.recent_calls.len() == RECENT_CALLS_MAX {
+                    self.recent_calls.pop_front();
+                }
+                self.recent_calls.push_back((at, id));
+            }
+            UsageEvent::ArchiveSize { bytes } => self.current.totals.archive_bytes = bytes,
+        }
+    }
+
+    /// Prepares for an event. An event with an earlier time counts in the current hour, so a closed hour never changes.
+    pub(super) fn advance(&mut self, at: Timestamp, rows: &mut RowWriter<'_>) -> &mut MeterReading {
+        self.is_dirty = true;
+        if at > self.current.at {
+            if at.0 / HOUR_MS != self.current.at.0 / HOUR_MS {
+                self.close_hour(at, rows);
+            }
+            (self.current.totals, self.current.at) = (self.current.totals_at(at), at);
+            while self
+                .recent_calls
+                .front()
+                .is_some_and(|call| call.0.plus_millis(RECENT_CALLS_MS) < at)
+            {
+                self.recent_calls.pop_front();
+            }
+        } else if self
+            .gap
+            .is_some_and(|(from, to)| from.at <= at && at.plus_millis(DAY_MS) < to)
+        {
+            self.undo_clock_jump(at, rows);
+        }
+        &mut self.current
+    }
+
+    fn close_hour(&mut self, at: Timestamp, rows: &mut RowWriter<'_>) {
+        let (space, previous) = (rows.space, self.current.at);
+        self.gap = match at > previous.plus_millis(DAY_MS) {
+            true => Some((self.current, at)),
+            false => self.gap.filter(|(_, to)| at < to.plus_millis(DAY_MS)),
+        };
+        let expires = at.0 / DAY_MS != previous.0 / DAY_MS && self.gap.is_none_or(|(_, to)| to == at);
+        for step in [HOUR_MS, DAY_MS]
+            .into_iter()
+            .filter(|step| at.0 / step != previous.0 / step)
+        {
+            let key = |time| reading_key(space, self.tenant, step, time);
+            rows.put(key(at.0 / step * step), codec::encode(&self.current));
+            // Counted from the previous event, so that a clock that jumps ahead deletes nothing.
+            if let Some(before) = previous.0.checked_sub(USAGE_RETENTION_MS + DAY_MS).filter(|_| expires) {
+                rows.delete_range(KeyRange {
+                    from: key(0),
+                    to: key(before),
+                });
+            }
+        }
+    }
+
+    /// Moves the usage that was recorded under a clock that was ahead into the hour of `at`.
+    fn undo_clock_jump(&mut self, at: Timestamp, rows: &mut RowWriter<'_>) {
+        let space = rows.space;
+        for step in [HOUR_MS, DAY_MS] {
+            let [from, to] = [at.0 + 1, u64::MAX].map(|time| reading_key(space, self.tenant, step, time));
+            rows.delete_range(KeyRange { from, to });
+        }
+        let Some((before, _)) = self.gap.take() else { return };
+        let current = std::mem::replace(&mut self.current, before);
+        self.close_hour(at, rows);
+        self.current = MeterReading { at, ..current };
+    }
+
+    pub(super) fn drain(&mut self, rows: &mut RowWriter<'_>) {
+        if std::mem::take(&mut self.is_dirty) {
+            rows.put(head_key(rows.space, self.tenant), codec::encode(self));
+        }
+    }
+}
+
+pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 2] {
+    [HEADS, READINGS].map(|prefix| space.extras(&[prefix, &tenant.0.to_be_bytes()].concat()))
+}
+
+pub(super) fn head_key(space: KeySpace, tenant: TenantId) -> Vec<u8> {
+    space.extra(&[HEADS, &tenant.0.to_be_bytes()].concat())
+}
+
+/// The row holds the reading before the first event at or after `time_ms`.
+pub(super) fn reading_key(space: KeySpace, tenant: TenantId, step_ms: u64, time_ms: u64) -> Vec<u8> {
+    space.extra(
+        &[
+            READINGS,
+            &tenant.0.to_be_bytes(),
+            &[(step_ms / HOUR_MS) as u8],
+            &time_ms.to_be_bytes(),
+        ]
+        .concat(),
+    )
+}
