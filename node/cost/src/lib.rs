@@ -1,0 +1,18 @@
+//! The capacity and cost forecast behind `holdfast cost`. It performs no I/O. `docs/cost.md` describes the model.
+
+mod clouds;
+mod forecast;
+mod machine;
+mod prices;
+pub mod report;
+mod scenario;
+mod sizing;
+#[cfg(test)]
+mod tests;
+pub mod units;
+mod workload;
+
+pub use forecast::{CostForecast, ForecastOptions};
+pub use machine::{measures, MachineProfile};
+pub use prices::PriceList;
+pub use workload::FleetWorkload;

@@ -1,0 +1,199 @@
+//! Derives a workload from a simulator scenario: its nominal rates in simulated time, and a sample of its payloads.
+
+use simulator::plan::cursor::{CursorContext, StreamSender};
+use simulator::plan::curve::LoadCurve;
+use simulator::plan::roster::DevicePlan;
+use simulator::plan::stream::PayloadSource;
+use simulator::plan::LoadPlan;
+use simulator::scenario::{DeviceProtocol, LoopMode};
+
+use crate::workload::FleetWorkload;
+
+const SAMPLED_DEVICES: u32 = 20;
+const SAMPLED_MESSAGES: usize = 50;
+const TIMED_MESSAGES: u32 = 2_000;
+/// The state store compresses blocks of this size.
+const BLOCK_BYTES: usize = 4096;
+/// Points of each phase at which the load factor is read.
+const PHASE_POINTS: u64 = 1_000;
+
+impl FleetWorkload {
+    /// # Errors
+    /// The scenario has no message rate.
+    pub fn from_scenario(plan: &LoadPlan, warnings: &mut Vec<String>) -> Result<Self, &'static str> {
+        let scenario = &plan.loaded.scenario;
+        if scenario.run.mode == LoopMode::Closed {
+            return Err("a closed loop sends as fast as it can; use loop = \"open\"");
+        }
+        let (load, peak) = load_factors(plan);
+        let mut all = Self {
+            peak_factor: peak / load,
+            twin_updates_per_sec: scenario.operator.desired_rate,
+            method_calls_per_sec: scenario.operator.method_rate,
+            ..Self::default()
+        };
+        let mut first = 0;
+        for (at, fleet) in scenario.fleet.iter().enumerate() {
+            let (profile, count) = (plan.loaded.profile(at), f64::from(fleet.count));
+            let http = fleet.protocols.get(&DeviceProtocol::Http).copied().unwrap_or(0);
+            let clients = count * (1.0 - f64::from(http) / f64::from(fleet.protocols.values().sum::<u32>().max(1)));
+            let cycle = profile
+                .connectivity
+                .as_ref()
+                .map(|it| (it.online_secs.mean(), it.online_secs.mean() + it.offline_secs.mean()));
+            let online = cycle.map_or(1.0, |(online, length)| online / length);
+            let reports = profile.twin.as_ref().and_then(|twin| twin.report_interval);
+            all.devices += plan.roster.subjects_of(at).len() as f64;
+            all.connections += clients * online;
+            all.connects_per_sec += cycle.map_or(0.0, |(_, length)| clients / length);
+            all.twin_updates_per_sec += reports.map_or(0.0, |interval| {
+                (clients * online / interval.as_secs_f64())
+                    .max(cycle.map_or(0.0, |(_, length)| clients / length.max(interval.as_secs_f64())))
+            });
+            let payloads: Vec<_> = (first..first + fleet.count.min(SAMPLED_DEVICES))
+                .flat_map(|device| sample(plan, device))
+                .collect();
+            all.add_telemetry(
+                plan.loaded.rate(at) / scenario.compression
+                    * load
+                    * state_factor(plan, first..first + fleet.count.min(SAMPLED_DEVICES)),
+                &payloads,
+            );
+            if plan.streams(at).iter().any(|stream| stream.align) {
+                warnings.push(format!(
+                    "the devices of fleet {} send at the same time; the sizing assumes that they can wait",
+                    fleet.name
+                ));
+            }
+            first += fleet.count;
+        }
+        if all.messages_per_sec == 0.0 {
+            return Err("it sends no telemetry");
+        }
+        all.compression /= all.payload_bytes.max(f64::MIN_POSITIVE);
+        for sum in [
+            &mut all.payload_bytes,
+            &mut all.units_4k_per_message,
+            &mut all.units_5k_per_message,
+        ] {
+            *sum /= all.messages_per_sec;
+        }
+        Ok(all)
+    }
+
+    /// Adds to the averages as sums that are weighted by the rate.
+    fn add_telemetry(&mut self, rate: f64, payloads: &[Vec<u8>]) {
+        let (weight, joined) = (rate / payloads.len().max(1) as f64, payloads.concat());
+        let units = |size: usize| {
+            payloads
+                .iter()
+                .map(|it| it.len().div_ceil(size).max(1))
+                .sum::<usize>()
+                .max(1) as f64
+        };
+        self.messages_per_sec += rate;
+        self.payload_bytes += weight * joined.len() as f64;
+        self.compression += weight
+            * joined
+                .chunks(BLOCK_BYTES)
+                .map(|block| lz4_flex::compress(block).len().min(block.len()))
+                .sum::<usize>() as f64;
+        self.units_4k_per_message += weight * units(4 << 10);
+        self.units_5k_per_message += weight * units(5 << 10);
+    }
+}
+
+/// The average without ramps and drains, which belong to a test and not to a fleet, and the maximum.
+fn load_factors(plan: &LoadPlan) -> (f64, f64) {
+    let (mut work, mut time, mut peak) = (0.0, 0.0, 0.0_f64);
+    for span in plan.curve.spans() {
+        let length = span.end_us - span.start_us;
+        peak = (0..PHASE_POINTS)
+            .map(|point| plan.curve.factor(span.start_us + length / PHASE_POINTS * point))
+            .fold(peak, f64::max);
+        if !["ramp", "drain"].contains(&span.kind.as_str()) {
+            work += plan.curve.operational(span.end_us) - plan.curve.operational(span.start_us);
+            time += length as f64;
+        }
+    }
+    let average = if work > 0.0 { work / time } else { 1.0 };
+    (average, peak.max(average))
+}
+
+/// The actual rate as a multiple of the nominal one. They differ if an interval depends on the device's state.
+fn state_factor(plan: &LoadPlan, devices: std::ops::Range<u32>) -> f64 {
+    let steady = toml::from_str("kind = 'steady'\nduration = '30d'").expect("the phase is valid");
+    let mut plan = plan.clone();
+    plan.curve = LoadCurve::new(&[steady]).into();
+    let (mut nominal, mut actual) = (0.0, 0.0);
+    for device in devices.map(|number| plan.device(number)) {
+        let sender = sender(&plan, &device);
+        for (stream, mut cursor) in
+            plan.streams(device.fleet)
+                .iter()
+                .zip(plan.cursors(&device, device.children.min(1), sender))
+        {
+            let context = CursorContext {
+                plan: stream,
+                curve: &plan.curve,
+                sender,
+                desired: &|_| None,
+            };
+            let has_states = matches!(&stream.source, PayloadSource::Template(source) if source.by.is_some());
+            let (start, mut rate) = (cursor.at_us, 1.0 / stream.interval_us(device.at));
+            nominal += rate;
+            for count in (1..=TIMED_MESSAGES).filter(|_| has_states) {
+                cursor.advance(&context);
+                if cursor.at_us < u64::MAX {
+                    rate = f64::from(count) / (cursor.at_us - start).max(1) as f64;
+                }
+            }
+            actual += rate;
+        }
+    }
+    Some(actual / nominal)
+        .filter(|factor| factor.is_finite())
+        .unwrap_or(1.0)
+}
+
+fn sender<'a>(plan: &'a LoadPlan, device: &'a DevicePlan) -> StreamSender<'a> {
+    StreamSender {
+        device: &device.id,
+        fleet: &plan.loaded.scenario.fleet[device.fleet].name,
+        at: device.at,
+        clock_skew_ms: 0,
+    }
+}
+
+/// The device's first messages. Streams take turns by their rates, even if the scenario ends before they are due.
+fn sample(plan: &LoadPlan, number: u32) -> Vec<Vec<u8>> {
+    let device = plan.device(number);
+    let sender = sender(plan, &device);
+    let (streams, mut payloads) = (plan.streams(device.fleet), Vec::new());
+    let total_rate: f64 = streams.iter().map(|stream| 1.0 / stream.interval_us(device.at)).sum();
+    for (stream, mut cursor) in streams
+        .iter()
+        .zip(plan.cursors(&device, device.children.min(1), sender))
+    {
+        let context = CursorContext {
+            plan: stream,
+            curve: &plan.curve,
+            sender,
+            desired: &|_| None,
+        };
+        let share = if streams.len() == 1 {
+            1.0
+        } else {
+            1.0 / stream.interval_us(device.at) / total_rate
+        };
+        // The offset differs between devices, so that a rare stream is sampled in its proportion.
+        let offset = f64::from(device.at) / f64::from(SAMPLED_DEVICES);
+        for _ in 0..(SAMPLED_MESSAGES as f64 * share + offset) as usize {
+            let mut payload = Vec::new();
+            cursor.write(&context, &mut payload);
+            payloads.push(payload);
+            cursor.advance_untimed(&context);
+        }
+    }
+    payloads
+}

@@ -1,0 +1,169 @@
+//! The vendors' worked examples, and the limits of the sizing.
+
+use actors::time::Timestamp;
+
+use super::*;
+use crate::units::{DAY_SECS, MONTH_SECS};
+
+fn fleet(devices: f64, messages_per_day: f64) -> FleetWorkload {
+    FleetWorkload {
+        devices,
+        connections: devices,
+        messages_per_sec: devices * messages_per_day / DAY_SECS,
+        peak_factor: 1.0,
+        payload_bytes: 200.0,
+        compression: 0.4,
+        units_4k_per_message: 1.0,
+        units_5k_per_message: 1.0,
+        ..FleetWorkload::default()
+    }
+}
+
+fn forecast(load: FleetWorkload, retention_secs: f64) -> CostForecast {
+    let options = ForecastOptions {
+        months: 3,
+        growth: 1.0,
+        retention_count: 1e7,
+        retention_secs,
+        archive_retention_secs: 1.5 * MONTH_SECS,
+        connections_per_node: 18_000.0,
+    };
+    let prices = PriceList {
+        currency: "<b>".into(),
+        ..PriceList::built_in()
+    };
+    CostForecast::new(load, MachineProfile::reference(), &prices, options, Vec::new())
+}
+
+#[test]
+fn aws_matches_its_worked_example_and_its_tiers() {
+    for (per_day, messaging) in [
+        (325.0, 975.0),
+        (1440.0, 1000.0 + 2656.0),
+        (2000.0, 1000.0 + 3200.0 + 700.0),
+    ] {
+        let charges = clouds::aws(&fleet(100_000.0, per_day), &PriceList::built_in().aws);
+        assert_eq!((charges.messaging, charges.connectivity), (messaging, 345.6));
+    }
+}
+
+#[test]
+fn azure_matches_its_worked_example_and_chooses_the_cheapest_edition() {
+    let azure = |load| clouds::azure(&load, &PriceList::built_in().azure);
+    assert_eq!(
+        azure(FleetWorkload {
+            method_calls_per_sec: 1.0 / 600.0,
+            ..fleet(1.0, 1440.0)
+        })
+        .messages_per_day,
+        1728.0
+    );
+    for (load, expected) in [
+        (fleet(100_000.0, 1440.0), ("S3", 1, 2500.0)),
+        (
+            FleetWorkload {
+                peak_factor: 4.0,
+                ..fleet(100_000.0, 1440.0)
+            },
+            ("S3", 2, 5000.0),
+        ),
+        (fleet(1000.0, 400.0), ("S1", 1, 25.0)),
+        (fleet(1000.0, 401.0), ("S1", 2, 50.0)),
+        (fleet(2_500_000.0, 0.1), ("S1", 3, 75.0)),
+    ] {
+        let charges = azure(load);
+        assert_eq!((charges.edition.as_str(), charges.units, charges.service), expected);
+    }
+}
+
+#[test]
+fn a_cluster_carries_its_load_with_one_node_down() {
+    let size = |load, retention| forecast(load, retention).months.remove(0).size;
+    assert_eq!(
+        [1.0, 36_000.0, 36_001.0].map(|devices| size(fleet(devices, 24.0), MONTH_SECS).nodes),
+        [3, 3, 4]
+    );
+    assert_eq!(size(fleet(100_000.0, 1440.0), MONTH_SECS).limit, "connections");
+    assert_eq!(size(fleet(10_000.0, 20.0 * DAY_SECS), 3600.0).limit, "cpu");
+    assert_eq!(size(fleet(10_000.0, 20.0 * DAY_SECS), MONTH_SECS).limit, "disk");
+    assert_eq!(
+        size(
+            FleetWorkload {
+                connections: 0.0,
+                ..fleet(2e7, 288.0)
+            },
+            3600.0
+        )
+        .limit,
+        "memory"
+    );
+}
+
+#[test]
+fn the_count_limit_ends_the_retention_of_fast_devices() {
+    let bytes = |days: f64| forecast(fleet(10.0, 1e6), days * DAY_SECS).months[0].size.data_bytes;
+    assert!(bytes(9.0) < bytes(11.0) && bytes(11.0) == bytes(30.0));
+}
+
+#[test]
+fn a_scenario_gives_rates_sizes_and_connections() {
+    let dir = tempfile::tempdir().unwrap();
+    let load = |fleet: &str| {
+        let file = dir.path().join("s.toml");
+        let text = "name = 's'\ntarget.mqtt = ['127.0.0.1:1']\ntarget.http = ['127.0.0.1:2']\nphase = [{ kind = 'steady', duration = '1m' }]";
+        std::fs::write(
+            &file,
+            format!("{text}\nfleet = [{{ name = 'f', count = 20, {fleet} }}]"),
+        )
+        .unwrap();
+        let plan = simulator::plan::LoadPlan::new(simulator::scenario::load(&file).unwrap().into());
+        FleetWorkload::from_scenario(&plan, &mut Vec::new()).unwrap()
+    };
+    let it = load("profile = 'thermostat', interval = '2s', payload_bytes = 4500");
+    let values = [
+        it.connections,
+        it.messages_per_sec,
+        it.payload_bytes,
+        it.units_4k_per_message,
+        it.units_5k_per_message,
+    ];
+    assert_eq!(values.map(f64::round), [20.0, 10.0, 4500.0, 2.0, 1.0]);
+    // Its interval depends on its state. The nominal rate is 1.07.
+    assert!(load("profile = 'elevator'").messages_per_sec > 1.5);
+}
+
+#[test]
+fn the_archive_accumulates_until_its_retention_and_text_is_escaped() {
+    let forecast = forecast(fleet(86_400.0, 1.0), DAY_SECS);
+    let sizes: Vec<_> = forecast
+        .months
+        .iter()
+        .map(|it| it.archive_bytes as f64 / forecast.months[0].archive_bytes as f64)
+        .collect();
+    assert_eq!(sizes, [1.0, 2.5, 5.0]);
+    assert!(report::html(&forecast).contains("cost in &lt;b&gt;"));
+}
+
+#[test]
+fn unverified_old_and_invalid_prices_are_named() {
+    let parse =
+        |from: &str, to: &str| PriceList::from_fields(toml::from_str(&PriceList::BUILT_IN.replace(from, to)).unwrap());
+    let (now, later) = (Timestamp(1_799_000_000_000), Timestamp(1_831_000_000_000));
+    let verified = parse("= false", "= true").unwrap();
+    assert_eq!(
+        [
+            PriceList::built_in().warnings(now),
+            verified.warnings(now),
+            verified.warnings(later)
+        ]
+        .map(|it| it.len()),
+        [4, 0, 1]
+    );
+    for (from, to, key) in [
+        ("2026-12-29", "29.12.2026", "date"),
+        ("= 400000,", "= 0,", "azure.editions[0].messages_day"),
+        ("= 5000", "= 500", "aws.message_tiers"),
+    ] {
+        assert_eq!(parse(from, to).unwrap_err().0, key);
+    }
+}
