@@ -1,0 +1,154 @@
+//! Counts the good and bad events of one tenant's SLOs on this node. The counts only grow, so collecting them twice is
+//! harmless.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicU8};
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use actors::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Objective, SloIndicator};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventCounts {
+    pub good: u64,
+    pub bad: u64,
+}
+
+impl EventCounts {
+    pub fn of(is_good: bool, count: u64) -> Self {
+        match is_good {
+            true => Self { good: count, bad: 0 },
+            false => Self { good: 0, bad: count },
+        }
+    }
+
+    pub fn total(self) -> u64 {
+        self.good.saturating_add(self.bad)
+    }
+
+    /// `None` without events.
+    pub fn error_ratio(self) -> Option<f64> {
+        (self.total() > 0).then(|| self.bad as f64 / self.total() as f64)
+    }
+
+    pub fn add(&mut self, other: Self) {
+        *self = self.combine(other, u64::saturating_add);
+    }
+
+    pub(super) fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            good: with(self.good, other.good),
+            bad: with(self.bad, other.bad),
+        }
+    }
+}
+
+/// The latest values from the archive and the replication. `None` if this node does not measure the value.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct TenantGauges {
+    pub archive_bytes: Option<u64>,
+    /// In the shards that this node leads.
+    pub archive_lag: Option<Duration>,
+    pub replication_lag: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SliSample {
+    /// By SLO name and [`Objective::since`].
+    pub counts: BTreeMap<(String, Timestamp), EventCounts>,
+    pub gauges: TenantGauges,
+}
+
+#[derive(Debug)]
+struct SliCounter {
+    id: (String, Timestamp),
+    indicator: SloIndicator,
+    threshold: Duration,
+    good: AtomicU64,
+    bad: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+pub struct SliCounters {
+    /// One bit for each indicator that has an SLO.
+    indicators: AtomicU8,
+    counters: RwLock<Vec<SliCounter>>,
+    gauges: Mutex<TenantGauges>,
+}
+
+impl SliCounters {
+    #[inline]
+    pub fn is_counting(&self, indicator: SloIndicator) -> bool {
+        self.indicators.load(Relaxed) & 1 << indicator as u8 != 0
+    }
+
+    /// Counts events that succeeded after `latency`, or that failed if it is `None`.
+    #[inline]
+    pub fn record(&self, indicator: SloIndicator, latency: Option<Duration>, count: u64) {
+        if !self.is_counting(indicator) {
+            return;
+        }
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        for counter in counters.iter().filter(|counter| counter.indicator == indicator) {
+            let is_good = latency.is_some_and(|latency| latency <= counter.threshold);
+            if is_good { &counter.good } else { &counter.bad }.fetch_add(count, Relaxed);
+        }
+    }
+
+    pub(crate) fn add(&self, id: &(String, Timestamp), counts: EventCounts) {
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(counter) = counters.iter().find(|counter| counter.id == *id) {
+            counter.good.fetch_add(counts.good, Relaxed);
+            counter.bad.fetch_add(counts.bad, Relaxed);
+        }
+    }
+
+    pub fn gauges(&self) -> MutexGuard<'_, TenantGauges> {
+        self.gauges.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the counts of the SLOs that continue.
+    pub(crate) fn install(&self, objectives: &BTreeMap<String, Objective>) {
+        let mut counters = self.counters.write().unwrap_or_else(PoisonError::into_inner);
+        counters.retain(|counter| objectives.get(&counter.id.0).is_some_and(|it| it.since == counter.id.1));
+        for (name, objective) in objectives {
+            if counters.iter().all(|counter| counter.id.0 != *name) {
+                counters.push(SliCounter {
+                    id: (name.clone(), objective.since),
+                    indicator: objective.indicator,
+                    threshold: objective.threshold.unwrap_or(Duration::MAX),
+                    good: AtomicU64::new(0),
+                    bad: AtomicU64::new(0),
+                });
+            }
+        }
+        self.indicators.store(
+            counters
+                .iter()
+                .fold(0, |bits, counter| bits | 1 << counter.indicator as u8),
+            Relaxed,
+        );
+    }
+
+    /// `None` for a tenant without SLOs.
+    pub(crate) fn sample(&self) -> Option<SliSample> {
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        let counts = counters.iter().map(|it| {
+            (
+                it.id.clone(),
+                EventCounts {
+                    good: it.good.load(Relaxed),
+                    bad: it.bad.load(Relaxed),
+                },
+            )
+        });
+        (!counters.is_empty()).then(|| SliSample {
+            counts: counts.collect(),
+            gauges: *self.gauges(),
+        })
+    }
+}

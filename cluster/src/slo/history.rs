@@ -1,0 +1,272 @@
+//! The stored counts of an SLO: running totals, and the interval between two evaluations around each minute and hour.
+//! The order of fields and variants is part of the storage format.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use actors::id::{GatewayId, TenantId};
+use actors::time::Timestamp;
+use actors::usage::{DAY_MS, HOUR_MS};
+use actors::wire::codec;
+use serde::{Deserialize, Serialize};
+
+use super::definition::WINDOW_MAX;
+use super::{BudgetingMethod, EventCounts, Objective};
+use crate::storage::keys::{self, KeyRange, KeySpace};
+use crate::storage::{StateOp, StateView};
+
+pub const MINUTE_MS: u64 = 60_000;
+/// Each resolution with its retention.
+const RESOLUTIONS: [(u64, u64); 2] = [(MINUTE_MS, 3 * DAY_MS), (HOUR_MS, WINDOW_MAX.as_millis() as u64)];
+/// Followed by the tenant and the name.
+const HEADS: &[u8] = b"slo-head/";
+/// Followed by the tenant, the name, a zero, the resolution in minutes, and the time.
+const INTERVALS: &[u8] = b"slo/";
+/// Downtime costs at least one bad event in this time, so that it counts without traffic.
+const DOWN_MS_PER_EVENT_MAX: f64 = 5_000.0;
+/// Cursors kept for processes that did not respond.
+const ABSENT_CURSORS_MAX: usize = 32;
+
+pub type SloKey = (TenantId, String);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SloTotals {
+    /// A time; in a difference, its length.
+    pub time_ms: u64,
+    pub events: EventCounts,
+    pub minutes: EventCounts,
+    pub down_ms: u64,
+}
+
+impl SloTotals {
+    fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            time_ms: with(self.time_ms, other.time_ms),
+            events: self.events.combine(other.events, &with),
+            minutes: self.minutes.combine(other.minutes, &with),
+            down_ms: with(self.down_ms, other.down_ms),
+        }
+    }
+
+    pub fn since(self, earlier: Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    pub fn counts(self, method: BudgetingMethod) -> EventCounts {
+        match method {
+            BudgetingMethod::Occurrences => self.events,
+            BudgetingMethod::Timeslices => self.minutes,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SloHead {
+    pub since: Timestamp,
+    pub totals: SloTotals,
+    /// The totals when the unfinished minute began.
+    minute_start: SloTotals,
+    /// The counts of each process that `totals` includes, most recently seen first.
+    cursors: Vec<(GatewayId, EventCounts)>,
+}
+
+/// What happened since the previous evaluation.
+pub struct SloObservation {
+    pub at: Timestamp,
+    /// The running counts of each process that responded.
+    pub counters: Vec<(GatewayId, EventCounts)>,
+    pub sampled: EventCounts,
+    pub down_ms: u64,
+    /// The event rate at which downtime is charged.
+    pub events_per_ms: f64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum SloUpdate {
+    Delete,
+    Advance { previous: SloTotals, head: Box<SloHead> },
+}
+
+impl SloHead {
+    pub fn new(since: Timestamp) -> Self {
+        let totals = SloTotals {
+            time_ms: since.0,
+            ..SloTotals::default()
+        };
+        Self {
+            since,
+            totals,
+            minute_start: totals,
+            cursors: Vec::new(),
+        }
+    }
+
+    pub fn advance(&mut self, objective: &Objective, observed: SloObservation) {
+        let (mut events, mut cursors) = (observed.sampled, observed.counters);
+        for (process, counts) in &cursors {
+            let known = self.cursors.iter().position(|cursor| cursor.0 == *process);
+            events.add(counts.combine(
+                known.map(|at| self.cursors.remove(at).1).unwrap_or_default(),
+                u64::saturating_sub,
+            ));
+        }
+        cursors.extend(self.cursors.iter().take(ABSENT_CURSORS_MAX));
+        self.cursors = cursors;
+        // The failures that were seen during the downtime are part of the estimate.
+        let charge = |down_ms: u64| {
+            (down_ms as f64 * observed.events_per_ms)
+                .max(down_ms as f64 / DOWN_MS_PER_EVENT_MAX)
+                .ceil() as u64
+        };
+        // The difference carries fractions of an event over to the next evaluation.
+        events.bad = events
+            .bad
+            .max(charge(self.totals.down_ms + observed.down_ms) - charge(self.totals.down_ms));
+
+        let ended = (observed.at.0 / MINUTE_MS).saturating_sub(self.totals.time_ms / MINUTE_MS);
+        self.totals.time_ms = observed.at.0;
+        self.totals.events.add(events);
+        self.totals.down_ms += observed.down_ms;
+        if ended > 0 {
+            let slice = self.totals.since(self.minute_start);
+            let is_good = slice.down_ms == 0
+                && slice.events.good as f64 >= objective.timeslice_target * slice.events.total() as f64;
+            if slice.events.total() + slice.down_ms > 0 {
+                // Without downtime, several minutes can only have ended because the clock was set.
+                self.totals.minutes.add(EventCounts::of(
+                    is_good,
+                    ended.min(1 + observed.down_ms.div_ceil(MINUTE_MS)),
+                ));
+            }
+            self.minute_start = self.totals;
+        }
+    }
+}
+
+impl SloUpdate {
+    pub fn evaluated_at(&self) -> Option<Timestamp> {
+        match self {
+            Self::Delete => None,
+            Self::Advance { head, .. } => Some(Timestamp(head.totals.time_ms)),
+        }
+    }
+
+    /// An update replaces the head together with its cursors, so applying a stale one loses and repeats no event.
+    pub fn row_changes(&self, space: KeySpace, slo: &SloKey) -> Vec<StateOp> {
+        let Self::Advance { previous, head } = self else {
+            let (from, to) = (
+                interval_key(space, slo, 0, 0),
+                interval_key(space, slo, HOUR_MS, u64::MAX),
+            );
+            return vec![
+                StateOp::Delete {
+                    key: head_key(space, slo),
+                },
+                StateOp::DeleteRange { from, to },
+            ];
+        };
+        let mut ops = vec![StateOp::Put {
+            key: head_key(space, slo),
+            value: codec::encode(head),
+        }];
+        let (from, to) = (previous.time_ms, head.totals.time_ms);
+        for (step, retention) in RESOLUTIONS {
+            let key = |time| interval_key(space, slo, step, time);
+            if to / step > from / step {
+                ops.push(StateOp::Put {
+                    key: key(to / step * step),
+                    value: codec::encode(&(previous, head.totals)),
+                });
+            }
+            if to / DAY_MS > from / DAY_MS {
+                ops.push(StateOp::DeleteRange {
+                    from: key(0),
+                    to: key(from.saturating_sub(retention + step)),
+                });
+            }
+        }
+        ops
+    }
+}
+
+/// Reads histories. Methods block, and fail on a disk error or corrupt data.
+pub struct SloHistory<'a> {
+    pub view: &'a dyn StateView,
+    pub space: KeySpace,
+}
+
+impl SloHistory<'_> {
+    pub fn head(&self, slo: &SloKey) -> io::Result<Option<SloHead>> {
+        self.view
+            .get(&head_key(self.space, slo))?
+            .map(|bytes| codec::decode(&bytes).map_err(io::Error::other))
+            .transpose()
+    }
+
+    pub fn heads(&self) -> io::Result<BTreeMap<SloKey, SloHead>> {
+        let (KeyRange { from, to }, mut heads) = (self.space.extras(HEADS), Vec::new());
+        self.view.scan(&from, &to, &mut |key, value| {
+            let slo = keys::after_extra(key, HEADS).and_then(<[u8]>::split_first_chunk);
+            let slo = slo.map(|(tenant, name)| {
+                (
+                    TenantId(u32::from_be_bytes(*tenant)),
+                    String::from_utf8_lossy(name).into_owned(),
+                )
+            });
+            heads.push(slo.zip(codec::decode(value).ok()));
+            true
+        })?;
+        heads
+            .into_iter()
+            .collect::<Option<_>>()
+            .ok_or_else(|| io::Error::other("failed to decode the counts of an SLO"))
+    }
+
+    /// The counts of the `length_ms` before the last evaluation, extended back to a whole minute or hour.
+    pub fn window(&self, slo: &SloKey, head: &SloHead, length_ms: u64) -> io::Result<SloTotals> {
+        let step = if length_ms <= RESOLUTIONS[0].1 {
+            MINUTE_MS
+        } else {
+            HOUR_MS
+        };
+        let start = head.totals.time_ms.saturating_sub(length_ms) / step * step;
+        let [from, to] = [start, u64::MAX].map(|time| interval_key(self.space, slo, step, time));
+        let row = if start > head.since.0 {
+            self.view.first(&from, &to)?
+        } else {
+            None
+        };
+        let Some((_, bytes)) = row else {
+            return Ok(head.totals.since(SloHead::new(head.since).totals));
+        };
+        // Interpolation spreads the bad events of an outage over its duration.
+        let (before, after): (SloTotals, SloTotals) = codec::decode(&bytes).map_err(io::Error::other)?;
+        let interval = after.since(before);
+        let part = start.saturating_sub(before.time_ms) as f64 / interval.time_ms.max(1) as f64;
+        Ok(head
+            .totals
+            .since(before.combine(interval, |base, growth| base + (growth as f64 * part).round() as u64)))
+    }
+}
+
+pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 2] {
+    [HEADS, INTERVALS].map(|prefix| space.extras(&[prefix, &tenant.0.to_be_bytes()].concat()))
+}
+
+fn head_key(space: KeySpace, (tenant, name): &SloKey) -> Vec<u8> {
+    space.extra(&[HEADS, &tenant.0.to_be_bytes(), name.as_bytes()].concat())
+}
+
+fn interval_key(space: KeySpace, (tenant, name): &SloKey, step_ms: u64, time_ms: u64) -> Vec<u8> {
+    let resolution = [0, (step_ms / MINUTE_MS) as u8];
+    space.extra(
+        &[
+            INTERVALS,
+            &tenant.0.to_be_bytes(),
+            name.as_bytes(),
+            &resolution,
+            &time_ms.to_be_bytes(),
+        ]
+        .concat(),
+    )
+}

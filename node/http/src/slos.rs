@@ -1,0 +1,211 @@
+//! Endpoints for service level objectives, and the counting of HTTP requests for them.
+
+use std::time::Duration;
+
+use actix_web::dev::ServiceResponse;
+use actix_web::{web, HttpMessage, HttpResponse};
+use actors::time::Timestamp;
+use actors::wire::duration;
+use cluster::catalog::{Definition, DefinitionKind};
+use cluster::slo::{BurnLevel, Objective, SloIndicator, SloStatus};
+use node_api::slos::{SloList, SloListParams, SloSpec, SloView, READ_ONLY_FIELDS};
+use node_base::rfc3339;
+use serde_json::{Map, Value};
+
+use crate::auth::Principal;
+use crate::body::{HttpRequestBody, JSON};
+use crate::context::{params, HttpAppState, HttpRequestContext};
+use crate::definitions::{check_name, define, find, remove};
+use crate::problem::{AccessKind, HttpProblem, ProblemKind};
+
+const KIND: DefinitionKind = DefinitionKind::Slo;
+const STALE_AFTER_MS: u64 = 15_000;
+/// Parts of routes whose duration the caller determines. Only their failures are bad.
+const UNTIMED_ROUTES: [&str; 12] = [
+    "/sql",
+    "/test",
+    "/usage",
+    "/report",
+    "/draft",
+    "/feeds",
+    "/artifacts",
+    "/backup",
+    "/archive",
+    "/erasures",
+    "/device-",
+    "/cluster/",
+];
+
+#[utoipa::path(get, path = "/api/v1/slos", tag = "usage", operation_id = "listSlos", params(SloListParams),
+    responses((status = 200, description = "The SLOs with their status", body = SloList)))]
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let query: SloListParams = params(&context.request)?;
+    let mut tenants = crate::usage::visible_tenants(&context);
+    tenants.retain(|tenant| query.all_tenants || tenant.id == context.tenant);
+    let (cluster, definitions) = (&context.data_services()?.cluster, context.app.backend.definitions());
+    let statuses = cluster.slo_status(
+        |id, _| tenants.iter().any(|tenant| tenant.id == id),
+        context.remaining(),
+    );
+    let (statuses, mut items) = (context.finish(statuses, AccessKind::Read).await?, Vec::new());
+    for tenant in &tenants {
+        for (name, definition) in definitions.for_tenant(tenant.id, KIND) {
+            items.push(view(
+                (&tenant.name, name),
+                definition,
+                statuses.get(&(tenant.id, name.to_owned())),
+                cluster.clock().now(),
+            ));
+        }
+    }
+    Ok(HttpResponse::Ok().json(SloList { items }))
+}
+
+#[utoipa::path(get, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "getSlo",
+    params(("name" = String, Path, description = "SLO")),
+    responses((status = 200, description = "The SLO with its status", body = SloView),
+        (status = 404, description = "The tenant has no such SLO")))]
+pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    let definition = find(&context, KIND, &name)?;
+    let status = read_status(&context, &name).await?;
+    Ok(HttpResponse::Ok().json(view(
+        (&context.tenant_name(), &name),
+        &definition,
+        status.as_ref(),
+        node_base::clock::now(),
+    )))
+}
+
+#[utoipa::path(put, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "putSlo",
+    params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = SloSpec,
+    responses((status = 200, description = "The SLO is counted. A change of indicator, threshold, where or timeslice_target discards its counts", body = SloView),
+        (status = 409, description = "The limit on SLOs is reached")))]
+pub async fn put(
+    context: HttpRequestContext,
+    name: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    check_name(&name)?;
+    let mut fields: Map<String, Value> = body.exact_object(&[JSON])?;
+    fields.retain(|key, _| !READ_ONLY_FIELDS.contains(&key.as_str()));
+    let mut objective =
+        Objective::parse(&fields).map_err(|error| HttpProblem::new(ProblemKind::InvalidBody, error.to_string()))?;
+    crate::rules::check(&context, &name, &objective.alarm_rule(BurnLevel::Fast))?;
+    let (known, now) = (
+        find(&context, KIND, &name).ok(),
+        context.data_services()?.cluster.clock().now(),
+    );
+    let previous = known.as_ref().and_then(|known| Objective::from_stored(&known.text));
+    objective.since = previous
+        .filter(|it| it.measures_the_same_as(&objective))
+        .map_or(now, |it| it.since);
+    // The condition keeps a stale catalog from discarding the counts.
+    let revision = Some(known.map_or(0, |known| known.revision));
+    let definition = define(
+        &context,
+        (KIND, name.clone()),
+        objective.to_json().to_string(),
+        revision,
+    )
+    .await?;
+    let status = read_status(&context, &name).await.ok().flatten();
+    Ok(HttpResponse::Ok().json(view((&context.tenant_name(), &name), &definition, status.as_ref(), now)))
+}
+
+#[utoipa::path(delete, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "deleteSlo",
+    params(("name" = String, Path, description = "SLO")),
+    responses((status = 204, description = "The SLO and its counts are deleted. Its alarms clear, and its jobs resume"),
+        (status = 404, description = "The tenant has no such SLO")))]
+pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    remove(&context, (context.tenant, KIND, name.into_inner())).await
+}
+
+/// Whether the cluster is at fault, as opposed to the request, a quota or a device.
+pub fn is_server_failure(problem: &HttpProblem) -> bool {
+    problem.kind == ProblemKind::Overloaded || matches!(problem.kind.status(), 500 | 503 | 504 | 507)
+}
+
+/// Counts an authenticated request for the indicator `api`. Telemetry belongs to `ingest`, and the outcome of a method
+/// call depends on the device.
+pub fn count_request(response: &ServiceResponse, route: &str, elapsed: Duration) {
+    let request = response.request();
+    let tenant = request
+        .extensions()
+        .get::<Principal>()
+        .map(|principal| principal.tenant);
+    let Some((tenant, app)) = tenant.zip(request.app_data::<web::Data<HttpAppState>>()) else {
+        return;
+    };
+    let slis = &app.backend.meter(tenant).slis;
+    if !slis.is_counting(SloIndicator::Api)
+        || route.contains("/methods")
+        || request.method() == "POST" && (route.contains("/telemetry") || route.ends_with("/events"))
+    {
+        return;
+    }
+    // A standby's counts would be added at once when it becomes active.
+    if !app.backend.tenants().borrow().stamps().phase(tenant).accepts_writes() {
+        return;
+    }
+    let has_failed = response
+        .response()
+        .extensions()
+        .get::<HttpProblem>()
+        .map_or(matches!(response.status().as_u16(), 500 | 503 | 504), is_server_failure);
+    let waits = request.query_string().split('&').any(|pair| pair.starts_with("wait"));
+    let latency = if waits || UNTIMED_ROUTES.iter().any(|part| route.contains(part)) {
+        Duration::ZERO
+    } else {
+        elapsed
+    };
+    slis.record(SloIndicator::Api, (!has_failed).then_some(latency), 1);
+}
+
+async fn read_status(context: &HttpRequestContext, name: &str) -> Result<Option<SloStatus>, HttpProblem> {
+    let statuses = context.data_services()?.cluster.slo_status(
+        |tenant, slo| (tenant, slo) == (context.tenant, name),
+        context.remaining(),
+    );
+    Ok(context.finish(statuses, AccessKind::Read).await?.into_values().next())
+}
+
+fn view((tenant, name): (&str, &str), definition: &Definition, status: Option<&SloStatus>, now: Timestamp) -> SloView {
+    let defined = SloView {
+        name: name.to_owned(),
+        tenant: tenant.to_owned(),
+        spec: serde_json::from_str(&definition.text).unwrap_or_default(),
+        since: rfc3339::text(Objective::from_stored(&definition.text).map_or(definition.changed, |it| it.since)),
+        updated_at: rfc3339::text(definition.changed),
+        by: definition.changed_by.clone(),
+        state: "stale".to_owned(),
+        ..SloView::default()
+    };
+    let Some(status) = status else { return defined };
+    let state = match (status.level(), status.budget_remaining()) {
+        _ if status.evaluated_at.plus_millis(STALE_AFTER_MS) < now => "stale",
+        (Some(BurnLevel::Fast), _) => "fast_burn",
+        (_, Some(..=0.0)) => "spent",
+        (Some(BurnLevel::Slow), _) => "slow_burn",
+        (None, None) => "no_data",
+        (None, Some(_)) => "ok",
+    };
+    let rate = |minutes: &u64| {
+        (
+            duration::show(Duration::from_secs(minutes * 60)),
+            status.burn_rate(*minutes),
+        )
+    };
+    SloView {
+        state: state.to_owned(),
+        evaluated_at: Some(rfc3339::text(status.evaluated_at)),
+        good: status.counts.good,
+        bad: status.counts.bad,
+        total: status.counts.total(),
+        downtime_secs: status.down_ms.div_ceil(1000),
+        attainment: status.attainment(),
+        budget_remaining: status.budget_remaining(),
+        burn_rate: status.burn_rate(60),
+        burn_rates: status.recent.keys().map(rate).collect(),
+        ..defined
+    }
+}

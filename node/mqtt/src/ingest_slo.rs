@@ -1,0 +1,42 @@
+//! Counts telemetry for the tenant's ingest SLOs. Throttling by the tenant's own quota is not the cluster's failure.
+
+use std::time::Duration;
+
+use actors::device::CommandResponse;
+use cluster::slo::SloIndicator::Ingest;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::connection::MqttConnection;
+use super::inflight::{FinishedCommand, InFlightOutcome};
+
+/// A client that leaves sooner gave the cluster no time to respond.
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+
+impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
+    pub(super) fn count_stored(&self, finished: &FinishedCommand, latency: Duration) {
+        if matches!(&finished.outcome, InFlightOutcome::Device(Ok(reply)) if matches!(reply.answer, CommandResponse::Telemetry { .. }))
+        {
+            self.slot.meter().slis.record(Ingest, Some(latency + finished.held), 1);
+        }
+    }
+
+    pub(super) fn count_failed(&self, messages: usize) {
+        self.slot.meter().slis.record(Ingest, None, messages as u64);
+    }
+
+    /// Counts the publishes that the end of the connection leaves unanswered.
+    pub(super) fn count_abandoned(&self) {
+        if self
+            .inflight
+            .oldest()
+            .is_some_and(|since| self.now >= since + ABANDONED_AFTER)
+        {
+            self.count_failed(self.inflight.telemetry_count());
+        }
+        self.count_stalled();
+    }
+
+    pub(super) fn count_stalled(&self) {
+        self.count_failed(self.input.stalled_publishes(self.now, ABANDONED_AFTER));
+    }
+}
