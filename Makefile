@@ -30,7 +30,7 @@ WORKER_TARGET_DIR := $(CARGO_TARGET_DIR)-worker
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: build-simulation help setup setup-build setup-rocksdb build build-node build-worker planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny python node console console-check pictures
+.PHONY: build-simulation help setup setup-build setup-rocksdb build build-node build-worker planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
@@ -115,12 +115,14 @@ fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
 	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
 	PROPTEST_CASES=500000 $(CARGO) test $(FLAGS) -p node-amqp -p node-kafka --lib wire::tests
 	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input
+	PROPTEST_CASES=100000 $(CARGO) test $(FLAGS) -p cluster -p node-auth -p node-backup -p node-est -p node-oidc -p node-http --lib fuzzed_
+	PROPTEST_CASES=100000 $(CARGO) test $(FLAGS) -p actors -p dtdl --lib fuzzed_
 
 bench: build ## run the benchmark and print the results
 	bin/holdfast bench
 
 verify: SETUP_MODE := --complete
-verify: fmt clippy deny python node console-check test ## run all checks required for a change: formatting, lints, licences, tests
+verify: fmt clippy deny audit python node console-check test ## run all checks required for a change: formatting, lints, licences, tests
 
 fmt:
 	$(CARGO) fmt --all -- --check
@@ -130,7 +132,9 @@ clippy: setup-rocksdb
 	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) clippy --profile quick --locked --workspace --all-targets -- -D warnings
 	$(CARGO) clippy $(WORKER) --target-dir $(WORKER_TARGET_DIR) --profile quick --locked --workspace --all-targets -- -D warnings
 
-# Advisories are not checked, because their database needs network access.
+audit: $(if $(HOLDFAST_ADVISORY_DB),setup) ## check dependencies against the RustSec database in HOLDFAST_ADVISORY_DB
+	@.ci/audit.sh
+
 deny: setup ## check the licences of dependencies, and banned crates
 	PATH="$$PATH:$(HOLDFAST_CACHE)/cargo-deny/bin" cargo-deny --locked --log-level error check licenses bans
 	PATH="$$PATH:$(HOLDFAST_CACHE)/cargo-deny/bin" cargo-deny $(WORKER) --locked --log-level error check --config $(CURDIR)/deny.toml licenses bans
@@ -151,8 +155,8 @@ console-check: setup
 	cmp $(HOLDFAST_CACHE)/console/index.html console/dist/index.html || { echo 'console/dist/index.html is out of date; run make console'; exit 1; }
 
 python: setup
-	$(dir $(HOLDFAST_PYTHON))ruff check .ci examples tests/python
-	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci examples tests/python
+	$(dir $(HOLDFAST_PYTHON))ruff check .ci deploy examples tests/python
+	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci deploy examples tests/python
 	$(dir $(HOLDFAST_PYTHON))mypy --ignore-missing-imports tests/python
-	$(dir $(HOLDFAST_PYTHON))mypy --strict .ci examples
+	$(dir $(HOLDFAST_PYTHON))mypy --strict .ci deploy examples
 	$(HOLDFAST_PYTHON) .ci/jobs_test.py && $(HOLDFAST_PYTHON) .ci/building_test.py

@@ -18,15 +18,18 @@ kafka=('confluent-kafka==2.16.2' 'kafka-python==3.0.13')
 mail='aiosmtpd==1.4.6'
 # Independent readers of the archive (chdb is ClickHouse), and a PostgreSQL client.
 analytics=('pyarrow==27.0.0' 'duckdb==2.0.1' 'pyiceberg==0.12.0' 'chdb==4.5.1' 'psycopg[binary]==3.3.11' 'pytz==2025.2')
+# Independent encoders (grpcio-tools contains protoc), and the libraries of the scikit-learn recipe.
+payloads=('cbor2==6.3.0' 'grpcio-tools==1.86.1' 'scikit-learn==1.9.1')
 # A distributed query engine that reads the archive through Iceberg. The download has 750 MB.
 trino='trino-server=434'
 # Azure's device SDK. It needs a separate environment because it requires a different paho-mqtt version.
 azure='azure-iot-device==2.14.0'
 # Azure's service SDKs, and their undeclared dependency six.
-azure_hub=('azure-iot-hub==2.7.0' 'azure-eventhub==5.15.1' 'six==1.17.0')
+azure_hub=('azure-iot-hub==2.7.0' 'azure-eventhub==5.15.1' 'six==1.17.0' 'azure-storage-blob==12.31.1')
 # Azure's Node.js SDKs use AMQP. playwright-core drives a browser, axe-core checks accessibility, and eslint lints
-# the tests that use them.
+# the tests that use them. oidc-provider is an identity provider.
 node_modules=('azure-iot-device@1.18.4' 'azure-iot-device-amqp@1.14.4' 'azure-iothub@1.16.6' '@azure/event-hubs@6.0.4'
+  'azure-iot-device-mqtt@1.16.4' 'azure-iot-provisioning-service@1.11.2' 'oidc-provider@9.16.1'
   'playwright-core@1.66.1' 'axe-core@4.14.1' 'eslint@10.17.0' '@eslint/js@10.0.1' 'globals@17.15.1')
 # hadolint lints the Dockerfile, kubernetes-validate bundles the Kubernetes schemas, and ruff and mypy
 # check the Python code.
@@ -37,6 +40,9 @@ store='seaweedfs=4.18'
 kubernetes=('kubernetes-server=1.34.3' 'kubernetes-client=1.34.3' 'etcd=3.4.16')
 # Checks the licences of dependencies, and banned crates.
 deny='cargo-deny=0.19.0'
+audit='cargo-audit=0.22.1'
+# A KMS. Its licence (BUSL) allows testing; it is not shipped.
+vault='vault=2.0.1'
 
 # unavailable COMPONENT REASON: tests/src/clients/lab.rs reads this list.
 unavailable() {
@@ -108,7 +114,7 @@ install_azure() {
 # minutes to compile, so without a wheel those tests are reported as not tested.
 install_azure_hub() {
   local python=$cache/venv-azure/bin/python
-  if "$python" -c 'import azure.iot.hub, azure.eventhub' 2>/dev/null; then return 0; fi
+  if "$python" -c 'import azure.iot.hub, azure.eventhub, azure.storage.blob' 2>/dev/null; then return 0; fi
   log "installing ${azure_hub[*]} into $cache/venv-azure"
   "$python" -m pip install --quiet --disable-pip-version-check --only-binary uamqp "${azure_hub[@]}" ||
     unavailable azure-service "Azure's Python service SDKs: uamqp has no wheel for $(python3 --version)"
@@ -192,6 +198,7 @@ install_paho
 install_pinned kafka "${kafka[@]}"
 install_pinned mail "$mail"
 install_pinned analytics "${analytics[@]}"
+install_pinned payloads "${payloads[@]}"
 install_azure
 install_azure_hub
 install_node_modules
@@ -202,4 +209,6 @@ install_alertmanager
 has_tool weed || install_conda seaweedfs 'backups and archives in a real S3-compatible store' "$store"
 install_conda kubernetes 'manifests and pod faults with a real Kubernetes API server' "${kubernetes[@]}"
 has_tool cargo-deny || install_conda cargo-deny 'the licences of dependencies' "$deny"
+has_tool cargo-audit || install_conda cargo-audit 'the check of advisories' "$audit"
+install_conda vault 'root keys in a real KMS' "$vault"
 [ "$mode" != --soak ] || install_conda trino 'the Iceberg catalog with Trino' "$trino"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packages Holdfast for hosts without Rust or the sources. Produces a tarball, a .deb and their checksums.
+# Packages Holdfast for hosts without Rust or the sources. Produces a tarball, a .deb, an SBOM and their checksums.
 #
 #   deploy/package.sh BINARY DIR          `make package` passes bin/holdfast and dist
 #
@@ -14,6 +14,8 @@ fail() { printf 'package: %s\n' "$*" >&2; exit 1; }
 for tool in strip readelf; do
   command -v "$tool" >/dev/null || fail "$tool is missing; install binutils"
 done
+
+command -v python3 >/dev/null || fail "python3 is missing"
 
 machine=$(uname -m)
 case $machine in
@@ -45,10 +47,12 @@ gzip -9n "$share"/man/man1/*
 "$program" completions fish >"$share/fish/vendor_completions.d/holdfast.fish"
 cp deploy/systemd/*.service "$tree/lib/systemd/system/"
 # Keep the repository layout, so that relative links work.
-cp -r README.md CHANGELOG.md LICENSE docs "$doc/"
+cp -r README.md CHANGELOG.md SECURITY.md LICENSE docs "$doc/"
 deploy/notices.sh >"$doc/THIRD-PARTY"
+deploy/sbom.py >"$doc/holdfast.cdx.json"
+cp "$doc/holdfast.cdx.json" "$out/"
 mkdir "$doc/deploy"
-cp -r deploy/config deploy/systemd deploy/kubernetes deploy/prometheus deploy/grafana "$doc/deploy/"
+cp -r deploy/config deploy/systemd deploy/kubernetes deploy/prometheus deploy/grafana deploy/prices.toml "$doc/deploy/"
 chmod -R u=rwX,go=rX "$tree"
 chmod 755 "$tree"/bin/*
 
@@ -60,7 +64,7 @@ tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_D
 if ! command -v dpkg-deb >/dev/null; then
   printf 'package: dpkg-deb is missing, so no .deb was built\n' >&2
   cd "$out"
-  sha256sum holdfast[-_]*.tar.gz >SHA256SUMS
+  sha256sum holdfast[-_]*.tar.gz holdfast.cdx.json >SHA256SUMS
   du -h holdfast[-_]*.tar.gz
   exit 0
 fi
@@ -89,5 +93,5 @@ sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" -e "s/@LIBRA
 dpkg-deb --root-owner-group -Zxz --build "$deb" "$out/holdfast_${version}_$architecture.deb" >/dev/null
 
 cd "$out"
-sha256sum holdfast[-_]*.tar.gz holdfast[-_]*.deb >SHA256SUMS
+sha256sum holdfast[-_]*.tar.gz holdfast[-_]*.deb holdfast.cdx.json >SHA256SUMS
 du -h holdfast[-_]*.tar.gz holdfast[-_]*.deb

@@ -1,5 +1,6 @@
 //! Identifiers of tenants, devices, shards and nodes. They are validated when they are parsed.
 
+mod identity;
 mod shard_map;
 
 use std::fmt;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use identity::{IdentityKind, MODULES_PER_DEVICE_MAX, MODULE_IDS_LEN_MAX};
 pub use shard_map::ShardMap;
 
 /// Identifies a tenant; the first component of every key. The catalog maps tenant names to these numbers.
@@ -51,6 +53,8 @@ pub enum InvalidDeviceId {
     TooLong(usize),
     #[error("device id contains {0:?}; allowed are letters, digits and - . _ : = @ , ; ! ( ) ' $ * %")]
     Character(char),
+    #[error("the ids of a device and its module may have at most {MODULE_IDS_LEN_MAX} bytes together")]
+    ModuleTooLong,
 }
 
 impl DeviceId {
@@ -88,11 +92,16 @@ impl Serialize for DeviceId {
 
 impl<'de> Deserialize<'de> for DeviceId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(DeviceIdVisitor)
+        let parse = if deserializer.is_human_readable() {
+            Self::parse_with_module
+        } else {
+            Self::parse_stored
+        };
+        deserializer.deserialize_str(DeviceIdVisitor(parse))
     }
 }
 
-struct DeviceIdVisitor;
+struct DeviceIdVisitor(fn(&str) -> Result<DeviceId, InvalidDeviceId>);
 
 impl Visitor<'_> for DeviceIdVisitor {
     type Value = DeviceId;
@@ -102,7 +111,7 @@ impl Visitor<'_> for DeviceIdVisitor {
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<DeviceId, E> {
-        DeviceId::parse(text).map_err(E::custom)
+        self.0(text).map_err(E::custom)
     }
 }
 

@@ -94,6 +94,13 @@ impl Level {
     pub const REQUEST_BATCHES: Self = Self(2);
     /// Edge nodes enroll, upload records and mirror their devices.
     pub const EDGES: Self = Self(2);
+    /// Nodes report their security settings; tenants have CAs, individual enrollments and module identities; tokens
+    /// are issued by single sign-on.
+    pub const SECURITY: Self = Self(2);
+    /// Tenants have device models and decoders; rules have anomaly detectors, `predict_linear` and `conforms`.
+    pub const INSIGHT: Self = Self(2);
+    /// Shards count usage and store the history of SLOs, which can pause jobs.
+    pub const METERING: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

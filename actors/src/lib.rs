@@ -13,6 +13,7 @@ pub mod expr;
 pub mod feed;
 pub mod id;
 pub mod level;
+pub mod payload;
 #[cfg(feature = "planted")]
 pub mod planted;
 pub mod ports;
@@ -22,4 +23,5 @@ pub mod shell;
 pub mod sums;
 pub mod time;
 pub mod time_zone;
+pub mod usage;
 pub mod wire;

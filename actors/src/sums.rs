@@ -2,12 +2,12 @@
 //!
 //! The computation is pure and identical on every replica. Two summaries can be merged into one.
 
-use serde::{Deserialize, Serialize};
+mod trend;
 
 use crate::time::Timestamp;
 
-/// Statistics of at least one number. The order of fields is part of the storage format.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+/// Statistics of at least one number. See `trend` for the storage format.
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct RunningStats {
     pub count: u64,
     pub avg: f64,
@@ -17,6 +17,7 @@ pub struct RunningStats {
     pub last: f64,
     /// The second-to-last value.
     pub previous: Option<f64>,
+    trend: Option<trend::TrendMoments>,
     /// Sum of squared deviations from the mean.
     spread: f64,
     pub first_at: Timestamp,
@@ -33,6 +34,7 @@ impl RunningStats {
             first: value,
             last: value,
             previous: None,
+            trend: None,
             spread: 0.0,
             first_at: at,
             last_at: at,
@@ -62,6 +64,7 @@ impl RunningStats {
             first: self.first,
             last: later.last,
             previous: later.previous.or(Some(self.last)),
+            trend: self.merged_trend(later),
             spread: self.spread + later.spread + delta * delta * weight * self.count as f64,
             first_at: self.first_at,
             last_at: later.last_at,

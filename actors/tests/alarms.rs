@@ -16,6 +16,8 @@ use actors::rules::{
 use actors::time::{ClockSteps, Timestamp};
 use serde_json::{json, Value};
 
+#[path = "alarms/anomalies.rs"]
+mod anomalies;
 #[path = "alarms/edits.rs"]
 mod edits;
 #[path = "alarms/event_time.rs"]

@@ -490,6 +490,7 @@ macro_rules! kinds {
                 Event::Edge(_) | Event::FailedOver(_) => unreachable!("no sequence has a failover"),
                 // Tested in `executions/control.rs`.
                 Event::RolloutsStopped(_) => unreachable!("no sequence rolls out a configuration"),
+                Event::DetectorsUpdated(_) => unreachable!("no sequence has an anomaly rule"),
             }
         }
     };

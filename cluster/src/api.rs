@@ -13,6 +13,7 @@ mod methods;
 mod outbox;
 mod replication;
 mod search;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -57,8 +58,9 @@ pub use replication::{
 };
 pub use search::{
     CountQuery, DeviceCount, DeviceQuery, FindQuery, FoundDevice, FoundPage, ListQuery, WireCountQuery, GROUPS_MAX,
-    GROUP_BY_MAX,
+    GROUP_BY_MAX, LABEL_BYTES_MAX,
 };
+pub use usage::{DeviceUsageRow, UsageCounts, UsageEvent, UsageReport, USAGE_RETENTION_MS};
 
 /// Receives downlinks for the connections on this node. Called from any thread; must not block.
 pub trait DownlinkSink: Send + Sync + 'static {
@@ -103,6 +105,9 @@ pub enum ClusterStartError {
     /// Corruption was detected and recorded. Restart immediately; the next start handles it.
     #[error("{0}")]
     RestartRequired(String),
+    /// The data is encrypted, and a key is missing (exit 65).
+    #[error(transparent)]
+    MissingKey(#[from] DataKeyError),
 }
 
 /// The client addresses of a node as `HOST:PORT`, by listener name.
@@ -381,4 +386,16 @@ pub struct ReplicaStateDigest {
     /// The xxh3-128 of all rows of the shard, in hexadecimal.
     pub digest: Option<String>,
     pub error: Option<String>,
+}
+
+/// The data cannot be decrypted. Nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum DataKeyError {
+    #[error("the data in {} is encrypted with the root key {root}, which this node does not have", dir.display())]
+    RootKey { dir: std::path::PathBuf, root: String },
+    #[error("the data is encrypted, but its data keys in {} cannot be read: {source}", file.display())]
+    KeyFile {
+        file: std::path::PathBuf,
+        source: std::io::Error,
+    },
 }

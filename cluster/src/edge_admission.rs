@@ -8,9 +8,9 @@ use actors::device::{Command, TelemetryMessage};
 use actors::edge::{EdgeQueue, OutboundPolicy};
 use actors::expr::Expr;
 use actors::id::DeviceId;
+use actors::payload::{DecoderSet, MessageFields};
 
 use crate::api::OutboxHeads;
-use crate::message_fields::MessageFields;
 
 pub const BUFFER_FULL: &str = "the edge's buffer is full; restore the uplink or raise edge.buffer_bytes";
 pub const OFFLINE_TOO_LONG: &str = "the edge has been offline for longer than edge.offline_max; restore the uplink";
@@ -100,15 +100,20 @@ impl EdgeAdmission {
 
 impl OutboundPolicy for EdgeAdmission {
     fn queue_of(&self, device: &DeviceId, message: &TelemetryMessage) -> Option<EdgeQueue> {
-        let (limits, fields) = (self.limits(), MessageFields::new(device.as_str(), message));
+        let limits = self.limits();
+        // Conditions do not depend on the time, but relative times in SenML need a plausible base.
+        let message = (message, actors::time::Timestamp(1 << 40));
         let choices = [
             (&limits.high, Some(EdgeQueue::High)),
             (&limits.local, None),
             (&limits.low, Some(EdgeQueue::Low)),
         ];
-        let chosen = choices
-            .into_iter()
-            .find(|(condition, _)| condition.is_some() && fields.satisfy(condition));
+        let chosen = choices.into_iter().find(|(condition, _)| {
+            condition.is_some()
+                && MessageFields::any(device.as_str(), message, DecoderSet::NONE, |fields| {
+                    fields.satisfy(condition)
+                })
+        });
         chosen.map_or(Some(EdgeQueue::Normal), |(_, queue)| queue)
     }
 

@@ -5,6 +5,7 @@ mod edge_capacity;
 mod history;
 pub(crate) mod merged;
 mod methods;
+mod modules;
 pub(crate) mod search;
 mod status;
 
@@ -120,10 +121,16 @@ impl Cluster {
             command.without_audit(),
             Command::PutDevice { .. } | Command::CreateDevice(_)
         ) {
-            self.check_device_quota(device, deadline).await?;
+            match device.parent() {
+                Some(parent) => futures::FutureExt::boxed(self.check_new_module(device, parent, end)).await?,
+                None => self.check_device_quota(device, deadline).await?,
+            }
         }
         if let Some(gateway) = edge_capacity::assigned_gateway(&command) {
             futures::FutureExt::boxed(self.check_edge_capacity(device, gateway, deadline)).await?;
+        }
+        if modules::revokes_access(&command) && device.device.is_device() {
+            return futures::FutureExt::boxed(self.execute_with_modules(device, command, end)).await;
         }
         self.execute(device, command, end).await
     }

@@ -25,7 +25,6 @@ pub mod fitness;
 pub mod freshness;
 mod handle;
 pub mod images;
-pub mod message_fields;
 pub mod metrics_history;
 mod node;
 mod one_of;
@@ -36,6 +35,7 @@ mod router;
 pub mod services;
 mod shard;
 mod skip_index;
+pub mod slo;
 mod startup;
 pub mod storage;
 #[cfg(test)]

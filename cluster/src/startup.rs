@@ -62,7 +62,14 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
         node: config.node_id,
         boot: rng.random_range(1..=u64::MAX),
     };
-    let rpc = start::rpc_client(config, &disk, quarantine, images, (threads.scans, threads.feeds));
+    let rpc = start::rpc_client(
+        config,
+        me.boot,
+        &disk,
+        quarantine,
+        images,
+        (threads.scans, threads.feeds),
+    );
     let (router, service) = (rpc.router.clone(), rpc.service.clone());
     let EventLoops {
         handles: arbiter_handles,

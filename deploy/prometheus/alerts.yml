@@ -359,6 +359,38 @@ groups:
           summary: "An erasure on {{ $labels.job }} has been unfinished for more than a day"
           runbook: docs/operations.md#holdfasterasurestalled
 
+      - alert: HoldfastDeviceCertificatesExpiring
+        expr: max by (job, tenant) (holdfast_device_certificates_expiring) > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $value }} devices of tenant {{ $labels.tenant }} have not renewed their certificates"
+          runbook: docs/operations.md#holdfastdevicecertificatesexpiring
+
+      - alert: HoldfastDeviceCaExpiring
+        expr: max by (job, tenant) (holdfast_device_ca_expiry_timestamp_seconds > 0) - time() < 90 * 86400
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The device CA of tenant {{ $labels.tenant }} expires within 90 days"
+          runbook: docs/operations.md#holdfastdevicecaexpiring
+
+      - alert: HoldfastSignInsFailing
+        expr: sum by (job) (increase(holdfast_oidc_sign_ins_total{result=~"unavailable|invalid_token"}[15m])) > 2
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Sign-ins with the identity provider are failing"
+          runbook: docs/operations.md#holdfastsigninsfailing
+
+      - alert: HoldfastReencryptionPending
+        expr: holdfast_storage_reencryption_pending == 1
+        for: 6h
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} still stores unencrypted data"
+          runbook: docs/operations.md#holdfastreencryptionpending
+
       - alert: HoldfastEdgeDisconnected
         expr: max by (job, tenant, edge) (holdfast_edge_connected) == 0
         for: 5m
@@ -557,6 +589,38 @@ groups:
         annotations:
           summary: "Notifications to {{ $labels.destination }} are failing; response code: {{ $labels.code }}"
           runbook: docs/operations.md#holdfastdestinationfailing
+
+      - alert: HoldfastQuotaNearlyReached
+        expr: max by (job, tenant, quota) (holdfast_tenant_used / holdfast_tenant_quota) >= 0.8
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} has nearly reached its quota for {{ $labels.quota }}"
+          runbook: docs/operations.md#holdfastquotanearlyreached
+
+      - alert: HoldfastErrorBudgetSpent
+        expr: min by (job, tenant, slo) (holdfast_slo_budget_remaining) <= 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The SLO {{ $labels.slo }} of tenant {{ $labels.tenant }} has spent its error budget"
+          runbook: docs/operations.md#holdfasterrorbudgetspent
+
+      - alert: HoldfastDecodeErrors
+        expr: sum by (job, tenant, format) (rate(holdfast_decode_errors_total[15m])) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Messages of tenant {{ $labels.tenant }} keep failing to decode as {{ $labels.format }}"
+          runbook: docs/operations.md#holdfastdecodeerrors
+
+      - alert: HoldfastModelMismatches
+        expr: sum by (job, tenant, model) (rate(holdfast_model_mismatches_total[15m])) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Messages of tenant {{ $labels.tenant }} keep contradicting {{ $labels.model }}"
+          runbook: docs/operations.md#holdfastmodelmismatches
 
       - alert: HoldfastConfigRefused
         expr: increase(holdfast_config_reloads_total{result="refused"}[15m]) > 0

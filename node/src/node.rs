@@ -2,6 +2,7 @@
 
 use cluster::api::ClusterStartError;
 use cluster::fatal::{is_resource_exhaustion, FatalKind};
+use cluster::storage::encryption::DataKeyError;
 use node_cli::failure::{CliError, Exit};
 use node_cli::{bad_config, NodeArgs};
 
@@ -93,6 +94,14 @@ pub fn to_cli_error(error: ServeError) -> CliError {
         ServeError::RestartRequired(_) | ServeError::Start(ClusterStartError::RestartRequired(_)) => {
             (Exit::Internal, "restart the node: it rebuilds the corrupt data")
         }
+        ServeError::Start(ClusterStartError::MissingKey(DataKeyError::RootKey { .. })) => (
+            Exit::BadInput,
+            "add that key to security.root_key_file; the data is intact",
+        ),
+        ServeError::Start(ClusterStartError::MissingKey(DataKeyError::KeyFile { .. })) => (
+            Exit::BadInput,
+            "put the latest version of that file back; if it is lost, replace the node or restore a backup",
+        ),
         ServeError::ConfigMismatch(_) => (Exit::BadInput, "fix the configuration, then restart the node"),
         ServeError::Start(ClusterStartError::Other(_)) | ServeError::Internal { .. } => (
             Exit::Internal,

@@ -202,7 +202,11 @@ pub fn answer(
         return CommandResponse::Refused(refusal);
     }
     match command {
-        Command::PutDevice { .. } | Command::CreateDevice(_) | Command::PatchDevice { .. } | Command::ReadDevice => {
+        Command::PutDevice { .. }
+        | Command::CreateDevice(_)
+        | Command::PutEnrollment(..)
+        | Command::PatchDevice { .. }
+        | Command::ReadDevice => {
             device_view(id, after).map_or(CommandResponse::Deleted, |view| CommandResponse::Device(Box::new(view)))
         }
         Command::SetCredentials { .. } | Command::ReadCredentials => match &after.registration {
@@ -224,7 +228,7 @@ pub fn answer(
                 None => batch_recorded(before, after, telemetry, events),
             })
         }
-        Command::ReadTwin => CommandResponse::Twin(Box::new(twin_view(id, after))),
+        Command::ReadTwin | Command::AssignModel(_) => CommandResponse::Twin(Box::new(twin_view(id, after))),
         Command::UpdateTwin { .. } => CommandResponse::TwinUpdated {
             twin_version: after.twin.version,
             versions: after.twin.section_versions(),

@@ -115,6 +115,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             require(state.registration.is_some(), "the device is not registered")?;
             event.apply(state, version);
         }
+        Event::DetectorsUpdated(input) => change_rules(state, |tracks| tracks.update_detectors(input)),
         Event::RuleStateChanged(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
         Event::NotificationsSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),
@@ -201,6 +202,10 @@ fn change_status(
 fn enroll(state: &mut DeviceState, group: &str, at: Timestamp) -> Result<(), InvalidEvent> {
     let registration = state.registration.as_mut();
     let registration = registration.ok_or(InvalidEvent("the device is not registered"))?;
+    if group.is_empty() {
+        registration.enrolled = None;
+        return Ok(());
+    }
     let before = registration.enrolled.take();
     registration.enrolled = Some(Box::new(EnrollmentRecord {
         group: group.to_owned(),

@@ -124,6 +124,11 @@ fn credentials_summary(credentials: Option<&DeviceCredentials>) -> Value {
     };
     match credentials {
         None => Value::Null,
+        Some(DeviceCredentials::Issued(issued)) => json!({
+            "type": "issued",
+            "certificates": issued.certificates.len(),
+            "newest": hex(&issued.certificates.last().map(|it| Thumbprint(it.sha256.to_vec()))),
+        }),
         Some(DeviceCredentials::Authority) => json!({ "type": "authority" }),
         Some(DeviceCredentials::Keys { primary, secondary }) => json!({
             "type": "keys", "primary_sha256": primary.fingerprint(), "secondary_sha256": secondary.fingerprint(),

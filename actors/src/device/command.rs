@@ -141,7 +141,8 @@ pub enum Command {
         #[serde(deserialize_with = "unnested")]
         command: Box<Command>,
     },
-    /// Records that the device registered itself through this enrollment group.
+    /// Records that the device registered itself through this enrollment group. An empty name deletes the record, and
+    /// requires [`crate::level::Level::SECURITY`].
     RecordEnrollment {
         group: String,
     },
@@ -163,6 +164,10 @@ pub enum Command {
     Recover(Box<super::RecoveryCommand>),
     /// Requires [`crate::level::Level::EDGES`].
     Edge(Box<EdgeCommand>),
+    /// Creates or replaces an individual enrollment in one commit. Requires [`crate::level::Level::SECURITY`].
+    PutEnrollment(Box<NewDevice>, Precondition),
+    /// Sets or removes the model ID, unless the device has announced one. Requires [`crate::level::Level::INSIGHT`].
+    AssignModel(Option<String>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
 use super::Refusal;
+use super::{IssuedCredentials, VALID_CERTIFICATES_MAX};
 use crate::audit::short_hex;
 use crate::time::Timestamp;
 
@@ -47,6 +48,8 @@ pub enum DeviceCredentials {
     },
     /// A certificate for the device's ID, issued by a CA that the cluster trusts.
     Authority,
+    /// Certificates from the tenant's CA. Requires [`crate::level::Level::SECURITY`].
+    Issued(Box<IssuedCredentials>),
 }
 
 /// The proof of identity that a device presents with its CONNECT.
@@ -99,6 +102,8 @@ pub enum CredentialsKind {
     Keys,
     Thumbprints,
     Authority,
+    /// With the expiry of the newest certificate; `None` after a revocation.
+    Issued(Option<Timestamp>),
 }
 
 impl CredentialsKind {
@@ -108,6 +113,7 @@ impl CredentialsKind {
             Some(DeviceCredentials::Keys { .. }) => Self::Keys,
             Some(DeviceCredentials::Thumbprints { .. }) => Self::Thumbprints,
             Some(DeviceCredentials::Authority) => Self::Authority,
+            Some(DeviceCredentials::Issued(issued)) => Self::Issued(issued.certificates.last().map(|it| it.expires_at)),
         }
     }
 
@@ -117,6 +123,8 @@ impl CredentialsKind {
             Self::Keys => "keys",
             Self::Thumbprints => "thumbprints",
             Self::Authority => "authority",
+            Self::Issued(Some(_)) => "issued",
+            Self::Issued(None) => "revoked",
         }
     }
 }
@@ -144,7 +152,10 @@ impl DeviceCredentials {
                     None => Ok(()),
                 }
             }
-            DeviceCredentials::Authority => Ok(()),
+            DeviceCredentials::Issued(issued) if issued.certificates.len() > VALID_CERTIFICATES_MAX => {
+                bad(format!("a device has at most {VALID_CERTIFICATES_MAX} certificates"))
+            }
+            DeviceCredentials::Authority | DeviceCredentials::Issued(_) => Ok(()),
         }
     }
 
@@ -187,25 +198,59 @@ impl DeviceCredentials {
             (DeviceCredentials::Authority, AuthProof::Certificate { authorised: true, .. }) => {
                 Ok(VerifiedCredential::Authority)
             }
+            (DeviceCredentials::Issued(issued), _) => match issued.find(proof) {
+                Some(certificate) => Ok(certificate),
+                None => issued
+                    .bootstrap()
+                    .ok_or(Refusal::NotProven)?
+                    .verify(proof, now, tolerance_secs),
+            },
             // A policy key can substitute for device keys only, not for certificates.
             (DeviceCredentials::Keys { .. }, AuthProof::Policy(key)) => Ok(VerifiedCredential::Policy(*key)),
             _ => Err(Refusal::NotProven),
         }
     }
 
-    /// Whether both are the same pair of keys, however they are wrapped.
-    pub fn are_same_keys(old: Option<&Self>, new: Option<&Self>) -> bool {
-        let digests = |credentials: Option<&Self>| match credentials {
-            Some(Self::Keys { primary, secondary }) => Some([primary.digest(), secondary.digest()]),
+    /// The symmetric keys that are valid, including those of a device that has not used its certificate yet.
+    pub fn keys(&self) -> Option<[&SecretKey; 2]> {
+        match self {
+            Self::Keys { primary, secondary } => Some([primary, secondary]),
+            Self::Issued(issued) => match &issued.bootstrap {
+                Some(super::issued::BootstrapCredentials::Keys(primary, secondary)) => Some([primary, secondary]),
+                _ => None,
+            },
             _ => None,
-        };
-        digests(old).is_some_and(|old| Some(old) == digests(new))
+        }
+    }
+
+    pub fn issued_certificates(&self) -> &[super::issued::DeviceCertificate] {
+        match self {
+            Self::Issued(issued) => &issued.certificates,
+            _ => &[],
+        }
+    }
+
+    pub fn is_revoked(&self) -> bool {
+        matches!(self, Self::Issued(issued) if issued.certificates.is_empty() && issued.bootstrap.is_none())
+    }
+
+    /// Whether both have keys, and differ at most in how those are wrapped.
+    pub fn are_same_keys(old: Option<&Self>, new: Option<&Self>) -> bool {
+        let digests = |it: &Self| Some(it.keys()?.map(SecretKey::digest));
+        old.zip(new).is_some_and(|(old, new)| {
+            digests(old).is_some()
+                && digests(old) == digests(new)
+                && old.issued_certificates() == new.issued_certificates()
+        })
     }
 
     /// Whether the credential that a session was opened with is still valid.
     pub fn covers(&self, proven: &VerifiedCredential) -> bool {
         match (self, proven) {
             (_, VerifiedCredential::Gateway) => true,
+            (DeviceCredentials::Issued(issued), _) => {
+                issued.position(proven).is_some() || issued.bootstrap().is_some_and(|it| it.covers(proven))
+            }
             (DeviceCredentials::Keys { primary, secondary }, VerifiedCredential::Key(digest)) => {
                 [primary, secondary].iter().any(|key| key.digest() == *digest)
             }

@@ -70,7 +70,9 @@ impl DecisionContext<'_> {
                 gateway,
                 credentials,
             } => self.patch_device(*status, gateway.as_ref(), credentials, *condition),
-            Command::CreateDevice(new) => self.create_device(new),
+            Command::CreateDevice(new) => self.put_with_twin(new, super::Precondition::Absent),
+            Command::PutEnrollment(new, condition) => self.put_with_twin(new, *condition),
+            Command::AssignModel(model) => self.assign_model(model.as_deref()),
             Command::Recover(command) => self.recover(command),
             Command::Edge(command) => self.decide_edge(command),
             Command::DeleteDevice { condition } => self.delete_device(*condition),
@@ -134,6 +136,7 @@ impl DecisionContext<'_> {
                 Ok(events)
             }
             Command::Rejections(command) => super::rejections::decide(self.state, command),
+            Command::JobExecution(_) if !self.key.device.is_device() => Err(Refusal::NotRegistered),
             Command::JobExecution(request) => self.decide_execution(request),
             Command::Rules(request) => {
                 let mut events = rules::decide(request, (self.key, self.state), self.policy, self.now)?;

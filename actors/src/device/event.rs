@@ -160,6 +160,8 @@ pub enum Event {
     FailedOver(super::FailoverMark),
     /// Requires [`crate::level::Level::EDGES`].
     Edge(Box<crate::edge::EdgeEvent>),
+    /// Requires [`crate::level::Level::INSIGHT`].
+    DetectorsUpdated(Box<crate::rules::DetectorInput>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ mod document;
 mod event;
 mod extensions;
 mod failover;
+mod issued;
 pub mod jobs;
 mod messages;
 mod refusal;
@@ -43,6 +44,7 @@ pub use document::is_exact;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
 pub use extensions::{CommandExtension, ResponseExtension};
 pub use failover::{FailoverMark, RecoveredChanges, RecoveryCommand};
+pub use issued::{DeviceCertificate, IssuedCredentials, VALID_CERTIFICATES_MAX};
 pub(crate) use jobs::ConfigurationSettings;
 pub use jobs::{
     rollout_position, ActiveJobSet, DeviceJobs, ExecutionReason, ExecutionRequest, ExecutionState, JobExecution, JobId,
@@ -63,5 +65,5 @@ pub use state::{
 };
 pub use tombstone::VersionFloor;
 pub(crate) use twin::MODEL;
-pub use twin::{check_section_write, desired_patch_json, split_model};
+pub use twin::{check_section_write, desired_patch_json, split_model, with_model};
 pub use wrapped::{KeyOwner, KeyProtection, KeyWrapper, RandomUnavailableError, RootId, WrappedKey, NONCE_BYTES};

@@ -86,6 +86,9 @@ pub enum Refusal {
     /// The command conflicts with the role of an edge. Requires [`crate::level::Level::EDGES`].
     #[error("{reason}")]
     Edge { reason: String },
+    /// Decided outside the device actor. Requires [`crate::level::Level::SECURITY`].
+    #[error("the device already has {} modules", crate::id::MODULES_PER_DEVICE_MAX)]
+    TooManyModules,
 }
 
 impl Refusal {

@@ -10,6 +10,8 @@ use super::{Policy, Refusal, SectionWrite, TwinSection, WriteMode};
 /// The key under which a device's model ID is stored in `reported`. Clients cannot write it, because names that start
 /// with `$` are reserved, and it is hidden from reads; see [`split_model`].
 pub(crate) const MODEL: &str = "$model";
+/// Present if an operator assigned the model ID. Hidden like [`MODEL`].
+const ASSIGNED: &str = "$modelAssigned";
 /// Extra bytes allowed in `reported` for the model ID.
 const MODEL_BYTES_MAX: usize = 1024;
 
@@ -41,13 +43,38 @@ pub(super) fn apply_write(current: Option<&str>, write: &SectionWrite, policy: &
 }
 
 /// The canonical text of `reported` with the announced model ID. `None` if it is already stored or is too long.
-pub(super) fn with_model(current: Option<&str>, model: &str) -> Option<String> {
+pub fn with_model(current: Option<&str>, model: &str) -> Option<String> {
     let mut object = document::parse_object(current.unwrap_or("{}")).ok()?;
     let model = CanonicalJson::Scalar(serde_json::to_string(model).ok()?.into());
-    if object.get(MODEL) == Some(&model) || model.to_string().len() + MODEL.len() + 8 > MODEL_BYTES_MAX {
+    let is_stored = object.remove(ASSIGNED).is_none() && object.get(MODEL) == Some(&model);
+    if is_stored || model.to_string().len() + MODEL.len() + 8 > MODEL_BYTES_MAX {
         return None;
     }
     object.insert(MODEL.to_owned(), model);
+    Some(CanonicalJson::JsonObject(object).to_string())
+}
+
+/// The canonical text of `reported` with an assigned model ID. `None` if it is unchanged, or the device has announced one.
+pub(super) fn with_assigned_model(current: Option<&str>, model: Option<&str>) -> Option<String> {
+    let current = current.unwrap_or("{}");
+    let mut object = document::parse_object(current).ok()?;
+    if object.remove(MODEL).is_some() && object.remove(ASSIGNED).is_none() {
+        return None;
+    }
+    if let Some(model) = model {
+        object.insert(
+            MODEL.to_owned(),
+            CanonicalJson::Scalar(serde_json::to_string(model).ok()?.into()),
+        );
+        object.insert(ASSIGNED.to_owned(), CanonicalJson::Scalar("true".into()));
+    }
+    Some(CanonicalJson::JsonObject(object).to_string()).filter(|json| json != current)
+}
+
+/// Copies the model ID of `stored` into the document that replaces it.
+pub(super) fn with_model_of(stored: &str, json: &str) -> Option<String> {
+    let (mut stored, mut object) = (document::parse_object(stored).ok()?, document::parse_object(json).ok()?);
+    object.extend([MODEL, ASSIGNED].into_iter().filter_map(|key| stored.remove_entry(key)));
     Some(CanonicalJson::JsonObject(object).to_string())
 }
 
@@ -57,6 +84,7 @@ pub fn split_model(json: &str) -> (Cow<'_, str>, Option<String>) {
         return (json.into(), None);
     }
     let mut object = document::parse_object(json).unwrap_or_default();
+    object.remove(ASSIGNED);
     match object.remove(MODEL) {
         Some(CanonicalJson::Scalar(model)) => (
             CanonicalJson::JsonObject(object).to_string().into(),

@@ -23,6 +23,12 @@ const TAG_BYTES: usize = 16;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RootId(pub [u8; 8]);
 
+impl RootId {
+    pub fn parse(hex: &str) -> Option<Self> {
+        u64::from_str_radix(hex, 16).ok().map(|id| Self(id.to_be_bytes()))
+    }
+}
+
 impl fmt::Display for RootId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -48,6 +54,10 @@ pub enum KeyOwner<'a> {
         tenant: TenantId,
         name: &'a str,
     },
+    /// Encrypts the log and the state of a node.
+    DataKey,
+    /// Encrypts the private key of a tenant's device CA.
+    DeviceCa(TenantId),
 }
 
 impl KeyOwner<'_> {
@@ -56,6 +66,8 @@ impl KeyOwner<'_> {
             KeyOwner::Device(key) => (1, key.tenant, key.device.as_str()),
             KeyOwner::EnrollmentGroup { tenant, id } => (2, *tenant, *id),
             KeyOwner::Policy { tenant, name } => (3, *tenant, *name),
+            KeyOwner::DataKey => (4, TenantId(0), ""),
+            KeyOwner::DeviceCa(tenant) => (5, *tenant, ""),
         };
         out.push(kind);
         out.extend_from_slice(&tenant.0.to_le_bytes());
@@ -233,6 +245,13 @@ impl DeviceCredentials {
                 secondary: change(secondary)?,
             },
             DeviceCredentials::Thumbprints { .. } | DeviceCredentials::Authority => self.clone(),
+            DeviceCredentials::Issued(issued) => {
+                let mut issued = issued.clone();
+                if let Some(super::issued::BootstrapCredentials::Keys(primary, secondary)) = &mut issued.bootstrap {
+                    (*primary, *secondary) = (change(primary)?, change(secondary)?);
+                }
+                DeviceCredentials::Issued(issued)
+            }
         })
     }
 
@@ -246,6 +265,14 @@ impl DeviceCredentials {
                     secondary: other_secondary,
                 },
             ) => primary.is_stored_as(other_primary) && secondary.is_stored_as(other_secondary),
+            (DeviceCredentials::Issued(own), DeviceCredentials::Issued(other)) => {
+                own == other
+                    || own.certificates == other.certificates
+                        && own
+                            .bootstrap()
+                            .zip(other.bootstrap())
+                            .is_some_and(|(own, other)| own.is_stored_as(&other))
+            }
             _ => self == others,
         }
     }

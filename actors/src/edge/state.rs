@@ -47,12 +47,13 @@ pub struct FormerEdge {
 
 impl FormerEdge {
     pub fn keys_of(state: &DeviceState) -> Vec<String> {
-        match state.registration.as_ref().and_then(|it| it.credentials.as_deref()) {
-            Some(DeviceCredentials::Keys { primary, secondary }) => {
-                vec![primary.fingerprint(), secondary.fingerprint()]
-            }
-            _ => Vec::new(),
-        }
+        let credentials = state.registration.as_ref().and_then(|it| it.credentials.as_deref());
+        credentials
+            .and_then(DeviceCredentials::keys)
+            .into_iter()
+            .flatten()
+            .map(|key| key.fingerprint())
+            .collect()
     }
 }
 

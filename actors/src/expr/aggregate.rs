@@ -2,6 +2,7 @@
 
 use super::names::StaticType;
 use super::{ExprNumber, ExprValue};
+use crate::rules::AnomalyDetector;
 use crate::sums::RunningStats;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +25,17 @@ pub enum Aggregate {
     Changed,
     /// The change per second.
     Rate,
+    /// The value of the least-squares line this many milliseconds ahead.
+    PredictLinear(u64),
+    /// This and the next two are results of an [`AnomalyDetector`], and have no window.
+    Anomaly,
+    SpikeAndDip,
+    ChangePoint,
 }
 
 use Aggregate::{Avg, Change, Changed, Count, First, Fraction, Lag, Last, Max, Min, Rate, Stddev, Sum};
 
-const ALL: [(&str, Aggregate); 13] = [
+const ALL: [(&str, Aggregate); 17] = [
     ("count", Count),
     ("sum", Sum),
     ("avg", Avg),
@@ -42,6 +49,10 @@ const ALL: [(&str, Aggregate); 13] = [
     ("change", Change),
     ("changed", Changed),
     ("rate", Rate),
+    ("predict_linear", Aggregate::PredictLinear(0)),
+    ("anomaly", Aggregate::Anomaly),
+    ("spike_and_dip", Aggregate::SpikeAndDip),
+    ("change_point", Aggregate::ChangePoint),
 ];
 
 impl Aggregate {
@@ -50,19 +61,19 @@ impl Aggregate {
         found.map(|(_, aggregate)| *aggregate)
     }
 
-    pub fn names() -> [&'static str; 13] {
+    pub fn names() -> [&'static str; 17] {
         ALL.map(|(name, _)| name)
     }
 
     pub fn name(self) -> &'static str {
         ALL.iter()
-            .find(|(_, aggregate)| *aggregate == self)
+            .find(|(_, aggregate)| std::mem::discriminant(aggregate) == std::mem::discriminant(&self))
             .map_or("", |(name, _)| name)
     }
 
     pub(super) fn kind(self) -> StaticType {
         match self {
-            Changed => StaticType::Bool,
+            Changed | Self::Anomaly => StaticType::Bool,
             _ => StaticType::Number,
         }
     }
@@ -72,11 +83,34 @@ impl Aggregate {
         matches!(self, Lag | Change | Changed | Rate)
     }
 
-    /// Computes the aggregate. For an empty window, `count` is 0 and all others are NULL.
+    pub fn is_detector(self) -> bool {
+        matches!(self, Self::Anomaly | Self::SpikeAndDip | Self::ChangePoint)
+    }
+
+    /// Whether the result has the unit of the input.
+    pub(super) fn keeps_unit(self) -> bool {
+        matches!(
+            self,
+            Sum | Avg | Min | Max | First | Last | Stddev | Lag | Change | Self::PredictLinear(_)
+        )
+    }
+
+    pub fn of_detector(self, detector: &AnomalyDetector) -> ExprValue<'static> {
+        let score = match self {
+            Self::Anomaly => return ExprValue::Bool(detector.is_anomaly()),
+            Self::SpikeAndDip => detector.spike_and_dip(),
+            Self::ChangePoint => detector.change_point(),
+            _ => None,
+        };
+        score.map_or(ExprValue::Null, |score| ExprValue::Number(ExprNumber::Double(score)))
+    }
+
+    /// Computes the aggregate. For an empty window, `count` is 0, `anomaly` is false and all others are NULL.
     pub fn evaluate(self, sums: Option<&RunningStats>) -> ExprValue<'static> {
         let Some(sums) = sums else {
             return match self {
                 Count => ExprValue::Number(ExprNumber::Integer(0)),
+                Self::Anomaly => ExprValue::Bool(false),
                 _ => ExprValue::Null,
             };
         };
@@ -98,6 +132,8 @@ impl Aggregate {
             Lag => sums.previous,
             Change => sums.previous.map(|_| sums.last - sums.first),
             Rate => sums.rate(),
+            Self::PredictLinear(ahead_ms) => sums.predict_linear(ahead_ms),
+            Self::Anomaly | Self::SpikeAndDip | Self::ChangePoint => None,
         };
         let finite = number.filter(|number| number.is_finite());
         finite.map_or(ExprValue::Null, |number| ExprValue::Number(ExprNumber::Double(number)))

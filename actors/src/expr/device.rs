@@ -2,13 +2,20 @@
 
 use serde_json::Value as Json;
 
+use super::number::ExprNumber;
 use super::{Expr, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
+use crate::device::CredentialsKind;
 use crate::device::{DeviceView, RegistrationStatus, TwinSection, MODEL};
+use crate::time::Timestamp;
+use crate::usage::DeviceUsage;
 
 pub struct DeviceFacts<'a> {
     view: &'a DeviceView,
     /// In the order of [`TwinSection::ALL`].
     documents: [Option<Json>; 3],
+    /// Without it, fields that depend on the time are null.
+    now: Option<Timestamp>,
+    usage: Option<DeviceUsage>,
 }
 
 impl NameRoot {
@@ -25,12 +32,25 @@ impl NameRoot {
             | Self::Gateway
             | Self::Event
             | Self::Table
+            | Self::CertificateDaysLeft
+            | Self::UsageMessages
+            | Self::UsageBytes
+            | Self::UsageConnects
+            | Self::SilentSeconds
+            | Self::IdentityKind
+            | Self::Module
+            | Self::Credentials
             | Self::Let => None,
         }
     }
 }
 
 impl FieldPath {
+    /// Whether only searches have this field. In rules and their tables, its name is free for other uses.
+    pub fn is_search_only(&self) -> bool {
+        NameRoot::SEARCH_ONLY.contains(&self.root)
+    }
+
     /// The twin section that contains its value, if any.
     pub fn section(&self) -> Option<TwinSection> {
         self.root.section()
@@ -39,7 +59,30 @@ impl FieldPath {
 
 impl ExprSubject for DeviceFacts<'_> {
     fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
-        value_of(self.view, &self.documents, name)
+        match (name.root, self.view.credentials, self.now) {
+            (NameRoot::CertificateDaysLeft, CredentialsKind::Issued(Some(expiry)), Some(now)) => Ok(ExprValue::Number(
+                ExprNumber::Double((expiry.0 as f64 - now.0 as f64) / 86_400_000.0),
+            )),
+            (NameRoot::SilentSeconds, _, Some(now)) => {
+                let last = self.view.last_telemetry_at.unwrap_or(self.view.created_at);
+                Ok(ExprValue::Number(ExprNumber::Double(
+                    now.0.saturating_sub(last.0) as f64 / 1000.0,
+                )))
+            }
+            (NameRoot::UsageMessages | NameRoot::UsageBytes | NameRoot::UsageConnects, _, Some(now)) => {
+                let count = self.usage.map(|usage| match name.root {
+                    NameRoot::UsageMessages => usage.recent(now).messages.into(),
+                    NameRoot::UsageConnects => usage.recent(now).connects.into(),
+                    _ => usage.recent(now).bytes,
+                });
+                Ok(count.map_or(ExprValue::Null, |count| {
+                    ExprValue::Number(ExprNumber::Double(count as f64))
+                }))
+            }
+            // A search for the modules of a device names that device.
+            (NameRoot::Id, ..) => Ok(ExprValue::of_text(Some(self.view.id.owner()))),
+            _ => value_of(self.view, &self.documents, name),
+        }
     }
 }
 
@@ -54,6 +97,9 @@ pub fn value_of<'a>(
 ) -> Result<ExprValue<'a>, NotLoaded> {
     Ok(match name.root {
         NameRoot::Id => ExprValue::of_text(Some(view.id.as_str())),
+        NameRoot::IdentityKind => ExprValue::of_text(Some(view.id.kind().name())),
+        NameRoot::Credentials => ExprValue::of_text(Some(view.credentials.name())),
+        NameRoot::Module => ExprValue::of_text(view.id.module()),
         NameRoot::Status => ExprValue::of_text(Some(match view.status {
             RegistrationStatus::Enabled => "enabled",
             RegistrationStatus::Disabled => "disabled",
@@ -61,7 +107,14 @@ pub fn value_of<'a>(
         NameRoot::Connected => ExprValue::Bool(view.connection.as_ref().is_some_and(|connection| connection.connected)),
         NameRoot::Enrolled => ExprValue::of_text(view.enrolled.as_ref().map(|enrolled| enrolled.group.as_str())),
         NameRoot::Gateway => ExprValue::of_text(view.gateway.as_ref().map(|gateway| gateway.as_str())),
-        NameRoot::Event | NameRoot::Table | NameRoot::Let => ExprValue::Null,
+        NameRoot::Event
+        | NameRoot::Table
+        | NameRoot::CertificateDaysLeft
+        | NameRoot::UsageMessages
+        | NameRoot::UsageBytes
+        | NameRoot::UsageConnects
+        | NameRoot::SilentSeconds
+        | NameRoot::Let => ExprValue::Null,
         NameRoot::Tags | NameRoot::Desired | NameRoot::Reported | NameRoot::Model => {
             let section = name.root.section().map_or(0, |section| section as usize);
             let document = documents[section].as_ref().ok_or(NotLoaded(name.root))?;
@@ -79,6 +132,24 @@ impl<'a> DeviceFacts<'a> {
         Self {
             view,
             documents: [None, None, None],
+            now: None,
+            usage: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_usage(self, usage: DeviceUsage) -> Self {
+        Self {
+            usage: Some(usage),
+            ..self
+        }
+    }
+
+    #[must_use]
+    pub fn at(self, now: impl Into<Option<Timestamp>>) -> Self {
+        Self {
+            now: now.into(),
+            ..self
         }
     }
 

@@ -8,6 +8,8 @@ use super::{
     Aggregate, ComparisonOp, Expr, ExprDialect, ExprNode, ExprParseError, ExprSubject, ExprValue, FieldPath, Literal,
     NameRoot, NotLoaded,
 };
+use crate::sums::RunningStats;
+use crate::time::Timestamp;
 
 /// An expression whose values are collected in a window, as input to aggregates.
 #[derive(Clone, Debug, PartialEq)]
@@ -15,9 +17,21 @@ pub struct AggregateInput {
     pub expr: Expr,
     /// Only changes of the value matter, so non-numeric values are included by their digest.
     pub by_digest: bool,
+    /// Its statistics include a trend.
+    pub has_trend: bool,
+    /// It is watched by an anomaly detector instead of a window.
+    pub is_detected: bool,
 }
 
 impl AggregateInput {
+    /// The statistics of one value.
+    pub fn stats(&self, at: Timestamp, value: f64) -> RunningStats {
+        match self.has_trend {
+            true => RunningStats::with_trend(at, value),
+            false => RunningStats::of(at, value),
+        }
+    }
+
     /// The number that a message contributes, or `None` if its value is not numeric.
     ///
     /// # Errors
@@ -118,6 +132,8 @@ impl Expr {
                 let input = AggregateInput {
                     expr: Self((**operand).clone()),
                     by_digest: *aggregate == Aggregate::Changed,
+                    has_trend: matches!(aggregate, Aggregate::PredictLinear(_)),
+                    is_detected: aggregate.is_detector(),
                 };
                 *at = all.iter().position(|known| *known == input).unwrap_or(all.len());
                 if *at == all.len() {
@@ -125,6 +141,26 @@ impl Expr {
                 }
             }
         });
+    }
+
+    /// The name whose unit the result has, if the expression is that name or an aggregate of it.
+    pub fn unit_source(&self) -> Option<&FieldPath> {
+        let node = match &self.0 {
+            ExprNode::Aggregate(aggregate, operand, _) if aggregate.keeps_unit() => operand,
+            node => node,
+        };
+        match node {
+            ExprNode::Name(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    pub fn has_detectors(&self) -> bool {
+        let mut has = false;
+        self.0.each_fact(&mut |node| {
+            has |= matches!(node, ExprNode::Aggregate(aggregate, ..) if aggregate.is_detector())
+        });
+        has
     }
 
     pub fn has_aggregates(&self) -> bool {

@@ -72,6 +72,7 @@ impl Function {
         known.push("cast");
         if dialect == ExprDialect::Rule {
             known.extend(Aggregate::names());
+            known.push("conforms");
         }
         let suggestion = azure.map(Self::name).or_else(|| closest_match(&lower, &known));
         let hint = suggestion.map_or_else(

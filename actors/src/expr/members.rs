@@ -7,7 +7,10 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Vis
 use serde_json::{Map, Value as Json};
 
 use super::{Expr, ExprNode, FieldPath, NameRoot};
+use crate::device::TelemetryMessage;
 use crate::device::{TwinSection, MODEL};
+use crate::payload::{without_bom, DecodedPayload, PayloadFormat};
+use crate::time::Timestamp;
 
 /// The top-level members that are needed from each twin section.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,32 +63,49 @@ const INLINE_MEMBERS: usize = 4;
 pub enum ParsedBody {
     /// Values of the requested members, in request order.
     Inline([Json; INLINE_MEMBERS]),
+    /// An object with the requested members.
     Document(Json),
+    Whole(DecodedPayload),
+    Invalid,
 }
 
 impl ParsedBody {
-    /// Parses a body. For an object, retains only `members`, or all if `None`. Invalid JSON yields NULL.
-    pub fn read(members: Option<&[String]>, json: &[u8]) -> Self {
-        let is_object = json.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
-        match members.filter(|_| is_object) {
-            None => Self::Document(serde_json::from_slice(json).unwrap_or_default()),
-            Some(members) if members.len() > INLINE_MEMBERS => {
-                Self::Document(parse_members(members, json).unwrap_or_default())
-            }
-            Some(members) => {
-                let mut values = [const { Json::Null }; INLINE_MEMBERS];
-                match for_each_member(members, json, |at, value| values[at] = value) {
-                    Ok(()) => Self::Inline(values),
-                    Err(_) => Self::Document(Json::Null),
-                }
-            }
-        }
+    /// Decodes a body. For an object, retains only `members`, or all if `None`.
+    pub fn read(
+        members: Option<&[String]>,
+        format: PayloadFormat<'_>,
+        message: &TelemetryMessage,
+        stored_at: Timestamp,
+    ) -> Self {
+        let projected = members.and_then(|members| Self::project(members, format, &message.body));
+        projected.unwrap_or_else(|| format.decode(message, stored_at).map_or(Self::Invalid, Self::Whole))
+    }
+
+    /// `None` if the payload must be decoded in full.
+    fn project(members: &[String], format: PayloadFormat<'_>, bytes: &[u8]) -> Option<Self> {
+        let (mut values, mut object) = ([const { Json::Null }; INLINE_MEMBERS], Map::new());
+        let is_inline = members.len() <= INLINE_MEMBERS;
+        let mut on_value = |at: usize, value| match is_inline {
+            true => values[at] = value,
+            false => drop(object.insert(members[at].clone(), value)),
+        };
+        let is_valid = match without_bom(bytes).trim_ascii_start() {
+            [b'{', ..] if format.is_json() => for_each_member(members, without_bom(bytes), on_value).is_ok(),
+            _ => format.decode_members(bytes, members, &mut on_value)?.is_ok(),
+        };
+        Some(match (is_valid, is_inline) {
+            (false, _) => Self::Invalid,
+            (true, true) => Self::Inline(values),
+            (true, false) => Self::Document(Json::Object(object)),
+        })
     }
 
     /// The value at path `steps`. `members` must be the list that the body was parsed with.
     pub fn get(&self, members: Option<&[String]>, steps: &[String]) -> Option<&Json> {
         let (json, steps) = match self {
             Self::Document(json) => (json, steps),
+            Self::Whole(payload) => (&payload.body, steps),
+            Self::Invalid => return None,
             Self::Inline(values) => {
                 let (first, rest) = steps.split_first()?;
                 (&values[members?.iter().position(|known| known == first)?], rest)

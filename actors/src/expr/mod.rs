@@ -56,10 +56,13 @@ pub const DEPTH_MAX: usize = 32;
 /// Maximum number of syntax nodes: names, literals, operators and function calls.
 pub const NODES_MAX: usize = 256;
 
+/// `conforms()` is a value of the message, so it is represented as an event field with this name.
+pub(crate) const CONFORMS: &str = "conforms()";
+
 /// The error for an expression whose [`Expr::level`] is above the cluster's feature level.
 pub const UPGRADE_NEEDED: &str =
-    "CAST, abs() and array indexes require all nodes to be upgraded; finish the upgrade with `holdfast cluster \
-     upgrade --finish`";
+    "anomaly detection, predict_linear(), conforms(), CAST, abs() and array indexes require all nodes to be \
+     upgraded; finish the upgrade with `holdfast cluster upgrade --finish`";
 
 /// An expression that evaluates to true, false or NULL for a subject. Its `Display` output parses to the same
 /// expression.
@@ -152,6 +155,16 @@ impl FieldPath {
         subject.value(self).map(|value| value.to_json())
     }
 
+    /// The path below `body`, if it names the body or a part of it.
+    pub fn body_path(&self) -> Option<&[String]> {
+        let (first, rest) = self.steps.split_first()?;
+        (self.root == NameRoot::Event && first == "body").then_some(rest)
+    }
+
+    pub(crate) fn is_conformance(&self) -> bool {
+        self.root == NameRoot::Event && self.steps == [CONFORMS]
+    }
+
     /// Whether it names an entire twin section, which cannot be compared.
     pub fn is_document(&self) -> bool {
         self.root.is_document() && self.steps.is_empty()
@@ -192,7 +205,14 @@ impl Expr {
         self.0.walk(&mut |node| {
             let is_new = match node {
                 ExprNode::Call(function, _) => matches!(function, Function::Abs | Function::Cast(_)),
-                ExprNode::Name(name) => name.steps.iter().any(|step| path::is_subscript(step)),
+                ExprNode::Name(name) => {
+                    name.steps.iter().any(|step| path::is_subscript(step))
+                        || name.is_search_only()
+                        || name.is_conformance()
+                }
+                ExprNode::Aggregate(function, ..) => {
+                    function.is_detector() || matches!(function, Aggregate::PredictLinear(_))
+                }
                 _ => false,
             };
             if is_new {
@@ -201,6 +221,30 @@ impl Expr {
             true
         });
         level
+    }
+
+    /// Matches the identities of one kind.
+    pub fn of_kind(kind: crate::id::IdentityKind) -> Self {
+        Self::parse(&format!("identity = '{}'", kind.name()), ExprDialect::Device).expect("the expression is valid")
+    }
+
+    /// Like [`Self::id_prefix`], but with the prefix of enrollments if only those can match.
+    pub fn stored_id_prefix(&self) -> String {
+        let only_enrollments = self.names_identity_kind()
+            && self
+                .conjuncts()
+                .contains(&Self::of_kind(crate::id::IdentityKind::Enrollment).0);
+        format!("{}{}", if only_enrollments { "/" } else { "" }, self.id_prefix())
+    }
+
+    /// Whether a search with this filter considers more than devices.
+    pub fn names_identity_kind(&self) -> bool {
+        let mut is_named = false;
+        self.0.walk(&mut |node| {
+            is_named |= matches!(node, ExprNode::Name(name) if name.root == NameRoot::IdentityKind);
+            true
+        });
+        is_named
     }
 
     /// The conjunction of both expressions.

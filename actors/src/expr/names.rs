@@ -23,6 +23,19 @@ pub enum NameRoot {
     Table,
     /// A named subexpression defined by the rule.
     Let,
+    /// Days until the newest issued certificate expires.
+    CertificateDaysLeft,
+    /// The name of the [`crate::id::IdentityKind`]. A search finds only devices, unless it names this field.
+    IdentityKind,
+    Module,
+    /// The name of the [`crate::device::CredentialsKind`].
+    Credentials,
+    /// Counted since yesterday at 00:00 UTC, as are the next two.
+    UsageMessages,
+    UsageBytes,
+    UsageConnects,
+    /// Seconds since the last message, or since the registration if there was none.
+    SilentSeconds,
 }
 
 /// A reference to a value of the subject. `steps` is the path within a document.
@@ -79,6 +92,17 @@ impl NameRoot {
         Self::Desired,
         Self::Reported,
     ];
+    /// Not available in rules, where these names may be variables.
+    pub(super) const SEARCH_ONLY: [Self; 8] = [
+        Self::UsageMessages,
+        Self::UsageBytes,
+        Self::UsageConnects,
+        Self::SilentSeconds,
+        Self::Credentials,
+        Self::CertificateDaysLeft,
+        Self::IdentityKind,
+        Self::Module,
+    ];
 
     pub fn text(self) -> &'static str {
         match self {
@@ -94,6 +118,14 @@ impl NameRoot {
             Self::Event => "event",
             Self::Table => TABLE,
             Self::Let => "let",
+            Self::CertificateDaysLeft => "certificate.days_left",
+            Self::IdentityKind => "identity",
+            Self::Module => "module",
+            Self::UsageMessages => "usage.messages",
+            Self::UsageBytes => "usage.bytes",
+            Self::UsageConnects => "usage.connects",
+            Self::SilentSeconds => "usage.silent_seconds",
+            Self::Credentials => "credentials",
         }
     }
 
@@ -101,6 +133,12 @@ impl NameRoot {
         match self {
             Self::Id | Self::Status | Self::Enrolled | Self::Gateway | Self::Model => StaticType::Text,
             Self::Connected => StaticType::Bool,
+            Self::IdentityKind | Self::Credentials | Self::Module => StaticType::Text,
+            Self::UsageMessages
+            | Self::UsageBytes
+            | Self::UsageConnects
+            | Self::SilentSeconds
+            | Self::CertificateDaysLeft => StaticType::Number,
             Self::Tags | Self::Desired | Self::Reported | Self::Event | Self::Table | Self::Let => StaticType::Unknown,
         }
     }
@@ -197,9 +235,17 @@ fn resolve_device_name(steps: &[String]) -> Result<ExprNode, String> {
     if let Some(root) = NameRoot::ALL.into_iter().find(|root| root.text() == first) {
         return root.name(&steps[1..]);
     }
+    if let Some(root) = NameRoot::SEARCH_ONLY
+        .into_iter()
+        .find(|root| root.text().split('.').eq(steps))
+    {
+        return root.name(&[]);
+    }
     let known = NameRoot::ALL.map(NameRoot::text);
     let suggestion = match (resolve_azure_name(steps), first) {
         (Ok(ExprNode::Name(name)), _) => Some(name.to_string()),
+        (_, "usage") => Some(NameRoot::UsageMessages.text().into()),
+        (_, "certificate") => Some(NameRoot::CertificateDaysLeft.text().into()),
         (_, "enrollment" | "group") => Some(NameRoot::Enrolled.text().into()),
         _ => closest_match(first, &known).map(str::to_owned),
     };
@@ -282,6 +328,11 @@ fn resolve_event_name(steps: &[String]) -> Result<ExprNode, String> {
 /// Built-in names are case-insensitive, as in Azure IoT Hub.
 fn resolve_azure_name(steps: &[String]) -> Result<ExprNode, String> {
     let steps = match steps {
+        [first, second, rest @ ..]
+            if !rest.is_empty() && first.eq_ignore_ascii_case("devices") && second.eq_ignore_ascii_case("modules") =>
+        {
+            rest
+        }
         [first, rest @ ..] if !rest.is_empty() && first.eq_ignore_ascii_case("devices") => rest,
         all => all,
     };
@@ -289,6 +340,7 @@ fn resolve_azure_name(steps: &[String]) -> Result<ExprNode, String> {
     let lower: Vec<&str> = lower.iter().map(String::as_str).collect();
     match lower.as_slice() {
         ["deviceid", ..] => NameRoot::Id.name(&steps[1..]),
+        ["moduleid", ..] => NameRoot::Module.name(&steps[1..]),
         ["status", ..] => NameRoot::Status.name(&steps[1..]),
         ["connectionstate", ..] => NameRoot::Connected.name(&steps[1..]),
         ["modelid", ..] => NameRoot::Model.name(&steps[1..]),

@@ -481,6 +481,11 @@ impl<'a> Parser<'a> {
         if let Some(aggregate) = Aggregate::from_name(&name).filter(|_| self.words == ExprDialect::Rule) {
             return self.aggregate(at, aggregate);
         }
+        if name.eq_ignore_ascii_case("conforms") && self.words == ExprDialect::Rule {
+            self.expect("(")?;
+            self.expect(")")?;
+            return self.part(at, StaticType::Bool, super::Expr::member(super::CONFORMS).0);
+        }
         if name.eq_ignore_ascii_case("cast") {
             return self.cast(at);
         }
@@ -524,12 +529,15 @@ impl<'a> Parser<'a> {
         self.part(at, function.kind(), ExprNode::Call(function, vec![argument]))
     }
 
-    fn aggregate(&mut self, at: usize, aggregate: Aggregate) -> ParseResult<TypedNode> {
+    fn aggregate(&mut self, at: usize, mut aggregate: Aggregate) -> ParseResult<TypedNode> {
         self.expect("(")?;
         let argument = match aggregate {
             Aggregate::Count if self.sign(")") => ExprNode::Literal(Literal::Bool(true)),
             _ => {
                 let argument = self.nested(Self::any)?.node;
+                if let Aggregate::PredictLinear(ahead_ms) = &mut aggregate {
+                    *ahead_ms = self.horizon()?;
+                }
                 self.expect(")")?;
                 argument
             }
@@ -546,6 +554,26 @@ impl<'a> Parser<'a> {
             aggregate.kind(),
             ExprNode::Aggregate(aggregate, Box::new(argument), 0),
         )
+    }
+
+    /// The second argument of `predict_linear` in milliseconds: a duration, or seconds as in Prometheus.
+    fn horizon(&mut self) -> ParseResult<u64> {
+        const DAYS_MAX: u64 = 3650;
+        let duration = match (self.sign(","), self.peek()) {
+            (true, ExprToken::Text(text)) => {
+                Some(crate::wire::duration::parse(text.trim()).map_err(|reason| self.fail(self.at(), reason))?)
+            }
+            (true, ExprToken::Number(seconds)) => std::time::Duration::try_from_secs_f64(seconds.to_f64()).ok(),
+            _ => None,
+        };
+        let duration = duration.filter(|duration| duration.as_secs() <= DAYS_MAX * 86_400);
+        let duration = duration.ok_or_else(|| {
+            self.expected(&format!(
+                "a time of up to {DAYS_MAX} days, as in predict_linear(x, '7d')"
+            ))
+        })?;
+        self.take();
+        Ok(duration.as_millis() as u64)
     }
 
     /// `tags.site`, `tags."floor-2"`, `tags['floor-2']`, `body[0].v`

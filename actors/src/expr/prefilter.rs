@@ -129,7 +129,8 @@ impl FieldPath {
         if matches!(
             self.root,
             NameRoot::Id | NameRoot::Event | NameRoot::Table | NameRoot::Let
-        ) {
+        ) || NameRoot::SEARCH_ONLY.contains(&self.root)
+        {
             return None;
         }
         let Some(section) = self.section() else {

@@ -79,6 +79,10 @@ impl Display for ExprNode {
                 write!(f, " {} ", math.symbol())?;
                 right.write(f, own + 1)
             }
+            Self::Aggregate(super::Aggregate::PredictLinear(ms), of, _) => {
+                let ahead = crate::wire::duration::show(std::time::Duration::from_millis(*ms));
+                write!(f, "predict_linear({of}, '{ahead}')")
+            }
             Self::Aggregate(aggregate, of, _) => match &**of {
                 Self::Literal(Literal::Bool(true)) => write!(f, "{}()", aggregate.name()),
                 of => write!(f, "{}({of})", aggregate.name()),
@@ -123,6 +127,9 @@ impl Display for ExprNode {
 
 impl Display for FieldPath {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        if self.is_conformance() {
+            return f.write_str(super::CONFORMS);
+        }
         // Event fields and rule variables have no root prefix: the name starts with the first step.
         let steps = match (self.root, self.steps.as_slice()) {
             (NameRoot::Event | NameRoot::Let, [first, rest @ ..]) => {

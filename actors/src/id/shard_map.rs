@@ -60,7 +60,7 @@ impl ShardMap {
     /// The shard that stores a device.
     pub fn shard_of(self, key: &DeviceKey) -> ShardId {
         // Hash in one call: the streaming hasher first initializes about 512 bytes of state.
-        let device = key.device.as_str().as_bytes();
+        let device = key.device.owner().as_bytes();
         let mut bytes = [0; 4 + DEVICE_ID_LEN_MAX];
         bytes[..4].copy_from_slice(&key.tenant.0.to_be_bytes());
         bytes[4..4 + device.len()].copy_from_slice(device);

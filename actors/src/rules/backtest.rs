@@ -7,6 +7,7 @@ use std::sync::Arc;
 pub use groups::GroupBacktest;
 
 use super::context::RuleInput;
+use super::telemetry_input::InputOrigin;
 use super::{evaluate_rules, AlarmTransition, RuleEvalCache, TenantRules};
 use crate::device::{
     apply, DeviceState, Event, RegistrationStatus, TelemetryMessage, TelemetryRecorded, TwinSection, TwinSectionChanged,
@@ -39,6 +40,8 @@ pub struct Backtest {
     /// The message fields that the rules reference, and whether any message had a value for each.
     pub referenced_fields: Vec<(FieldPath, bool)>,
     pub alarms: Vec<BacktestAlarm>,
+    /// The times of the first and the newest reading, by the rule's clock.
+    pub span: Option<(Timestamp, Timestamp)>,
     /// The device's contribution to its group, if the rule has `per`.
     contribution: groups::GroupContribution,
 }
@@ -49,7 +52,7 @@ impl Backtest {
     pub fn new(key: DeviceKey, documents: [Option<String>; 3], rules: Arc<TenantRules>, from: Timestamp) -> Self {
         let names = rules.all.iter().flat_map(|rule| rule.names());
         let mut referenced_fields: Vec<(FieldPath, bool)> = Vec::new();
-        for name in names.filter(|name| name.root == NameRoot::Event) {
+        for name in names.filter(|name| name.root == NameRoot::Event && name.steps != ["device"]) {
             if !referenced_fields.iter().any(|(known, _)| *known == name) {
                 referenced_fields.push((name, false));
             }
@@ -86,6 +89,7 @@ impl Backtest {
             steps: ClockSteps::default(),
             referenced_fields: Vec::new(),
             alarms: Vec::new(),
+            span: None,
             contribution: groups::GroupContribution::default(),
         }
     }
@@ -113,12 +117,26 @@ impl Backtest {
             }
         }
         self.evaluate(&events, at);
+        let device = &self.key.device;
+        let model = self.cache.model(device, &self.state, &self.rules);
+        let origin = || InputOrigin {
+            device,
+            model: model.clone(),
+            at,
+        };
         for (_, input) in events
             .iter()
-            .filter_map(|event| RuleInput::from_event(event, &self.rules))
+            .filter_map(|event| RuleInput::from_event(event, &self.rules, origin()))
         {
+            let readings = input.readings();
+            for reading in readings.iter().chain(readings.is_empty().then_some(&input)) {
+                let own = self.rules.all.first().and_then(|rule| reading.event_time(rule).ok()?);
+                let time = own.map_or(at, |own| own.min(at));
+                self.span = Some(self.span.map_or((time, time), |(from, to)| (from, to.max(time))));
+            }
             for (name, has_value) in self.referenced_fields.iter_mut().filter(|(_, has_value)| !has_value) {
-                *has_value = !matches!(input.value(&name.steps), ExprValue::Null);
+                let has = |input: &RuleInput<'_>| !matches!(input.value(&name.steps), ExprValue::Null);
+                *has_value = has(&input) || readings.iter().any(has);
             }
         }
     }

@@ -1,14 +1,17 @@
 //! The evaluation context of a rule: the device's current state, the incoming event, and the window aggregates.
 
-use std::cell::OnceCell;
+use std::sync::Arc;
 
+use dtdl::DeviceModel;
 use serde_json::{json, Value as Json};
 
 use super::rule_set::Tables;
+use super::telemetry_input::{InputOrigin, TelemetryInput};
+use super::AnomalyDetector;
 use super::{Rule, RuleTrigger, TenantRules};
-use crate::device::{device_view, CloseCause, DeviceState, DeviceView, Event, TelemetryRecorded, TwinSection};
+use crate::device::{device_view, split_model, CloseCause, DeviceState, DeviceView, Event, TwinSection};
 use crate::event_time::TimeError;
-use crate::expr::{value_of, Aggregate, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded, ParsedBody};
+use crate::expr::{value_of, Aggregate, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
 use crate::id::DeviceId;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
@@ -21,6 +24,7 @@ pub struct RuleEvalCache(Option<Box<DeviceEvalData>>);
 pub(super) struct DeviceEvalData {
     cache_key: EvalCacheKey,
     pub view: DeviceView,
+    model: Option<Arc<DeviceModel>>,
     /// The twin members that rules read, per section, in the order of [`TwinSection::ALL`].
     documents: [Option<Json>; 3],
     /// For each rule, in order: whether it applies to the device.
@@ -50,6 +54,19 @@ impl RuleEvalCache {
         self.0
             .as_ref()
             .is_some_and(|cached| cached.cache_key.rules == rules.version)
+    }
+
+    /// The device's model, if the tenant has uploaded it.
+    pub(super) fn model(
+        &mut self,
+        id: &DeviceId,
+        state: &DeviceState,
+        rules: &TenantRules,
+    ) -> Option<Arc<DeviceModel>> {
+        if rules.schemas.models.is_empty() {
+            return None;
+        }
+        self.get_or_refresh(id, state, rules)?.model.clone()
     }
 
     /// Returns the cached device data, refreshed if stale. `None` if the device is not registered.
@@ -89,7 +106,15 @@ impl DeviceEvalData {
                     .unwrap_or_default(),
             )
         };
+        let models = &rules.schemas.models;
+        let reported = state
+            .twin
+            .section(TwinSection::Reported)
+            .json
+            .as_deref()
+            .filter(|_| !models.is_empty());
         let mut cached = Self {
+            model: reported.and_then(|json| models.get(&split_model(json).1?)),
             cache_key,
             view,
             documents: TwinSection::ALL.map(document),
@@ -100,6 +125,7 @@ impl DeviceEvalData {
             subject: EvalSubject::Device(&cached),
             input: None,
             sums: &[],
+            detectors: &[],
             tables: &rules.tables,
         };
         let applies = |of: &crate::expr::Expr| of.matches(&context) == Ok(true);
@@ -126,18 +152,17 @@ impl DeviceEvalData {
 
 /// An event that rules evaluate: telemetry, or a twin, session or message change.
 pub(super) enum RuleInput<'a> {
-    Telemetry {
-        recorded: &'a TelemetryRecorded,
-        /// Parsed on first use.
-        body: OnceCell<ParsedBody>,
-        members: Option<&'a [String]>,
-    },
+    Telemetry(TelemetryInput<'a>),
     Other(Json),
 }
 
 impl<'a> RuleInput<'a> {
     /// Returns `None` for events that rules do not evaluate. Field names match those of live events.
-    pub fn from_event(event: &'a Event, rules: &'a TenantRules) -> Option<(RuleTrigger, Self)> {
+    pub fn from_event(
+        event: &'a Event,
+        rules: &'a TenantRules,
+        origin: InputOrigin<'_>,
+    ) -> Option<(RuleTrigger, Self)> {
         let session = |change: &str, extra: Json| {
             let mut json = json!({ "kind": "session", "change": change });
             if let (Json::Object(json), Json::Object(extra)) = (&mut json, extra) {
@@ -152,11 +177,7 @@ impl<'a> RuleInput<'a> {
         match event {
             Event::TelemetryRecorded(recorded) => Some((
                 RuleTrigger::Telemetry,
-                Self::Telemetry {
-                    recorded,
-                    body: OnceCell::new(),
-                    members: rules.body.as_deref(),
-                },
+                Self::Telemetry(TelemetryInput::new(recorded, rules, origin)),
             )),
             Event::TwinSectionChanged(change) => {
                 let body: Json = serde_json::from_str(&change.json).unwrap_or_default();
@@ -189,48 +210,24 @@ impl<'a> RuleInput<'a> {
     /// The event time for a rule; `None` if the ingestion time applies.
     pub fn event_time(&self, rule: &Rule) -> Result<Option<Timestamp>, TimeError> {
         match (self, &rule.time) {
-            (Self::Telemetry { recorded, .. }, Some(source)) => {
-                source.read(&recorded.telemetry, |name| self.value(&name.steps))
-            }
+            (Self::Telemetry(input), Some(source)) => input.event_time(source),
             _ => Ok(None),
         }
     }
 
     /// The value at the path `steps`.
     pub fn value(&self, steps: &[String]) -> ExprValue<'_> {
-        let (recorded, body, members) = match self {
-            Self::Other(json) => {
-                return ExprValue::of_json(crate::expr::lookup(json, steps));
-            }
-            Self::Telemetry {
-                recorded,
-                body,
-                members,
-            } => (recorded, body, members),
-        };
-        let telemetry = &recorded.telemetry;
-        match steps {
-            [first, rest @ ..] if first == "body" => {
-                let body = body.get_or_init(|| ParsedBody::read(*members, &telemetry.body));
-                ExprValue::of_json(body.get(*members, rest))
-            }
-            [first] => match first.as_str() {
-                "kind" => ExprValue::of_text(Some("telemetry")),
-                "stream" => ExprValue::of_text(Some(&telemetry.stream)),
-                "content_type" => ExprValue::of_text(telemetry.content_type.as_deref()),
-                "message_id" => ExprValue::of_text(telemetry.message_id.as_deref()),
-                "seq" => ExprValue::Number(crate::expr::ExprNumber::Integer(i128::from(recorded.seq))),
-                _ => ExprValue::Null,
-            },
-            [first, name] if first == "properties" => {
-                let mut properties = telemetry.properties.iter();
-                ExprValue::of_text(
-                    properties
-                        .find(|(cached, _)| cached == name)
-                        .map(|(_, value)| value.as_str()),
-                )
-            }
-            _ => ExprValue::Null,
+        match self {
+            Self::Telemetry(input) => input.value(steps),
+            Self::Other(json) => ExprValue::of_json(crate::expr::lookup(json, steps)),
+        }
+    }
+
+    /// See [`TelemetryInput::readings`].
+    pub fn readings(&self) -> Vec<RuleInput<'_>> {
+        match self {
+            Self::Telemetry(input) => input.readings().into_iter().map(RuleInput::Telemetry).collect(),
+            Self::Other(_) => Vec::new(),
         }
     }
 }
@@ -248,6 +245,8 @@ pub(super) struct EvalContext<'a> {
     pub input: Option<&'a RuleInput<'a>>,
     /// In the order of the rule's aggregates.
     pub sums: &'a [Option<RunningStats>],
+    /// Instead of `sums`, in the same order.
+    pub detectors: &'a [AnomalyDetector],
     pub tables: &'a Tables,
 }
 
@@ -274,7 +273,10 @@ impl ExprSubject for EvalContext<'_> {
     }
 
     fn aggregate(&self, aggregate: Aggregate, at: usize) -> ExprValue<'_> {
-        aggregate.evaluate(self.sums.get(at).and_then(Option::as_ref))
+        match self.detectors.get(at) {
+            Some(detector) => aggregate.of_detector(detector),
+            None => aggregate.evaluate(self.sums.get(at).and_then(Option::as_ref)),
+        }
     }
 }
 

@@ -7,10 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::Deserialize;
 
 use super::action::{self, RuleAction};
+use super::detector::{DetectorSettings, DETECTORS_MAX, HISTORY_DEFAULT, HISTORY_RANGE};
 use super::{Severity, SkipCounters, UndecidedCounter};
 use crate::device::Command;
 use crate::event_time::TimeSource;
 use crate::expr::{AggregateInput, Expr, ExprDialect, FieldPath, NameRoot};
+use crate::sums::RunningStats;
 use crate::time::Timestamp;
 use crate::wire::duration;
 
@@ -68,6 +70,7 @@ struct RuleSpec {
     #[serde(rename = "where")]
     condition: Option<String>,
     window: Option<RuleWindowSpec>,
+    history: Option<serde_json::Value>,
     #[serde(default, rename = "let")]
     lets: BTreeMap<String, String>,
     raise: Option<String>,
@@ -131,6 +134,10 @@ pub struct Rule {
     pub(super) message_filter: Option<Expr>,
     pub(super) window: RuleWindow,
     pub(super) aggregates: Vec<AggregateInput>,
+    /// Set if the aggregates are anomaly detectors.
+    pub(super) detection: Option<DetectorSettings>,
+    /// Whether it reads fields of the body, and so evaluates each reading of a SenML pack.
+    pub(super) reads_fields: bool,
     pub(super) raise: Option<Expr>,
     pub(super) clear: Option<Expr>,
     pub silent_ms: Option<u64>,
@@ -296,7 +303,11 @@ impl Rule {
             .window
             .as_ref()
             .map_or(Ok(RuleWindow::None), RuleWindowSpec::parse)?;
-        if silent_ms.is_none() {
+        let has_detectors = raise.iter().chain(&clear).chain(lets.values()).any(Expr::has_detectors);
+        if has_detectors && (spec.window.is_some() || per.is_some()) {
+            return Err("anomaly detectors keep their own history for each device; remove window and per".to_owned());
+        }
+        if silent_ms.is_none() && !has_detectors {
             for (key, part) in [("raise", &raise), ("clear", &clear)] {
                 part.as_ref()
                     .map_or(Ok(()), |part| check_window(key, part, &mut window))?;
@@ -315,12 +326,29 @@ impl Rule {
         }
         reported_values.truncate(REPORTED_VALUES_MAX);
         let mut aggregates = Vec::new();
+        if has_detectors {
+            // The order of the inputs identifies the learned state, so it must not depend on the order of the operands.
+            raise
+                .iter_mut()
+                .chain(&mut clear)
+                .for_each(|part| part.collect_aggregate_inputs(&mut aggregates));
+            aggregates.sort_by_cached_key(|input| input.expr.to_string());
+        }
         for part in [&mut raise, &mut clear].into_iter().flatten() {
             part.collect_aggregate_inputs(&mut aggregates);
         }
         reported_values
             .iter_mut()
             .for_each(|(_, part)| part.collect_aggregate_inputs(&mut aggregates));
+        let detection = detector_settings(&aggregates, message_filter.as_ref(), spec.history.as_ref())?;
+        for AggregateInput { expr, .. } in aggregates.iter().filter(|input| input.is_detected) {
+            if reported_values.iter().all(|(_, known)| known != expr) {
+                reported_values.push((expr.to_string(), expr.clone()));
+            }
+        }
+        if per.is_some() && aggregates.iter().any(|input| input.has_trend) {
+            return Err("predict_linear follows the values of one device; remove per".to_owned());
+        }
         let silent = Expr::member(SILENT);
         if per.is_some() && silent_ms.is_some() && aggregates.iter().any(|aggregates| aggregates.expr != silent) {
             return Err(
@@ -382,7 +410,9 @@ impl Rule {
         if runs_at_edge && (per.is_some() || then.iter().chain(&after).any(disables)) {
             return Err("per and the disable action work only upstream; remove them or run_at".to_owned());
         }
-        let rule = Self {
+        let mut rule = Self {
+            detection,
+            reads_fields: false,
             name: name.to_owned(),
             revision,
             on: spec.on,
@@ -395,7 +425,10 @@ impl Rule {
             clear,
             silent_ms,
             hold_ms,
-            severity: severity.transpose()?.unwrap_or_default(),
+            severity: severity
+                .transpose()?
+                .or(detection.map(|_| Severity::Info))
+                .unwrap_or_default(),
             latch: spec.latch,
             remind_ms: action::reminder_interval(spec.remind.as_deref(), &then)?,
             shadow: spec.mode == RuleMode::Shadow,
@@ -413,7 +446,29 @@ impl Rule {
             narrowed_at: Timestamp(0),
             unevaluated: SkipCounters::default(),
         };
+        let names = rule.names();
+        if names.iter().any(FieldPath::is_conformance) && (runs_at_edge || rule.on != RuleTrigger::Telemetry) {
+            return Err("conforms() checks telemetry upstream; remove on and run_at".to_owned());
+        }
+        rule.reads_fields = names
+            .iter()
+            .filter_map(FieldPath::body_path)
+            .any(crate::payload::is_field_path);
         Ok((spec.mode != RuleMode::Off).then_some(rule))
+    }
+
+    /// The names of the values that an alarm reports, each with the path below `body` whose unit it has.
+    pub fn reported_fields(&self) -> impl Iterator<Item = (&str, &[String])> {
+        self.reported_values
+            .iter()
+            .filter_map(|(name, expr)| Some((name.as_str(), expr.unit_source()?.body_path()?)))
+    }
+
+    /// The statistics of one value of the aggregate with this index.
+    pub(super) fn stats(&self, index: usize, at: Timestamp, value: f64) -> RunningStats {
+        self.aggregates
+            .get(index)
+            .map_or_else(|| RunningStats::of(at, value), |input| input.stats(at, value))
     }
 
     /// The actions that run outside the device's commit, each with its index as in
@@ -430,6 +485,10 @@ impl Rule {
     pub fn table_names(&self) -> BTreeSet<String> {
         let lookups = self.names().into_iter().filter(|name| name.root == NameRoot::Table);
         lookups.filter_map(|name| name.steps.into_iter().next()).collect()
+    }
+
+    pub fn detects_anomalies(&self) -> bool {
+        self.detection.is_some()
     }
 
     pub fn is_quarantined(&self) -> bool {
@@ -499,7 +558,7 @@ const SILENT: &str = "silent";
 fn group(text: &str) -> Result<FieldPath, String> {
     let mut names = FieldPath::parse_list(text, ExprDialect::Device).map_err(|error| format!("per: {error}"))?;
     match names.pop() {
-        Some(name) if names.is_empty() && !name.is_document() => Ok(name),
+        Some(name) if names.is_empty() && !name.is_document() && !name.is_search_only() => Ok(name),
         _ => Err("per must be a single device field, such as tags.site".to_owned()),
     }
 }
@@ -531,6 +590,42 @@ fn check_group<'a>(
         ),
         false => Ok(()),
     }
+}
+
+/// `None` for a rule without detectors.
+fn detector_settings(
+    inputs: &[AggregateInput],
+    filter: Option<&Expr>,
+    history: Option<&serde_json::Value>,
+) -> Result<Option<DetectorSettings>, String> {
+    match inputs.iter().filter(|input| input.is_detected).count() {
+        0 if history.is_some() => return Err("history needs anomaly(), spike_and_dip() or change_point()".to_owned()),
+        0 => return Ok(None),
+        count if count < inputs.len() => {
+            return Err("anomaly detectors cannot be combined with aggregates; write a rule for each".to_owned())
+        }
+        count if count > DETECTORS_MAX => {
+            return Err(format!(
+                "the rule has detectors for {count} values, at most {DETECTORS_MAX} are allowed"
+            ))
+        }
+        _ => {}
+    }
+    let history = history.map_or(Some(HISTORY_DEFAULT), |count| count.as_u64()?.try_into().ok());
+    let (min, max) = HISTORY_RANGE.into_inner();
+    let history = history
+        .filter(|count| HISTORY_RANGE.contains(count))
+        .ok_or(format!("history must be a number of values from {min} to {max}"))?;
+    let texts: Vec<String> = inputs
+        .iter()
+        .map(|input| &input.expr)
+        .chain(filter)
+        .map(Expr::to_string)
+        .collect();
+    Ok(Some(DetectorSettings {
+        inputs: crc32c::crc32c(texts.join("\n").as_bytes()),
+        history,
+    }))
 }
 
 /// Rejects single-message values in a time window, and aggregates that need a window but have none.

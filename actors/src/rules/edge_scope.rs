@@ -96,6 +96,7 @@ impl<'a> UpstreamFields<'a> {
                 subject,
                 input: None,
                 sums: &[],
+                detectors: &[],
                 tables: &rules.tables,
             },
             rules,

@@ -2,10 +2,12 @@
 //!
 //! Each state change is emitted as an event and applied immediately, so the next step sees the updated device.
 
+mod detectors;
 mod edge;
 mod edits;
 mod event_time;
 mod event_windows;
+mod packs;
 mod reorder;
 mod windows;
 
@@ -116,6 +118,8 @@ pub(super) struct RuleEvaluator<'a> {
     /// Set while a transition from an edge is repeated.
     notified_by_edge: Option<&'a [Box<str>]>,
     now: Timestamp,
+    /// The size of the events that SenML readings have caused.
+    reading_bytes: usize,
     pub events: Vec<Event>,
 }
 
@@ -135,6 +139,7 @@ impl<'a> RuleEvaluator<'a> {
             outages: &RecentOutages::NONE,
             notified_by_edge: None,
             now,
+            reading_bytes: 0,
             events: Vec::new(),
         }
     }
@@ -175,7 +180,7 @@ impl<'a> RuleEvaluator<'a> {
     }
 
     /// Evaluates the rules that `is_selected` accepts, given their index.
-    fn evaluate_input(&mut self, on: RuleTrigger, input: &RuleInput<'_>, is_selected: impl Fn(usize, &Rule) -> bool) {
+    fn evaluate_reading(&mut self, on: RuleTrigger, input: &RuleInput<'_>, is_selected: &dyn Fn(usize, &Rule) -> bool) {
         let rules = self.rules;
         for (index, rule) in rules.all.iter().enumerate() {
             if !is_selected(index, rule) || rule.on != on || rule.runs_at_edge || rule.is_quarantined() {
@@ -194,6 +199,7 @@ impl<'a> RuleEvaluator<'a> {
                 subject: EvalSubject::Device(device),
                 input: Some(input),
                 sums: &[],
+                detectors: &[],
                 tables: &rules.tables,
             };
             let selects = |condition: &Expr| unevaluated::selects(rule, condition, &context);
@@ -202,6 +208,9 @@ impl<'a> RuleEvaluator<'a> {
             }
             if rule.silent_ms.is_some() {
                 self.record_activity(rule);
+            } else if let Some(settings) = rule.detection {
+                let values = detectors::watched_values(rule, &context);
+                self.detect(rule, settings, input, values);
             } else if rule.window == RuleWindow::None {
                 let verdict = RuleVerdict::of(rule, &context, false, alarm);
                 if rule.time.is_none() {
@@ -406,13 +415,22 @@ impl<'a> RuleEvaluator<'a> {
             let index = rules.all.iter().position(|rule| *rule.name == *name);
             let reason = match (&applicable, index) {
                 (None, Some(index)) if is_group(&self.key.device) && rules.all[index].per.is_some() => continue,
+                (None, None) if rules.slo_alarms.iter().any(|rule| *rule.name == *name) => continue,
                 (None, _) if !is_group(&self.key.device) => "the device was deleted",
                 (None, _) | (_, None) => "the rule was deleted or turned off",
                 (_, Some(index)) if rules.all[index].runs_at_edge => match self.is_raised_by_edge(&name) {
                     true => continue,
                     false => "the rule runs at the edge, and the rule or the device has moved",
                 },
-                (Some(applicable), Some(index)) if !applicable[index] => "the rule no longer applies to the device",
+                (Some(applicable), Some(index)) if !applicable[index] => {
+                    let reason = "the rule no longer applies to the device";
+                    // A device that matches only while it runs would otherwise never finish the warm-up.
+                    if rules.all[index].detects_anomalies() {
+                        self.end_alarm(&name, "", reason);
+                        continue;
+                    }
+                    reason
+                }
                 (_, Some(index)) if rules.all[index].silent_ms.is_some() && !is_enabled => "the device is disabled",
                 (_, Some(index)) if groups.as_ref().is_some_and(|groups| groups[index] != group) => {
                     "the device is in another group"

@@ -142,6 +142,7 @@ impl GroupVerdict {
             subject: EvalSubject::Group(name, group),
             input: None,
             sums,
+            detectors: &[],
             tables,
         };
         let (raise, clear) = evaluate_conditions(rule, &context, sums.iter().all(Option::is_none));

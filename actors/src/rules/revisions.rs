@@ -39,7 +39,12 @@ impl Rule {
     /// Whether `track` may need migration, given that all rule state was current at definitions version `checked`.
     /// State that contains only an alarm has no revision.
     pub fn may_be_newer_than(&self, track: &RuleState, checked: u64) -> bool {
-        (1..self.revision).contains(&track.head.revision) || track.alarm.is_some() && self.revision > checked
+        track
+            .detectors
+            .as_ref()
+            .is_some_and(|known| Some(known.settings) != self.detection)
+            || (1..self.revision).contains(&track.head.revision)
+            || track.alarm.is_some() && self.revision > checked
     }
 
     /// The feature level that is required to parse the rule's expressions and `run_at`.

@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
+use super::telemetry_input::{InputOrigin, TelemetryInput};
 use super::{DeviceRuleState, LookupTable, Rule, RuleState};
+use crate::device::Event;
 use crate::expr::TwinProjection;
+use crate::id::DeviceKey;
 use crate::id::TenantId;
+use crate::payload::TenantSchemas;
 use crate::restore::RestoreState;
 use crate::time::Timestamp;
 
@@ -23,6 +27,7 @@ pub struct RuleSet {
     /// Disabled tenants. Their rules are not evaluated, and their alarms do not change.
     pub disabled: BTreeSet<TenantId>,
     tenants: BTreeMap<TenantId, Arc<TenantRules>>,
+    tenant_names: BTreeMap<TenantId, String>,
     restore: RestoreState,
 }
 
@@ -31,7 +36,14 @@ pub struct RuleSet {
 pub struct TenantRules {
     pub version: u64,
     pub all: Vec<Arc<Rule>>,
+    /// The rules that hold the alarms of SLOs. No device evaluates them.
+    pub slo_alarms: Vec<Arc<Rule>>,
+    /// Whether the tenant has nothing but `slo_alarms`.
+    pub(crate) has_only_slos: bool,
     pub tables: Tables,
+    pub schemas: TenantSchemas,
+    /// The label of metrics. Without it, nothing is counted.
+    pub(super) tenant_name: Option<String>,
     /// When the tenant was last updated, which may have re-enabled it.
     pub tenant_changed: Timestamp,
     pub restore: RestoreState,
@@ -66,7 +78,71 @@ impl RuleSet {
             is_behind: false,
             disabled: BTreeSet::new(),
             tenants: tenants.collect(),
+            tenant_names: BTreeMap::new(),
             restore: RestoreState::default(),
+        }
+    }
+
+    /// Adds models and decoders to a rule set that is not shared yet.
+    #[must_use]
+    pub fn with_schemas(mut self, schemas: BTreeMap<TenantId, TenantSchemas>) -> Self {
+        for (tenant, schemas) in schemas {
+            let rules = self
+                .tenants
+                .entry(tenant)
+                .or_insert_with(|| Arc::new(TenantRules::new(self.version, Vec::new(), Tables::new())));
+            Arc::get_mut(rules).expect("the rule set is not shared yet").schemas = schemas;
+        }
+        self
+    }
+
+    /// Adds the alarm rules of SLOs to a rule set that is not shared yet. Call it after [`Self::with_schemas`].
+    #[must_use]
+    pub fn with_slo_alarms(mut self, alarms: impl Iterator<Item = (TenantId, Arc<Rule>)>) -> Self {
+        for (tenant, rule) in alarms {
+            let empty = || {
+                Arc::new(TenantRules {
+                    has_only_slos: true,
+                    ..TenantRules::new(self.version, Vec::new(), Tables::new())
+                })
+            };
+            let rules = self.tenants.entry(tenant).or_insert_with(empty);
+            Arc::get_mut(rules)
+                .expect("the rule set is not shared yet")
+                .slo_alarms
+                .push(rule);
+        }
+        self
+    }
+
+    pub fn schemas(&self, tenant: TenantId) -> &TenantSchemas {
+        self.for_tenant(tenant)
+            .map_or(TenantSchemas::none(), |rules| &rules.schemas)
+    }
+
+    /// Sets the tenant's label in metrics, in a rule set that is not shared yet.
+    pub fn set_tenant_name(&mut self, tenant: TenantId, name: &str) {
+        self.tenant_names.insert(tenant, name.to_owned());
+        if let Some(rules) = self.tenants.get_mut(&tenant).and_then(Arc::get_mut) {
+            rules.tenant_name = Some(name.to_owned());
+        }
+    }
+
+    /// Counts the undecodable messages of a tenant without definitions. For other tenants, the evaluator does.
+    pub fn count_undecodable(&self, key: &DeviceKey, events: &[Event], at: Timestamp) {
+        for event in events {
+            match event {
+                Event::TelemetryRecorded(recorded) if recorded.telemetry.content_type.is_some() => {
+                    let origin = InputOrigin {
+                        device: &key.device,
+                        model: None,
+                        at,
+                    };
+                    TelemetryInput::new(recorded, TenantRules::none(), origin)
+                        .count_problems(|| self.tenant_names.get(&key.tenant).map_or("", String::as_str));
+                }
+                _ => {}
+            }
         }
     }
 
@@ -88,12 +164,17 @@ impl RuleSet {
         self.tenants.get(&tenant)
     }
 
-    /// Whether a device has state for a rule that may be missing only because this rule set is out of date.
+    /// Whether a device has state for a rule that may be missing or different only because this rule set is out of date.
     pub fn may_be_missing_rule(&self, tenant: TenantId, tracks: Option<&DeviceRuleState>) -> bool {
         let is_unknown = |track: &RuleState| {
             self.for_tenant(tenant)
                 .and_then(|rules| rules.get(&track.rule))
-                .is_none()
+                .is_none_or(|rule| {
+                    track
+                        .detectors
+                        .as_ref()
+                        .is_some_and(|known| Some(known.settings) != rule.detection)
+                })
         };
         self.is_behind && tracks.is_some_and(|tracks| tracks.all.iter().any(is_unknown))
     }
@@ -125,7 +206,7 @@ impl Eq for RuleSet {}
 impl TenantRules {
     /// The rules of a tenant that has none.
     pub fn none() -> &'static Self {
-        static NONE: LazyLock<TenantRules> = LazyLock::new(TenantRules::default);
+        static NONE: LazyLock<TenantRules> = LazyLock::new(|| TenantRules::new(0, Vec::new(), Tables::new()));
         &NONE
     }
 
@@ -137,6 +218,10 @@ impl TenantRules {
         Self {
             version,
             tenant_changed: Timestamp(0),
+            schemas: TenantSchemas::default(),
+            tenant_name: None,
+            slo_alarms: Vec::new(),
+            has_only_slos: false,
             members: TwinProjection::from_names(None, &names),
             all,
             tables,
@@ -146,6 +231,11 @@ impl TenantRules {
     }
 
     pub fn get(&self, name: &str) -> Option<&Arc<Rule>> {
-        self.all.iter().find(|rule| rule.name == name)
+        self.alarm_sources().find(|rule| rule.name == name)
+    }
+
+    /// The rules and the alarm rules of SLOs.
+    pub fn alarm_sources(&self) -> impl Iterator<Item = &Arc<Rule>> {
+        self.all.iter().chain(&self.slo_alarms)
     }
 }

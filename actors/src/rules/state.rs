@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::action::JOB_PREFIX;
+use super::detector::{DetectorInput, RuleDetectors};
 use super::{Alarm, AlarmChanged, AlarmTransition};
 use crate::audit::digest;
 use crate::device::Event;
@@ -34,11 +35,13 @@ pub struct DeviceRuleState {
 }
 
 /// The state of one rule for one device.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct RuleState {
     pub rule: Box<str>,
     /// The device's group, if this is a group rule.
     pub group: Option<Box<str>>,
+    /// Never set together with `group`.
+    pub detectors: Option<RuleDetectors>,
     pub head: RuleTimers,
     /// Oldest first.
     pub panes: Vec<Pane>,
@@ -209,7 +212,9 @@ impl DeviceRuleState {
         let panes = self.all.iter().flat_map(|track| &track.panes);
         let panes: usize = panes.map(|pane| size_of_val(&*pane.sums)).sum();
         let alarms = self.all.len() + self.pending.len() + self.dead.len();
-        size_of::<Self>() + panes + alarms * 2 * size_of::<Alarm>() + size_of_val(&*self.ended)
+        let detectors = self.all.iter().flat_map(|track| &track.detectors);
+        let detectors: usize = detectors.map(|it| size_of_val(&*it.all)).sum();
+        size_of::<Self>() + panes + detectors + alarms * 2 * size_of::<Alarm>() + size_of_val(&*self.ended)
     }
 
     /// Drops the ended alarms of a deleted device.
@@ -232,6 +237,7 @@ impl DeviceRuleState {
         let track = self.track_at(at, &update.rule);
         track.head = head;
         track.group.clone_from(&update.group);
+        track.detectors.take_if(|_| update.group.is_some());
         track.panes.retain(|pane| pane.begin >= update.from);
         if let Some(new) = &update.pane {
             match track.panes.binary_search_by_key(&new.begin, |pane| pane.begin) {
@@ -241,9 +247,18 @@ impl DeviceRuleState {
         }
     }
 
+    pub fn update_detectors(&mut self, input: &DetectorInput) {
+        let at = self.all.iter().position(|track| *track.rule == input.rule);
+        let track = self.track_at(at, &input.rule);
+        track.group = None;
+        track.detectors = Some(RuleDetectors::update(track.detectors.take(), input));
+    }
+
     fn track_at(&mut self, at: Option<usize>, rule: &str) -> &mut RuleState {
         let at = at.unwrap_or_else(|| {
+            self.all.reserve_exact(1);
             self.all.push(RuleState {
+                detectors: None,
                 rule: rule.into(),
                 group: None,
                 head: RuleTimers::default(),
@@ -266,7 +281,7 @@ impl DeviceRuleState {
         let at = self.all.iter().position(|track| track.rule == changed.rule);
         let track = self.track_at(at, &changed.rule);
         track.alarm = is_open.then(|| Box::new(changed.alarm.clone()));
-        if !is_open && track.head == RuleTimers::default() && track.panes.is_empty() {
+        if !is_open && track.head == RuleTimers::default() && track.panes.is_empty() && track.detectors.is_none() {
             self.all.retain(|track| track.rule != changed.rule);
         }
         for pending in &changed.notifications {

@@ -173,12 +173,23 @@ fn alias(key: &str) -> Option<String> {
 
 fn key(column: &str) -> Option<FieldPath> {
     let mut names = FieldPath::parse_list(column.trim(), ExprDialect::Device).ok()?;
-    names.pop().filter(|name| names.is_empty() && !name.is_document())
+    names
+        .pop()
+        .filter(|name| names.is_empty() && !name.is_document() && !name.is_search_only())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_column_may_have_the_name_of_a_search_field() {
+        let table = LookupTable::parse(r#"[{"id":"a","module":1,"identity":2,"credentials":3}]"#).unwrap();
+        assert_eq!(
+            table.value(Some(&ExprValue::of_text(Some("a"))), "module").to_json(),
+            "1"
+        );
+    }
 
     #[test]
     fn rows_are_found_by_device_field() {

@@ -28,10 +28,11 @@ pub enum SkipReason {
     MissingRow,
     Arithmetic,
     TooManyRules,
+    TooManyReadings,
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Late,
         Self::UnreadableTime,
         Self::WrongType,
@@ -40,6 +41,7 @@ impl SkipReason {
         Self::MissingRow,
         Self::Arithmetic,
         Self::TooManyRules,
+        Self::TooManyReadings,
     ];
 
     /// The name used in the API and in metrics.
@@ -53,6 +55,7 @@ impl SkipReason {
             Self::MissingRow => "missing_row",
             Self::Arithmetic => "arithmetic",
             Self::TooManyRules => "too_many_rules",
+            Self::TooManyReadings => "too_many_readings",
         }
     }
 
@@ -67,6 +70,7 @@ impl SkipReason {
             Self::MissingRow => "a table has no value for the device",
             Self::Arithmetic => "a division by zero or an overflow",
             Self::TooManyRules => "the device has reached its limit of rules with a window, silence or an open alarm",
+            Self::TooManyReadings => "one message or batch has more SenML readings than its rules can record",
         }
     }
 }

@@ -257,11 +257,18 @@ impl DeviceActor {
             return;
         }
         let tenant_rules = policy.rules.for_tenant(self.slot.key.tenant);
+        let tenant_rules = tenant_rules.filter(|rules| !rules.has_only_slos || self.head.rules.is_some());
+        if tenant_rules.is_none() {
+            policy.rules.count_undecodable(&self.slot.key, events, at);
+        }
         let is_forced = matches!(
             command,
             Command::Rules(RuleRequest::Reevaluate | RuleRequest::ApplyEdits)
         );
-        if (tenant_rules.is_none() && self.head.rules.is_none()) || (events.is_empty() && !is_forced) {
+        if (tenant_rules.is_none() && self.head.rules.is_none())
+            || (events.is_empty() && !is_forced)
+            || self.slot.key.device.is_enrollment()
+        {
             return;
         }
         // Otherwise the alarms of the missing rule would end as if the rule had been deleted.

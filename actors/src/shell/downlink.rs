@@ -82,6 +82,11 @@ pub(super) fn downlinks<'e>(
                 cause: CloseCause::GatewayLost,
                 ..
             } => (LiveConnection::of(before)?, DownlinkBody::MessagesWaiting),
+            // Closed because the module's device has lost its access.
+            Event::SessionClosed {
+                cause: CloseCause::Graceful { .. },
+                ..
+            } if key.device.module().is_some() => (LiveConnection::of(before)?, DownlinkBody::NotAuthorised),
             Event::MessageQueued(queued) => (LiveConnection::of(after)?, message(after, queued, events)),
             Event::DeadLetterReplayed { .. } | Event::DeliveryReminded { next: Some(_) } => {
                 (LiveConnection::of(after)?, DownlinkBody::MessagesWaiting)

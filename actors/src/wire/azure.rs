@@ -61,6 +61,8 @@ pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     match filter.strip_suffix('#') {
         Some(rest) if known.contains(&rest) => Ok(()),
         Some(rest) if rest.strip_suffix('/') == Some(devicebound(own).as_str()) => Ok(()),
+        // Module clients subscribe to their inputs, although only IoT Edge sends to them.
+        Some(rest) if own.module().is_some() && rest == format!("devices/{own}/inputs/") => Ok(()),
         Some(rest) if is_one_method(rest) => Ok(()),
         _ if topic::owner(filter).is_some_and(|id| id != *own) => Err(TopicError::Foreign),
         _ => Err(TopicError::Unknown),

@@ -322,10 +322,9 @@ fn check_text(text: &str) -> Result<(), TopicError> {
 /// The part of `topic` after `devices/{own}/`.
 fn strip_device_prefix<'t>(own: &DeviceId, topic: &'t str) -> Result<&'t str, TopicError> {
     let below = topic.strip_prefix("devices/").ok_or(TopicError::Unknown)?;
-    match below.split_once('/') {
-        Some((id, rest)) if id == own.as_str() => Ok(rest),
-        None if below == own.as_str() => Err(TopicError::Unknown),
-        _ => Err(TopicError::Foreign),
+    match below.strip_prefix(own.as_str()) {
+        Some("") => Err(TopicError::Unknown),
+        rest => rest.and_then(|rest| rest.strip_prefix('/')).ok_or(TopicError::Foreign),
     }
 }
 

@@ -23,6 +23,9 @@ impl AdminRequest for Box<DefinitionChange> {
     async fn decide(mut self, admin: &CatalogAdmin) -> Result<Box<DefinitionChanged>, AdminError> {
         let required = match self.key().1 {
             DefinitionKind::RetentionPolicy => Level::ARCHIVE,
+            DefinitionKind::DeviceCa => Level::SECURITY,
+            DefinitionKind::Model | DefinitionKind::Decoder => Level::INSIGHT,
+            DefinitionKind::Slo => Level::METERING,
             _ => Level::FEEDS,
         };
         if *admin.level.borrow() < required {
@@ -77,7 +80,9 @@ impl AdminRequest for Box<DefinitionChange> {
 fn to_admin_error(refusal: DefinitionRefusal) -> AdminError {
     let kind = match refusal {
         DefinitionRefusal::Missing => AdminRejectionKind::NotFound,
-        DefinitionRefusal::TooMany(_) => AdminRejectionKind::Conflict,
+        DefinitionRefusal::TooMany(_) | DefinitionRefusal::Immutable | DefinitionRefusal::ModelsTooLarge => {
+            AdminRejectionKind::Conflict
+        }
         DefinitionRefusal::TooLarge(_) => AdminRejectionKind::Invalid,
         DefinitionRefusal::Stale => AdminRejectionKind::Stale,
     };

@@ -249,6 +249,12 @@ impl AdminRequest for ControlJob {
             (JobControlAction::Pause, JobStage::Paused)
             | (JobControlAction::Resume, JobStage::Running)
             | (JobControlAction::Stop, JobStage::Stopping(_) | JobStage::Stopped(_)) => return Ok(JobControlled),
+            (JobControlAction::Resume, JobStage::PausedBySlo) => {
+                let reason =
+                    "the job resumes when the error budget of its SLO no longer burns fast; to override that, \
+                              stop it and run it again without slo";
+                return Err(rejected(AdminRejectionKind::Conflict, reason));
+            }
             _ => {}
         }
         let now = admin.clock.now();

@@ -113,6 +113,10 @@ impl AdminRequest for AddApiToken {
             return Ok(ApiTokenAdded { token });
         }
         let reason = match token.tenant {
+            _ if token.subject().is_some() => format!(
+                "the limit of {} sign-ins is reached; revoke some, or shorten oidc.session_lifetime",
+                crate::catalog::sign_ins::TOTAL_MAX
+            ),
             Some(_) => format!(
                 "the limit of {} valid tokens per tenant, or {} across all tenants, is reached; revoke some",
                 access::TOKENS_PER_TENANT_MAX,

@@ -59,6 +59,10 @@ impl ScopeEntry {
             .filter(|_| state.edge_identity().is_none())
         {
             Some(DeviceCredentials::Keys { primary, secondary }) => [primary.digest(), secondary.digest()].concat(),
+            Some(it) if it.keys().is_some() => codec::encode(&(
+                it.keys().map(|keys| keys.map(|key| key.digest())),
+                it.issued_certificates(),
+            )),
             other => codec::encode(&other),
         };
         let created_at = state

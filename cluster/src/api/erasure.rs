@@ -29,6 +29,9 @@ pub struct ErasureSelection {
     /// The condition and time source of each retention policy when the erasure was created. The first match applies.
     pub time_rules: Vec<(Option<String>, String)>,
     pub lateness_ms_max: u64,
+    /// The names and definitions of the decoders that the selection depends on, so that a restore selects the same messages.
+    #[serde(default)]
+    pub decoders: Vec<(String, String)>,
 }
 
 /// An erasure in the catalog.

@@ -100,7 +100,11 @@ impl AccessControl {
         if !is_id(&id) || !token.is_within_limits() {
             return false;
         }
-        if !self.has_capacity_for(token.tenant, Timestamp(0)) {
+        if token.subject().is_some() {
+            if !self.make_room_for_sign_in(&token) {
+                return false;
+            }
+        } else if !self.has_capacity_for(token.tenant, Timestamp(0)) {
             // Check before evicting: a rejected change must not modify the state.
             if !self.has_capacity_for(token.tenant, token.created) {
                 return false;
@@ -114,7 +118,11 @@ impl AccessControl {
 
     /// Checks the per-tenant and cluster-wide limits, ignoring tokens that had expired by `at`.
     fn has_capacity_for(&self, tenant: Option<TenantId>, at: Timestamp) -> bool {
-        let valid = || self.tokens.values().filter(|known| known.expires > at);
+        let valid = || {
+            self.tokens
+                .values()
+                .filter(|known| known.expires > at && known.subject().is_none())
+        };
         let count = |of: &dyn Fn(Option<TenantId>) -> bool| valid().filter(|known| of(known.tenant)).count();
         let fits = tenant.is_none()
             || (count(&|of| of == tenant) < TOKENS_PER_TENANT_MAX

@@ -175,6 +175,13 @@ impl AuditSubject {
             Self::Image(tenant, id) => json!(images.get(*tenant, *id).map(|image| json!({
                 "name": image.name, "size": image.size,
             }))),
+            Self::Definition(at @ (_, super::definitions::DefinitionKind::DeviceCa, _)) => {
+                let stored = state
+                    .definitions
+                    .get(at)
+                    .and_then(|it| serde_json::from_str::<Value>(&it.text).ok());
+                stored.unwrap_or_default()["summary"].clone()
+            }
             Self::Definition(at) => json!(state.definitions.get(at).map(|definition| json!({
                 "revision": definition.revision,
                 "asked": match definition.text.len() {

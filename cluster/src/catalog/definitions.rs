@@ -18,6 +18,9 @@ use crate::raft::machine::{GroupShared, RowWriter};
 /// Nodes at feature level 1 skip longer definitions when applying them.
 pub const LEVEL_1_BYTES_MAX: usize = 1 << 20;
 
+/// Total size of the models of one tenant.
+const MODELS_BYTES_MAX: usize = 16 << 20;
+
 /// The variant order is part of the storage format: append only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DefinitionKind {
@@ -37,11 +40,23 @@ pub enum DefinitionKind {
     Allocation,
     /// The name and [`actors::edge::EdgeOptions`] of an edge. Requires [`actors::level::Level::EDGES`].
     Edge,
+    /// The CA that issues a tenant's device certificates. Requires [`actors::level::Level::SECURITY`].
+    DeviceCa,
+    /// A DTDL interface, named by its id. Immutable. Requires [`actors::level::Level::INSIGHT`], as does `Decoder`.
+    Model,
+    /// An [`actors::payload::DecoderSpec`].
+    Decoder,
+    /// A [`crate::slo::Objective`]. Requires [`actors::level::Level::METERING`].
+    Slo,
 }
 
 impl DefinitionKind {
     /// The kinds that belong to a tenant instead of the cluster.
-    pub const OF_TENANTS: [Self; 7] = [
+    pub const OF_TENANTS: [Self; 11] = [
+        Self::Slo,
+        Self::Model,
+        Self::Decoder,
+        Self::DeviceCa,
         Self::Route,
         Self::Rule,
         Self::Table,
@@ -61,6 +76,10 @@ impl DefinitionKind {
             Self::Conflict => "conflict",
             Self::Allocation => "allocation",
             Self::Edge => "edge",
+            Self::Model => "model",
+            Self::Slo => "slo",
+            Self::Decoder => "decoder",
+            Self::DeviceCa => "issuing",
         }
     }
 
@@ -69,19 +88,24 @@ impl DefinitionKind {
         match self {
             Self::Route => 100,
             Self::Rule => 500,
-            Self::Table => 32,
-            Self::Restore => 1,
+            Self::Slo => 20,
+            Self::Table | Self::Decoder => 32,
+            Self::Restore | Self::DeviceCa => 1,
             Self::RetentionPolicy => 16,
-            Self::Conflict | Self::Allocation | Self::Edge => 1_000,
+            Self::Conflict | Self::Allocation | Self::Edge | Self::Model => 1_000,
         }
     }
 
     /// Maximum size of one definition.
     pub fn bytes_max(self) -> usize {
         match self {
-            Self::Route | Self::Rule | Self::RetentionPolicy | Self::Allocation | Self::Conflict => 16 << 10,
+            Self::Route | Self::Rule | Self::RetentionPolicy | Self::Allocation | Self::Slo | Self::Conflict => {
+                16 << 10
+            }
             Self::Table => actors::rules::LookupTable::BYTES_MAX,
             Self::Restore | Self::Edge => 1 << 10,
+            Self::DeviceCa => 64 << 10,
+            Self::Model | Self::Decoder => 256 << 10,
         }
     }
 }
@@ -126,6 +150,10 @@ pub enum DefinitionRefusal {
     Missing,
     #[error("the definition has changed since it was read")]
     Stale,
+    #[error("this version of the model exists with other content, and is immutable; increase the version in @id")]
+    Immutable,
+    #[error("the tenant's models would exceed {} MiB; remove some", MODELS_BYTES_MAX >> 20)]
+    ModelsTooLarge,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -176,6 +204,15 @@ impl Definitions {
                 }
                 if known.is_none() && self.for_tenant(at.0, at.1).count() >= count_max {
                     return Err(DefinitionRefusal::TooMany(count_max));
+                }
+                let stored_bytes = || self.for_tenant(at.0, at.1).map(|(_, it)| it.text.len()).sum::<usize>();
+                match known {
+                    _ if at.1 != DefinitionKind::Model => {}
+                    Some(known) if known.text != *text => return Err(DefinitionRefusal::Immutable),
+                    None if stored_bytes() + text.len() > MODELS_BYTES_MAX => {
+                        return Err(DefinitionRefusal::ModelsTooLarge)
+                    }
+                    _ => {}
                 }
                 Ok(())
             }

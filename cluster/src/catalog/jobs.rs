@@ -61,6 +61,8 @@ pub enum JobStage {
     /// All its executions have stopped.
     Stopped(ExecutionReason),
     Ended,
+    /// Paused while the budget of the job's SLO burns fast. Requires [`actors::level::Level::METERING`].
+    PausedBySlo,
 }
 
 impl JobStage {
@@ -69,7 +71,7 @@ impl JobStage {
         match self {
             Self::Addressing => "addressing",
             Self::Running => "running",
-            Self::Paused => "paused",
+            Self::Paused | Self::PausedBySlo => "paused",
             Self::Stopping(_) | Self::Stopped(_) => "stopped",
             Self::Ended => "ended",
         }
@@ -81,7 +83,10 @@ impl JobStage {
 
     /// Whether the job's orders and its download link are valid.
     pub fn is_active(self) -> bool {
-        matches!(self, Self::Addressing | Self::Running | Self::Paused)
+        matches!(
+            self,
+            Self::Addressing | Self::Running | Self::Paused | Self::PausedBySlo
+        )
     }
 }
 
@@ -140,6 +145,11 @@ pub enum JobChange {
         at: JobKey,
         opened: u64,
     },
+    /// Enters or leaves [`JobStage::PausedBySlo`]. It never ends an operator's pause.
+    SetSloPause {
+        at: JobKey,
+        is_paused: bool,
+    },
 }
 
 impl JobChange {
@@ -148,7 +158,9 @@ impl JobChange {
         match self {
             Self::Create { job, .. } => Some(job.created),
             Self::OpenWave { now, .. } | Self::SetStage { now, .. } => Some(*now),
-            Self::Addressed { .. } | Self::SetThresholdMet { .. } | Self::Extend { .. } => None,
+            Self::Addressed { .. } | Self::SetThresholdMet { .. } | Self::Extend { .. } | Self::SetSloPause { .. } => {
+                None
+            }
         }
     }
 
@@ -159,6 +171,7 @@ impl JobChange {
             | Self::OpenWave { at, .. }
             | Self::SetThresholdMet { at, .. }
             | Self::Extend { at, .. }
+            | Self::SetSloPause { at, .. }
             | Self::SetStage { at, .. } => *at,
         }
     }
@@ -360,6 +373,16 @@ impl JobRegistry {
 }
 
 impl JobRecord {
+    /// The SLO that can pause the job. Only the request holds it, because the plan's format is released.
+    pub fn slo(&self) -> Option<String> {
+        let request = self.request_json.contains("\"slo\"").then_some(&self.request_json)?;
+        Some(
+            serde_json::from_str::<serde_json::Value>(request).ok()?["slo"]
+                .as_str()?
+                .to_owned(),
+        )
+    }
+
     /// Sentinel for [`JobRecord::proven_since`]: an operator advanced the job to the next wave.
     pub const ADVANCED: Timestamp = Timestamp(0);
 
@@ -392,12 +415,15 @@ impl JobRecord {
             JobChange::SetThresholdMet { since, .. } => self.proven_since = *since,
             JobChange::SetStage { to, now, .. } => {
                 let is_valid = match to {
-                    JobStage::Paused => matches!(self.stage, JobStage::Running | JobStage::Addressing),
+                    JobStage::Paused => matches!(
+                        self.stage,
+                        JobStage::Running | JobStage::PausedBySlo | JobStage::Addressing
+                    ),
                     JobStage::Running => self.stage == JobStage::Paused,
                     JobStage::Stopping(_) => !matches!(self.stage, JobStage::Stopping(_)),
                     JobStage::Stopped(reason) => self.stage == JobStage::Stopping(*reason),
                     JobStage::Ended => !matches!(self.stage, JobStage::Stopping(_)),
-                    JobStage::Addressing => false,
+                    JobStage::PausedBySlo | JobStage::Addressing => false,
                 };
                 if !is_valid {
                     return false;
@@ -405,6 +431,13 @@ impl JobRecord {
                 self.stage = *to;
                 if to.is_finished() {
                     self.ended = Some(*now);
+                }
+            }
+            JobChange::SetSloPause { is_paused, .. } => {
+                self.stage = match (self.stage, is_paused) {
+                    (JobStage::Addressing | JobStage::Running, true) => JobStage::PausedBySlo,
+                    (JobStage::PausedBySlo, false) => JobStage::Running,
+                    _ => return false,
                 }
             }
             JobChange::Create { .. } => return false,
@@ -417,7 +450,7 @@ impl JobRecord {
             action: self.plan.work.clone(),
             opened: self.opened,
             halt: match self.stage {
-                JobStage::Paused => Some(JobHalt::Paused),
+                JobStage::PausedBySlo | JobStage::Paused => Some(JobHalt::Paused),
                 JobStage::Stopping(reason) | JobStage::Stopped(reason) => Some(JobHalt::Stopped(reason)),
                 JobStage::Addressing | JobStage::Running | JobStage::Ended => None,
             },

@@ -22,6 +22,7 @@ pub mod plan;
 pub mod policy;
 pub mod restore;
 mod rows;
+pub mod sign_ins;
 pub(crate) mod stamp_changes;
 pub mod stamps;
 pub mod tenant_documents;

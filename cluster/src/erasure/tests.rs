@@ -1,48 +1,19 @@
 //! An erasure removes exactly its subject, whatever the layout of a replica's rows.
 
-use std::sync::Arc;
-
 use actors::device::TelemetryMessage;
 use actors::feed::{self, FeedId, FeedTopic, TelemetryRecord};
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::wire::codec;
-use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::{search_rows, ErasureMatcher};
 use crate::api::{ErasureSelection, ErasureSubject, ReplicaSection};
-use crate::background::BackgroundWorker;
 use crate::feed::FeedChange;
-use crate::raft::machine::{hash_rows, GroupMachine, GroupShared, RaftPosition, PAYLOAD_ERASURE, PAYLOAD_FEED};
-use crate::shard::apply::ShardApply;
+use crate::raft::machine::{hash_rows, PAYLOAD_ERASURE, PAYLOAD_FEED};
 use crate::shard::packs;
-use crate::storage::memory::MemoryState;
+use crate::testing::applied::{commit, entry, replica};
 use crate::testing::fleet::{device, TestFleet};
-use crate::testing::SHARD;
-
-type AppliedReplica = (Arc<GroupShared>, GroupMachine);
-
-fn replica() -> AppliedReplica {
-    let background = Arc::new(BackgroundWorker::without_thread().0);
-    let state = Arc::new(MemoryState::new());
-    let shared = Arc::new(GroupShared::open(SHARD, state, background.clone(), background).unwrap());
-    let machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared).unwrap()));
-    (shared, machine)
-}
-
-fn commit(replicas: &mut [AppliedReplica], payload: &Bytes) {
-    for (shared, machine) in replicas {
-        let index = shared.meta().applied_index() + 1;
-        machine
-            .replay(RaftPosition { term: 1, index }, Some(payload.clone()))
-            .unwrap();
-    }
-}
-
-fn entry(kind: u8, value: &impl serde::Serialize) -> Bytes {
-    [vec![kind], codec::encode(value)].concat().into()
-}
 
 fn matcher(until: Timestamp, selection: ErasureSelection) -> ErasureMatcher {
     ErasureMatcher::new(ErasureSubject {
@@ -111,6 +82,7 @@ proptest! {
 fn a_range_selects_by_the_event_time_of_the_retention_policy() {
     let at = |seconds: u64| Timestamp(1_800_000_000_000 + seconds * 1000);
     let selection = ErasureSelection {
+        decoders: Vec::new(),
         from: Some(at(100)),
         to: Some(at(200)),
         condition: None,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use actors::id::TenantId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -58,11 +59,31 @@ pub enum FeedChange {
     Archive(ManifestCommit),
     /// Only on an edge.
     Outbox(crate::api::OutboxChange),
+    /// Requires [`actors::level::Level::METERING`], as do the next two.
+    EnableMetering(Timestamp),
+    Usage {
+        tenant: TenantId,
+        at: Timestamp,
+        event: crate::api::UsageEvent,
+    },
+    Slo {
+        tenant: TenantId,
+        updates: Vec<(String, crate::slo::history::SloUpdate)>,
+    },
 }
 
 impl FeedChange {
+    /// The time of a change that records usage or SLO counts.
+    pub fn counted_at(&self) -> Option<Timestamp> {
+        match self {
+            Self::Usage { at, .. } => Some(*at),
+            Self::Slo { updates, .. } => updates.iter().filter_map(|(_, update)| update.evaluated_at()).max(),
+            _ => None,
+        }
+    }
+
     /// The tenant whose standby needs the change. Each stamp has its own archive.
-    pub fn replicated_tenant(&self) -> Option<actors::id::TenantId> {
+    pub fn replicated_tenant(&self) -> Option<TenantId> {
         match self {
             Self::Advance { group, .. }
             | Self::DeleteGroup { group }
@@ -70,7 +91,12 @@ impl FeedChange {
             | Self::CommitSession { group, .. }
             | Self::CommitIfUnchanged { group, .. } => Some(group.tenant),
             Self::DeadLetters { route, .. } => Some(route.0),
-            Self::Enable | Self::ExpireSessions { .. } | Self::Archive(_) | Self::Outbox(_) => None,
+            Self::Usage { tenant, .. } | Self::Slo { tenant, .. } => Some(*tenant),
+            Self::Enable
+            | Self::EnableMetering(_)
+            | Self::ExpireSessions { .. }
+            | Self::Archive(_)
+            | Self::Outbox(_) => None,
         }
     }
 }

@@ -195,6 +195,9 @@ impl FeedWriter {
         if !self.is_enabled {
             return;
         }
+        if key.device.is_enrollment() {
+            return self.append_placeholder(key.tenant, at, event);
+        }
         if let Some(event) = feed::to_published_event(event) {
             let (tenant, topic) = (key.tenant, FeedTopic::Changes);
             self.push(FeedId { tenant, topic }, at, |out| {

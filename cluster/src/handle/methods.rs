@@ -22,6 +22,7 @@ use crate::api::{MethodCall, MethodError, MethodReply, MethodResult};
 use crate::catalog::Tenants;
 use crate::edge_links::EdgeMethodCall;
 use crate::quota::{Resource, TenantPermit, TenantPool};
+use crate::requests::usage::RecordUsage;
 use crate::router::protocol::KIND_METHOD;
 use crate::transport::{SendError, TrafficClass};
 
@@ -39,6 +40,8 @@ const GRACE: Duration = Duration::from_millis(200);
 
 /// Limits this node's pending calls and their payload bytes.
 pub struct MethodCallBudget {
+    /// Calls since the start, from which metering derives their ids.
+    started: AtomicUsize,
     calls: AtomicUsize,
     bytes: AtomicUsize,
     call_shares: Arc<TenantPool>,
@@ -55,6 +58,7 @@ struct MethodCallPermit<'b> {
 impl MethodCallBudget {
     pub fn new(tenants: &watch::Receiver<Arc<Tenants>>) -> Self {
         Self {
+            started: AtomicUsize::new(0),
             calls: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             call_shares: TenantPool::new(Resource::MethodCalls, METHOD_CALLS_MAX, tenants.clone()),
@@ -127,10 +131,14 @@ impl Cluster {
         let _permit = permit.ok_or_else(|| MethodError::Overloaded {
             what: "method calls of this node".into(),
         })?;
+        let mut is_metered = self.level() < actors::level::Level::METERING;
         let retry_until = (Instant::now() + RETRY_TIMEOUT).min(end);
         loop {
             let lookup = std::mem::replace(&mut lookup, Command::ReadDevice);
             let connection = self.connection(device, lookup, end).await?;
+            if !std::mem::replace(&mut is_metered, true) {
+                self.meter_call(device, end).await?;
+            }
             let timeout_ms = millis(end.saturating_duration_since(Instant::now()));
             if connection.gateway == GatewayId::EDGE {
                 let edge = DeviceKey::new(device.tenant, connection.via.ok_or(MethodError::NotSubscribed)?);
@@ -192,6 +200,33 @@ impl Cluster {
         }
         let connection = view.connection.filter(|c| c.connected);
         connection.ok_or(MethodError::NotConnected)
+    }
+
+    /// The count is durable before the device receives the call.
+    async fn meter_call(&self, device: &DeviceKey, end: Instant) -> Result<(), MethodError> {
+        let id = self
+            .running
+            .me
+            .boot
+            .wrapping_add(self.methods.started.fetch_add(1, Ordering::Relaxed) as u64);
+        let (shard, event) = (self.shard_of(device), crate::api::UsageEvent::MethodCall { id });
+        let request = RecordUsage {
+            shard,
+            tenant: device.tenant,
+            at: self.clock().now(),
+            event,
+        };
+        let recorded = self
+            .running
+            .rpc
+            .leader(shard, request, end.saturating_duration_since(Instant::now()));
+        match futures::FutureExt::boxed(recorded).await {
+            Ok(_) => Ok(()),
+            Err(CallError::Refused(refusal)) => Err(MethodError::Refused(refusal)),
+            Err(error) => Err(MethodError::NotDelivered {
+                reason: format!("failed to record the call in time: {error}"),
+            }),
+        }
     }
 
     async fn send_to_gateway(&self, call: MethodCall, end: Instant) -> MethodResult {

@@ -7,29 +7,39 @@ use actors::id::TenantId;
 use actors::rules::{LookupTable, Rule, RuleSet};
 
 use crate::catalog::{Definition, DefinitionKey, DefinitionKind, Definitions};
+use crate::slo::{BurnLevel, Objective};
 
 const LARGE_TABLE_BYTES: usize = 64 << 10;
 
-type ParsedDefinitions<T> = BTreeMap<DefinitionKey, (u64, Option<Arc<T>>)>;
+pub(super) type ParsedDefinitions<T> = BTreeMap<DefinitionKey, (u64, Option<Arc<T>>)>;
 
 /// Cache of parsed definitions, so that each revision is parsed once.
 #[derive(Clone, Default)]
 pub struct DefinitionCache {
     rules: ParsedDefinitions<Rule>,
     tables: ParsedDefinitions<LookupTable>,
+    slo_alarms: ParsedDefinitions<Vec<Arc<Rule>>>,
+    schemas: super::schema_cache::SchemaCache,
 }
 
 impl DefinitionCache {
-    /// Whether [`Self::read_tables`] would block its thread for more than a few milliseconds.
-    pub fn lacks_large_table(&self, all: &Definitions) -> bool {
+    /// Whether [`Self::read`] would block its thread for more than a few milliseconds.
+    pub fn is_slow_to_read(&self, all: &Definitions) -> bool {
         let mut tables = all.all(DefinitionKind::Table);
-        tables.any(|(at, table)| {
-            let known = self.tables.get(at).map(|(revision, _)| *revision);
-            table.text.len() > LARGE_TABLE_BYTES && known != Some(table.revision)
-        })
+        self.schemas.lacks_decoder(all)
+            || tables.any(|(at, table)| {
+                let known = self.tables.get(at).map(|(revision, _)| *revision);
+                table.text.len() > LARGE_TABLE_BYTES && known != Some(table.revision)
+            })
     }
 
-    pub fn read_tables(&mut self, all: &Definitions) {
+    /// Does the slow part of [`Self::read`].
+    pub fn prepare(&mut self, all: &Definitions) {
+        self.read_tables(all);
+        self.schemas.read(all);
+    }
+
+    fn read_tables(&mut self, all: &Definitions) {
         refresh(&mut self.tables, all, DefinitionKind::Table, |_, definition, _| {
             LookupTable::parse(&definition.text).map(Some)
         });
@@ -50,10 +60,29 @@ impl DefinitionCache {
             },
         );
         self.read_tables(all);
+        refresh(&mut self.slo_alarms, all, DefinitionKind::Slo, |name, definition, _| {
+            let objective = Objective::from_stored(&definition.text).ok_or("the SLO is invalid")?;
+            let rules = BurnLevel::ALL.map(|level| {
+                Rule::compile(
+                    &level.rule_name(name),
+                    definition.revision,
+                    &objective.alarm_rule(level),
+                )
+            });
+            rules.into_iter().map(|rule| Ok(rule?.map(Arc::new))).collect()
+        });
+        let slo_alarms = self
+            .slo_alarms
+            .iter()
+            .flat_map(|(at, (_, rules))| rules.as_deref().into_iter().flatten().map(|rule| (at.0, rule.clone())));
+        let schemas = self.schemas.read(all);
         // `all.version` is unsuitable here, because it also changes with unrelated definitions.
         let revisions = self.rules.values().map(|known| known.0);
         let revisions = revisions.chain(self.tables.values().map(|known| known.0));
-        let revisions = revisions.chain(all.restore_revision());
+        let revisions = revisions
+            .chain(all.restore_revision())
+            .chain(self.slo_alarms.values().map(|known| known.0))
+            .chain(self.schemas.model_revisions());
         let version = revisions.fold(self.rules.len() as u64, |all, one| {
             xxhash_rust::xxh3::xxh3_64_with_seed(&one.to_be_bytes(), all)
         });
@@ -66,13 +95,16 @@ impl DefinitionCache {
             let of_tenant = tables.entry(at.0).or_default();
             of_tenant.extend(table.clone().map(|table| (at.2.clone(), table)));
         }
-        let mut rule_set = RuleSet::with_tables(version, rules, tables).with_restore(all.restore());
+        let mut rule_set = RuleSet::with_tables(version, rules, tables)
+            .with_schemas(schemas)
+            .with_slo_alarms(slo_alarms)
+            .with_restore(all.restore());
         rule_set.definitions_version = all.version;
         rule_set
     }
 }
 
-fn refresh<T>(
+pub(super) fn refresh<T>(
     read: &mut ParsedDefinitions<T>,
     all: &Definitions,
     kind: DefinitionKind,

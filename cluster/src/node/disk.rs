@@ -23,6 +23,7 @@ use crate::raft;
 use crate::storage::corruption::{self, CorruptionFinding, CorruptionMarker};
 use crate::storage::corruption_detection::{CorruptionDetectingLog, CorruptionDetectingState};
 use crate::storage::disk_space::HasSpace;
+use crate::storage::encryption::{self, DataKeyError, DataKeyStore, ValueCipher};
 use crate::storage::fault::DiskFaults;
 use crate::storage::identity::{DirIdentity, DirLock, ExpectedIdentity, IdentityError, IsFresh};
 use crate::storage::known_peers::KnownPeers;
@@ -49,6 +50,7 @@ pub struct Stores {
     pub guard: Arc<DiskGuard>,
     pub log: Arc<dyn LogStore>,
     pub state: Arc<dyn StateStore>,
+    pub data_keys: Arc<DataKeyStore>,
     pub ledger: Arc<FileLedger>,
     pub damage_handler: Arc<NodeCorruptionHandler>,
     /// Describes corruption that has been repaired.
@@ -84,6 +86,14 @@ fn disk_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Cluster
     move |source| ClusterStartError::Disk { what, source }
 }
 
+fn outdated_key_file(dir: &Path, source: std::io::Error) -> ClusterStartError {
+    DataKeyError::KeyFile {
+        file: dir.join(encryption::FILE),
+        source,
+    }
+    .into()
+}
+
 fn identity_error(error: IdentityError) -> DataDirError {
     match error {
         IdentityError::Disk { what, path, source } => DataDirError::Fatal(ClusterStartError::Disk {
@@ -108,6 +118,7 @@ fn is_ours(entry: &str) -> bool {
             | shard_watermarks::FILE
             | log_watermark::FILE
             | corruption::FILE
+            | encryption::FILE
     ) || entry.contains(".damaged-")
         || entry.ends_with(".scrub")
 }
@@ -118,6 +129,9 @@ fn open_error(dir: &Path, error: StorageOpenError) -> ClusterStartError {
             dir: dir.display().to_string(),
             reason,
         },
+        StorageOpenError::Disk { source, .. } if encryption::is_missing_key(&source) => {
+            outdated_key_file(dir.parent().unwrap_or(dir), source)
+        }
         StorageOpenError::Disk { source, .. } => ClusterStartError::Disk {
             what: format!("opening {}", dir.display()),
             source,
@@ -196,6 +210,8 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
         now: context.clock.now(),
     };
     let (mut identity, IsFresh(fresh)) = DirIdentity::open_or_create(dir, &expected).map_err(identity_error)?;
+    let data_keys =
+        DataKeyStore::load(dir, config.policy.get().keys, identity.is_encrypted).map_err(ClusterStartError::from)?;
     identity.count_start(dir).map_err(identity_error)?;
     let ledger = open_ledger(dir)?;
     let ledger = Arc::new(ledger);
@@ -209,14 +225,23 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
     ));
     let watched = guard.clone();
     let has_space: HasSpace = Arc::new(move || watched.can_write_log());
-    let log = open_log(context, (&has_space, &damage_handler), &identity, fresh)?;
+    let log = open_log(
+        context,
+        (&has_space, &damage_handler, &data_keys.cipher),
+        &identity,
+        fresh,
+    )?;
     let state = open_state(
         context,
-        (&cache, &has_space),
+        (&cache, &has_space, &data_keys.cipher),
         fresh,
         damage,
         (damage_handler.has_peers)(),
     )?;
+    data_keys
+        .start(config.encryption, fresh, context.clock.now())
+        .map_err(disk_error("failed to write the data keys"))?;
+    identity.is_encrypted = data_keys.status().keys > 0;
     identity.mark_initialised(dir).map_err(identity_error)?;
     Ok(Stores {
         node_uuid: identity.node_uuid,
@@ -232,6 +257,7 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
             store: state,
             on_corruption: damage_handler.on_state_corruption(),
         }),
+        data_keys: Arc::new(data_keys),
         ledger,
         damage_handler,
         repair_summary: damage.repair_summary(),
@@ -261,7 +287,7 @@ pub fn log_salt(node_uuid: u128) -> u32 {
 
 fn open_log(
     context: &OpenContext<'_>,
-    (has_space, damage_handler): (&HasSpace, &Arc<NodeCorruptionHandler>),
+    (has_space, damage_handler, cipher): (&HasSpace, &Arc<NodeCorruptionHandler>, &ValueCipher),
     identity: &DirIdentity,
     fresh: bool,
 ) -> Result<SegmentLog, DataDirError> {
@@ -270,6 +296,7 @@ fn open_log(
     let options = LogOptions {
         must_exist: !fresh,
         salt: log_salt(identity.node_uuid),
+        cipher: cipher.clone(),
         skip_fsync: config.unsafe_skip_log_fsync,
         skip_vote_fsync: config.unsafe_skip_vote_fsync,
         has_space: has_space.clone(),
@@ -284,9 +311,12 @@ fn open_log(
     };
     let log = context.machine.open_log(&dir, options, Box::new(failed));
     let log = log.map_err(|e| log_open_error(&dir, e))?;
-    match missing_log_data(&config.data_dir, config.shards, &log)
-        .map_err(disk_error("failed to check the log against its watermarks"))?
-    {
+    match missing_log_data(&config.data_dir, config.shards, &log).map_err(|error| {
+        match encryption::is_missing_key(&error) {
+            true => outdated_key_file(&config.data_dir, error),
+            false => disk_error("failed to check the log against its watermarks")(error),
+        }
+    })? {
         Some(reason) => Err(DataDirError::DataLost(reason)),
         None => Ok(log),
     }
@@ -304,6 +334,13 @@ pub fn missing_log_data(data_dir: &Path, shards: u16, log: &dyn LogStore) -> std
         return Ok(Some(reason));
     }
     for shard in ShardMap::new(shards).shards_and_catalog() {
+        // The last entry has the newest data key, which an outdated key file lacks.
+        let last = log
+            .last_index(shard)?
+            .and_then(|last| log.entries(shard, last..last + 1, usize::MAX).err());
+        if let Some(error) = last.filter(encryption::is_missing_key) {
+            return Err(error);
+        }
         if let Some(reason) = raft::log::missing_prefix(log, shard)? {
             return Ok(Some(reason));
         }
@@ -313,7 +350,7 @@ pub fn missing_log_data(data_dir: &Path, shards: u16, log: &dyn LogStore) -> std
 
 fn open_state(
     context: &OpenContext<'_>,
-    (cache, has_space): (&BlockCache, &HasSpace),
+    (cache, has_space, cipher): (&BlockCache, &HasSpace, &ValueCipher),
     fresh: bool,
     damage: &mut CorruptionMarker,
     has_peers: bool,
@@ -324,6 +361,7 @@ fn open_state(
         must_exist,
         has_space: has_space.clone(),
         faults: context.faults.clone(),
+        cipher: cipher.clone(),
         ..StateOptions::new(cache.clone())
     };
     let found = match damage.state.clone() {
@@ -382,6 +420,7 @@ fn quarantine_stores(context: &OpenContext<'_>) -> Stores {
         guard: Arc::new(DiskGuard::read_only(context.config.data_dir.clone())),
         log: Arc::new(MemoryLog::new()),
         state: Arc::new(MemoryState::new()),
+        data_keys: Arc::default(),
         ledger: Arc::new(FileLedger::in_memory()),
         damage_handler: damage_handler(context, || true),
         repair_summary: None,

@@ -25,6 +25,7 @@ pub mod rebuild;
 mod replica_removal;
 pub mod replicas;
 pub mod running;
+mod schema_cache;
 pub mod scrub;
 mod slow_links;
 mod stagger;

@@ -31,7 +31,7 @@ impl PolicyInstaller {
         let (mut definitions, mut state) = (self.definitions.clone(), self.freshness.state_changes());
         let mut level = self.level.clone();
         loop {
-            self.parse_large_tables().await?;
+            self.parse_large_definitions().await?;
             self.install();
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
@@ -46,17 +46,17 @@ impl PolicyInstaller {
     }
 
     /// Parses on a blocking thread, because this one also runs Raft and heartbeats.
-    async fn parse_large_tables(&self) -> Result<(), TaskError> {
+    async fn parse_large_definitions(&self) -> Result<(), TaskError> {
         let definitions = self.definitions.borrow().clone();
         let mut library = {
             let library = self.library.lock().unwrap_or_else(PoisonError::into_inner);
-            if !library.lacks_large_table(&definitions) {
+            if !library.is_slow_to_read(&definitions) {
                 return Ok(());
             }
             library.clone()
         };
         let parsed = tokio::task::spawn_blocking(move || {
-            library.read_tables(&definitions);
+            library.prepare(&definitions);
             library
         });
         let parsed = parsed.await?;
@@ -107,6 +107,7 @@ impl PolicyInstaller {
         (rule_set.is_behind, rule_set.disabled) = (is_behind, disabled);
         for tenant in tenants.all() {
             rule_set.set_tenant_changed(tenant.id, tenant.updated);
+            rule_set.set_tenant_name(tenant.id, &tenant.name);
             active_jobs.tenant_changed.insert(tenant.id, tenant.updated);
         }
 

@@ -129,6 +129,7 @@ pub fn open_data_dir(env: &StartupEnv, rng: &mut StdRng) -> Result<OpenedDataDir
 /// Creates the router, the handler of incoming requests, and the client that holds both.
 pub fn rpc_client(
     config: &ClusterConfig,
+    boot: u64,
     disk: &Stores,
     quarantine: Option<String>,
     images: Arc<ImageStore>,
@@ -148,8 +149,12 @@ pub fn rpc_client(
         scrubbing: Arc::default(),
         flush_requested: Arc::default(),
         purges: Default::default(),
+        security: crate::requests::security::NodeSecurity {
+            data_keys: disk.data_keys.clone(),
+            ..Default::default()
+        },
         snapshot_permits: Arc::new(tokio::sync::Semaphore::new(SNAPSHOT_SENDS_MAX)),
-        meters: Arc::new(Meters::new(tokio::time::Instant::now().into_std())),
+        meters: Arc::new(Meters::new(tokio::time::Instant::now().into_std(), boot)),
         images,
         scans,
         scan_lock: tokio::sync::Mutex::default(),
@@ -431,6 +436,7 @@ fn shard_env(
     let (notes, life, roles) = (peers.clone(), peers.clone(), peers.router.clone());
     let (transport, service) = (transport.clone(), peers.service.clone());
     Arc::new(ShardEnv {
+        meters: service.meters.clone(),
         config: config.clone(),
         clock: clock.clone(),
         downlink: Arc::new(move |note| notes.deliver(note, &transport)),

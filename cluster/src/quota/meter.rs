@@ -3,13 +3,14 @@
 //! Called for every device message from all threads. For a tenant without a quota, the check is a single atomic read.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use actors::id::TenantId;
 
 use super::{QuotaKind, TenantUsage};
+use crate::slo::SliCounters;
 
 /// Allowed burst, as time at the permitted rate.
 const BURST: Duration = Duration::from_millis(500);
@@ -30,6 +31,7 @@ pub fn billable_messages(bytes: usize) -> u64 {
 
 #[derive(Debug)]
 pub struct Meter {
+    pub slis: SliCounters,
     start: Instant,
     connections: AtomicU64,
     /// Total since the process started.
@@ -49,6 +51,7 @@ impl Meter {
     pub fn new(start: Instant) -> Self {
         Self {
             start,
+            slis: SliCounters::default(),
             connections: AtomicU64::new(0),
             messages: AtomicU64::new(0),
             refused: Default::default(),
@@ -185,13 +188,19 @@ impl Drop for ConnectionSlot {
 /// The meters of one node.
 #[derive(Debug)]
 pub struct Meters {
+    /// Identifies this process, whose counts began at zero.
+    pub boot: u64,
+    /// The shards that this node leads while its disk or memory is full. Updated only while SLOs exist.
+    pub blocked_shards: AtomicU16,
     start: Instant,
     by_tenant: RwLock<BTreeMap<TenantId, Arc<Meter>>>,
 }
 
 impl Meters {
-    pub fn new(start: Instant) -> Self {
+    pub fn new(start: Instant, boot: u64) -> Self {
         Self {
+            boot,
+            blocked_shards: AtomicU16::new(0),
             start,
             by_tenant: RwLock::default(),
         }
@@ -211,6 +220,18 @@ impl Meters {
             Arc::new(meter)
         };
         known.entry(tenant).or_insert_with(new).clone()
+    }
+
+    pub fn uptime(&self) -> Duration {
+        tokio::time::Instant::from_std(self.start).elapsed()
+    }
+
+    pub fn existing(&self, tenant: TenantId) -> Option<Arc<Meter>> {
+        self.by_tenant
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&tenant)
+            .cloned()
     }
 
     pub fn all(&self) -> Vec<(TenantId, Arc<Meter>)> {

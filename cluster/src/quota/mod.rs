@@ -32,7 +32,20 @@ pub struct TenantUsage {
     pub messages_per_sec: f64,
 }
 
+/// The share of a quota from which it is reported as nearly reached.
+const QUOTA_WARNING_PERCENT: f64 = 80.0;
+
 impl TenantUsage {
+    pub fn quota_warnings(&self, tenant: &crate::catalog::TenantRecord) -> Vec<String> {
+        let warning = |kind: QuotaKind| {
+            let (used, limit) = (kind.used(self), kind.limit(&tenant.quota)?);
+            let (percent, name, kind) = (used * 100.0 / limit as f64, &tenant.name, kind.name());
+            (percent >= QUOTA_WARNING_PERCENT)
+                .then(|| format!("tenant {name} uses {percent:.0} % of its quota for {kind}: {used:.0} of {limit}"))
+        };
+        QuotaKind::ALL.into_iter().filter_map(warning).collect()
+    }
+
     fn add(&mut self, other: &Self) {
         self.devices += other.devices;
         self.connections += other.connections;

@@ -105,7 +105,7 @@ impl NodeRequest for ScanTelemetry {
 }
 
 /// Runs `rows` on the feed thread, once all acknowledged writes are applied.
-async fn read_current<T: Send + 'static>(
+pub(crate) async fn read_current<T: Send + 'static>(
     service: &RequestService,
     shard: ShardId,
     rows: impl FnOnce(&GroupShared) -> std::io::Result<T> + Send + 'static,

@@ -108,8 +108,14 @@ pub(super) async fn scan_shard<T: Send + 'static>(
     // busy machine.
     let shared = handle.group.shared.clone();
     let (space, view) = read(|| shared.pinned())?;
+    let now = service.admin.get().map(|admin| admin.clock.now());
     service
-        .scan(move || rows(reads::search_context(&shared, space, &*view)?))
+        .scan(move || {
+            rows(SearchContext {
+                now,
+                ..reads::search_context(&shared, space, &*view)?
+            })
+        })
         .await
 }
 
@@ -250,5 +256,50 @@ impl NodeRequest for TakeDeviceMessages {
             Ok(MessagesTaken { messages, more, ended })
         });
         rows.await
+    }
+}
+
+/// Lists the modules of a device, which need not exist. Requires [`actors::level::Level::SECURITY`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListModules(pub DeviceKey);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ModuleList {
+    pub registered: Vec<actors::device::DeviceView>,
+    /// The archive and backups may still have their data.
+    pub deleted: Vec<actors::id::DeviceId>,
+}
+
+impl ModuleList {
+    pub fn into_ids(self) -> impl Iterator<Item = actors::id::DeviceId> {
+        self.registered.into_iter().map(|it| it.id).chain(self.deleted)
+    }
+}
+
+impl NodeRequest for ListModules {
+    type Response = ModuleList;
+
+    /// Reads few rows, and so does not wait for the scan thread.
+    async fn handle(self, service: &RequestService) -> Result<ModuleList, CallError> {
+        let handle = service.shard_handle(service.router.shard_of(&self.0))?;
+        barrier(&handle).await?;
+        read(|| {
+            let (space, view) = handle.group.shared.pinned()?;
+            let (range, mut modules) = (
+                space.devices_of(self.0.tenant, None, &self.0.device.module_prefix()),
+                ModuleList::default(),
+            );
+            view.scan(&range.from, &range.to, &mut |key, row| {
+                let module = crate::storage::keys::parse_device(key).zip(crate::shard::rows::decode_core(row).ok());
+                if let Some((key, (state, _))) = module {
+                    match actors::device::device_view(&key.device, &state) {
+                        Some(view) => modules.registered.push(view),
+                        None => modules.deleted.push(key.device),
+                    }
+                }
+                true
+            })?;
+            Ok(modules)
+        })
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use actors::device::{CredentialsKind, DeviceState, TwinSection};
+use actors::device::{DeviceState, TwinSection};
 use actors::edge::{EdgeState, FormerEdge, TwinConflict};
 use actors::expr::DeviceFilters;
 use actors::id::{DeviceId, DeviceKey, ImageId, ShardId};
@@ -118,7 +118,7 @@ pub struct EdgeScope {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScopedDevice {
     pub entry: ScopeEntry,
-    pub credentials: CredentialsKind,
+    pub has_keys: bool,
     pub conflicts: Vec<TwinConflict>,
     pub images: Vec<ImageId>,
 }
@@ -180,7 +180,7 @@ impl ScanEdgeScope {
             scope.rules.add_device(id, &state, rules);
             scope.devices.push(ScopedDevice {
                 entry,
-                credentials: CredentialsKind::of(registration.credentials.as_deref()),
+                has_keys: registration.credentials.as_ref().is_some_and(|it| it.keys().is_some()),
                 images: images_in_desired(&state).collect(),
                 conflicts: state.edge.map(|edge| edge.conflicts).unwrap_or_default(),
             });

@@ -24,11 +24,13 @@ pub mod protocol;
 pub mod rebuilds;
 pub mod replicas;
 pub mod scrubbing;
+pub mod security;
 mod service;
 pub mod stamps;
 #[cfg(test)]
 mod tests;
 pub mod unevaluated;
+pub mod usage;
 
 use std::future::Future;
 

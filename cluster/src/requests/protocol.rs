@@ -3,6 +3,7 @@
 //! Nodes of two versions communicate during a rolling upgrade, so variants are only appended, never reordered.
 //! `protocol.txt` records the bytes that other versions send.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use actors::id::{ImageId, NodeId};
@@ -26,6 +27,7 @@ use super::devices::{
     CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
     ReadTelemetry, TakeDeviceMessages,
 };
+use super::devices::{ListModules, ModuleList};
 use super::edges::{
     EdgeLinkList, EdgeMethodResult, EdgeScope, FormerDevices, InvokeThroughEdge, ListEdgeLinks, ListFormerDevices,
     ScanEdgeScope,
@@ -44,14 +46,18 @@ use super::node::{
 use super::replicas::{
     AckedEntry, ApplyMembershipStep, GetDigest, ListAckedEntries, ListMemberships, MarkDigest, SendState,
 };
+use super::security::{GetSecurityReport, NodeSecurityReport};
 use super::stamps::{StampCall, StampReply};
 use super::unevaluated::CountUnevaluated;
+use super::usage::{
+    DeviceUsagePage, NodeSliSample, ReadDeviceUsage, ReadSloStatus, ReadUsage, RecordUsage, SampleSlis, ScanDeviceUsage,
+};
 use super::{NodeRequest, RequestService};
 use crate::admin::{AdminRejection, AnyAdminResponse};
 use crate::api::{
     AlarmPage, DeviceCount, DevicePage, FeedPage, FeedbackPage, FoundPage, GroupAggregates, JobExecutionPage,
     ListenerAddresses, LivePage, MessagePage, MessagesTaken, NotificationPage, ReceiptState, ReplicaStateDigest,
-    RuleNodeStats, ScrubReport, TelemetryPage,
+    RuleNodeStats, ScrubReport, TelemetryPage, UsageReport,
 };
 use crate::api::{DeadLetterCounts, DeadLetterPage, FeedExtent, ManifestPage, TelemetryScanPage};
 use crate::api::{ErasureRecord, ErasureSearchPage, PurgeStatus};
@@ -63,6 +69,7 @@ use crate::one_of::one_of;
 use crate::quota::NodeUsage;
 use crate::raft::membership::GroupMembership;
 use crate::router::protocol::WireFormat;
+use crate::slo::{history::SloKey, SloStatus};
 use crate::transport::TrafficClass;
 
 macro_rules! requests {
@@ -158,6 +165,14 @@ requests! {
     InvokeThroughEdge,
     ScanEdgeScope,
     ListFormerDevices,
+    GetSecurityReport,
+    ListModules,
+    RecordUsage,
+    ReadUsage,
+    ScanDeviceUsage,
+    SampleSlis,
+    ReadSloStatus,
+    ReadDeviceUsage,
 }
 
 one_of! {
@@ -216,6 +231,13 @@ one_of! {
         EdgeMethod(EdgeMethodResult),
         EdgeScope(EdgeScope),
         FormerDevices(FormerDevices),
+        Security(NodeSecurityReport),
+        ModuleList(ModuleList),
+        MeteredUsage(UsageReport),
+        DeviceUsage(DeviceUsagePage),
+        Slis(NodeSliSample),
+        UsageByDevice(BTreeMap<actors::id::DeviceId, actors::usage::DeviceUsage>),
+        SloStatuses(BTreeMap<SloKey, SloStatus>),
     }
 }
 

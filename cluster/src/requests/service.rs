@@ -55,6 +55,7 @@ pub struct RequestService {
     /// Limits concurrent snapshot transfers to replicas that lost their state.
     pub snapshot_permits: Arc<Semaphore>,
     pub admin: OnceLock<CatalogAdmin>,
+    pub security: super::security::NodeSecurity,
     pub meters: Arc<Meters>,
     pub images: Arc<ImageStore>,
     /// Runs scans, one at a time.

@@ -4,13 +4,17 @@
 mod archive;
 pub mod backup;
 pub mod edge;
+mod encryption;
 mod erasure;
 pub(crate) mod feed;
 pub(crate) mod images;
 pub mod jobs;
 pub mod restore;
 mod rules;
+mod slo;
 pub mod stamps;
+mod supervisor;
+mod usage;
 
 use crate::handle::Cluster;
 
@@ -22,4 +26,14 @@ pub fn start(cluster: &Cluster) {
     jobs::start(cluster, arbiter);
     rules::start(cluster, arbiter);
     erasure::start(cluster, arbiter);
+    encryption::start(cluster, arbiter);
+    let cluster = cluster.clone();
+    arbiter.spawn(async move {
+        let mut stop = cluster.running.stop.subscribe();
+        tokio::select! {
+            _ = stop.wait_for(|stopped| *stopped) => {}
+            () = supervisor::supervise("the usage recorder", || usage::run(cluster.clone())) => {}
+            () = supervisor::supervise("the SLO evaluator", || slo::run(cluster.clone())) => {}
+        }
+    });
 }

@@ -1,5 +1,6 @@
 //! The shard state machine: applies log entries to devices, deterministically on every replica.
 
+use super::metering::{self, ShardMetering};
 use super::outbox::OutboxWriter;
 use super::replication::log::TenantLogs;
 use super::replication::ReplicationRecord;
@@ -67,6 +68,7 @@ pub struct ShardApply {
     chains: AuditChains,
     census: TenantDeviceCounts,
     tallies: Tallies,
+    metering: ShardMetering,
     floors: VersionFloors,
     /// See [`GroupApplication::tombstones_written`].
     tombstones_written: u64,
@@ -96,6 +98,7 @@ impl ShardApply {
             tallies: Tallies::read(&*shared.store, shared.space())?,
             floors: VersionFloors::read(&*shared.store, shared.space())?,
             tombstones_written: 0,
+            metering: ShardMetering::read(&*shared.store, shared.space())?,
             feeds: FeedWriter::read(&*shared.store, shared.space())?,
             groups: ConsumerGroupStore::read(&*shared.store, shared.space())?,
             renumbering: Renumbering::read(&*shared.store, shared.space())?,
@@ -140,17 +143,28 @@ impl ShardApply {
         let (store, space) = (&*self.store, rows.space);
         let (census, tallies, feeds) = (&mut self.census, &mut self.tallies, &mut self.feeds);
         let index = &self.index;
+        // Both stamps of a replicated tenant must count the same items, whenever each enabled metering.
+        let is_metered = self.metering.is_enabled || self.logs.get(item.key.tenant).is_some();
+        let ledger = is_metered
+            .then(|| self.metering.ledger(item.key.tenant, store, space))
+            .transpose()?;
         let (floors, tombstones_written) = (&mut self.floors, &mut self.tombstones_written);
         let outcome = self.cache.with(
             &item.key,
-            || rows::load(store, space, &item.key),
+            || rows::load_with_usage(store, space, &item.key),
             |cached| {
                 let before = cached.state.registration.is_some();
                 let fingerprints = is_more_than_telemetry(item).then(|| Fingerprint::of_state(&cached.state));
                 let purged = matches!(item.events[..], [Event::TombstonePurged])
                     .then(|| VersionFloor::from_state(&cached.state));
+                let telemetry = cached.state.telemetry.clone();
                 let outcome = change(cached, (at, position), item, (tallies, feeds, rows));
-                census.count(item.key.tenant, before, cached.state.registration.is_some());
+                if let Some(ledger) = ledger.filter(|_| outcome == ItemOutcome::Applied) {
+                    metering::count(item, (telemetry, &cached.state), &mut cached.usage, ledger, rows);
+                }
+                if before != cached.state.registration.is_some() && item.key.device.is_device() {
+                    census.count(item.key.tenant, before, !before);
+                }
                 if let Some(floor) = purged.filter(|_| outcome == ItemOutcome::Applied) {
                     floors.raise(item.key.tenant, &floor);
                 }
@@ -195,6 +209,31 @@ impl ShardApply {
                     self.logs.record(group.tenant, || {
                         ReplicationRecord::Feed(FeedChange::DeleteGroup { group })
                     });
+                }
+                true
+            }
+            FeedChange::EnableMetering(at) => {
+                let existing = self
+                    .census
+                    .counts()
+                    .keys()
+                    .copied()
+                    .filter(|tenant| self.logs.get(*tenant).is_none());
+                self.metering.enable(at, existing, &*self.store, rows)?;
+                true
+            }
+            FeedChange::Usage { tenant, at, event } => {
+                self.metering
+                    .ledger(tenant, &*self.store, rows.space)?
+                    .record(at, event, rows);
+                true
+            }
+            FeedChange::Slo { tenant, updates } => {
+                for (name, update) in updates {
+                    update
+                        .row_changes(rows.space, &(tenant, name))
+                        .into_iter()
+                        .for_each(|op| rows.apply(op));
                 }
                 true
             }
@@ -245,7 +284,7 @@ impl ShardApply {
             let (store, space) = (&*self.store, rows.space);
             let is_registered = self.cache.with(
                 &key,
-                || rows::load(store, space, &key),
+                || rows::load_with_usage(store, space, &key),
                 |cached| (cached.state.registration.is_some(), false),
             )?;
             // Group alarms belong to pseudo-devices, which are never registered.
@@ -278,6 +317,7 @@ fn affects_rule_state(event: &Event) -> bool {
     matches!(
         event,
         Event::RuleStateChanged(_)
+            | Event::DetectorsUpdated(_)
             | Event::AlarmChanged(_)
             | Event::NotificationsSettled(_)
             | Event::DeviceDeleted
@@ -290,7 +330,7 @@ fn is_more_than_telemetry(item: &ShardBatchItem) -> bool {
     !item.events.iter().all(|event| {
         matches!(
             event,
-            Event::TelemetryRecorded(_) | Event::RuleStateChanged(_) | Event::Edge(_)
+            Event::TelemetryRecorded(_) | Event::RuleStateChanged(_) | Event::DetectorsUpdated(_) | Event::Edge(_)
         )
     })
 }
@@ -527,6 +567,7 @@ impl GroupApplication for ShardApply {
         self.cache.drain(rows);
         self.chains.drain(rows);
         self.census.drain(rows);
+        self.metering.drain(rows);
         self.tallies.drain(rows);
         self.floors.drain(rows);
         self.feeds.drain(rows);
@@ -640,6 +681,10 @@ impl GroupApplication for ShardApply {
         Ok(self.renumbering.is_some())
     }
 
+    fn is_metered(&self) -> bool {
+        self.metering.is_enabled
+    }
+
     fn has_feeds(&self) -> bool {
         self.feeds.is_enabled()
     }
@@ -682,6 +727,7 @@ impl GroupApplication for ShardApply {
         self.manifests = ManifestStore::default();
         let shard = self.shard;
         self.census = TenantDeviceCounts::read(&*self.store, KeySpace { shard, generation })?;
+        self.metering = ShardMetering::read(&*self.store, KeySpace { shard, generation })?;
         self.tallies = Tallies::read(&*self.store, KeySpace { shard, generation })?;
         self.floors = VersionFloors::read(&*self.store, KeySpace { shard, generation })?;
         self.feeds = FeedWriter::read(&*self.store, KeySpace { shard, generation })?;

@@ -12,6 +12,7 @@ use super::batch::ShardBatchItem;
 
 /// The variant index of [`Event::TelemetryRecorded`].
 const TELEMETRY_RECORDED: u32 = 9;
+const DETECTORS_UPDATED: u32 = 40;
 
 pub struct BatchReader<'a> {
     rest: &'a [u8],
@@ -46,7 +47,8 @@ impl<'a> BatchReader<'a> {
     }
 }
 
-/// Decodes in place if both the old and the new item are a single telemetry message. On `None`, `item` may be partially
+/// Decodes in place if both the old and the new item are a telemetry message, followed by the same number of
+/// detector updates. On `None`, `item` may be partially
 /// overwritten.
 fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> Option<()> {
     let ShardBatchItem {
@@ -55,16 +57,16 @@ fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> O
         at,
         events,
     } = item;
-    let [Event::TelemetryRecorded(recorded)] = &mut events[..] else {
+    let [Event::TelemetryRecorded(recorded), updates @ ..] = &mut events[..] else {
         return None;
     };
     let (tenant, device) = (TenantId(fields.number()?), fields.text()?);
     (*prev_version, *at) = (fields.number()?, Timestamp(fields.number()?));
-    if (fields.number()?, fields.number()?) != (1usize, TELEMETRY_RECORDED) {
+    if (fields.number::<usize>()?, fields.number()?) != (1 + updates.len(), TELEMETRY_RECORDED) {
         return None;
     }
     if (key.tenant, key.device.as_str()) != (tenant, device) {
-        *key = DeviceKey::new(tenant, DeviceId::parse(device).ok()?);
+        *key = DeviceKey::new(tenant, DeviceId::parse_stored(device).ok()?);
     }
     let TelemetryRecorded {
         seq,
@@ -78,7 +80,22 @@ fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> O
     (*seq, *ordinal, *will) = (fields.number()?, fields.number()?, fields.flag()?);
     *packet = fields.optional(|fields| Some((fields.number()?, fields.number()?)))?;
     (*message_ids_max, *packet_ids_max) = (fields.number()?, fields.number()?);
-    read_telemetry(telemetry, fields)
+    read_telemetry(telemetry, fields)?;
+    updates
+        .iter_mut()
+        .try_for_each(|update| read_detector_update(update, fields))
+}
+
+fn read_detector_update(event: &mut Event, fields: &mut FieldReader<'_>) -> Option<()> {
+    let (Event::DetectorsUpdated(input), DETECTORS_UPDATED) = (event, fields.number()?) else {
+        return None;
+    };
+    fields.text()?.clone_into(&mut input.rule);
+    (input.settings.inputs, input.settings.history) = (fields.number()?, fields.number()?);
+    for value in &mut input.values {
+        *value = fields.optional(|fields| Some(f64::from_le_bytes(*fields.0.split_off(..8)?.first_chunk()?)))?;
+    }
+    Some(())
 }
 
 fn read_telemetry(telemetry: &mut TelemetryMessage, fields: &mut FieldReader<'_>) -> Option<()> {
@@ -176,7 +193,34 @@ mod tests {
 
     fn any_item() -> impl Strategy<Value = ShardBatchItem> {
         let event = prop_oneof![message(), Just(Event::DeviceDeleted)];
-        item(prop_oneof![3 => vec(message(), 1), 1 => vec(event, 0..3)])
+        let detected = (message(), "[ab]", any::<Option<i32>>())
+            .prop_map(|(message, rule, value)| vec![message, detector_update(rule, value.map(f64::from))]);
+        item(prop_oneof![3 => vec(message(), 1), 2 => detected, 1 => vec(event, 0..3)])
+    }
+
+    fn detector_update(rule: String, value: Option<f64>) -> Event {
+        let settings = actors::rules::DetectorSettings {
+            inputs: u32::MAX,
+            history: 8_000,
+        };
+        Event::DetectorsUpdated(Box::new(actors::rules::DetectorInput {
+            rule,
+            settings,
+            values: [value, None, Some(1.5), None],
+        }))
+    }
+
+    #[test]
+    fn detector_updates_are_decoded_in_place() {
+        let (mut old, new) = (
+            detector_update("a".into(), None),
+            detector_update("b".into(), Some(2.0)),
+        );
+        assert_eq!(
+            read_detector_update(&mut old, &mut FieldReader(&codec::encode(&new))),
+            Some(())
+        );
+        assert_eq!(old, new);
     }
 
     proptest! {

@@ -7,6 +7,7 @@ use std::io;
 use actors::device::{DeviceState, TwinSection};
 use actors::id::DeviceKey;
 use actors::rules::DeviceRuleState;
+use actors::usage::DeviceUsage;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::packs::OpenPack;
@@ -28,6 +29,7 @@ pub struct CacheLimits {
 #[derive(Default)]
 pub struct CachedDeviceState {
     pub state: DeviceState,
+    pub usage: DeviceUsage,
     pub pack: OpenPack,
     /// The rule state has changed since its row was written.
     pub is_rule_state_dirty: bool,
@@ -39,7 +41,7 @@ pub struct CachedDeviceState {
     size: StateSize,
 }
 
-/// Estimated size of a state in bytes. Uses `u32` so that [`CachedDeviceState`] fits an allocation of 320 bytes.
+/// Estimated size of a state in bytes. Uses `u32` so that [`CachedDeviceState`] fits an allocation of 384 bytes.
 #[derive(Clone, Copy, Default)]
 struct StateSize {
     /// Size of the core row, which is rewritten on every change.
@@ -64,9 +66,10 @@ impl StateSize {
 }
 
 impl CachedDeviceState {
-    fn new(state: DeviceState) -> Self {
+    fn new((state, usage): (DeviceState, DeviceUsage)) -> Self {
         let mut cached = Self {
             state,
+            usage,
             ..Self::default()
         };
         cached.measure();
@@ -156,7 +159,7 @@ impl StateCache {
     pub fn with<T>(
         &mut self,
         key: &DeviceKey,
-        load: impl FnOnce() -> io::Result<DeviceState>,
+        load: impl FnOnce() -> io::Result<(DeviceState, DeviceUsage)>,
         change: impl FnOnce(&mut CachedDeviceState) -> (T, bool),
     ) -> io::Result<T> {
         let cached = match self.young.get_mut(key) {
@@ -201,7 +204,10 @@ impl StateCache {
                 // Purged.
                 rows.delete(rows.space.device(&key));
             } else {
-                rows.put(rows.space.device(&key), rows::encode_core(&mut cached.state));
+                rows.put(
+                    rows.space.device(&key),
+                    rows::encode_core(&mut cached.state, &cached.usage),
+                );
             }
             cached.pack.close(&key, rows);
             if std::mem::take(&mut cached.is_rule_state_dirty) {
@@ -287,7 +293,7 @@ mod tests {
         for grows in [false, true] {
             let mut cache = StateCache::new(LIMITS);
             for number in 0..500 {
-                let load = || Ok(with_document(if grows { 0 } else { 30_000 }));
+                let load = || Ok((with_document(if grows { 0 } else { 30_000 }), DeviceUsage::default()));
                 let change = |cached: &mut CachedDeviceState| {
                     cached.state = with_document(30_000);
                     cached.measure();
@@ -344,7 +350,7 @@ mod tests {
             devices: 1_000,
             bytes: 1_000_000,
         });
-        let load = || Ok(fleet.states[&lamp].clone());
+        let load = || Ok((fleet.states[&lamp].clone(), DeviceUsage::default()));
         cache.with(&lamp, load, |_| ((), true)).unwrap();
         assert!(cache.buffered_bytes() > 60_000);
         drain(&mut cache);

@@ -21,6 +21,7 @@ use super::batch::BatchBuilder;
 use super::fence::CatalogFence;
 use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot};
 use super::reads;
+use crate::quota::Meters;
 use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
 
 /// Maximum number of proposals in flight per shard. The catalog fence relies on this being one.
@@ -91,6 +92,7 @@ pub struct ShardJournal {
     group: RaftGroup,
     downlink: Rc<dyn Fn(Downlink)>,
     fence: OnceCell<Rc<CatalogFence>>,
+    meters: OnceCell<Arc<Meters>>,
     waiting: RefCell<VecDeque<JournalBatch>>,
     in_flight: RefCell<VecDeque<InFlightProposal>>,
     tickets: Cell<u64>,
@@ -115,6 +117,9 @@ impl EventJournal for ShardJournal {
         if self.failed.get() {
             item.reply.send(Err(self.not_leader(None)));
             return ticket;
+        }
+        if let Some(meters) = self.meters.get() {
+            super::messages::count_deliveries(&item, &self.group.shared, meters);
         }
         let mut waiting = self.waiting.borrow_mut();
         // If a batch is waiting, the task has already been woken and has requested a permit.
@@ -151,6 +156,7 @@ impl ShardJournal {
             group,
             downlink,
             fence: OnceCell::new(),
+            meters: OnceCell::new(),
             waiting: RefCell::default(),
             in_flight: RefCell::default(),
             tickets: Cell::new(0),
@@ -539,5 +545,9 @@ impl ShardJournal {
             shard: self.group.shard,
             leader,
         }
+    }
+
+    pub fn set_meters(&self, meters: Arc<Meters>) {
+        let _ = self.meters.set(meters);
     }
 }

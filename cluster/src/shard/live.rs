@@ -107,7 +107,9 @@ fn items_of(group: &RaftGroup, entry: &PlainLogEntry, interest: &WatchFilter) ->
     let mismatched = group.shared.mismatched_at(entry.index);
     let items = (0u32..).zip(batch::items(payload).flatten());
     items
-        .filter(|(position, item)| interest.matches(&item.key) && !mismatched.contains(position))
+        .filter(|(position, item)| {
+            interest.matches(&item.key) && !item.key.device.is_enrollment() && !mismatched.contains(position)
+        })
         .map(|(position, item)| LiveItem {
             position,
             key: item.key,

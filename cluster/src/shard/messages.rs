@@ -9,6 +9,7 @@ use actors::device::{
     MessagesView, QueuedMessage, TakenMessage,
 };
 use actors::id::DeviceKey;
+use actors::ports::Submission;
 use actors::time::Timestamp;
 use actors::wire::codec;
 use actors::wire::receipt::Receipt;
@@ -16,7 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{invalid, RowSource};
 use crate::api::{FeedbackPage, FeedbackRow, MessagePage, MessageQuery, MessageRow, MessageSelection, MessageState};
+use crate::quota::Meters;
 use crate::raft::machine::{GroupShared, RaftPosition, RowWriter};
+use crate::slo::SloIndicator;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 
 /// Maximum content bytes per page. A page holds at least one message.
@@ -165,6 +168,37 @@ pub fn count(events: &[Event]) {
             _ => continue,
         };
         metrics::counter!("holdfast_messages_total", "event" => label).increment(1);
+    }
+}
+
+/// Counts the messages that end in `item` for delivery SLOs. A message that the device rejects was delivered.
+pub fn count_deliveries(item: &Submission, shared: &GroupShared, meters: &Meters) {
+    let mut queue = None;
+    for event in &item.events {
+        let Event::MessageEnded { number, outcome, .. } = event else {
+            continue;
+        };
+        let Some(meter) = meters
+            .existing(item.key.tenant)
+            .filter(|meter| meter.slis.is_counting(SloIndicator::Delivery))
+        else {
+            return;
+        };
+        let latency = match outcome {
+            DeliveryOutcome::Purged => continue,
+            DeliveryOutcome::Expired | DeliveryOutcome::MaxDeliveries => None,
+            DeliveryOutcome::Completed | DeliveryOutcome::Rejected => {
+                // The message was applied before it was sent.
+                let state = queue.get_or_insert_with(|| super::rows::applied(shared, &item.key).unwrap_or_default());
+                let Some(message) = state.messages().queue.iter().find(|message| message.number == *number) else {
+                    continue;
+                };
+                Some(std::time::Duration::from_millis(
+                    item.at.0.saturating_sub(message.enqueued_at.0),
+                ))
+            }
+        };
+        meter.slis.record(SloIndicator::Delivery, latency, 1);
     }
 }
 

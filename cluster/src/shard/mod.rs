@@ -14,6 +14,7 @@ pub mod job_executions;
 pub mod journal;
 pub mod live;
 pub mod messages;
+pub mod metering;
 mod outages;
 pub mod outbox;
 pub mod packs;

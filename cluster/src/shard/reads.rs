@@ -96,8 +96,30 @@ fn first_since(
 /// # Errors
 /// As [`telemetry`].
 pub fn devices(shared: &GroupShared, query: &DeviceQuery, work_max: usize) -> io::Result<DevicePage> {
+    devices_at(shared, query, work_max, None)
+}
+
+/// Like [`devices`], for a filter that may depend on the time.
+///
+/// # Errors
+/// As [`telemetry`].
+pub fn devices_at(
+    shared: &GroupShared,
+    query: &DeviceQuery,
+    work_max: usize,
+    now: Option<actors::time::Timestamp>,
+) -> io::Result<DevicePage> {
     let (space, view) = shared.pinned()?;
-    find(search_context(shared, space, &*view)?, query, None, work_max).map(DevicePage::from)
+    find(
+        SearchContext {
+            now,
+            ..search_context(shared, space, &*view)?
+        },
+        query,
+        None,
+        work_max,
+    )
+    .map(DevicePage::from)
 }
 
 /// Builds the search context for a view of the replica.
@@ -113,6 +135,7 @@ pub fn search_context<'a>(
         space,
         view,
         index: &shared.index,
+        now: None,
         as_of: applied_in(view, space)?,
     })
 }

@@ -79,7 +79,7 @@ impl Renumbering {
         })?;
         let next = (devices.len() > DEVICES_MAX).then(|| devices.pop()).flatten();
         for key in &devices {
-            let load = || rows::load(store, space, key);
+            let load = || rows::load_with_usage(store, space, key);
             cache.with(key, load, |cached| {
                 (renumber(&*view, key, &mut cached.state, (now, restores), rows), true)
             })??;

@@ -6,27 +6,42 @@ use std::io;
 use actors::device::{DeviceDeadlines, DeviceState, TwinSection};
 use actors::id::{DeviceKey, GatewayId};
 use actors::time::Timestamp;
+use actors::usage::DeviceUsage;
 use actors::wire::codec;
 
 use super::messages;
-use crate::raft::machine::RowWriter;
+use crate::raft::machine::{GroupShared, RowWriter};
 use crate::storage::keys::{DueKind, DueRow, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Approximate row size of a device with a session, excluding its windows.
-const PLAIN_CORE_BYTES: usize = 160;
+const PLAIN_CORE_BYTES: usize = 192;
 
-/// Encodes the core row: the state without the twin documents and the message queue, which have their own rows.
-pub fn encode_core(state: &mut DeviceState) -> Vec<u8> {
+/// Encodes the core row: the state without the twin documents and the message queue, which have their own rows. The
+/// usage follows the state, unless it is empty, as it is below [`actors::level::Level::METERING`].
+pub fn encode_core(state: &mut DeviceState, usage: &DeviceUsage) -> Vec<u8> {
     let documents = state.twin.take_documents();
     let queue = state.messages.as_deref_mut().map(std::mem::take);
     let mut bytes = Vec::with_capacity(PLAIN_CORE_BYTES + state.windows.heap_bytes());
     codec::encode_into(&mut bytes, state);
+    if *usage != DeviceUsage::default() {
+        codec::encode_into(&mut bytes, usage);
+    }
     state.twin.put_documents(documents);
     if let (Some(slot), Some(queue)) = (state.messages.as_deref_mut(), queue) {
         *slot = queue;
     }
     bytes
+}
+
+/// # Errors
+/// The row is corrupt.
+pub fn decode_core(bytes: &[u8]) -> io::Result<(DeviceState, DeviceUsage)> {
+    let (state, length) = codec::decode_prefix(bytes).map_err(invalid)?;
+    match &bytes[length..] {
+        [] => Ok((state, DeviceUsage::default())),
+        usage => Ok((state, codec::decode(usage).map_err(invalid)?)),
+    }
 }
 
 /// Writes the list of rejected messages, or deletes it with its device.
@@ -73,10 +88,25 @@ impl RowSource for dyn StateView {
 /// # Errors
 /// A disk read failed or the data is corrupt.
 pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<DeviceState> {
+    Ok(load_with_usage(from, space, key)?.0)
+}
+
+/// Like [`load`], including the changes that are not written back yet.
+pub fn applied(shared: &GroupShared, key: &DeviceKey) -> io::Result<DeviceState> {
+    shared
+        .device(key)
+        .map_or_else(|| load(&*shared.store, shared.space(), key), Ok)
+}
+
+pub(super) fn load_with_usage(
+    from: &(impl RowSource + ?Sized),
+    space: KeySpace,
+    key: &DeviceKey,
+) -> io::Result<(DeviceState, DeviceUsage)> {
     let Some(bytes) = from.get(&space.device(key))? else {
-        return Ok(DeviceState::default());
+        return Ok(Default::default());
     };
-    let mut state: DeviceState = codec::decode(&bytes).map_err(invalid)?;
+    let (mut state, usage) = decode_core(&bytes)?;
     for section in TwinSection::ALL {
         if state.twin.section(section).version == 0 {
             continue;
@@ -101,7 +131,7 @@ pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) 
     if let Some(bytes) = from.get(&space.rules(key))? {
         state.rules = Some(codec::decode(&bytes).map_err(invalid)?);
     }
-    Ok(state)
+    Ok((state, usage))
 }
 
 /// A device's index entries, captured before and after a change.

@@ -113,6 +113,7 @@ impl ShardHandle {
 /// Dependencies shared by all shards of a node. Only `stop` is per shard.
 #[derive(Clone)]
 pub struct ShardEnv {
+    pub meters: Arc<crate::quota::Meters>,
     pub config: ClusterConfig,
     pub clock: Arc<dyn Clock>,
     pub downlink: Arc<dyn Fn(Downlink) + Send + Sync>,
@@ -369,10 +370,16 @@ impl ShardRuntime {
         }
         self.phase = LeaderPhase::Recovering { attempt };
         let (group, internal) = (self.group.clone(), self.internal.clone());
+        let starts_metering = self.env.level.get() >= actors::level::Level::METERING && !group.shared.is_metered();
         let writes_feeds = feed::are_enabled(&self.env.config, self.env.level.get());
         let clock = self.env.clock.clone();
         tokio::task::spawn_local(seeded(attempt, async move {
-            let ok = group.barrier().await.is_ok() && (!writes_feeds || feed::enable(&group).await);
+            // Any committed entry serves as the barrier.
+            let barrier = match starts_metering {
+                true => group.change_feeds(&feed::FeedChange::EnableMetering(clock.now())).await,
+                false => group.barrier().await,
+            };
+            let ok = barrier.is_ok() && (!writes_feeds || feed::enable(&group).await);
             let ok = ok && super::renumbering::complete(&group, &*clock).await;
             if !ok {
                 // A new leader rejects proposals until a quorum has responded once.
@@ -422,6 +429,7 @@ impl ShardRuntime {
             Rc::new(move |message| downlink(message)),
         );
         journal.set_fence(fence.clone());
+        journal.set_meters(env.meters.clone());
         let task = JournalTask {
             attempt: self.attempt,
             internal: self.internal.clone(),

@@ -7,13 +7,13 @@
 use std::io;
 use std::ops::Range;
 
-use actors::device::{device_view, DeviceState, DeviceView, TwinSection};
+use actors::device::{device_view, DeviceView, TwinSection};
 use actors::expr::{DeviceFacts, Expr, FieldPath, Fingerprint, Prefilter, TwinProjection};
 use actors::id::{DeviceId, DeviceKey, TenantId};
-use actors::wire::codec;
+use actors::time::Timestamp;
 use serde_json::Value as Json;
 
-use super::rows::invalid;
+use super::rows::{decode_core, invalid};
 use crate::skip_index::{CandidateRange, SkipIndex};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
@@ -35,6 +35,9 @@ pub struct SearchContext<'a> {
     pub index: &'a SkipIndex,
     /// The last log index applied in the view.
     pub as_of: u64,
+
+    /// Without it, fields that depend on the time are null.
+    pub now: Option<Timestamp>,
 }
 
 /// Selects the devices to find and the values to return for each.
@@ -53,6 +56,7 @@ pub struct DeviceSearch<'a> {
 pub struct DeviceMatch {
     pub key: DeviceKey,
     pub view: DeviceView,
+    pub usage: actors::usage::DeviceUsage,
     /// Whether the device has a message queue. Queued messages are stored in other rows and are not counted in `view`.
     pub has_queue: bool,
     /// Values of [`DeviceSearch::by`], formatted by [`FieldPath::label`].
@@ -71,9 +75,9 @@ pub fn search(
     let SearchContext {
         space, index, as_of, ..
     } = context;
-    let prefix = search.filter.map(Expr::id_prefix).unwrap_or_default();
+    let prefix = search.filter.map(Expr::stored_id_prefix).unwrap_or_default();
     let mut range = space.devices_of(search.tenant, search.after, &prefix);
-    let evaluator = SearchEvaluator::new(search);
+    let evaluator = SearchEvaluator::new(search, context.now);
     let (mut rows, mut batch_size) = (RowBatch::default(), BATCH_DEVICES.start);
     let (mut work, mut wants_more) = (0, true);
     // Key of the last device scanned.
@@ -118,14 +122,18 @@ struct SearchEvaluator<'a> {
     by: &'a [FieldPath],
     members: TwinProjection,
     weight: usize,
+    now: Option<Timestamp>,
+    only_devices: bool,
 }
 
 impl<'a> SearchEvaluator<'a> {
-    fn new(search: &DeviceSearch<'a>) -> Self {
+    fn new(search: &DeviceSearch<'a>, now: Option<Timestamp>) -> Self {
         Self {
             filter: search.filter,
             prefilter: search.filter.and_then(Expr::prefilter),
             by: search.by,
+            now,
+            only_devices: !search.filter.is_some_and(Expr::names_identity_kind),
             members: TwinProjection::from_names(search.filter, search.by),
             weight: search.filter.map_or(0, Expr::weight) + search.by.len(),
         }
@@ -144,8 +152,9 @@ impl<'a> SearchEvaluator<'a> {
         }
         let key = keys::parse_device(&rows.bytes[device.key.clone()]);
         let key = key.ok_or_else(|| invalid("failed to decode a device key"))?;
-        let state: DeviceState = codec::decode(&rows.bytes[device.core.clone()]).map_err(invalid)?;
-        let Some(view) = device_view(&key.device, &state) else {
+        let (state, usage) = decode_core(&rows.bytes[device.core.clone()])?;
+        let Some(view) = device_view(&key.device, &state).filter(|_| !self.only_devices || key.device.is_device())
+        else {
             return Ok((None, work));
         };
         let mut read = |section: TwinSection| -> io::Result<Json> {
@@ -156,7 +165,7 @@ impl<'a> SearchEvaluator<'a> {
             work += PARSE_COST + json.len() * self.weight / BYTES_PER_ROW_COST;
             self.members.read(section, json.as_bytes()).map_err(invalid)
         };
-        let mut facts = DeviceFacts::new(&view);
+        let mut facts = DeviceFacts::new(&view).at(self.now).with_usage(usage);
         if let Some(filter) = self.filter {
             if !facts.evaluate_lazily(&mut read, |facts| filter.matches(facts))? {
                 return Ok((None, work));
@@ -170,6 +179,7 @@ impl<'a> SearchEvaluator<'a> {
         let found = DeviceMatch {
             key,
             view,
+            usage,
             has_queue: state.messages.is_some(),
             labels,
         };
@@ -277,7 +287,7 @@ impl RowBatch {
         };
         let mut devices = Vec::with_capacity(self.devices.len());
         for device in &self.devices {
-            let state: DeviceState = codec::decode(&self.bytes[device.core.clone()]).map_err(invalid)?;
+            let (state, _) = decode_core(&self.bytes[device.core.clone()])?;
             let mut fingerprints = Fingerprint::of_state(&state).to_vec();
             for (section, span) in TwinSection::ALL.into_iter().zip(&device.documents) {
                 if let Some(json) = self.text(span.as_ref()) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::device::{DeviceState, VersionFloor};
+use actors::device::VersionFloor;
 use actors::id::{DeviceKey, TenantId};
 use actors::rules::is_group;
 use actors::time::Timestamp;
@@ -89,7 +89,7 @@ pub fn page(view: &dyn StateView, space: KeySpace, after: Option<&DeviceKey>) ->
     let (mut page, mut found, mut rows) = (TombstonePage::default(), Vec::new(), 0);
     let mut corruption = None;
     view.scan(&from, &to, &mut |row, value| {
-        match codec::decode::<DeviceState>(value) {
+        match super::rows::decode_core(value).map(|(state, _)| state) {
             Ok(state) if state.is_tombstone() => found.extend(keys::parse_device(row)),
             Ok(_) => {}
             Err(error) => corruption = Some(invalid(error)),

@@ -83,6 +83,10 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.compact(from, to), &self.on_corruption)
     }
 
+    fn uses_only_active_key(&self) -> io::Result<bool> {
+        self.store.uses_only_active_key()
+    }
+
     fn write_position(&self) -> u64 {
         self.store.write_position()
     }

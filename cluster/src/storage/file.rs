@@ -12,9 +12,13 @@ pub const TEMP_EXTENSION: &str = "tmp";
 
 /// Durably replaces the file with the sealed form of `body`.
 pub fn replace(path: &Path, body: &[u8]) -> io::Result<()> {
+    replace_raw(path, &sealed::seal_raw(body))
+}
+
+pub fn replace_raw(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension(TEMP_EXTENSION);
     let mut file = File::create(&temp_path)?;
-    file.write_all(&sealed::seal_raw(body))?;
+    file.write_all(bytes)?;
     file.sync_all()?;
     drop(file);
     fs::rename(&temp_path, path)?;

@@ -27,6 +27,8 @@ const FIRST_FORMAT: u32 = 4;
 /// The latest format that this binary reads. Each feature level adds one, so that no version opens data that it cannot
 /// read.
 pub const FORMAT: u32 = FIRST_FORMAT + Level::MAX_SUPPORTED.0 as u32;
+/// Added to the format of an encrypted directory. Earlier versions then refuse it, instead of finding it corrupt.
+const ENCRYPTED_FORMAT: u32 = 1 << 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirIdentity {
@@ -42,6 +44,9 @@ pub struct DirIdentity {
     /// The highest feature level that data in the directory may require.
     #[serde(skip)]
     pub level: Level,
+    /// Whether the directory has data keys.
+    #[serde(skip)]
+    pub is_encrypted: bool,
 }
 
 /// The identity expected by the configuration, which is also assigned to a new directory.
@@ -137,6 +142,7 @@ impl DirIdentity {
                     initialised: false,
                     starts: 0,
                     level: Level::FIRST,
+                    is_encrypted: false,
                 };
                 new.save(dir)?;
                 sync_parent(dir)?;
@@ -203,8 +209,18 @@ impl DirIdentity {
         }
     }
 
+    /// # Errors
+    /// The file is corrupt, or the disk failed.
+    pub fn mark_encrypted(dir: &Path, is_encrypted: bool) -> Result<(), IdentityError> {
+        match Self::read(dir)? {
+            Some(known) if known.is_encrypted != is_encrypted => Self { is_encrypted, ..known }.save(dir),
+            _ => Ok(()),
+        }
+    }
+
     fn save(&self, dir: &Path) -> Result<(), IdentityError> {
-        let mut body = (FIRST_FORMAT + u32::from(self.level.0)).to_le_bytes().to_vec();
+        let format = FIRST_FORMAT + u32::from(self.level.0) + if self.is_encrypted { ENCRYPTED_FORMAT } else { 0 };
+        let mut body = format.to_le_bytes().to_vec();
         body.extend_from_slice(&codec::encode(self));
         let path = dir.join(FILE);
         file::replace(&path, &body).map_err(|source| disk("write", &path, source))
@@ -214,11 +230,17 @@ impl DirIdentity {
         let (format, body) = body
             .split_first_chunk()
             .ok_or_else(|| corrupt(dir, &"it is too short"))?;
-        match u32::from_le_bytes(*format) {
+        let format = u32::from_le_bytes(*format);
+        let is_encrypted = format & ENCRYPTED_FORMAT != 0;
+        match format & !ENCRYPTED_FORMAT {
             format @ FIRST_FORMAT..=FORMAT => {
                 let known: Self = codec::decode(body).map_err(|error| corrupt(dir, &error))?;
                 let level = Level(u16::try_from(format - FIRST_FORMAT).expect("levels fit 16 bits"));
-                Ok(Self { level, ..known })
+                Ok(Self {
+                    level,
+                    is_encrypted,
+                    ..known
+                })
             }
             found => {
                 let dir = dir.to_owned();

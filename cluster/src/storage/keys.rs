@@ -621,7 +621,7 @@ fn of_job_device(rest: &[u8], between: usize) -> Option<DeviceKey> {
     let device = std::str::from_utf8(rest.get(12 + between..)?).ok()?;
     Some(DeviceKey::new(
         TenantId(u32::from_be_bytes(*tenant)),
-        DeviceId::parse(device).ok()?,
+        DeviceId::parse_stored(device).ok()?,
     ))
 }
 
@@ -702,7 +702,7 @@ fn take_u64(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 fn take_device(bytes: &[u8]) -> Option<DeviceKey> {
     let (tenant, id) = bytes.split_first_chunk()?;
-    let device = DeviceId::parse(std::str::from_utf8(id).ok()?).ok()?;
+    let device = DeviceId::parse_stored(std::str::from_utf8(id).ok()?).ok()?;
     Some(DeviceKey::new(TenantId(u32::from_be_bytes(*tenant)), device))
 }
 

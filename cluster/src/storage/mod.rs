@@ -10,6 +10,7 @@ mod sealed;
 pub mod corruption;
 pub mod corruption_detection;
 pub mod disk_space;
+pub mod encryption;
 pub mod fault;
 pub mod identity;
 pub mod images;
@@ -162,7 +163,8 @@ pub trait LogStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Starts to replace all files, so that none contains an entry whose purge or truncation has completed.
+    /// Starts to replace all files, so that none contains an entry whose purge or truncation has completed. The
+    /// remaining entries get the active data key.
     fn start_rewrite(&self) {}
 
     /// Whether a file from before the last [`Self::start_rewrite`] still exists.
@@ -260,6 +262,14 @@ pub trait StateStore: Send + Sync + 'static {
     /// The disk is full or failed.
     fn compact(&self, _from: &[u8], _to: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
+    }
+
+    /// Whether every file has the active data key, or is unencrypted if there is none. Blocks.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn uses_only_active_key(&self) -> io::Result<bool> {
+        Ok(true)
     }
 
     /// A number that increases with every write.

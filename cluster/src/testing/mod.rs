@@ -1,6 +1,7 @@
 //! Shared test support for this crate: simulated devices, stores that record every write, and replicas of one group on
 //! loopback sockets. It uses no separate processes and no real disk.
 
+pub mod applied;
 pub mod fleet;
 pub mod replicas;
 pub mod tape;

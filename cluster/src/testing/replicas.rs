@@ -130,6 +130,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         shard_queue_max: 1024,
         passivate_after: Duration::from_secs(60),
         active_devices_max: 1024,
+        encryption: Default::default(),
         block_cache_bytes: 0,
         unsafe_skip_log_fsync: false,
         log_entries_retained: crate::config::LOG_ENTRIES_RETAINED,

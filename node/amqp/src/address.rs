@@ -63,7 +63,7 @@ pub fn parse(text: &str) -> Result<AmqpAddress, String> {
         (["devices", _, "messages", "devicebound"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Messages),
         (["devices", _, "twin"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Twin),
         (["devices", _, "methods", "devicebound"], [_, id, ..]) => device(id, AmqpDeviceEndpoint::Methods),
-        (["devices", _, "modules", ..], _) => Err("device modules are not supported".into()),
+        (["devices", _, "modules", ..], _) => Err("modules are not supported over AMQP; use MQTT".into()),
         ([hub, "consumergroups", _, "partitions", partition], [_, _, group, ..]) => Ok(AmqpAddress::Partition {
             topic: topic(hub)?,
             group: (*group).to_owned(),

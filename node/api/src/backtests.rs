@@ -33,6 +33,10 @@ pub struct BacktestView {
     pub groups: Option<u64>,
     pub messages: u64,
     pub alarms: u64,
+    /// `alarms` divided by `covered`. Null without readings.
+    pub alarms_per_day: Option<f64>,
+    /// The time from a device's first to its newest reading, as the median of all devices.
+    pub covered: Option<String>,
     /// CPU time per message, in microseconds.
     pub cost_us: f64,
     /// Referenced values that no message contained, possibly because of a misspelled name.

@@ -107,6 +107,9 @@ pub struct OriginView {
     /// The node's root key file and the keys' check values; null if it has none.
     #[schema(value_type = Object)]
     pub key_file: Option<RootKeyFileView>,
+    /// Check value of the root key that encrypts the exported data; null if it is not encrypted.
+    #[serde(default)]
+    pub encrypted_with: Option<String>,
 }
 
 /// The root key file of a node.

@@ -25,6 +25,8 @@ pub enum CredentialsBody {
     },
     /// A certificate for the device's id, issued by a CA that the nodes trust for devices.
     Authority {},
+    /// Certificates from the tenant's CA, the oldest first. An empty list revokes them.
+    Issued { certificates: Vec<IssuedCertificateView> },
 }
 
 /// The keys in a [`CredentialsBody`] response. Unlike that type, it accepts the kinds and fields of newer nodes.
@@ -49,4 +51,12 @@ pub struct RotateBody {
 pub enum RotatedKey {
     Primary,
     Secondary,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct IssuedCertificateView {
+    /// SHA-256, in hexadecimal.
+    pub thumbprint: String,
+    pub expires_at: String,
 }

@@ -51,7 +51,7 @@ pub struct DeviceResource {
     pub automatic: bool,
     /// The gateway device that may act for this device, or null.
     pub gateway: Option<String>,
-    /// How the device authenticates: `none`, `keys`, `thumbprints` or `authority`.
+    /// How the device authenticates: `none`, `keys`, `thumbprints`, `authority`, `issued` or `revoked`.
     pub credentials: String,
     /// The enrollment group through which the device registered itself; null if it was registered otherwise.
     pub enrollment: Option<String>,

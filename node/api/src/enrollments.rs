@@ -139,3 +139,49 @@ pub struct RegistrationParams {
     /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }
+
+impl EnrollmentGroupView {
+    #[must_use]
+    pub fn without_keys(self) -> Self {
+        Self {
+            primary_key: None,
+            secondary_key: None,
+            ..self
+        }
+    }
+}
+
+/// Fields without a description are those of a group. The keys are the device's own, and are not derived.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct IndividualEnrollmentBody {
+    /// Default: the registration id in lowercase.
+    pub device_id: Option<String>,
+    pub primary_key: Option<String>,
+    pub secondary_key: Option<String>,
+    /// One or two certificates of the device in PEM, instead of keys.
+    pub certificates: Vec<String>,
+    pub enabled: Option<bool>,
+    pub quarantine: bool,
+    #[schema(value_type = Option<String>)]
+    pub reprovision: ReprovisionMode,
+    #[schema(value_type = Option<Object>)]
+    pub desired: Option<Box<RawValue>>,
+    #[schema(value_type = Option<Object>)]
+    pub tags: Option<Box<RawValue>>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct IndividualEnrollmentView {
+    #[serde(flatten)]
+    pub enrollment: EnrollmentGroupView,
+    pub device_id: String,
+    pub certificates: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct IndividualEnrollmentList {
+    pub items: Vec<IndividualEnrollmentView>,
+    /// The `cursor` for the next page; null on the last page.
+    pub next: Option<String>,
+}

@@ -39,6 +39,7 @@ pub struct EventSummary {
     /// A telemetry payload or a twin section.
     pub body: Option<serde_json::Value>,
     pub body_base64: Option<String>,
+    pub decoded: Option<serde_json::Value>,
     pub shard: Option<u16>,
     pub term: Option<u64>,
     pub leader: Option<u64>,

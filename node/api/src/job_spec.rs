@@ -50,6 +50,9 @@ pub struct JobSpec {
     pub stop: Option<StopCriteriaSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<JobWindowSpec>,
+    /// The job pauses while the error budget of this SLO burns fast.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slo: Option<String>,
     /// One of `twin`, `method`, `message`, `status`, `delete`, `firmware`.
     #[serde(rename = "do")]
     #[schema(value_type = Object)]

@@ -153,6 +153,9 @@ pub struct JobCreateParams {
     /// Deadline in milliseconds, 100 to 60000.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<String>,
+    /// Accept values that contradict the model of a targeted device.
+    #[serde(default)]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]

@@ -10,6 +10,9 @@ use crate::unevaluated::UnevaluatedView;
 /// A rule as it was submitted, with its author.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RuleView {
+    /// The severity of a rule that names none, unless it is `warning`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_severity: Option<String>,
     pub name: String,
     pub updated_at: String,
     pub by: String,

@@ -27,6 +27,12 @@ pub struct SeriesPoint {
 pub struct SeriesView {
     pub device: String,
     pub value: String,
+    /// The symbol from SenML or the device's model, such as `°C`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unit: Option<String>,
+    /// From the device's model.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub display_name: Option<String>,
     pub points: Vec<SeriesPoint>,
     /// Number of messages in which the value is not a number.
     pub not_numbers: u64,

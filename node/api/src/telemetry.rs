@@ -25,6 +25,17 @@ pub struct TelemetryItem {
     pub body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
+    /// With the next three fields: see `DecodedView`. Absent for JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Value>)]
+    pub decoded: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<ReadingView>>)]
+    pub readings: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decode_error: Option<String>,
     /// The message's position in its shard's log.
     pub receipt: String,
     pub device_time: Option<String>,
@@ -32,6 +43,26 @@ pub struct TelemetryItem {
     /// Whether this is the MQTT will message of a lost connection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub will: bool,
+}
+
+/// The result of decoding a payload.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DecodedView {
+    /// `cbor`, `senml`, `protobuf` or `json`.
+    pub format: String,
+    /// The payload as JSON.
+    pub decoded: Option<serde_json::Value>,
+    /// For SenML: the values of each time, oldest first.
+    pub readings: Vec<ReadingView>,
+    pub decode_error: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ReadingView {
+    pub time: String,
+    pub body: serde_json::Value,
+    /// By field.
+    pub units: BTreeMap<String, String>,
 }
 
 /// The value of a property, or its values if the name was repeated.

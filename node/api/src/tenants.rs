@@ -95,6 +95,9 @@ pub struct TenantView {
     pub quota: QuotaView,
     #[serde(rename = "use")]
     pub used: UseView,
+    /// Quotas that are at least 80 % used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Use in `If-Match`, enclosed in quotes.
     pub etag: String,
     /// Null for the built-in tenant `default`.

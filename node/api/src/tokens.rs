@@ -35,6 +35,9 @@ pub struct ApiTokenView {
     /// Id of the token that created this one; `config` for the token from the node configuration.
     pub created_by: String,
     pub expires_at: String,
+    /// The person's subject at the identity provider, if single sign-on issued the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// The token itself. Returned only on creation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,

@@ -29,6 +29,9 @@ pub(crate) fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Twin)]
 pub struct TwinResponse {
+    /// The id of the model that the device has announced or was assigned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
     pub id: String,
     /// Incremented on every change of any section; the ETag of the twin.
     pub version: u64,

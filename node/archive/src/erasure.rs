@@ -58,6 +58,7 @@ fn may_contain(file: &DataFile, range: &DeviceRange) -> bool {
 impl TenantArchive {
     pub(crate) async fn count(&self, scope: &ErasureScope) -> Result<ErasedRows> {
         let (manifest, time) = (self.complete_manifest().await?, scope.bounded_time());
+        let scope = &self.with_whole_messages(&manifest, scope).await?;
         let mut found = ErasedRows::default();
         for file in manifest.files.values() {
             let range = match file.every_ms {
@@ -82,6 +83,7 @@ impl TenantArchive {
         let _maintenance = self.maintenance_lock.lock().await;
         self.claim().await?;
         self.update_header(|header| header.epoch += 1).await?;
+        let scope = &self.with_whole_messages(&*self.manifest().await?, scope).await?;
         let mut finished = BTreeSet::new();
         // One commit per day suffices: a concurrent merge or rollup then commits only if its inputs were clean.
         retry_conflicts(async || {
@@ -101,6 +103,29 @@ impl TenantArchive {
         .await?;
         self.clean_up(0).await?;
         Ok(erased)
+    }
+
+    /// Extends the scope to all rows of a message if it selects one. The readings of a SenML pack can be in several files.
+    async fn with_whole_messages(&self, manifest: &Manifest, scope: &ErasureScope) -> Result<ErasureScope> {
+        let has_decoded = manifest
+            .schema
+            .columns
+            .iter()
+            .any(|column| column.field == worker_protocol::schema::FieldKey::decoded());
+        let (mut messages, matches) = (BTreeSet::new(), scope.matches.clone());
+        for file in manifest
+            .files
+            .values()
+            .filter(|file| has_decoded && file.every_ms.is_none())
+        {
+            let mut collect =
+                |row: &MessageRow| row.decoded.is_some() && matches(row) && messages.insert((row.seq, row.enqueued_at));
+            self.count_in(file, &scope.range(ALL_TIME), &mut collect).await?;
+        }
+        Ok(ErasureScope {
+            matches: Arc::new(move |row| messages.contains(&(row.seq, row.enqueued_at)) || matches(row)),
+            ..scope.clone()
+        })
     }
 
     /// Replaces the raw files and rollups of one policy and day in one commit. Returns the new totals.

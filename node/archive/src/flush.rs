@@ -20,6 +20,8 @@ use crate::tenant::{retry_conflicts, TenantArchive};
 /// A batch ends after the page that exceeds either limit.
 pub const BATCH_BYTES: u64 = 127 << 20;
 const BATCH_FILES: usize = 200;
+/// Decoding can multiply the size of a page, so its rows are sent to the worker in chunks of about this size.
+pub(crate) const CHUNK_BYTES: usize = 4 << 20;
 /// Approximate size of a row's fixed columns.
 const ROW_OVERHEAD_BYTES: usize = 64;
 /// Later rows go to their own file, so that they do not widen the time bounds of current files.
@@ -33,6 +35,8 @@ pub(crate) struct FlushBatch {
     /// Partition numbers by policy, day and lateness.
     partitions: BTreeMap<(usize, i64, bool), u32>,
     templates: Vec<DataFile>,
+    /// The rest of the current page. The batch must include it.
+    page: std::vec::IntoIter<actors::feed::TelemetryRecord>,
     ready: Vec<(u32, MessageRow)>,
     bytes: u64,
     rows: u64,
@@ -51,18 +55,30 @@ impl FlushBatch {
     }
 
     async fn fill(&mut self) -> Result<()> {
-        while self.ready.is_empty() && self.bytes < BATCH_BYTES && self.templates.len() < BATCH_FILES {
-            let Some(reader) = self.readers.get_mut(self.finished_readers) else {
-                break;
-            };
-            let page = reader.next_page().await?;
-            self.finished_readers += usize::from(page.is_none());
-            for record in page.into_iter().flatten() {
-                self.bytes += (record.telemetry.bytes() + record.device.as_str().len() + ROW_OVERHEAD_BYTES) as u64;
-                let message = self.policies.classify(record);
+        while self.ready.is_empty() {
+            if self.page.len() == 0 {
+                let has_room = self.bytes < BATCH_BYTES && self.templates.len() < BATCH_FILES;
+                let Some(reader) = self.readers.get_mut(self.finished_readers).filter(|_| has_room) else {
+                    break;
+                };
+                let page = reader.next_page().await?;
+                self.finished_readers += usize::from(page.is_none());
+                self.page = page.unwrap_or_default().into_iter();
+            }
+            self.convert_chunk();
+        }
+        Ok(())
+    }
+
+    fn convert_chunk(&mut self) {
+        let end = self.bytes + CHUNK_BYTES as u64;
+        while self.bytes < end {
+            let Some(record) = self.page.next() else { break };
+            self.policies.expand(record, |message| {
+                self.bytes += (message.row.bytes() + ROW_OVERHEAD_BYTES) as u64;
                 let (policy, row) = (self.policies.at(message.policy), message.row);
                 if policy.discards() {
-                    continue;
+                    return;
                 }
                 let key = (
                     message.policy,
@@ -78,9 +94,8 @@ impl FlushBatch {
                 self.rows += 1;
                 self.bad_times += u64::from(message.has_bad_time);
                 self.ready.push((partition, row));
-            }
+            });
         }
-        Ok(())
     }
 }
 
@@ -115,6 +130,7 @@ impl TenantArchive {
             policies: self.policies()?,
             partitions: BTreeMap::new(),
             templates: Vec::new(),
+            page: Default::default(),
             ready: Vec::new(),
             bytes: 0,
             rows: 0,

@@ -178,9 +178,15 @@ async fn export_metrics(tenant: &TenantArchive) -> Result<bool> {
     let is_coordinator = is_coordinator(tenant);
     let files = manifest.files.values().filter(|_| is_coordinator);
     set("holdfast_archive_files", files.clone().count() as u64);
-    set("holdfast_archive_bytes", files.map(|file| file.bytes).sum());
+    let (bytes, meter) = (
+        files.map(|file| file.bytes).sum(),
+        tenant.cluster().quotas().meter(tenant.id),
+    );
+    set("holdfast_archive_bytes", bytes);
+    meter.slis.gauges().archive_bytes = (is_coordinator && manifest.head.revision > 0).then_some(bytes);
     let (_, seconds) = tenant.lag(&manifest, &ends).await?;
     set("holdfast_archive_lag_seconds", seconds);
+    meter.slis.gauges().archive_lag = Some(Duration::from_secs(seconds));
     tenant.health.send_modify(|health| health.lag_seconds = seconds);
     Ok(false)
 }

@@ -101,7 +101,11 @@ impl TableSnapshot {
             reader
         });
         let policies = self.policies.clone();
-        UnarchivedRows { reader, policies }
+        UnarchivedRows {
+            reader,
+            policies,
+            page: Default::default(),
+        }
     }
 
     /// Reads part of a file of this snapshot, and verifies its checksums.
@@ -125,6 +129,7 @@ impl TableSnapshot {
 /// The rows of one shard that are in no file of the snapshot.
 pub struct UnarchivedRows {
     reader: Option<ShardReader>,
+    page: std::vec::IntoIter<actors::feed::TelemetryRecord>,
     policies: Arc<PolicySet>,
 }
 
@@ -134,16 +139,20 @@ impl UnarchivedRows {
         let Some(reader) = &mut self.reader else {
             return Ok(None);
         };
-        while let Some(records) = reader.next_page().await? {
-            if !records.is_empty() {
-                return Ok(Some(
-                    records
-                        .into_iter()
-                        .map(|record| self.policies.classify(record).row)
-                        .collect(),
-                ));
-            }
+        while self.page.len() == 0 {
+            let Some(records) = reader.next_page().await? else {
+                return Ok(None);
+            };
+            self.page = records.into_iter();
         }
-        Ok(None)
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < crate::flush::CHUNK_BYTES {
+            let Some(record) = self.page.next() else { break };
+            self.policies.expand(record, |message| {
+                bytes += message.row.bytes();
+                rows.push(message.row);
+            });
+        }
+        Ok(Some(rows))
     }
 }

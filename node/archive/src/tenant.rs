@@ -62,7 +62,10 @@ impl TenantArchive {
             return Err(ArchiveError::Unavailable("this node's catalog is not current".into()));
         }
         let definitions = self.cluster().definitions().borrow().clone();
-        PolicySet::load(&definitions, self.id, self.context.settings.max_lateness).map_err(ArchiveError::Invalid)
+        let mut policies = PolicySet::load(&definitions, self.id, self.context.settings.max_lateness)
+            .map_err(ArchiveError::Invalid)?;
+        policies.decoders = self.cluster().policy().get().rules.schemas(self.id).decoders.clone();
+        Ok(policies)
     }
 
     /// The manifest as this node last read it.

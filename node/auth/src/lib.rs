@@ -9,5 +9,6 @@ pub mod https;
 pub mod identity;
 pub mod keys;
 pub mod provisioning;
+pub mod store_access;
 pub mod tls;
 pub mod websockets;

@@ -79,6 +79,12 @@ pub trait DeviceApi: Send + Sync + 'static {
         call: (&'a str, String),
         timeout: Duration,
     ) -> LocalBoxFuture<'a, MethodResult>;
+
+    fn modules<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<cluster::requests::devices::ModuleList, CallError>>;
 }
 
 impl DeviceApi for KeyWrapping {
@@ -176,5 +182,13 @@ impl DeviceApi for KeyWrapping {
         timeout: Duration,
     ) -> LocalBoxFuture<'a, MethodResult> {
         Box::pin(self.0.invoke(by, device, call, timeout))
+    }
+
+    fn modules<'a>(
+        &'a self,
+        device: &'a DeviceKey,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'a, Result<cluster::requests::devices::ModuleList, CallError>> {
+        Box::pin(self.0.modules(device, tokio::time::Instant::now() + deadline))
     }
 }

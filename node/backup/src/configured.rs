@@ -39,6 +39,7 @@ pub fn blob_store_settings(
             ca_file: store.ca_file.clone(),
             allow_http: mode == SecurityMode::Development,
             virtual_hosted: false,
+            access: store.access.clone(),
         },
     }
 }
@@ -53,6 +54,7 @@ pub fn writer_settings(config: &NodeConfig) -> BackupWriterSettings {
         spool_bytes_max: backup.spool_bytes,
         full_backup_bytes_per_second: backup.rate_bytes,
         ancestors: ancestors(config),
+        keyring: config.security.keyring.clone(),
         root_keys: root_keys.map(|id| id.to_string()).collect(),
         ignore_other_clusters: backup.ignore_other_clusters,
     }

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, Semaphore};
 
 use crate::format::base::{FullBackupReader, FullBackupWriter};
 use crate::format::log::{decode_span, encode_entries, LogEntrySpan};
+use crate::format::FrameKeys;
 use crate::roots::RootKeyFileInfo;
 use crate::writer::{BackupShardSource, ShardRowSnapshot};
 
@@ -52,6 +53,8 @@ pub struct BackupExportInfo {
     pub now: Timestamp,
     /// The node's root key file.
     pub key_file: Option<RootKeyFileInfo>,
+    /// The root key that encrypts the exported data.
+    pub encrypted_with: Option<actors::device::RootId>,
 }
 
 impl BackupExporter {
@@ -71,6 +74,7 @@ impl BackupExporter {
             shards: self.groups.shard_count(),
             now: self.groups.now(),
             key_file: self.key_file.clone(),
+            encrypted_with: self.groups.encryption_keys().map(|keys| keys.ids()[0]),
         })
     }
 
@@ -93,7 +97,8 @@ impl BackupExporter {
             return Ok(Bytes::new());
         };
         let ends = [first.index.to_le_bytes(), last.index.to_le_bytes()].concat();
-        let frame = encode_entries(shard, &entries).map_err(|corruption| io::Error::other(corruption.to_string()))?;
+        let frame = encode_entries(shard, &entries, self.groups.encryption_keys())
+            .map_err(|corruption| io::Error::other(corruption.to_string()))?;
         Ok([&ends[..], &frame].concat().into())
     }
 
@@ -104,7 +109,9 @@ impl BackupExporter {
         let groups = self.groups.clone();
         tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            let sent = groups.base(shard).and_then(|snapshot| send(snapshot, &sender));
+            let sent = groups
+                .base(shard)
+                .and_then(|snapshot| send(snapshot, &sender, groups.encryption_keys()));
             if let Err(error) = sent {
                 // The receiver may be gone.
                 let _ = sender.blocking_send(Err(error));
@@ -115,7 +122,11 @@ impl BackupExporter {
 }
 
 /// Blocks. Stops early if the receiver is dropped.
-fn send(mut snapshot: Box<dyn ShardRowSnapshot>, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<()> {
+fn send(
+    mut snapshot: Box<dyn ShardRowSnapshot>,
+    sender: &mpsc::Sender<io::Result<Bytes>>,
+    keys: FrameKeys<'_>,
+) -> io::Result<()> {
     let frame = |frame: Result<Bytes, _>| {
         let frame =
             frame.map_err(|corruption: crate::format::BackupFormatError| io::Error::other(corruption.to_string()))?;
@@ -130,7 +141,7 @@ fn send(mut snapshot: Box<dyn ShardRowSnapshot>, sender: &mpsc::Sender<io::Resul
         if rows.is_empty() {
             break;
         }
-        frame(writer.rows(&rows))?;
+        frame(writer.rows(&rows, keys))?;
     }
     let end = writer.end(snapshot.digest()?);
     let (last, _) = end.map_err(|corruption| io::Error::other(corruption.to_string()))?;
@@ -141,7 +152,7 @@ fn send(mut snapshot: Box<dyn ShardRowSnapshot>, sender: &mpsc::Sender<io::Resul
 ///
 /// # Errors
 /// Fails if the data is truncated or corrupt.
-pub fn entries(shard: ShardId, response: &Bytes) -> io::Result<Vec<PlainLogEntry>> {
+pub fn entries(shard: ShardId, response: &Bytes, keys: FrameKeys<'_>) -> io::Result<Vec<PlainLogEntry>> {
     if response.is_empty() {
         return Ok(Vec::new());
     }
@@ -158,7 +169,8 @@ pub fn entries(shard: ShardId, response: &Bytes) -> io::Result<Vec<PlainLogEntry
         offset: 0,
         bytes: frame.len() as u64,
     };
-    decode_span(&span, &frame).map_err(|corruption| io::Error::new(io::ErrorKind::InvalidData, corruption.to_string()))
+    decode_span(&span, &frame, keys)
+        .map_err(|corruption| io::Error::new(io::ErrorKind::InvalidData, corruption.to_string()))
 }
 
 /// A downloaded full backup, read synchronously through [`ShardRowSnapshot`].

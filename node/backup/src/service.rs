@@ -292,8 +292,9 @@ impl RunningBackup {
         (settings, faults): (&BlobStoreSettings, &Arc<Faults>),
         writer: BackupWriterSettings,
     ) -> Result<Self, String> {
+        let keyring = writer.keyring.clone();
         let open = || match BlobStore::create(settings) {
-            Ok(store) => Ok(with_faults(store, faults)),
+            Ok(store) => Ok(with_faults(store, faults).with_root_keys(keyring.clone())),
             Err(error) => Err(error.to_string()),
         };
         let spool = writer.spool_dir.clone();

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const RETENTION_DEFAULT: Duration = Duration::from_secs(35 * 24 * 3600);
 
 /// Settings of a node's backup writer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct BackupWriterSettings {
     /// Interval between incremental backups. Default 10 s.
     pub interval: Duration,
@@ -24,6 +24,8 @@ pub struct BackupWriterSettings {
     pub ancestors: Vec<String>,
     /// The check values of the root keys that this node has.
     pub root_keys: Vec<String>,
+    /// Decrypts the objects that the node reads back.
+    pub keyring: Option<std::sync::Arc<node_auth::keys::Keyring>>,
     /// Whether the backups of stopped clusters in the same store go unreported.
     pub ignore_other_clusters: bool,
 }
@@ -38,6 +40,7 @@ impl BackupWriterSettings {
             full_backup_bytes_per_second: 32 << 20,
             ancestors: Vec::new(),
             root_keys: Vec::new(),
+            keyring: None,
             ignore_other_clusters: false,
         }
     }

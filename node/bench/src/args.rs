@@ -49,6 +49,12 @@ pub enum BenchSection {
     Storm,
     /// Resources of an idle edge, and how fast it uploads a backlog; runs only if selected
     Edge,
+    /// CPU, memory and disk at rising rates, for `holdfast cost`; runs only if selected
+    Capacity,
+    /// CPU and disk cost of encryption at rest; runs only if selected
+    Encryption,
+    /// Cost of CBOR, Protobuf, models and anomaly detection; runs only if selected
+    Payloads,
     /// CPU cost and lag of replicating to a second stamp that is 150 ms away
     Replication,
     /// Sockets, memory and query requests per node in a cluster of many nodes; runs only on request
@@ -138,7 +144,13 @@ impl BenchArgs {
         match self.sections.is_empty() {
             true => !matches!(
                 section,
-                BenchSection::Scale | BenchSection::Nodes | BenchSection::Edge | BenchSection::Sql
+                BenchSection::Scale
+                    | BenchSection::Nodes
+                    | BenchSection::Edge
+                    | BenchSection::Capacity
+                    | BenchSection::Encryption
+                    | BenchSection::Payloads
+                    | BenchSection::Sql
             ),
             false => self.sections.contains(&section),
         }

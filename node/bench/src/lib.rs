@@ -11,9 +11,11 @@
 mod archive;
 mod args;
 mod bulk;
+mod capacity;
 mod comparison;
 mod consumers;
 pub mod edge;
+mod encryption;
 mod failover;
 mod fleet;
 pub mod harness;
@@ -28,6 +30,7 @@ mod methods;
 mod mosquitto;
 mod nodes;
 mod overload;
+mod payloads;
 mod queries;
 mod recorded;
 mod replication;
@@ -166,6 +169,15 @@ fn sections(
     }
     if args.is_selected(BenchSection::Replication) {
         replication::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Capacity) {
+        capacity::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Encryption) {
+        encryption::measure(args, launcher, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Payloads) {
+        payloads::measure(args, launcher, report, interrupt)?;
     }
     if args.is_selected(BenchSection::Edge) {
         edge::measure(args, launcher, report, interrupt)?;

@@ -308,6 +308,22 @@ impl LocalCluster {
     pub fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
         command(self.launcher, &self.dir, arguments, &self.env, &self.interrupt)
     }
+
+    /// Stops the cluster, which flushes its state, and returns the size of all state stores. Omits the logs, whose
+    /// segments are preallocated.
+    pub(crate) fn stop_and_measure_tables(&self) -> Result<u64, HarnessError> {
+        self.command(&["cluster", "down"])?;
+        let (mut bytes, failed) = (0, |error| HarnessError::new("failed to read the state stores", error));
+        for node in &self.file.nodes {
+            for entry in node.dir.join("data/state").read_dir().map_err(failed)? {
+                let file = entry.map_err(failed)?.path();
+                if file.extension().is_some_and(|it| it == "sst") {
+                    bytes += file.metadata().map_err(failed)?.len();
+                }
+            }
+        }
+        Ok(bytes)
+    }
 }
 
 impl Drop for LocalCluster {

@@ -34,6 +34,9 @@ pub enum ConfigurationCommand {
         /// Configuration id; overrides the id in the file
         #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed)]
         id: Option<String>,
+        /// Accept values that contradict a device's model
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         target: ClusterTarget,
     },
@@ -56,14 +59,22 @@ pub enum ConfigurationCommand {
 /// Returns the failure with its exit code.
 pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
-        ConfigurationCommand::Put { file, id, target } => {
+        ConfigurationCommand::Put {
+            file,
+            id,
+            force,
+            target,
+        } => {
             let mut configuration = document::read(&file, &document::configuration())?;
             let file_id = configuration.remove("id").and_then(|id| id.as_str().map(str::to_owned));
             let id = id.or(file_id).ok_or_else(|| {
                 CliError::new(Exit::BadInput, format!("{} has no id", file.display()))
                     .advise("add id = \"north-fast\" to the file, or pass --id north-fast")
             })?;
-            let response = client(&target)?.put_configuration(&id, &configuration).await?;
+            let response = client(&target)?
+                .forced(force)
+                .put_configuration(&id, &configuration)
+                .await?;
             show_change(output, &response, &format!("configuration {id} is saved"));
         }
         ConfigurationCommand::List(target) => {

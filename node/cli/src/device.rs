@@ -154,6 +154,9 @@ pub enum DeviceCommand {
         /// Also override settings managed by a configuration, on this device only
         #[arg(long = "override", requires = "desired")]
         overrides: bool,
+        /// Accept values that contradict the device's model
+        #[arg(long)]
+        force: bool,
     },
     /// Show or replace the credentials of a device
     Keys(keys::DeviceKeysArgs),
@@ -247,9 +250,10 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             desired,
             tags,
             etag,
+            force,
             overrides,
         } => {
-            let client = client(&one.target)?;
+            let client = client(&one.target)?.forced(force);
             if desired.is_none() && tags.is_none() {
                 show_twin(&one.id, &client.twin(&one.id).await?, output);
             } else {
@@ -301,7 +305,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
 
 fn parse_gateway(gateway: Option<String>) -> Result<Option<DeviceId>, CliError> {
     let parse = |text: String| {
-        DeviceId::parse(&text).map_err(|error| {
+        DeviceId::parse_with_module(&text).map_err(|error| {
             CliError::new(Exit::BadInput, format!("{text:?} is not a valid device id"))
                 .because(error)
                 .advise("pass the id of the gateway device with --gateway")
@@ -403,7 +407,10 @@ fn show_telemetry(output: OutputMode, by_device_time: bool, page: &ApiResponse<T
             device_time.unwrap_or(&item.enqueued_at).clone(),
             item.stream.clone(),
             item.content_type.clone().unwrap_or_default(),
-            display_payload(item.body.as_deref(), item.body_base64.as_deref()),
+            display_payload(
+                item.decoded.as_deref().or(item.body.as_deref()),
+                item.body_base64.as_deref(),
+            ),
         ]
     };
     let time = if by_device_time { "time" } else { "enqueued_at" };

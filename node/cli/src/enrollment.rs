@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use node_api::enrollments::{
-    AllocationSpec, AllocationTarget, EnrollmentGroupBody, EnrollmentGroupView, RegistrationRecord, ReprovisionMode,
+    AllocationSpec, AllocationTarget, EnrollmentGroupBody, EnrollmentGroupView, IndividualEnrollmentBody,
+    IndividualEnrollmentView, RegistrationRecord, ReprovisionMode,
 };
 use node_auth::tls;
 use serde_json::{json, Value};
@@ -75,6 +76,15 @@ pub enum EnrollmentCommand {
         /// Tenant that receives devices, with a weight from 1 to 1000; may be repeated
         #[arg(long = "target", value_name = "TENANT[=WEIGHT]", value_parser = parse_target)]
         targets: Vec<AllocationTarget>,
+        /// Enroll one device, whose registration id is ID, instead of a group
+        #[arg(long, conflicts_with_all = ["authority", "targets"])]
+        individual: bool,
+        /// Id of that device [default: the registration id in lowercase]
+        #[arg(long, value_name = "ID", requires = "individual")]
+        device_id: Option<String>,
+        /// That device's certificate; may be given twice [default: generated keys]
+        #[arg(long, value_name = "FILE", requires = "individual")]
+        cert: Vec<PathBuf>,
     },
     /// List the devices that registered with a group: when, how often, and whether they are enabled
     #[command(
@@ -94,19 +104,111 @@ pub enum EnrollmentCommand {
     /// Show a group, keys included
     #[command(after_help = "Example:\n  holdfast enrollment show meters --output json")]
     #[command(alias = "get")]
-    Show(EnrollmentGroupArgs),
+    Show {
+        #[command(flatten)]
+        group: EnrollmentGroupArgs,
+        /// Act on individual enrollments instead of groups
+        #[arg(long)]
+        individual: bool,
+    },
     /// List the groups
     #[command(after_help = "Example:\n  holdfast enrollment list")]
-    List(ClusterTarget),
+    List {
+        #[command(flatten)]
+        target: ClusterTarget,
+        /// Act on individual enrollments instead of groups
+        #[arg(long)]
+        individual: bool,
+        /// Maximum number of individual enrollments
+        #[arg(long, value_name = "N", default_value_t = 100)]
+        limit: u32,
+        /// Continue after the previous page
+        #[arg(long, value_name = "TEXT", requires = "individual")]
+        cursor: Option<String>,
+    },
     /// Delete a group; its registered devices are kept
     #[command(after_help = "Example:\n  holdfast enrollment delete meters")]
-    Delete(EnrollmentGroupArgs),
+    Delete {
+        #[command(flatten)]
+        group: EnrollmentGroupArgs,
+        /// Act on individual enrollments instead of groups
+        #[arg(long)]
+        individual: bool,
+    },
 }
 
 /// # Errors
 /// Returns the failure with its exit code.
 pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
+        EnrollmentCommand::Create {
+            individual: true,
+            group,
+            device_id,
+            cert,
+            desired,
+            tags,
+            reprovision,
+            quarantine,
+            ..
+        } => {
+            let certificates = cert
+                .chunks(1)
+                .map(|file| authorities(file).map(|chain| chain.concat()))
+                .collect::<Result<_, _>>()?;
+            let body = IndividualEnrollmentBody {
+                device_id,
+                certificates,
+                quarantine,
+                reprovision: reprovision.into(),
+                desired: desired.as_ref().map(raw_json),
+                tags: tags.as_ref().map(raw_json),
+                ..Default::default()
+            };
+            show_device(
+                output,
+                &client(&group.target)?
+                    .create_individual_enrollment(&group.id, &body)
+                    .await?
+                    .raw,
+            );
+        }
+        EnrollmentCommand::Show {
+            individual: true,
+            group,
+        } => show_device(
+            output,
+            &client(&group.target)?.get_individual_enrollment(&group.id).await?.raw,
+        ),
+        EnrollmentCommand::List {
+            individual: true,
+            target,
+            limit,
+            cursor,
+        } => {
+            let response = client(&target)?.list_individual_enrollments(cursor, limit).await?;
+            match output {
+                OutputMode::Json => output::json(&response.raw),
+                OutputMode::Table => {
+                    let rows = response.body.items.into_iter().map(individual_row);
+                    output::table(
+                        &["id", "device_id", "enabled", "reprovision", "updated_at"],
+                        rows.collect(),
+                    );
+                    output::next_page(response.body.next.as_deref());
+                }
+            }
+        }
+        EnrollmentCommand::Delete {
+            individual: true,
+            group,
+        } => {
+            client(&group.target)?.delete_individual_enrollment(&group.id).await?;
+            match output {
+                OutputMode::Table => output::line(&format!("enrollment {} is deleted", group.id)),
+                OutputMode::Json => output::json(&json!({"id": group.id, "deleted": true})),
+            }
+        }
         EnrollmentCommand::Create {
             group,
             authority,
@@ -116,6 +218,7 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
             quarantine,
             allocation,
             targets,
+            ..
         } => {
             let body = EnrollmentGroupBody {
                 authorities: authorities(&authority)?,
@@ -132,11 +235,11 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
             let response = client(&group.target)?.create_enrollment_group(&group.id, &body).await?;
             show_device(output, &response.raw);
         }
-        EnrollmentCommand::Show(group) => {
+        EnrollmentCommand::Show { group, .. } => {
             let response = client(&group.target)?.get_enrollment_group(&group.id).await?;
             show_device(output, &response.raw);
         }
-        EnrollmentCommand::List(target) => {
+        EnrollmentCommand::List { target, .. } => {
             let response = client(&target)?.list_enrollment_groups().await?;
             match output {
                 OutputMode::Json => output::json(&response.raw),
@@ -158,7 +261,7 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
                 }
             }
         }
-        EnrollmentCommand::Delete(group) => {
+        EnrollmentCommand::Delete { group, .. } => {
             client(&group.target)?.delete_enrollment_group(&group.id).await?;
             match output {
                 OutputMode::Table => output::line(&format!("enrollment group {} is deleted", group.id)),
@@ -192,6 +295,12 @@ fn authorities(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
         texts.extend(found.iter().map(|der| tls::pem(der)));
     }
     Ok(texts)
+}
+
+fn individual_row(view: IndividualEnrollmentView) -> Vec<String> {
+    let mut row = group_row(view.enrollment);
+    row.insert(1, view.device_id);
+    row
 }
 
 fn group_row(group: EnrollmentGroupView) -> Vec<String> {

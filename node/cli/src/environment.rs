@@ -25,7 +25,16 @@ const NODE_IDENTITY: [&str; 7] = [
 ];
 
 /// Sections that describe a deployment. The others tune a node, which is useful in benchmarks and chaos drills.
-const DEPLOYMENT_SECTIONS: [&str; 6] = ["BACKUP_", "CLUSTER_", "DESTINATIONS_", "LISTEN_", "SECURITY_", "TLS_"];
+const DEPLOYMENT_SECTIONS: [&str; 8] = [
+    "OIDC_",
+    "UPLOADS_",
+    "BACKUP_",
+    "CLUSTER_",
+    "DESTINATIONS_",
+    "LISTEN_",
+    "SECURITY_",
+    "TLS_",
+];
 
 /// The other keys of `[archive]` describe its store.
 const ARCHIVE_TUNING: [&str; 3] = ["FLUSH_INTERVAL", "MAX_LATENESS", "DELETE_AFTER"];
@@ -104,6 +113,9 @@ fn process_variables() -> BTreeMap<String, String> {
 
 fn describes_deployment(name: &str) -> bool {
     let key = name.strip_prefix(PREFIX).unwrap_or_default();
+    if key == "BACKUP_ENCRYPTION" {
+        return false;
+    }
     NODE_IDENTITY.contains(&name)
         || key == "NODE_ZONE"
         || key

@@ -11,15 +11,19 @@ mod archive;
 mod artifact;
 mod audit;
 mod backup;
+mod ca;
 mod cert;
 mod chaos;
 mod check;
 mod client_error;
 pub mod cluster;
+mod compliance;
 mod configuration;
 pub mod console;
+mod cost;
 mod csv;
 mod dead_letters;
+mod decoder;
 mod delivery;
 pub mod demo;
 mod destination;
@@ -37,8 +41,10 @@ mod http_client;
 mod job;
 mod launcher;
 mod log;
+mod login;
 mod manual;
 mod messages;
+mod model;
 mod nodes;
 pub mod output;
 mod pages;
@@ -48,10 +54,13 @@ mod policy;
 mod probe;
 mod remote_cluster;
 mod retention;
+mod root_key;
 mod route;
 mod rule;
+mod sample;
 mod secret_input;
 mod sim;
+mod slo;
 mod sql;
 mod stamp;
 mod start;
@@ -62,6 +71,7 @@ mod tenant;
 #[cfg(test)]
 mod tests;
 mod token;
+mod usage;
 mod value_parsers;
 
 use std::ffi::OsString;
@@ -181,6 +191,26 @@ enum CliCommand {
     /// Manage lookup tables for rules
     #[command(subcommand, after_help = "Example:\n  holdfast table put limits limits.csv")]
     Table(table::TableCommand),
+    /// Manage device models (DTDL): units, types, properties and commands
+    #[command(subcommand, after_help = "Example:\n  holdfast model put models/")]
+    Model(model::ModelCommand),
+    /// Manage decoders for CBOR, SenML and Protobuf payloads
+    #[command(
+        subcommand,
+        after_help = "Example:\n  holdfast decoder put sensors --where \"stream = 'cbor'\" --format cbor"
+    )]
+    Decoder(decoder::DecoderCommand),
+    /// Show the metered usage of all tenants or of one, and find chatty devices
+    #[command(after_help = "Example:\n  holdfast usage --from -30d --by tenant --output csv")]
+    Usage(usage::UsageArgs),
+    /// Forecast capacity and cost, compared with Azure IoT Hub and AWS IoT Core
+    #[command(
+        after_help = "Example:\n  holdfast cost --from -7d --devices 1000000 --growth 5% --months 24 --bench bench.json"
+    )]
+    Cost(Box<cost::CostArgs>),
+    /// Manage service level objectives
+    #[command(subcommand, after_help = "Example:\n  holdfast slo put ingest.toml")]
+    Slo(slo::SloCommand),
     /// List, acknowledge, snooze and clear alarms
     #[command(
         subcommand,
@@ -199,7 +229,7 @@ enum CliCommand {
         after_help = "Example:\n  holdfast destination list\n  holdfast destination test pager"
     )]
     Destination(destination::DestinationCommand),
-    /// Manage enrollment groups for device self-registration
+    /// Manage enrollments for device self-registration
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast enrollment create meters --dir /tmp/hf"
@@ -279,6 +309,20 @@ enum CliCommand {
              --node 1 --name node1.example.com"
     )]
     Cert(cert::CertCommand),
+    /// Manage the CA that issues and renews device certificates over EST
+    #[command(subcommand, after_help = "Example:\n  holdfast ca create --tenant acme")]
+    Ca(ca::DeviceCaCommand),
+    /// Keep the root key encrypted by a KMS
+    #[command(subcommand, after_help = "Example:\n  holdfast root-key status --config node.toml")]
+    RootKey(root_key::RootKeyCommand),
+    /// Collect evidence of security controls for an auditor
+    #[command(subcommand, after_help = "Example:\n  holdfast compliance report --out evidence")]
+    Compliance(compliance::ComplianceCommand),
+    /// Sign in with single sign-on
+    Login(login::LoginArgs),
+    /// Revoke the token that `login` saved
+    #[command(after_help = "Example:\n  holdfast logout --url https://holdfast.example.com:8443")]
+    Logout(device::ClusterTarget),
     /// Read the logs of running nodes and change their log level
     #[command(
         subcommand,
@@ -327,7 +371,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     let format = cli.output;
     let output = match &cli.command {
         // These commands decide per subcommand whether CSV output is supported.
-        CliCommand::Job(_) | CliCommand::Device(_) | CliCommand::Sql(_) => OutputMode::default(),
+        CliCommand::Job(_) | CliCommand::Device(_) | CliCommand::Usage(_) | CliCommand::Sql(_) => OutputMode::default(),
         _ => format.plain()?,
     };
     match cli.command {
@@ -358,12 +402,22 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Retention(command) => block_on(retention::run(command, output)),
         CliCommand::Erase(command) => block_on(erase::run(command, output)),
         CliCommand::Rule(command) => block_on(rule::run(command, output)),
+        CliCommand::Model(command) => block_on(model::run(command, output)),
+        CliCommand::Usage(args) => block_on(usage::run(args, format)),
+        CliCommand::Cost(args) => block_on(cost::run(*args, output)),
+        CliCommand::Slo(command) => block_on(slo::run(command, output)),
+        CliCommand::Decoder(command) => block_on(decoder::run(command, output)),
         CliCommand::Table(command) => block_on(table::run(command, output)),
         CliCommand::Alarm(command) => block_on(alarm::run(command, output)),
         CliCommand::Delivery(command) => block_on(delivery::run(command, output)),
         CliCommand::Destination(command) => block_on(destination::run(command, output)),
         CliCommand::Enrollment(command) => block_on(enrollment::run(command, output)),
         CliCommand::Artifact(command) => block_on(artifact::run(command, output)),
+        CliCommand::Ca(command) => block_on(ca::run(command, output)),
+        CliCommand::RootKey(command) => block_on(root_key::run(command, output)),
+        CliCommand::Compliance(command) => block_on(compliance::run(command, output)),
+        CliCommand::Login(args) => block_on(login::login(args, output)),
+        CliCommand::Logout(target) => block_on(login::logout(target, output)),
         CliCommand::Audit(command) => block_on(audit::run(command, output)),
         CliCommand::Backup(command) => block_on(backup::run(command, output)),
         CliCommand::Tenant(command) => block_on(tenant::run(command, output)),

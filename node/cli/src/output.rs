@@ -14,7 +14,7 @@ pub enum Format {
     #[default]
     Table,
     Json,
-    /// Only for SQL results, time series and device lists
+    /// Only for SQL results, time series, device lists and usage
     Csv,
 }
 
@@ -182,6 +182,16 @@ impl Drop for ProgressLine {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
+        }
+    }
+}
+
+impl OutputMode {
+    /// Prints `value`, or runs `as_table`.
+    pub fn print(self, value: &serde_json::Value, as_table: impl FnOnce()) {
+        match self {
+            Self::Json => json(value),
+            Self::Table => as_table(),
         }
     }
 }

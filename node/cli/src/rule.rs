@@ -153,7 +153,9 @@ fn row(rule: &RuleView) -> Vec<String> {
     }
     vec![
         rule.name.clone(),
-        key("severity").unwrap_or_else(|| "warning".to_owned()),
+        key("severity")
+            .or(rule.default_severity.clone())
+            .unwrap_or_else(|| "warning".to_owned()),
         key("where").unwrap_or_default(),
         when,
         key("mode").unwrap_or_else(|| "live".to_owned()),
@@ -232,6 +234,11 @@ fn print_backtest(backtest: &BacktestView) {
         "{} alarms for {groups}{} devices and {} messages; evaluation took {:.1} µs per message",
         backtest.alarms, backtest.devices, backtest.messages, backtest.cost_us
     ));
+    if let Some((rate, covered)) = backtest.alarms_per_day.zip(backtest.covered.as_ref()) {
+        output::line(&format!(
+            "{rate:.1} alarms per day, extrapolated from readings that cover {covered}"
+        ));
+    }
     if !backtest.never_seen.is_empty() {
         output::line(&format!(
             "no message has {}: check the spelling",

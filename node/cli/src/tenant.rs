@@ -191,6 +191,10 @@ fn usage(used: String, quota: Option<u64>) -> String {
 }
 
 fn print_table(tenants: Vec<TenantView>) {
+    tenants
+        .iter()
+        .flat_map(|tenant| &tenant.warnings)
+        .for_each(|warning| output::warn(&format!("warning: {warning}")));
     let row = |tenant: TenantView| {
         let hosts = tenant.hosts.join(" ");
         let state = if tenant.enabled { "enabled" } else { "disabled" };

@@ -24,7 +24,16 @@ pub enum ApiTokenCommand {
     List(ListApiTokensArgs),
     /// Revoke a token
     #[command(after_help = "Example:\n  holdfast token revoke 0a1b2c3d4e5f --dir /tmp/hf")]
-    Revoke(RevokeArgs),
+    Revoke {
+        /// Token id, as shown by `list`
+        #[arg(value_name = "ID", required_unless_present = "subject", conflicts_with = "subject")]
+        id: Option<String>,
+        /// Revoke all sign-ins of the person with this subject or name at the identity provider
+        #[arg(long, value_name = "TEXT")]
+        subject: Option<String>,
+        #[command(flatten)]
+        target: ClusterTarget,
+    },
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -77,7 +86,19 @@ pub async fn run(command: ApiTokenCommand, output: OutputMode) -> Result<(), Cli
     match command {
         ApiTokenCommand::Create(args) => create(&args, output).await,
         ApiTokenCommand::List(args) => list(&args, output).await,
-        ApiTokenCommand::Revoke(args) => args.revoke(RevokedTokenKind::Api, output).await,
+        ApiTokenCommand::Revoke {
+            subject: Some(subject),
+            target,
+            ..
+        } => revoke_subject(&subject, &target, output).await,
+        ApiTokenCommand::Revoke { id, target, .. } => {
+            RevokeArgs {
+                id: id.unwrap_or_default(),
+                target,
+            }
+            .revoke(RevokedTokenKind::Api, output)
+            .await
+        }
     }
 }
 
@@ -145,6 +166,35 @@ async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliErr
         "state",
     ];
     output::table(&head, tokens.body.items.into_iter().map(row).collect());
+    Ok(())
+}
+
+async fn revoke_subject(person: &str, target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
+    let (client, stored) = (client(target)?, cluster::catalog::sign_ins::stored_subject(person));
+    let tokens = client.list_api_tokens().await?.body.items;
+    let is_theirs = |it: &&ApiTokenView| {
+        it.subject
+            .as_ref()
+            .is_some_and(|subject| *subject == stored || it.name.eq_ignore_ascii_case(person))
+    };
+    let ids: Vec<&String> = tokens.iter().filter(is_theirs).map(|it| &it.id).collect();
+    if ids.is_empty() {
+        return Err(CliError::new(Exit::BadInput, format!("{person:?} is not signed in"))
+            .advise("`holdfast token list` shows names and subjects"));
+    }
+    for id in &ids {
+        client.revoke_api_token(id).await?;
+    }
+    for token in tokens.iter().filter(|it| ids.contains(&&it.created_by)) {
+        output::warn(&format!(
+            "warning: they created token {} ({}), which is not revoked",
+            token.id, token.name
+        ));
+    }
+    match output {
+        OutputMode::Json => output::json(&json!({ "revoked": ids })),
+        OutputMode::Table => output::line(&format!("sign-ins revoked: {}", ids.len())),
+    }
     Ok(())
 }
 

@@ -28,6 +28,8 @@ pub struct SqlSection {
     /// Memory limit of each worker process.
     pub memory_bytes: u64,
     pub timeout: Duration,
+    /// The parent of the temporary files of queries, if it is configured.
+    pub spill_dir: Option<PathBuf>,
 }
 
 pub(super) fn read(reader: &mut ConfigReader<'_>, directory: &Path, data_dir: &Path) -> ArchiveSection {
@@ -46,9 +48,12 @@ pub(super) fn read(reader: &mut ConfigReader<'_>, directory: &Path, data_dir: &P
     }
 }
 
-pub(super) fn read_sql(reader: &mut ConfigReader<'_>) -> SqlSection {
+pub(super) fn read_sql(reader: &mut ConfigReader<'_>, directory: &Path) -> SqlSection {
     SqlSection {
         memory_bytes: reader.bytes("sql", "memory_bytes", 1 << 30, 256 << 20..=1 << 40),
+        spill_dir: reader
+            .optional_text("sql", "spill_dir")
+            .map(|dir| resolve(directory, &dir)),
         timeout: reader.duration("sql", "timeout", secs(60), secs(1)..=secs(6 * 3600)),
     }
 }

@@ -25,6 +25,8 @@ pub struct Backup {
     /// Any point in time within this period can be restored.
     pub retention: Duration,
     pub drill: DrillSchedule,
+    /// If `None`, backups are encrypted if the storage is.
+    pub encryption: Option<bool>,
     /// Rate limit for full backups, in bytes per second.
     pub rate_bytes: u64,
     /// Maximum bytes spooled on local disk while the backup store is unavailable.
@@ -62,6 +64,7 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path, data_dir: &Path) ->
         interval: reader.duration(SECTION, "interval", secs(10), secs(1)..=secs(600)),
         retention: reader.duration(SECTION, "retention", secs(35 * DAY), secs(3600)..=secs(3650 * DAY)),
         drill: drill(reader),
+        encryption: reader.optional_boolean(SECTION, "encryption"),
         rate_bytes: reader.integer(SECTION, "rate_bytes", Some(32 * MIB), 64 << 10..=1 << 40),
         spool_bytes: reader.integer(SECTION, "spool_bytes", Some(1024 * MIB), 16 * MIB..=1 << 40),
         ignore_other_clusters: reader.boolean(SECTION, "ignore_other_clusters", false),

@@ -38,6 +38,7 @@ pub struct ObjectStoreConfig {
     pub secret_access_key: Option<ClusterSecret>,
     /// CA certificates for the endpoint. Defaults to the system trust store.
     pub ca_file: Option<PathBuf>,
+    pub access: node_auth::store_access::StoreAccess,
 }
 
 impl BackupLocation {

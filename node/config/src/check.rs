@@ -32,6 +32,7 @@ pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe
     store_endpoint(reader, config, "backup", &config.backup.store);
     store_endpoint(reader, config, "archive", &config.archive.store);
     archive(reader, config);
+    store_endpoint(reader, config, "uploads", &config.uploads.store);
     if config.limits.packet_ids_max < usize::from(config.limits.receive_maximum) {
         let reason = format!(
             "{} is less than limits.receive_maximum ({}): a resent packet could be stored twice",
@@ -49,6 +50,8 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("security", "operator_token"),
         ("backup", "secret_access_key"),
         ("archive", "secret_access_key"),
+        ("uploads", "secret_access_key"),
+        ("oidc", "client_secret"),
     ];
     // Skip the permission check if the configuration has not been written to a file yet.
     let permission_error = match config.file.exists() {
@@ -66,6 +69,9 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("security", "operator_token_file"),
         ("backup", "secret_access_key_file"),
         ("archive", "secret_access_key_file"),
+        ("uploads", "secret_access_key_file"),
+        ("oidc", "client_secret_file"),
+        ("security.kms", "token_file"),
     ];
     let directory = config.file.parent().unwrap_or(Path::new("")).to_owned();
     for (section, name) in files {

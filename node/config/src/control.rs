@@ -136,6 +136,18 @@ impl Control {
         let restart = settings::changes(&self.start, &new);
         // The filter was validated when it was read.
         let _ = self.log.configure(&new.log.filter);
+        let stores = |config: &NodeConfig| {
+            [&config.backup.store, &config.archive.store, &config.uploads.store].map(Clone::clone)
+        };
+        for (running, new) in stores(&self.start).into_iter().zip(stores(&new)) {
+            let secret = new
+                .secret_access_key
+                .map(|secret| String::from_utf8_lossy(&secret.0).into_owned());
+            // A change to another source takes effect at the next start, so the last key must stay.
+            if let Some(key) = new.access_key_id.zip(secret) {
+                running.access.reloaded.set(key);
+            }
+        }
         active.callbacks.iter().for_each(|callback| callback(&new));
         active.config = new;
         Ok(ReloadResult {

@@ -15,11 +15,14 @@ mod check;
 pub mod control;
 pub mod destinations;
 pub mod edge;
+mod encryption;
 mod feed;
 mod hints;
+pub mod kms;
 mod members;
 mod messages;
 mod object_store;
+pub mod oidc;
 mod reader;
 mod schema;
 mod security;
@@ -29,6 +32,7 @@ pub mod stamp;
 #[cfg(test)]
 mod tests;
 mod tls;
+pub mod uploads;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -88,6 +92,8 @@ pub struct NodeConfig {
     /// The `holdfast-worker` executable. If `None`, it is searched next to this executable and then in `PATH`.
     pub worker_path: Option<PathBuf>,
     pub security: Security,
+    pub oidc: Option<oidc::OidcSection>,
+    pub uploads: uploads::UploadSection,
     pub azure: Azure,
     pub tls: TlsSection,
     pub log: LogSection,
@@ -256,6 +262,8 @@ pub struct RaftSection {
 
 #[derive(Clone, Debug)]
 pub struct Storage {
+    /// See [`NodeConfig::storage_encryption`].
+    pub encryption: Option<bool>,
     pub block_cache_bytes: usize,
     /// Maximum time before applied state is flushed to disk.
     pub flush_interval: Duration,
@@ -274,6 +282,8 @@ pub struct Security {
     pub keyring: Option<Arc<Keyring>>,
     /// The file that the root keys were read from, if any.
     pub root_key_file: Option<PathBuf>,
+    /// Unlocks the keyring.
+    pub kms: Option<node_auth::keys::Kms>,
 }
 
 /// Settings that identify Azure IoT Hub clients.
@@ -523,11 +533,7 @@ impl NodeConfig {
 
     /// Call once per process: the keyring is leaked.
     fn key_protection(&self) -> KeyProtection {
-        let Some(keyring) = self.security.keyring.clone() else {
-            return KeyProtection::default();
-        };
-        let keyring: &'static Arc<Keyring> = Box::leak(Box::new(keyring));
-        KeyProtection::with_wrapper(&**keyring)
+        self.security.keyring.clone().map(Keyring::leak).unwrap_or_default()
     }
 
     /// `bootstrap` comes from the configuration file, the data directory or the join response.
@@ -565,6 +571,7 @@ impl NodeConfig {
             passivate_after: self.limits.passivate_after,
             active_devices_max: self.limits.active_devices_max,
             block_cache_bytes: self.storage.block_cache_bytes,
+            encryption: self.storage_encryption(),
             flush_interval: self.storage.flush_interval,
             log_entries_retained: cluster::config::LOG_ENTRIES_RETAINED,
             scrub_interval: self.storage.scrub_interval,

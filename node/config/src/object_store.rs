@@ -1,8 +1,10 @@
-//! The keys that `[backup]` and `[archive]` share: a location, and the connection to its object store.
+//! The keys that `[backup]`, `[archive]` and `[uploads]` share: a location, and the connection to its object store.
 
 use std::path::Path;
 
+use actors::wire::text::quoted;
 use cluster::config::ClusterSecret;
+use node_auth::store_access::{CredentialSource, StoreAccess};
 
 use super::reader::{ConfigReader, ValueSource};
 use super::schema::resolve;
@@ -82,6 +84,7 @@ fn store(reader: &mut ConfigReader<'_>, section: &'static str, directory: &Path,
         tls::load_ca_certificates(reader, (section, "ca_file"), file);
     }
     ObjectStoreConfig {
+        access: access(reader, section, directory, is_bucket),
         endpoint,
         region: Some(region),
         access_key_id: access_key_id.map(|id| id.trim().to_owned()),
@@ -103,4 +106,82 @@ fn secret(reader: &mut ConfigReader<'_>, section: &'static str, directory: &Path
         return None;
     }
     Some(secret)
+}
+
+fn access(reader: &mut ConfigReader<'_>, section: &'static str, directory: &Path, is_bucket: bool) -> StoreAccess {
+    let source = match reader
+        .text_or(section, "credentials", "static")
+        .replace('-', "_")
+        .as_str()
+    {
+        "static" => CredentialSource::Static,
+        "web_identity" => CredentialSource::WebIdentity,
+        "instance_role" => CredentialSource::InstanceRole,
+        other => {
+            let reason = format!(
+                "{} is unknown; use \"static\", \"web_identity\" or \"instance_role\"",
+                quoted(other)
+            );
+            reader.reject(section, "credentials", reason);
+            CredentialSource::Static
+        }
+    };
+    let mut text = |name| reader.optional_text(section, name);
+    let access = StoreAccess {
+        source,
+        role_arn: text("role_arn"),
+        token_file: text("web_identity_token_file").map(|file| resolve(directory, &file)),
+        endpoint: text("credentials_endpoint"),
+        server_side_encryption: text("server_side_encryption"),
+        kms_key_id: text("kms_key_id"),
+        ..StoreAccess::default()
+    };
+    let (encryption, is_static) = (
+        access.server_side_encryption.as_deref(),
+        source == CredentialSource::Static,
+    );
+    let web_identity = (
+        source == CredentialSource::WebIdentity,
+        "requires credentials = \"web_identity\"",
+    );
+    let is_url = |url: &str| match source {
+        CredentialSource::WebIdentity => node_auth::https::service_url(url).is_ok(),
+        _ => backup_location::endpoint(url).is_ok(),
+    };
+    for (name, (is_valid, reason)) in [
+        ("access_key_id", (is_static, "requires credentials = \"static\"")),
+        ("role_arn", web_identity),
+        ("web_identity_token_file", web_identity),
+        (
+            "credentials_endpoint",
+            (!is_static, "is not used with credentials = \"static\""),
+        ),
+        (
+            "credentials_endpoint",
+            (
+                access.endpoint.as_deref().is_some_and(is_url),
+                "is not a valid URL; STS requires https:// except on loopback",
+            ),
+        ),
+        (
+            "server_side_encryption",
+            (
+                matches!(encryption, Some("AES256" | "aws:kms")),
+                "must be \"AES256\" or \"aws:kms\"",
+            ),
+        ),
+        ("server_side_encryption", (is_bucket, "requires an s3:// URL")),
+        (
+            "kms_key_id",
+            (
+                encryption == Some("aws:kms"),
+                "requires server_side_encryption = \"aws:kms\"",
+            ),
+        ),
+    ] {
+        if !is_valid && reader.source(section, name) != ValueSource::Unset {
+            reader.reject(section, name, reason);
+        }
+    }
+    access
 }

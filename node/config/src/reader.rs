@@ -166,14 +166,18 @@ impl<'a> ConfigReader<'a> {
     }
 
     pub fn boolean(&mut self, section: &'static str, name: &'static str, default: bool) -> bool {
-        self.register_key(section, name, Some(default.to_string()));
-        let Some((value, source)) = self.find(section, name, false) else {
-            return default;
-        };
-        value.as_bool().unwrap_or_else(|| {
+        let value = self.optional_boolean(section, name);
+        self.set_default(default.to_string());
+        value.unwrap_or(default)
+    }
+
+    pub fn optional_boolean(&mut self, section: &'static str, name: &'static str) -> Option<bool> {
+        self.register_key(section, name, None);
+        let (value, source) = self.find(section, name, false)?;
+        if !value.is_bool() {
             self.wrong_type(section, name, source, &value, "true or false");
-            default
-        })
+        }
+        value.as_bool()
     }
 
     /// Reads an array of strings, or a comma-separated list. Empty if the key is not set.
@@ -528,9 +532,14 @@ impl<'a> ConfigReader<'a> {
         let sections: HashSet<&str> = sections.collect();
         let known: HashSet<(&str, &str)> = self.accepted_names().into_iter().collect();
         let mut found: Vec<(usize, &str, Option<&str>)> = Vec::new();
+        let nested = sections.iter().filter_map(|section| {
+            let (outer, inner) = section.split_once('.')?;
+            Some((*section, self.document.get(outer)?.get(inner)?))
+        });
         for (section, item) in self
             .document
             .iter()
+            .chain(nested)
             .filter(|(name, _)| !self.named_sections.contains(name))
         {
             let start = |table: &dyn TableLike, name: &str| {
@@ -543,7 +552,8 @@ impl<'a> ConfigReader<'a> {
                 found.push((start(self.document.as_table(), section), section, None));
                 continue;
             };
-            for (name, _) in table.iter().filter(|(name, _)| !known.contains(&(section, *name))) {
+            let is_known = |name| known.contains(&(section, name)) || sections.contains(&*format!("{section}.{name}"));
+            for (name, _) in table.iter().filter(|(name, _)| !is_known(name)) {
                 found.push((start(table, name), section, Some(name)));
             }
         }
@@ -661,7 +671,10 @@ impl<'a> ConfigReader<'a> {
     }
 
     fn section(&self, section: &str) -> Option<&dyn TableLike> {
-        self.document.get(section)?.as_table_like()
+        let item = section
+            .split('.')
+            .try_fold(self.document.as_item(), |item, name| item.get(name));
+        item?.as_table_like()
     }
 
     fn register_key(&mut self, section: &'static str, name: &'static str, default: Option<String>) {

@@ -54,6 +54,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
             election_max: millis(reader.integer("raft", "election_max_ms", Some(600), 60..=120_000)),
         },
         storage: Storage {
+            encryption: reader.optional_boolean("storage", "encryption"),
             block_cache_bytes: size(reader, "storage", "block_cache_bytes", 128 * MIB, MIB, 1 << 40),
             flush_interval: reader.duration("storage", "flush_interval", secs(30), secs(1)..=secs(600)),
             scrub_interval: reader.duration("storage", "scrub_interval", secs(DAY), secs(60)..=secs(30 * DAY)),
@@ -67,10 +68,12 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         stamp: super::stamp::read(reader),
         edge: super::edge::read(reader, &directory),
         archive: archive::read(reader, &directory, &data_dir),
-        sql: archive::read_sql(reader),
+        sql: archive::read_sql(reader, &directory),
         worker_path: archive::read_worker_path(reader, &directory),
         destinations: Destinations::new(),
         security: security::read(reader, &directory),
+        oidc: super::oidc::read(reader, &directory),
+        uploads: super::uploads::read(reader, &directory, &data_dir),
         azure: security::azure(reader),
         tls: tls::read(reader, &directory),
         log: log(reader),
@@ -86,6 +89,8 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
     config.feed.is_archived = config.archive.url.is_some();
     config.destinations = destinations::section::read(reader, &directory, config.security.mode);
     super::edge::check(reader, &config);
+    super::encryption::check(reader, &config);
+    super::uploads::check(reader, &config);
     config
 }
 

@@ -20,6 +20,8 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 
 /// Maximum number of `azure.hub_hosts` entries.
 const HUB_HOSTS_MAX: usize = 16;
+/// Enough for eight keys with the longest ciphertext of a KMS.
+const ROOT_KEY_FILE_BYTES_MAX: u64 = 128 << 10;
 
 pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
     let text = reader.text_or("security", "mode", "development");
@@ -60,6 +62,7 @@ pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Security {
         mode,
         operator_token,
         keyring,
+        kms: super::kms::read(reader, directory),
     }
 }
 
@@ -120,7 +123,8 @@ fn keyring(reader: &mut ConfigReader<'_>, mode: SecurityMode, directory: &Path) 
 /// Reads a file, failing if other users can read it.
 fn read_private(file: &Path) -> Result<String, String> {
     check_private(file, 0o037)?;
-    let bytes = read_small(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let bytes = read_start(file, ROOT_KEY_FILE_BYTES_MAX)
+        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     text::decode(&bytes).map_err(|error| format!("{}:{}: it {error}", file.display(), error.line()))
 }
 
@@ -283,10 +287,13 @@ fn token(bytes: Vec<u8>) -> Vec<u8> {
 
 /// Reads a secret file, without trailing whitespace. Stops shortly after the maximum secret length.
 pub(super) fn read_small(path: &Path) -> std::io::Result<Vec<u8>> {
+    // UTF-16 needs twice as many bytes.
+    read_start(path, 2 * SECRET_BYTES_MAX as u64 + 8)
+}
+
+fn read_start(path: &Path, limit: u64) -> std::io::Result<Vec<u8>> {
     use std::io::Read;
     let mut bytes = Vec::new();
-    // UTF-16 needs twice as many bytes.
-    let limit = 2 * SECRET_BYTES_MAX as u64 + 8;
     std::fs::File::open(path)?.take(limit).read_to_end(&mut bytes)?;
     bytes.truncate(bytes.trim_ascii_end().len());
     Ok(bytes)

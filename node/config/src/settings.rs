@@ -86,12 +86,21 @@ pub struct ConfigChange {
 
 /// Whether the key's value is a secret. Paths of secret files are not secret.
 pub fn is_secret(name: &str) -> bool {
-    let secret_words = ["secret", "token", "password", "private_key", "root_key", "proxy"];
+    let secret_words = [
+        "secret",
+        "token",
+        "password",
+        "private_key",
+        "root_key",
+        "proxy",
+        "command",
+    ];
     !name.ends_with("_file") && secret_words.iter().any(|word| name.contains(word))
 }
 
 pub fn is_reloadable(key: &str) -> bool {
-    RELOADABLE.contains(&key) || is_user_named(key)
+    let is_access_key = key.contains(".access_key_id") || key.contains(".secret_access_key");
+    RELOADABLE.contains(&key) || is_user_named(key) || is_access_key || key.starts_with("oidc.")
 }
 
 /// Whether the key belongs to a user-named table, which a reload can add or remove.
@@ -184,7 +193,13 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     }
     changes.extend(destination_changes(old, new));
     // Compare secrets by content, because their displayed value or file path does not change.
-    let secrets: [(&str, SecretAccessor); 5] = [
+    let secrets: [(&str, SecretAccessor); 7] = [
+        ("oidc.client_secret", |config| {
+            config.oidc.as_ref()?.client_secret.as_ref()
+        }),
+        ("uploads.secret_access_key", |config| {
+            config.uploads.store.secret_access_key.as_ref()
+        }),
         ("edge.proxy", |config| config.edge.as_ref()?.proxy.as_ref()),
         ("cluster.secret", |config| Some(&config.cluster.secret)),
         ("security.operator_token", |config| {

@@ -25,7 +25,11 @@ pub const OTHERS: [&str; 10] = [
 
 /// The variable that overrides a key.
 pub fn name(section: &str, name: &str) -> String {
-    format!("{ENV_PREFIX}{}_{}", section.to_uppercase(), name.to_uppercase())
+    format!(
+        "{ENV_PREFIX}{}_{}",
+        section.to_uppercase().replace('.', "_"),
+        name.to_uppercase()
+    )
 }
 
 /// Returns this process's variables that may override keys.

@@ -82,6 +82,7 @@ impl ErasureService {
     fn out_of_reach(&self, subject: &ErasureSubject) -> Vec<String> {
         let mut copies = vec![
             "Route and notification destinations, feed consumers and query clients keep what they received.".to_owned(),
+            "Files that the device has uploaded are not deleted.".to_owned(),
             "Exported backups and audit logs, versioned buckets and the disks of removed nodes are not changed."
                 .to_owned(),
         ];
@@ -107,8 +108,7 @@ impl ErasureService {
             .is_some_and(|selection| selection.condition.is_some())
         {
             copies.push(
-                "A condition cannot read payloads that are not JSON, or rollups whose raw rows have expired."
-                    .to_owned(),
+                "A condition cannot read undecodable payloads, or rollups whose raw rows have expired.".to_owned(),
             );
         }
         copies.push(match subject.messages {

@@ -3,8 +3,12 @@
 use actors::audit::AuditOrigin;
 use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceKey;
+use actors::id::TenantId;
+use actors::payload::PayloadFormat;
 use actors::time::Timestamp;
 use cluster::api::ErasureSelection;
+use cluster::catalog::DefinitionKind;
+use cluster::Cluster;
 use node_base::rfc3339;
 
 const CONDITION_FIELDS: [&str; 5] = ["body", "properties", "stream", "content_type", "message_id"];
@@ -65,4 +69,31 @@ fn parse_condition(text: &str, force: bool) -> Result<String, String> {
         );
     }
     Ok(condition.to_string())
+}
+
+/// Descriptor sets are large, so an erasure stores the decoders only if it reads values or times from payloads.
+pub(crate) fn needed_decoders(
+    selection: &ErasureSelection,
+    cluster: &Cluster,
+    tenant: TenantId,
+) -> Vec<(String, String)> {
+    let policies = selection
+        .time_rules
+        .iter()
+        .flat_map(|(condition, source)| condition.iter().chain([source]));
+    let reads_body = policies.chain(&selection.condition).any(|text| text.contains("body"));
+    let rules = cluster.policy().get().rules;
+    let has_times = rules
+        .schemas(tenant)
+        .decoders
+        .all()
+        .iter()
+        .any(|decoder| matches!(decoder.format(), PayloadFormat::Senml));
+    let definitions = cluster.definitions().borrow().clone();
+    let decoders = definitions
+        .for_tenant(tenant, DefinitionKind::Decoder)
+        .filter(|_| reads_body || has_times);
+    decoders
+        .map(|(name, decoder)| (name.to_owned(), decoder.text.clone()))
+        .collect()
 }

@@ -91,6 +91,7 @@ impl ErasureService {
         self.check_backlog(device.tenant).await?;
         if let Some(selection) = &mut messages {
             (selection.time_rules, selection.lateness_ms_max) = self.archive.event_time_rules(device.tenant)?;
+            selection.decoders = crate::request::needed_decoders(selection, &self.cluster, device.tenant);
         }
         let newest = match self.call(&device, Command::ReadDevice).await? {
             Some(CommandResponse::Device(view)) => view.last_telemetry_at.unwrap_or_default().max(view.updated_at),

@@ -78,7 +78,8 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     }
     let cursor = params.cursor.as_deref().filter(|text| !text.is_empty());
     let after = cursor.map(|text| {
-        DeviceId::parse(text).map_err(|_| bad_param("cursor", text, "the `next` value of the previous page"))
+        DeviceId::parse_with_module(text)
+            .map_err(|_| bad_param("cursor", text, "the `next` value of the previous page"))
     });
     let condition = params.condition.as_deref().filter(|text| !text.trim().is_empty());
     let condition = condition.map(|text| Expr::parse(text, ExprDialect::Device)).transpose();

@@ -154,10 +154,14 @@ pub async fn authenticate(
 /// Runs before each handler and responds with 403 unless the caller meets the route's requirement.
 pub async fn guard(
     requirement: AuthRequirement,
+    limit: Option<crate::rate_limit::RouteLimit>,
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    match permit(requirement, &request).and_then(|()| super::edges::local::check_route(&request)) {
+    match permit(requirement, &request)
+        .and_then(|()| limit.map_or(Ok(()), |limit| limit.check(&request)))
+        .and_then(|()| super::edges::local::check_route(&request))
+    {
         Ok(()) => match super::stamps::standby::StandbyTenant::of(requirement, &request) {
             None => Ok(next.call(request).await?.map_into_boxed_body()),
             Some(standby) => standby.serve(request, next).await,

@@ -47,7 +47,8 @@ pub async fn post(
         let detail = "only rules on telemetry can be backtested: other records are not retained long enough";
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
-    let (from, to) = period(&context)?;
+    let params: BacktestParams = params(&context.request)?;
+    let (from, to) = period(params.from.as_ref(), params.to.as_ref())?;
     context.reserve_page().await?;
     let tables = context
         .app
@@ -58,13 +59,16 @@ pub async fn post(
     let filter = rule.device_filter.clone();
     super::devices::check_level(&context, filter.as_ref().map(actors::expr::Expr::level))?;
     let rule = Arc::new(rule);
-    let rules = Arc::new(TenantRules::new(1, vec![rule.clone()], tables.unwrap_or_default()));
+    let mut rules = TenantRules::new(1, vec![rule.clone()], tables.unwrap_or_default());
+    rules.schemas = context.app.backend.rules().schemas(context.tenant).clone();
+    let rules = Arc::new(rules);
     let mut run = BacktestRun {
         groups: GroupBacktest::new(context.tenant, &rules),
         rule,
         rules,
         period: (from, to),
         cpu_time: Duration::ZERO,
+        spans_ms: Vec::new(),
         referenced: BTreeMap::new(),
         view: BacktestView {
             from: rfc3339::text(from),
@@ -73,6 +77,8 @@ pub async fn post(
             groups: None,
             messages: 0,
             alarms: 0,
+            alarms_per_day: None,
+            covered: None,
             cost_us: 0.0,
             never_seen: Vec::new(),
             unevaluated: Vec::new(),
@@ -126,13 +132,12 @@ fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -
     Ok(rule)
 }
 
-fn period(context: &HttpRequestContext) -> Result<(Timestamp, Timestamp), HttpProblem> {
-    let params: BacktestParams = params(&context.request)?;
+pub(super) fn period(from: Option<&String>, to: Option<&String>) -> Result<(Timestamp, Timestamp), HttpProblem> {
     let now = now();
     let time =
         |name: &str, text: Option<&String>, default| text.map_or(Ok(default), |text| parse_time(name, text, now));
-    let to = time("to", params.to.as_ref(), now)?;
-    let from = time("from", params.from.as_ref(), to.minus_millis(PERIOD_DEFAULT))?;
+    let to = time("to", to, now)?;
+    let from = time("from", from, to.minus_millis(PERIOD_DEFAULT))?;
     match from < to {
         true => Ok((from, to)),
         false => {
@@ -154,6 +159,8 @@ struct BacktestRun {
     groups: Option<GroupBacktest>,
     period: (Timestamp, Timestamp),
     cpu_time: Duration,
+    /// The time that each device's readings cover.
+    spans_ms: Vec<u64>,
     /// Values that the rule referenced, and whether any message contained them.
     referenced: BTreeMap<String, bool>,
     view: BacktestView,
@@ -185,7 +192,11 @@ impl BacktestRun {
         let key = DeviceKey::new(context.tenant, id);
         let documents = TwinSection::ALL.map(|section| {
             let twin = twin.as_ref()?;
-            Some(twin.sections[section as usize].json.clone())
+            let json = &twin.sections[section as usize].json;
+            let model = twin.model.as_ref().filter(|_| section == TwinSection::Reported);
+            model
+                .and_then(|model| actors::device::with_model(Some(json), model))
+                .or_else(|| Some(json.clone()))
         });
         let mut backtest = Backtest::new(key.clone(), documents, self.rules.clone(), from.max(created_at));
         let (mut after_seq, mut batch) = (0, Vec::<TelemetryRow>::new());
@@ -222,6 +233,7 @@ impl BacktestRun {
         self.cpu_time += started.elapsed();
         backtest.advance_to(to);
         self.view.devices += 1;
+        self.spans_ms.extend(backtest.span.map(|(from, to)| to.0 - from.0));
         if let Some(groups) = &mut self.groups {
             groups.add(&mut backtest);
         }
@@ -255,6 +267,15 @@ impl BacktestRun {
             }
             self.view.groups = Some(count);
         }
+        // A silence rule raises alarms when there are no readings.
+        let period_ms = self.rule.silent_ms.map(|_| self.period.1 .0 - self.period.0 .0);
+        // The median ignores devices with a wrong clock.
+        self.spans_ms.sort_unstable();
+        let span_ms = period_ms
+            .or(self.spans_ms.get(self.spans_ms.len() / 2).copied())
+            .map(|ms| ms.max(1).next_multiple_of(1000));
+        self.view.covered = span_ms.map(|ms| actors::wire::duration::show(Duration::from_millis(ms)));
+        self.view.alarms_per_day = span_ms.map(|ms| self.view.alarms as f64 * 86_400_000.0 / ms as f64);
         if self.view.messages > 0 {
             self.view.cost_us = self.cpu_time.as_secs_f64() * 1e6 / self.view.messages as f64;
             let unseen = self.referenced.into_iter().filter(|(_, has)| !has);

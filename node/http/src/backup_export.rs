@@ -30,6 +30,7 @@ pub async fn origin(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
         history: about.history,
         shards: about.shards,
         now: about.now.0,
+        encrypted_with: about.encrypted_with.map(|root| root.to_string()),
         key_file: about
             .key_file
             .map(|RootKeyFileInfo { node, file, roots }| RootKeyFileView { node, file, roots }),

@@ -91,6 +91,12 @@ pub struct HttpConfig {
     pub registrar: Option<Arc<Registrar>>,
     /// Host names by which Azure clients reach the cluster. Default: none.
     pub hub: HubHosts,
+    /// The CAs of `tls.device_roots_file`. Default: none.
+    pub device_roots: node_auth::tls::DeviceTrustStore,
+    /// `None` disables single sign-on.
+    pub oidc: Option<Arc<crate::OidcProvider>>,
+    /// `None` disables file upload.
+    pub uploads: Option<Arc<crate::UploadStore>>,
     /// The backup service, if backups are enabled.
     pub backups: Option<Arc<BackupService>>,
     /// `None` if the node is quarantined.
@@ -112,6 +118,7 @@ pub struct HttpConfig {
 /// The services that archive, query, erase and replicate stored data.
 #[derive(Clone)]
 pub struct DataServices {
+    pub cluster: cluster::Cluster,
     pub archive: Archive,
     pub sql: SqlService,
     pub erasures: ErasureService,
@@ -167,6 +174,9 @@ impl HttpConfig {
             limiters: ShardLimiters::new(16),
             audit: AuditBuffer::new(),
             registrar: None,
+            device_roots: Default::default(),
+            oidc: None,
+            uploads: None,
             hub: HubHosts::default(),
             backups: None,
             data_services: None,

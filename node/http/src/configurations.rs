@@ -12,6 +12,7 @@ use node_api::configurations::{
     ConfigurationList, ConfigurationPut, ConfigurationSpecBody, ConfigurationView, Explanation, SettingView,
 };
 use node_api::job_spec::WaveSpec;
+use node_api::models::ForceParam;
 use node_base::{clock, rfc3339};
 use node_jobs::{condition as read_condition, waves};
 use serde_json::{json, Value};
@@ -20,6 +21,7 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};
 use super::jobs::job_view;
 use super::membership::admin;
+use super::models::validation::{check_fleet, DeviceWrite};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::twin::read_twin;
 
@@ -70,7 +72,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 }
 
 #[utoipa::path(put, path = "/api/v1/configurations/{id}", tag = "configurations", operation_id = "putConfiguration",
-    params(("id" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = ConfigurationSpecBody,
+    params(("id" = String, Path, description = "1 to 64 letters, digits and -._"), ForceParam), request_body = ConfigurationSpecBody,
     responses((status = 200, description = "The configuration is stored, and the job applies it to matching devices. \
          An identical configuration changes nothing", body = ConfigurationPut),
         (status = 409, description = "Its previous change is still being applied, or the limit of 100 configurations is reached")))]
@@ -135,6 +137,14 @@ pub(super) async fn apply_configuration(
     }
     if let Some(Err(error)) = settings.as_ref().map(SettingsText::read) {
         return Err(HttpProblem::new(ProblemKind::InvalidBody, format!("desired: {error}")));
+    }
+    if let Some(SettingsText { condition, desired }) = settings {
+        check_fleet(
+            context,
+            condition,
+            &DeviceWrite::Desired(serde_json::from_str(desired).unwrap_or_default()),
+        )
+        .await?;
     }
     let jobs = context.app.backend.jobs();
     let previous = jobs

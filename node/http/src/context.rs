@@ -60,6 +60,8 @@ pub struct HttpAppState {
     pub connections: ConnectionShares,
     /// Sign-in links for the console.
     pub links: SignInLinks,
+    pub rate_limiter: crate::rate_limit::RouteRateLimiter,
+    pub enrollment_counts: crate::enrollment_quota::EnrollmentCounts,
     /// Start times of health issues.
     pub since: HealthIssueTracker,
     /// Held by an import whose tenant is close to its device quota.
@@ -190,7 +192,11 @@ impl HttpRequestContext {
             "~.." => "..",
             id => id,
         };
-        let id = DeviceId::parse(id).map_err(|e| HttpProblem::new(ProblemKind::BadDeviceId, e.to_string()))?;
+        let id =
+            DeviceId::parse_with_module(id).map_err(|e| HttpProblem::new(ProblemKind::BadDeviceId, e.to_string()))?;
+        if !id.is_device() {
+            crate::security::require_level(&self.app)?;
+        }
         match &self.principal.caller {
             Caller::Device { id: own, .. } if *own != id => {
                 let detail = format!("the token belongs to device {own} and is valid only for that device's telemetry");
@@ -198,6 +204,10 @@ impl HttpRequestContext {
             }
             _ => Ok(DeviceKey::new(self.tenant, id)),
         }
+    }
+
+    pub fn tenant_name(&self) -> String {
+        crate::tokens::tenant_name(self.tenant, &self.app.backend.tenants().borrow())
     }
 
     /// Returns the caller's identity for the audit log.
@@ -215,8 +225,11 @@ impl HttpRequestContext {
         match command {
             Command::PutDevice { .. }
             | Command::PatchDevice { .. }
+            | Command::PutEnrollment(..)
+            | Command::RecordEnrollment { .. }
             | Command::DeleteDevice { .. }
             | Command::UpdateTwin { .. }
+            | Command::AssignModel(_)
             | Command::SetCredentials { .. }
             | Command::ReadCredentials
             | Command::EnqueueMessage { .. }
@@ -391,7 +404,10 @@ pub(super) fn audit_actor(
         Some(Caller::Config) => ("config".to_owned(), String::new()),
         Some(Caller::Token { id, .. }) => {
             let access = app.backend.access();
-            let name = access.borrow().tokens.get(id).map(|token| token.name.clone());
+            let name = access.borrow().tokens.get(id).map(|token| match token.subject() {
+                Some(subject) if subject != token.name => format!("{} ({subject})", token.name),
+                _ => token.name.clone(),
+            });
             (format!("token:{id}"), name.unwrap_or_default())
         }
         Some(Caller::Policy { verified_key, .. }) => (format!("policy:{}", verified_key.policy), String::new()),

@@ -3,12 +3,15 @@
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
 use actors::device::{Command, CommandResponse, DeviceCredentials, Precondition, Refusal, SecretKey, Thumbprint};
+use actors::device::{DeviceCertificate, IssuedCredentials};
 use actors::id::DeviceKey;
 use actors::ports::{CallError, CallReply};
 use base64::Engine as _;
 use cluster::catalog::token;
+use node_api::credentials::IssuedCertificateView;
 use node_api::credentials::{CredentialsBody, RotateBody, RotatedKey};
 use node_base::random;
+use node_base::rfc3339;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};
@@ -43,7 +46,7 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let body: CredentialsBody = body.object(&[JSON])?;
-    let credentials = read(body)?.map(Box::new);
+    let credentials = read(&context, body)?.map(Box::new);
     let condition = if_match(&context)?;
     let command = Command::SetCredentials { credentials, condition };
     to_response(&context.call(&device, command, AccessKind::Write).await?)
@@ -135,9 +138,28 @@ pub(super) async fn read_unaudited(
     }
 }
 
-fn read(body: CredentialsBody) -> Result<Option<DeviceCredentials>, HttpProblem> {
+fn read(context: &HttpRequestContext, body: CredentialsBody) -> Result<Option<DeviceCredentials>, HttpProblem> {
     Ok(Some(match body {
         CredentialsBody::None {} => return Ok(None),
+        CredentialsBody::Issued { certificates } => {
+            crate::security::require_level(&context.app)?;
+            let parse = |it: IssuedCertificateView| {
+                Some(DeviceCertificate {
+                    sha256: thumbprint(Some(it.thumbprint), "thumbprint").ok()??.0.try_into().ok()?,
+                    expires_at: rfc3339::parse(&it.expires_at)?,
+                })
+            };
+            let certificates = certificates
+                .into_iter()
+                .map(parse)
+                .collect::<Option<_>>()
+                .ok_or_else(|| invalid_field("certificates", "needs SHA-256 thumbprints and RFC 3339 times"))?;
+            IssuedCredentials {
+                certificates,
+                ..Default::default()
+            }
+            .into()
+        }
         CredentialsBody::Authority {} => DeviceCredentials::Authority,
         CredentialsBody::Keys {
             primary_key,
@@ -215,6 +237,16 @@ pub(super) fn to_body(credentials: Option<&DeviceCredentials>) -> CredentialsBod
     let hex = |thumbprint: &Option<Thumbprint>| thumbprint.as_ref().map(|t| token::hex(&t.0));
     match credentials {
         None => CredentialsBody::None {},
+        Some(DeviceCredentials::Issued(issued)) => CredentialsBody::Issued {
+            certificates: issued
+                .certificates
+                .iter()
+                .map(|it| IssuedCertificateView {
+                    thumbprint: token::hex(&it.sha256),
+                    expires_at: rfc3339::text(it.expires_at),
+                })
+                .collect(),
+        },
         Some(DeviceCredentials::Authority) => CredentialsBody::Authority {},
         Some(DeviceCredentials::Keys { primary, secondary }) => CredentialsBody::Keys {
             primary_key: text(primary),

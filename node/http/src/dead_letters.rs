@@ -106,7 +106,12 @@ pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>)
     let letter = page.0.into_iter().find(|letter| letter.id == id);
     let letter = letter.ok_or_else(|| not_found(&text))?;
     let event = DecodedFeedRecord::decode(id.0, &letter.record).ok().and_then(|record| {
-        let (_, json) = node_live::record::to_json(shard, context.tenant, &record);
+        let (_, json) = node_live::record::to_json(
+            shard,
+            context.tenant,
+            &record,
+            &context.app.backend.rules().schemas(context.tenant).decoders,
+        );
         serde_json::from_str(&json).ok()
     });
     Ok(HttpResponse::Ok().json(RouteDeadLetter {

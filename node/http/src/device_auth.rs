@@ -7,12 +7,16 @@
 use actix_web::dev::ServiceRequest;
 use actix_web::http::header::{AUTHORIZATION, HOST};
 use actix_web::http::uri::Authority;
-use actors::device::{AuthProof, Command, CommandResponse, DeviceCredentials, Policy, Refusal, RegistrationStatus};
+use actors::device::IssuedCredentials;
+use actors::device::{
+    AuthProof, Command, CommandResponse, DeviceCredentials, Policy, Precondition, Refusal, RegistrationStatus,
+};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::{CallError, CallReply};
 use actors::time::Timestamp;
 use node_auth::access::permission::{Permission, Permissions};
 use node_auth::identity::tenant::{self, ClaimedTenant};
+use node_auth::identity::Certificate;
 use node_auth::identity::{sas, AuthFailure, RequestedHosts};
 use node_base::clock::now;
 use tokio::time::Instant;
@@ -30,10 +34,15 @@ pub struct DeviceClaim {
     host: Option<String>,
     proof: AuthProof,
     expires: Timestamp,
+    /// Replaces `proof` once the tenant is known.
+    certificate: Option<Certificate>,
 }
 
-/// Returns `None` if the request has no device signature.
+/// Returns `None` if the request has no device signature or certificate.
 pub fn claim(request: &ServiceRequest) -> Option<DeviceClaim> {
+    if !request.headers().contains_key(AUTHORIZATION) {
+        return certificate_claim(request);
+    }
     let mut values = request.headers().get_all(AUTHORIZATION);
     let token = sas::parse(values.next()?.to_str().ok()?)?;
     if token.policy.is_some() || values.next().is_some() {
@@ -49,6 +58,30 @@ pub fn claim(request: &ServiceRequest) -> Option<DeviceClaim> {
             expires_at: token.expires_at,
         },
         expires: token.expires_at,
+        certificate: None,
+    })
+}
+
+/// A client certificate counts only for the telemetry and the files of the device in the path.
+fn certificate_claim(request: &ServiceRequest) -> Option<DeviceClaim> {
+    let chain = request
+        .conn_data::<crate::worker::ClientCertChain>()
+        .filter(|_| request.method() == actix_web::http::Method::POST)?;
+    let (id, rest) = request
+        .path()
+        .trim_start_matches("/api/v1")
+        .strip_prefix("/devices/")?
+        .split_once('/')?;
+    let app = request
+        .app_data::<actix_web::web::Data<HttpAppState>>()
+        .filter(|_| rest.starts_with("files") || rest.starts_with("telemetry"))?;
+    let certificate = Certificate::from_chain(&chain.0, &app.config.device_roots)?;
+    Some(DeviceClaim {
+        device: DeviceId::parse(&percent_encoding::percent_decode_str(id).decode_utf8_lossy()).ok()?,
+        host: None,
+        proof: AuthProof::Nothing,
+        expires: certificate.validity.end,
+        certificate: certificate.check_validity(now()).is_ok().then_some(certificate),
     })
 }
 
@@ -61,7 +94,7 @@ pub fn claim(request: &ServiceRequest) -> Option<DeviceClaim> {
 pub async fn authenticate_device(
     app: &HttpAppState,
     request: &ServiceRequest,
-    claim: DeviceClaim,
+    mut claim: DeviceClaim,
 ) -> Result<(Caller, Permissions), HttpProblem> {
     // The tenant may have been created or disabled without this node's knowledge.
     if !app.backend.serves_devices() {
@@ -77,17 +110,32 @@ pub async fn authenticate_device(
     })?;
     // Skip the credential read if the rate limit would reject the request anyway.
     check_rate_limit(app, tenant_id)?;
+    if let Some(certificate) = &claim.certificate {
+        let tenant = crate::tokens::tenant_name(tenant_id, &app.backend.tenants().borrow());
+        claim.proof = certificate.proof(&claim.device, app.config.hub.edge_tenant.as_ref().unwrap_or(&tenant));
+    }
     let device = DeviceKey::new(tenant_id, claim.device);
     let until = until(app, request.request(), requested_timeout(request.request())?);
     let tolerance = Policy::default().token_tolerance_secs;
     // A device without credentials cannot authenticate here, even if it may connect over MQTT.
-    let is_valid = credentials(app, &device, until)
+    let verified = credentials(app, &device, until)
         .await?
-        .is_some_and(|credentials| credentials.verify(&claim.proof, now(), tolerance).is_ok());
-    if !is_valid {
+        .and_then(|(stored, etag)| Some((stored.verify(&claim.proof, now(), tolerance).ok()?, *stored, etag)));
+    let Some((used, stored, etag)) = verified else {
         let reason = AuthFailure::classify(&claim.proof, now(), tolerance);
         tracing::debug!(%device, why = %reason, "HTTP telemetry rejected: device authentication failed");
         return Err(unauthenticated());
+    };
+    if let Some(remaining) = IssuedCredentials::from(stored).after_use_of(&used) {
+        let command = Command::SetCredentials {
+            credentials: Some(Box::new(remaining.into())),
+            condition: Precondition::Etag(etag),
+        };
+        // If this fails, the older credentials stay valid until the next request.
+        let _ = app
+            .backend
+            .call(&device, command, until.saturating_duration_since(Instant::now()))
+            .await;
     }
     if let Some(services) = &app.config.data_services {
         let is_excluded = services.edges.hub.excludes(&device).await;
@@ -138,12 +186,12 @@ fn resolve_tenant(app: &HttpAppState, request: &ServiceRequest, host: Option<&st
     resolved.ok_or_else(unauthenticated)
 }
 
-/// Reads the device's current credentials from its shard. Returns `None` if the device cannot authenticate.
+/// Reads the device's current credentials and etag from its shard. Returns `None` if the device cannot authenticate.
 async fn credentials(
     app: &HttpAppState,
     device: &DeviceKey,
     until: Instant,
-) -> Result<Option<Box<DeviceCredentials>>, HttpProblem> {
+) -> Result<Option<(Box<DeviceCredentials>, u64)>, HttpProblem> {
     let limiter = app.config.limiters.for_shard(app.backend.shard_of(device));
     let read = async {
         // Limit concurrency, so that unauthenticated requests do not delay connected devices.
@@ -154,11 +202,16 @@ async fn credentials(
     let read = tokio::time::timeout_at(until, read).await;
     match read.unwrap_or(Err(CallError::Unknown)) {
         Ok(CallReply {
-            answer: CommandResponse::Credentials {
-                credentials, status, ..
-            },
+            answer:
+                CommandResponse::Credentials {
+                    credentials,
+                    status,
+                    etag,
+                },
             ..
-        }) => Ok(credentials.filter(|_| status == RegistrationStatus::Enabled)),
+        }) => Ok(credentials
+            .filter(|_| status == RegistrationStatus::Enabled)
+            .zip(Some(etag))),
         Ok(reply) => Err(unexpected_reply(&reply.answer)),
         Err(CallError::Refused(Refusal::NotRegistered | Refusal::Quarantined)) => Ok(None),
         // Only log the reason, because the caller is not authenticated yet.

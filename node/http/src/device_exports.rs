@@ -59,7 +59,11 @@ async fn record(
     };
     let mut record = DeviceRecord {
         id: view.id.to_string(),
-        status: Some(view.status),
+        // An import would otherwise readmit a revoked device.
+        status: Some(match view.credentials {
+            CredentialsKind::Issued(None) => actors::device::RegistrationStatus::Disabled,
+            _ => view.status,
+        }),
         gateway: view.gateway.as_ref().map(ToString::to_string),
         tags: document(TwinSection::Tags).transpose()?,
         desired: document(TwinSection::Desired).transpose()?,
@@ -71,6 +75,8 @@ async fn record(
     let current = credentials::read_unaudited(context, &DeviceKey::new(context.tenant, view.id)).await?;
     match credentials::to_body(current.as_ref()) {
         CredentialsBody::None {} => {}
+        // They change with every renewal, so an import would lock the device out.
+        CredentialsBody::Issued { .. } => {}
         CredentialsBody::Authority {} => record.credentials = Some("authority".to_owned()),
         CredentialsBody::Keys {
             primary_key,

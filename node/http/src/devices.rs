@@ -225,6 +225,10 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
         // Check before deleting, so that the request is not left half done.
         backups::service(&context)?;
     }
+    let modules = match params.erase {
+        true => modules(&context, &device).await?,
+        false => Default::default(),
+    };
     let call = context.call(&device, Command::DeleteDevice { condition }, AccessKind::Write);
     let deleted = match call.await {
         // Allow an interrupted erasure to be repeated.
@@ -233,6 +237,17 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
     };
     let mut response = HttpResponse::NoContent();
     receipt(&mut response, deleted);
+    for module in modules.into_ids() {
+        let module = DeviceKey::new(context.tenant, module);
+        match erasures {
+            Some(service) => {
+                service.erase_deleted(module, context.actor()).await?;
+            }
+            None => {
+                backups::erase(&context, module).await?;
+            }
+        }
+    }
     if let Some(service) = erasures {
         let erasure = service.erase_deleted(device, context.actor()).await?;
         return Ok(erasures::respond_to_delete(&context, service, response, erasure).await);
@@ -316,7 +331,7 @@ pub(super) async fn search(
         tenant: context.tenant,
         after,
         limit,
-        filter: filter.cloned(),
+        filter: filter.cloned().map(|filter| restrict(context, filter)),
     };
     check_level(context, filter.map(Expr::level))?;
     if context.app.backend.level() < Level::EXPRESSIONS && query.to_list().is_none() {
@@ -324,6 +339,17 @@ pub(super) async fn search(
     }
     let page = context.app.backend.find_devices(query, with_twins, context.remaining());
     context.finish(page, AccessKind::Read).await
+}
+
+/// Hides individual enrollments from callers who may not read them.
+pub(super) fn restrict(context: &HttpRequestContext, filter: Expr) -> Expr {
+    match filter.names_identity_kind() && !context.principal.permissions.has(Permission::CredentialsManage) {
+        true => filter.and(
+            Expr::parse("identity != 'enrollment'", actors::expr::ExprDialect::Device)
+                .expect("the expression is valid"),
+        ),
+        false => filter,
+    }
 }
 
 /// Rejects an expression of this level while some node may be unable to parse it.
@@ -357,4 +383,16 @@ pub(super) async fn twin_of(context: &HttpRequestContext, view: &DeviceView) -> 
         Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
         Err(problem) => Err(problem),
     }
+}
+
+pub(super) async fn modules(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+) -> Result<cluster::requests::devices::ModuleList, HttpProblem> {
+    context
+        .finish(
+            context.app.backend.modules(device, context.remaining()),
+            AccessKind::Read,
+        )
+        .await
 }

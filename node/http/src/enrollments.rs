@@ -62,34 +62,10 @@ pub async fn put(
     context.app.backend.sync_catalog(SYNC_TIMEOUT).await;
     let allocation = body
         .allocation
+        .clone()
         .map(|spec| allocations::validate(&context, spec))
         .transpose()?;
-    let authorities = authorities(&body.authorities)?;
-    let group_key = |field: &'static str, input: Option<String>| match (authorities.is_empty(), input) {
-        (true, input) => key(input, field),
-        (false, None) => Ok(SecretKey(Vec::new())),
-        (false, Some(_)) => Err(invalid_field(
-            field,
-            "cannot be combined with authorities: a group uses either keys or authorities",
-        )),
-    };
-    let group = EnrollmentGroup {
-        primary: group_key("primary_key", body.primary_key)?,
-        secondary: group_key("secondary_key", body.secondary_key)?,
-        enabled: body.enabled.unwrap_or(true),
-        quarantine: body.quarantine,
-        reprovision: match body.reprovision {
-            ReprovisionMode::Keep => Reprovision::Keep,
-            ReprovisionMode::Reset => Reprovision::Reset,
-            ReprovisionMode::Never => Reprovision::Never,
-        },
-        desired: section(body.desired, "desired")?,
-        tags: section(body.tags, "tags")?,
-        version: 0,
-        created: Default::default(),
-        updated: Default::default(),
-        authorities,
-    };
+    let group = to_group(body)?;
     let put = |group, if_version| PutEnrollment {
         tenant: context.tenant,
         id: id.to_string(),
@@ -146,10 +122,20 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
     params(("id" = String, Path, description = "Group id")),
     responses((status = 204, description = "The group is deleted. Devices that registered through it remain")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let (tenant, id) = (context.tenant, id.into_inner());
-    admin(&context, DeleteEnrollment { tenant, id: id.clone() }).await?;
-    allocations::store(&context, &id, None).await?;
+    remove(&context, &id).await?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+pub(crate) async fn remove(context: &HttpRequestContext, id: &str) -> Result<(), HttpProblem> {
+    admin(
+        context,
+        DeleteEnrollment {
+            tenant: context.tenant,
+            id: id.to_owned(),
+        },
+    )
+    .await?;
+    allocations::store(context, id, None).await
 }
 
 #[utoipa::path(get, path = "/api/v1/enrollments/{id}/registrations", tag = "enrollments", operation_id = "listRegistrations",
@@ -220,7 +206,7 @@ fn authorities(input: &[String]) -> Result<Vec<Vec<u8>>, HttpProblem> {
     input.iter().map(one).collect()
 }
 
-fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
+pub(crate) fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
     HttpProblem::new(
         ProblemKind::InvalidBody,
         format!("{field} {reason}; nothing was changed"),
@@ -255,7 +241,7 @@ fn one(groups: Enrollments, allocation: Option<Allocation>) -> Result<HttpRespon
     }
 }
 
-fn group_view(id: String, group: &EnrollmentGroup, allocation: Option<Allocation>) -> EnrollmentGroupView {
+pub(crate) fn group_view(id: String, group: &EnrollmentGroup, allocation: Option<Allocation>) -> EnrollmentGroupView {
     let text = |key: &SecretKey| (!key.0.is_empty()).then(|| base64::engine::general_purpose::STANDARD.encode(&key.0));
     let json = |text: &str| RawValue::from_string(text.to_owned()).unwrap_or_else(|_| RawValue::NULL.to_owned());
     let reprovision = match group.reprovision {
@@ -278,4 +264,33 @@ fn group_view(id: String, group: &EnrollmentGroup, allocation: Option<Allocation
         created_at: rfc3339::text(group.created),
         updated_at: rfc3339::text(group.updated),
     }
+}
+
+pub(crate) fn to_group(body: EnrollmentGroupBody) -> Result<EnrollmentGroup, HttpProblem> {
+    let authorities = authorities(&body.authorities)?;
+    let group_key = |field: &'static str, input: Option<String>| match (authorities.is_empty(), input) {
+        (true, input) => key(input, field),
+        (false, None) => Ok(SecretKey(Vec::new())),
+        (false, Some(_)) => Err(invalid_field(
+            field,
+            "cannot be combined with authorities: a group uses either keys or authorities",
+        )),
+    };
+    Ok(EnrollmentGroup {
+        primary: group_key("primary_key", body.primary_key)?,
+        secondary: group_key("secondary_key", body.secondary_key)?,
+        enabled: body.enabled.unwrap_or(true),
+        quarantine: body.quarantine,
+        reprovision: match body.reprovision {
+            ReprovisionMode::Keep => Reprovision::Keep,
+            ReprovisionMode::Reset => Reprovision::Reset,
+            ReprovisionMode::Never => Reprovision::Never,
+        },
+        desired: section(body.desired, "desired")?,
+        tags: section(body.tags, "tags")?,
+        version: 0,
+        created: Default::default(),
+        updated: Default::default(),
+        authorities,
+    })
 }

@@ -54,7 +54,26 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
         force: body.force,
         by: context.actor(),
     };
-    let erasure = service(&context)?.create(request).await?;
+    let mut of_module = None;
+    // Modules first: the erasure of the device may delete them.
+    for module in super::devices::modules(&context, &request.device).await?.into_ids() {
+        let device = actors::id::DeviceKey::new(context.tenant, module);
+        match service(&context)?
+            .create(ErasureRequest {
+                device,
+                ..request.clone()
+            })
+            .await
+            .map_err(HttpProblem::from)
+        {
+            Err(problem) if problem.kind == ProblemKind::NothingToErase => {}
+            created => of_module = Some(created?),
+        }
+    }
+    let erasure = match service(&context)?.create(request).await.map_err(HttpProblem::from) {
+        Err(problem) if problem.kind == ProblemKind::NothingToErase => of_module.ok_or(problem)?,
+        created => created?,
+    };
     let mut response = HttpResponse::build(if body.dry_run {
         StatusCode::OK
     } else {

@@ -33,6 +33,9 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum stored size of the records in one response.
 const PAGE_BYTES: u64 = 1 << 20;
 
+/// Decoding can multiply the size of a page.
+const RENDERED_BYTES_MAX: usize = 32 << 20;
+
 #[utoipa::path(get, path = "/api/v1/feeds/{topic}", tag = "feeds", operation_id = "getFeed",
     params(("topic" = String, Path, description = "`telemetry` or `changes`")),
     responses((status = 200, description = "The oldest and end offset of each shard's partition", body = FeedView)))]
@@ -94,15 +97,25 @@ pub async fn read(context: HttpRequestContext, path: web::Path<(String, String)>
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "after"));
     }
     let tenant = context.tenant;
+    let rules = context.app.backend.rules();
     let item = |(number, bytes): (u64, &[u8])| {
         let record = DecodedFeedRecord::decode(topic, bytes).ok()?;
-        let (_, text) = node_live::record::to_json(shard, tenant, &record);
+        let (_, text) = node_live::record::to_json(shard, tenant, &record, &rules.schemas(tenant).decoders);
         let event = RawValue::from_string(text.to_string()).ok()?;
         Some(FeedRecord { number, event })
     };
+    let (mut items, mut next, mut bytes) = (Vec::new(), page.next(), 0);
+    for record in page.records().filter_map(item) {
+        if bytes > RENDERED_BYTES_MAX {
+            next = record.number;
+            break;
+        }
+        bytes += record.event.get().len();
+        items.push(record);
+    }
     Ok(HttpResponse::Ok().json(FeedRecords {
-        items: page.records().filter_map(item).collect(),
-        next: page.next().checked_sub(1),
+        items,
+        next: next.checked_sub(1),
         oldest: page.oldest,
         end: page.end,
         missed,

@@ -84,6 +84,25 @@ async fn record(
     let meter = check_rate_limit(&context.app, device.tenant)?;
     meter.take(messages, Instant::now());
     meter.count(messages);
+    let (started, count) = (
+        Instant::now(),
+        match &command {
+            Command::RecordBatch { telemetry, .. } => telemetry.len() as u64,
+            _ => 1,
+        },
+    );
+    let result = store(context, device, command).await;
+    if result.as_ref().err().is_none_or(crate::slos::is_server_failure) {
+        meter.slis.record(
+            cluster::slo::SloIndicator::Ingest,
+            result.is_ok().then(|| started.elapsed()),
+            count,
+        );
+    }
+    result
+}
+
+async fn store(context: &HttpRequestContext, device: &DeviceKey, command: Command) -> Result<CallReply, HttpProblem> {
     let _permit = context.acquire_permit(device).await?;
     let call = context.app.backend.call(device, command, context.remaining());
     let outcome = context.finish(async { Ok(call.await) }, AccessKind::Write).await;

@@ -8,11 +8,13 @@ use actors::id::DeviceKey;
 use actors::wire::topic::is_method_name;
 use cluster::api::METHOD_BYTES_MAX;
 use node_api::methods::{MethodRequest, MethodResponse};
+use node_api::models::ForceParam;
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
+use super::models::validation::{check_devices, DeviceWrite};
 use super::problem::{HttpProblem, ProblemKind};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -20,7 +22,7 @@ const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1..=300_000;
 
 #[utoipa::path(post, path = "/api/v1/devices/{id}/methods/{name}", tag = "methods", operation_id = "invokeMethod",
     params(("id" = String, Path, description = "Device id"),
-        ("name" = String, Path, description = "Method name: 1 to 128 characters, from those allowed in device ids; not `res`")),
+        ("name" = String, Path, description = "Method name: 1 to 128 characters, from those allowed in device ids; not `res`"), ForceParam),
     request_body(content = Option<MethodRequest>, content_type = "application/json"),
     responses((status = 200, description = "The device responded; `status` is set by the device", body = MethodResponse),
         (status = 404, description = "`device-not-found`, `not-connected` or `not-subscribed`: the call was not sent"),
@@ -65,6 +67,8 @@ pub(super) async fn invoke(
         )
         .with("max_bytes", METHOD_BYTES_MAX));
     }
+    let write = DeviceWrite::Method(name, serde_json::from_str(&payload).unwrap_or_default());
+    check_devices(context, std::slice::from_ref(&device.device), &write).await?;
     let by = AuditOrigin {
         detail: json!({ "method": name, "payload_bytes": payload.len() }).to_string(),
         ..context.actor()

@@ -66,6 +66,7 @@ pub async fn request_middleware(
             if matches!(response.status().as_u16(), 401 | 403) {
                 audit_denial(&response, format!("{method} {route}"));
             }
+            crate::slos::count_request(&response, &route, started.elapsed());
             record_metrics(method.as_str(), route, response.status().as_u16(), started);
             set_trace_headers(response.headers_mut(), &id, &trace);
             Ok(response.map_body(|_, body| TrackedResponseBody::new(body, served)))
@@ -112,7 +113,9 @@ fn audit_denial(response: &ServiceResponse<BoxBody>, operation: String) {
     // An unauthenticated caller's claimed identity is unverified, so record it as the object, not as the actor.
     let object = match &principal {
         Some(_) => request.path().to_owned(),
-        None => claimed_identity(request.headers()).unwrap_or_default(),
+        None => claimed_identity(request.headers())
+            .or_else(|| crate::est::claimed_device(request))
+            .unwrap_or_default(),
     };
     let details = AuditDetails {
         object,

@@ -270,7 +270,7 @@ mod tests {
                     "{method} {path}"
                 );
                 assert!(
-                    responses.keys().any(|status| status.starts_with('2')),
+                    responses.keys().any(|status| status.starts_with(['2', '3'])),
                     "{method} {path}"
                 );
                 assert!(has("default"), "{method} {path}");

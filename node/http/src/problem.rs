@@ -92,10 +92,14 @@ kinds! {
     RouteNotFound = 404 "route-not-found" "The tenant has no such route";
     DestinationNotFound = 404 "destination-not-found" "The tenant has no such destination";
     RuleNotFound = 404 "rule-not-found" "The tenant has no such rule or table";
+    ModelNotFound = 404 "model-not-found" "The tenant has no such model";
+    SloNotFound = 404 "slo-not-found" "The tenant has no such SLO";
+    DecoderNotFound = 404 "decoder-not-found" "The tenant has no such decoder";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
     RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
     ErasureNotFound = 404 "erasure-not-found" "The tenant has no such erasure";
     EdgeNotFound = 404 "edge-not-found" "Edge not found";
+    NotConfigured = 404 "not-configured" "Not configured";
     EdgeGone = 410 "edge-gone" "The cluster does not know this edge";
     StampNotFound = 404 "stamp-not-found" "The stamp is not linked";
     RunNotFound = 404 "run-not-found" "The node has no such drill run";
@@ -126,6 +130,7 @@ kinds! {
     QueryOutOfMemory = 422 "query-out-of-memory" "The query exceeded its memory limit";
     QueryTimeout = 422 "query-timeout" "The query exceeded its time limit";
     NothingToErase = 422 "nothing-to-erase" "The erasure matches no stored data";
+    ModelMismatch = 422 "model-mismatch" "The request contradicts the model of a device";
     RangeNotSatisfiable = 416 "range-not-satisfiable" "The range is outside the image";
     UnsupportedMediaType = 415 "unsupported-media-type" "The content type is not supported here";
     /// Nothing was committed.
@@ -477,6 +482,7 @@ impl HttpProblem {
             .with("path", path)
             .with("configuration", configuration),
             Refusal::IdReserved { .. } => Self::new(ProblemKind::BadDeviceId, format!("{text}; nothing was created")),
+            Refusal::TooManyModules => Self::new(ProblemKind::InvalidBody, format!("{text}; nothing was created")),
             Refusal::RandomUnavailable => Self::from(RandomUnavailableError),
             Refusal::TenantFull { max } => Self::new(
                 ProblemKind::QuotaExceeded,
@@ -506,7 +512,7 @@ impl HttpProblem {
 
     /// Overrides the default `Retry-After` of one second.
     #[must_use]
-    fn with_retry_after(mut self, wait: Duration) -> Self {
+    pub(crate) fn with_retry_after(mut self, wait: Duration) -> Self {
         let secs = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
         self.retry_secs = u32::try_from(secs).ok();
         self

@@ -94,12 +94,20 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
         }
         Some(selection) => {
             let mut items = Vec::with_capacity(page.devices.len());
+            let usage = match selection.needs_usage() {
+                true => crate::usage::of_devices(context, &page.devices).await?,
+                false => Default::default(),
+            };
             for found in page.devices {
                 let twin: Option<TwinView> = match found.twin {
                     None if needs_twin => devices::twin_of(context, &found.view).await?,
                     twin => twin,
                 };
-                items.push(selection.project(&found.view, twin.as_ref()));
+                items.push(selection.project(
+                    &found.view,
+                    twin.as_ref(),
+                    usage.get(&found.view.id).copied().unwrap_or_default(),
+                ));
             }
             DeviceListItems::Selected(items)
         }
@@ -195,6 +203,11 @@ pub(super) async fn count(
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "by"));
     }
     super::devices::check_level(context, filter.as_ref().map(Expr::level))?;
+    devices::check_level(
+        context,
+        by.iter().any(FieldPath::is_search_only).then_some(Level::SECURITY),
+    )?;
+    let filter = filter.map(|filter| devices::restrict(context, filter));
     if context.app.backend.level() >= Level::EXPRESSIONS {
         let query = CountQuery {
             tenant: context.tenant,

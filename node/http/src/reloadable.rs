@@ -15,6 +15,7 @@ struct ReloadableValues {
     token: Option<OperatorToken>,
     body_bytes_max: usize,
     deadline: Duration,
+    oidc: Option<Arc<crate::OidcProvider>>,
     destinations: Arc<Destinations>,
 }
 
@@ -24,6 +25,7 @@ impl ReloadableValues {
             token: config.token.clone(),
             body_bytes_max: config.body_bytes_max,
             deadline: config.deadline,
+            oidc: config.oidc.clone(),
             destinations: config.destinations.clone(),
         }
     }
@@ -52,6 +54,10 @@ impl ReloadableSettings {
 
     pub fn deadline(&self) -> Duration {
         self.values().deadline
+    }
+
+    pub fn oidc(&self) -> Option<Arc<crate::OidcProvider>> {
+        self.values().oidc.clone()
     }
 
     pub fn destinations(&self) -> Arc<Destinations> {

@@ -5,6 +5,7 @@ use actix_web::HttpResponse;
 use actors::device::{
     Command, CommandResponse, CredentialsKind, DeviceView, KeyProtection, Precondition, Refusal, RootId,
 };
+use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
 use actors::time::Timestamp;
@@ -13,6 +14,7 @@ use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{EnrollmentGroup, PolicyChange};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use node_api::rewrap::{RewrapParams, RewrapReport};
+use node_est::ca::DeviceCa;
 
 use super::context::{params, unexpected_reply, HttpRequestContext};
 use super::membership::admin;
@@ -35,7 +37,7 @@ pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let params: RewrapParams = params(&context.request)?;
     let key_wrapping = context.app.backend.key_protection();
     let Some(root) = key_wrapping.root() else {
-        let reason = "this cluster has no root key, so keys are stored unwrapped; see docs/security.md";
+        let reason = "this cluster has no root key, so keys are stored unwrapped; see docs/encryption.md";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, reason));
     };
     // A running node has its cluster handle before it serves requests.
@@ -50,12 +52,23 @@ pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     if params.cursor.is_none() {
         groups(&context, key_wrapping, &mut report).await?;
         policies(&context, key_wrapping, &mut report).await?;
+        device_ca(&context, key_wrapping, &mut report).await?;
     }
-    let page = devices::page(&context, None, params.limit.as_deref(), params.cursor.as_deref()).await?;
+    // Includes modules and individual enrollments.
+    let all = Expr::parse("identity != ''", ExprDialect::Device)
+        .ok()
+        .filter(|_| crate::security::require_level(&context.app).is_ok());
+    let page = devices::page(
+        &context,
+        all.as_ref(),
+        params.limit.as_deref(),
+        params.cursor.as_deref(),
+    )
+    .await?;
     let with_keys = page
         .devices
         .iter()
-        .filter(|view| view.credentials == CredentialsKind::Keys);
+        .filter(|view| matches!(view.credentials, CredentialsKind::Keys | CredentialsKind::Issued(_)));
     let outcome: Vec<(String, RewrapOutcome)> = stream::iter(with_keys)
         .map(|view| device(&context, view))
         .buffer_unordered(CONCURRENCY)
@@ -64,7 +77,9 @@ pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     outcome
         .into_iter()
         .for_each(|(name, outcome)| count(&mut report, name, &outcome));
-    report.next = page.next.map(|after| cursor::write(context.tenant, None, after));
+    report.next = page
+        .next
+        .map(|after| cursor::write(context.tenant, all.as_ref(), after));
     Ok(HttpResponse::Ok().json(report))
 }
 
@@ -131,6 +146,25 @@ async fn device(context: &HttpRequestContext, view: &DeviceView) -> Result<(Stri
         view.id
     );
     Err(HttpProblem::new(ProblemKind::Overloaded, reason))
+}
+
+async fn device_ca(
+    context: &HttpRequestContext,
+    roots: KeyProtection,
+    report: &mut RewrapReport,
+) -> Result<(), HttpProblem> {
+    let Some((mut ca, revision)) = DeviceCa::read(&context.app.backend.definitions(), context.tenant) else {
+        return Ok(());
+    };
+    let outcome = match ca.rewrap(context.tenant, roots) {
+        Ok(true) => crate::ca::store(context, &ca, revision)
+            .await
+            .map(|()| RewrapOutcome::Wrapped)?,
+        Ok(false) => RewrapOutcome::Unchanged,
+        Err(_) => RewrapOutcome::RootKeyMissing,
+    };
+    count(report, "device CA".to_owned(), &outcome);
+    Ok(())
 }
 
 async fn groups(

@@ -1,7 +1,10 @@
 //! The routing table: every path and method with its authorization requirement. Handlers are registered together with
 //! their requirement and their OpenAPI description, so neither can be omitted.
 
+use super::azure::provisioning::{groups, individuals, registrations};
+use super::rate_limit::RouteLimit;
 use super::stamps;
+use super::{ca, est, individual_enrollments, oidc, security, uploads};
 use actix_web::body::BoxBody;
 use actix_web::dev::ServiceRequest;
 use actix_web::http::Method;
@@ -17,10 +20,10 @@ use super::destinations;
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
     alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
-    credentials, deliveries, device_exports, device_imports, devices, dps, drills, edges, enrollments, erasures,
-    events, feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages, methods, node, policies,
-    probes, query, rejections, restore, retention, rewrap, rules, series, session, sql, telemetry, tenants, tokens,
-    twin,
+    credentials, decoders, deliveries, device_exports, device_imports, devices, dps, drills, edges, enrollments,
+    erasures, events, feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages, methods,
+    models, node, policies, probes, query, rejections, restore, retention, rewrap, rules, series, session, slos, sql,
+    telemetry, tenants, tokens, twin, usage,
 };
 
 macro_rules! resources {
@@ -48,9 +51,12 @@ macro_rules! resources {
             vec![ $( web::resource($path)
                 $( .route({
                     const NEEDS: AuthRequirement = AuthRequirement::$needs $(($permission))?;
-                    web::$method()
+                    let limit = RouteLimit::of(concat!($prefix, $path));
+                        web::$method()
                         .to($($handler)::+)
-                        .wrap(from_fn(|request: ServiceRequest, next: Next<BoxBody>| guard(NEEDS, request, next)))
+                        .wrap(from_fn(move |request: ServiceRequest, next: Next<BoxBody>| {
+                                guard(NEEDS, limit, request, next)
+                            }))
                 }) )*
                 .default_service(web::to(method_not_allowed)), )* ]
         }
@@ -138,6 +144,19 @@ resources! { ApiPaths describes API, api, "/api",
         delete Token(CredentialsManage) => enrollments::delete
     }
     "/v1/enrollments/{id}/registrations" { get Token(CredentialsManage) => enrollments::registrations }
+    "/v1/individual-enrollments" { get Token(CredentialsManage) => individual_enrollments::list }
+    "/v1/individual-enrollments/{id}" {
+        get Token(CredentialsManage) => individual_enrollments::get,
+        put Token(CredentialsManage) => individual_enrollments::put,
+        delete Token(CredentialsManage) => individual_enrollments::delete
+    }
+    "/v1/ca" {
+        get Token(DevicesRead) => ca::get,
+        post Token(CredentialsManage) => ca::create,
+        patch Token(CredentialsManage) => ca::update,
+        delete Token(CredentialsManage) => ca::delete
+    }
+    "/v1/ca/rotate" { post Token(CredentialsManage) => ca::rotate }
     "/v1/keys/rewrap" { post Token(CredentialsManage) => rewrap::post }
     "/v1/events" { get Token(DevicesRead) => events::get }
     "/v1/feeds/{topic}" { get Token(Operation::ReadFeed.permission()) => feeds::get }
@@ -187,6 +206,30 @@ resources! { ApiPaths describes API, api, "/api",
         delete Token(TwinsWrite) => rules::delete
     }
     "/v1/rules/{name}/test" { post Token(DevicesRead) => backtest::post }
+    "/v1/models" { get Token(DevicesRead) => models::list }
+    "/v1/models/{id}" {
+        get Token(DevicesRead) => models::get,
+        put Token(TwinsWrite) => models::put,
+        delete Token(TwinsWrite) => models::delete
+    }
+    "/v1/models/{id}/assign" { post Token(TwinsWrite) => models::assignment::post }
+    "/v1/models/{id}/report" { get Token(DevicesRead) => models::report::get }
+    "/v1/models/{id}/draft" { get Token(DevicesRead) => models::report::draft }
+    "/v1/decoders" { get Token(DevicesRead) => decoders::list }
+    "/v1/decoders/{name}" {
+        get Token(DevicesRead) => decoders::get,
+        put Token(TwinsWrite) => decoders::put,
+        delete Token(TwinsWrite) => decoders::delete
+    }
+    "/v1/decoders/{name}/test" { get Token(DevicesRead) => decoders::test }
+    "/v1/usage" { get Token(DevicesRead) => usage::get }
+    "/v1/usage/chatty" { get Token(DevicesRead) => usage::chatty::get }
+    "/v1/slos" { get Token(DevicesRead) => slos::list }
+    "/v1/slos/{name}" {
+        get Token(DevicesRead) => slos::get,
+        put Token(TwinsWrite) => slos::put,
+        delete Token(TwinsWrite) => slos::delete
+    }
     "/v1/tables" { get Token(DevicesRead) => rules::list_tables }
     "/v1/tables/{name}" {
         get Token(DevicesRead) => rules::get_table,
@@ -221,6 +264,8 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/cluster/nodes/{id}/undrain" { post Token(ClusterWrite) => cluster::undrain }
     "/v1/cluster/nodes/{id}/scrub" { post Token(ClusterWrite) => cluster::scrub }
     "/v1/cluster/nodes/{id}/flush" { post Token(ClusterWrite) => cluster::flush }
+    "/v1/cluster/nodes/{id}/reencrypt" { post Token(ClusterWrite) => security::reencrypt }
+    "/v1/cluster/security" { get Token(NodeRead) => security::get }
     "/v1/backups" {
         get Token(BackupRead) => backups::get,
         post Token(BackupWrite) => backups::create
@@ -309,14 +354,28 @@ resources! { OpenPaths describes OPEN, open, "",
         get Nothing => artifacts::download,
         head Nothing => artifacts::look
     }
+    "/api/v1/oidc" { get Nothing => oidc::status }
+    "/api/v1/oidc/login" { get Nothing => oidc::login }
+    "/api/v1/oidc/callback" { get Nothing => oidc::callback }
+    "/api/v1/oidc/device" { post Nothing => oidc::device }
+    "/api/v1/oidc/device/token" { post Nothing => oidc::device_token }
     "/livez" { get Nothing => probes::livez }
     "/readyz" { get Nothing => probes::readyz }
     "/metrics" { get TokenIfRemote(MetricsRead) => probes::metrics }
     "/openapi.json" { get AnyTokenIfRemote => probes::openapi }
 }
 
-// Devices that register themselves authenticate with their own tokens and get errors in the DPS format.
+// Devices authenticate with their own credentials, and get errors in the format of EST, Blob Storage or DPS.
 resources! { PROVISIONING, provisioning, "",
+    "/.well-known/est/{tenant}/cacerts" { get Nothing => est::cacerts }
+    "/.well-known/est/{tenant}/csrattrs" { get Nothing => est::csrattrs }
+    "/.well-known/est/{tenant}/simpleenroll" { post Nothing => est::enroll }
+    "/.well-known/est/{tenant}/simplereenroll" { post Nothing => est::reenroll }
+    "/.well-known/est/cacerts" { get Nothing => est::cacerts }
+    "/.well-known/est/csrattrs" { get Nothing => est::csrattrs }
+    "/.well-known/est/simpleenroll" { post Nothing => est::enroll }
+    "/.well-known/est/simplereenroll" { post Nothing => est::reenroll }
+    "/uploads/{name:.+}" { put Nothing => uploads::blob::put }
     "/{scope}/registrations/{id}/register" { put Nothing => dps::register }
     "/{scope}/registrations/{id}/operations/{operation}" { get Nothing => dps::operation }
 }
@@ -340,6 +399,45 @@ resources! { AZURE, azure_service, "",
         put Token(TwinsWrite) => azure::twins::put
     }
     "/twins/{id}/methods" { post Token(MethodsInvoke) => azure::methods::post }
+    "/devices/{id:[^/]+/modules/[^/]+}" {
+        get Token(DevicesRead) => azure::devices::get,
+        put Token(DevicesWrite) => azure::devices::put,
+        delete Token(DevicesWrite) => azure::devices::delete
+    }
+    "/twins/{id:[^/]+/modules/[^/]+}" {
+        get Token(DevicesRead) => azure::twins::get,
+        patch Token(TwinsWrite) => azure::twins::patch,
+        post Token(TwinsWrite) => azure::twins::post,
+        put Token(TwinsWrite) => azure::twins::put
+    }
+    "/twins/{id:[^/]+/modules/[^/]+}/methods" { post Token(MethodsInvoke) => azure::methods::post }
+    "/devices/{id}/files" { post Token(TelemetryWrite) => uploads::start }
+    "/devices/{id}/files/notifications" { post Token(TelemetryWrite) => uploads::finish }
+    "/devices/{id}/files/notifications/{correlation}" { post Token(TelemetryWrite) => uploads::finish }
+    "/enrollments" { post Token(CredentialsManage) => individuals::bulk }
+    "/enrollments/" { post Token(CredentialsManage) => individuals::bulk }
+    "/enrollments/query" { post Token(CredentialsManage) => individuals::query }
+    "/enrollments/{id}" {
+        get Token(CredentialsManage) => individuals::get,
+        put Token(CredentialsManage) => individuals::put,
+        delete Token(CredentialsManage) => individuals::delete
+    }
+    "/enrollments/{id}/attestationmechanism" { post Token(CredentialsManage) => individuals::attestation }
+    "/enrollmentGroups" { post Token(CredentialsManage) => groups::bulk }
+    "/enrollmentGroups/" { post Token(CredentialsManage) => groups::bulk }
+    "/enrollmentGroups/query" { post Token(CredentialsManage) => groups::query }
+    "/enrollmentGroups/{id}" {
+        get Token(CredentialsManage) => groups::get,
+        put Token(CredentialsManage) => groups::put,
+        delete Token(CredentialsManage) => groups::delete
+    }
+    "/enrollmentGroups/{id}/attestationmechanism" { post Token(CredentialsManage) => groups::attestation }
+    "/enrollmentgroups/{id}/attestationmechanism" { post Token(CredentialsManage) => groups::attestation }
+    "/registrations/{id}" {
+        get Token(CredentialsManage) => registrations::get,
+        delete Token(CredentialsManage) => registrations::delete
+    }
+    "/registrations/{id}/query" { post Token(CredentialsManage) => registrations::query }
     "/jobs/v2/query" { get Token(DevicesRead) => azure::jobs::query }
     "/jobs/v2/{id}" { get Token(DevicesRead) => azure::jobs::get, put Token(TwinsWrite) => azure::jobs::put }
     "/jobs/v2/{id}/cancel" { post Token(TwinsWrite) => azure::jobs::cancel }

@@ -3,29 +3,31 @@
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
 use actors::rules::{LookupTable, NotificationAction, NotificationTarget, Rule, RuleAction};
-use actors::time::Timestamp;
-use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
-use cluster::requests::alarms::{AwaitRules, GetRuleStatus};
+use cluster::catalog::{Definition, DefinitionKind};
+use cluster::requests::alarms::GetRuleStatus;
 use node_api::rules::{RuleList, RuleView, RuleWatchView};
 use node_api::tables::{TableList, TableView};
 use node_auth::access::permission::Permission;
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_jobs::InvalidJob;
-use node_routes::definition::{is_valid_name, NAME_CHARS_MAX};
 use node_routes::email_template;
 use serde_json::{Map, Value};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
+use super::definitions::{check_name, define, not_found, remove};
 use super::destinations;
 use super::etag::{self, IfMatchHeader};
-use super::membership::admin;
 use super::problem::{HttpProblem, ProblemKind};
 use super::unevaluated;
 
 fn rule_view(name: &str, definition: &Definition) -> RuleView {
+    let rule = Rule::compile(name, 0, &definition.text).ok().flatten();
     RuleView {
+        default_severity: rule
+            .filter(Rule::detects_anomalies)
+            .map(|_| actors::rules::Severity::Info.name().to_owned()),
         name: name.to_owned(),
         updated_at: rfc3339::text(definition.changed),
         by: definition.changed_by.clone(),
@@ -52,8 +54,8 @@ async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
     all.health_issue = undecided.filter(|count| *count > 0).map(|count| {
         format!(
             "raise was neither true nor false for all {count} messages so far: a name may be misspelled, a table \
-             missing, or text compared with a number; `holdfast rule test {rule}` lists the values that no message \
-             has"
+             missing, text compared with a number, or `time` needed for a trend in batches; `holdfast rule test \
+             {rule}` lists the values that no message has"
         )
     });
     all.worry.clone_from(&all.health_issue);
@@ -73,7 +75,7 @@ fn table_view(name: &str, definition: &Definition) -> TableView {
 /// Returns the rule's JSON without the read-only fields of a GET response.
 pub fn rule_json(body: &HttpRequestBody) -> Result<String, HttpProblem> {
     let mut fields: Map<String, Value> = body.exact_object(&[JSON])?;
-    for read_only in ["name", "updated_at", "by", "watch", "warnings"] {
+    for read_only in ["name", "updated_at", "by", "watch", "warnings", "default_severity"] {
         fields.remove(read_only);
     }
     Ok(Value::Object(fields).to_string())
@@ -243,24 +245,6 @@ pub async fn delete_table(context: HttpRequestContext, name: web::Path<String>) 
     remove(&context, (context.tenant, DefinitionKind::Table, name.into_inner())).await
 }
 
-fn not_found((_, kind, name): &DefinitionKey) -> HttpProblem {
-    let (kind, known) = (kind.name(), format!("`holdfast {} list` shows them", kind.name()));
-    HttpProblem::new(
-        ProblemKind::RuleNotFound,
-        format!("there is no {kind} {name:?}; {known}"),
-    )
-}
-
-fn check_name(name: &str) -> Result<(), HttpProblem> {
-    match is_valid_name(name) {
-        true => Ok(()),
-        false => {
-            let detail = format!("a name must have 1 to {NAME_CHARS_MAX} letters, digits and -._");
-            Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
-        }
-    }
-}
-
 /// Parses a rule. Returns `None` if it is disabled.
 pub fn read(name: &str, text: &str) -> Result<Option<Rule>, HttpProblem> {
     check_name(name)?;
@@ -268,7 +252,7 @@ pub fn read(name: &str, text: &str) -> Result<Option<Rule>, HttpProblem> {
 }
 
 /// Validates a rule and checks that the caller has the permissions to perform its actions directly.
-fn check(context: &HttpRequestContext, name: &str, text: &str) -> Result<(), HttpProblem> {
+pub fn check(context: &HttpRequestContext, name: &str, text: &str) -> Result<(), HttpProblem> {
     let Some(rule) = read(name, text)? else { return Ok(()) };
     super::devices::check_level(context, Some(rule.expression_level()))?;
     // An older node cannot parse such a rule and would ignore it.
@@ -366,37 +350,4 @@ fn no_destination(kind: &str, requested: &str, own: &[&str]) -> String {
         own => format!("available destinations are {}", own.join(", ")),
     };
     format!("then: the tenant has no destination {requested:?} for {kind}: {hint}")
-}
-
-async fn define(
-    context: &HttpRequestContext,
-    (kind, name): (DefinitionKind, String),
-    text: String,
-    if_revision: Option<u64>,
-) -> Result<Definition, HttpProblem> {
-    let at = (context.tenant, kind, name);
-    let change = DefinitionChange::Put {
-        at: at.clone(),
-        text,
-        changed: Timestamp(0),
-        changed_by: String::new(),
-        if_revision,
-    };
-    let definition = admin(context, Box::new(change)).await?.definition;
-    // Wait until the leaders have the rule, so that it applies to messages sent after the response. A node that does
-    // not respond in time leads no shard.
-    let backend = &context.app.backend;
-    let timeout = AwaitRules::TIMEOUT.min(context.remaining());
-    let nodes = backend.leaders().into_iter();
-    let known = nodes.map(|node| backend.ask(node, AwaitRules(definition.revision).into(), timeout));
-    futures::future::join_all(known).await;
-    Ok(definition)
-}
-
-async fn remove(context: &HttpRequestContext, at: DefinitionKey) -> Result<HttpResponse, HttpProblem> {
-    if context.app.backend.definitions().get(&at).is_none() {
-        return Err(not_found(&at));
-    }
-    admin(context, Box::new(DefinitionChange::Remove { at })).await?;
-    Ok(HttpResponse::NoContent().finish())
 }

@@ -61,6 +61,32 @@ impl SessionCookieCipher {
         Ok(URL_SAFE_NO_PAD.encode([&nonce[..], &sealed].concat()))
     }
 
+    /// Seals state that a client returns later. It is not valid for another purpose, or as a session.
+    ///
+    /// # Errors
+    /// As [`Self::seal`].
+    pub fn seal_for(
+        &self,
+        purpose: &str,
+        value: &impl serde::Serialize,
+        ttl: Duration,
+    ) -> Result<String, RandomUnavailableError> {
+        self.seal(
+            &format!("{purpose}\n{}", serde_json::json!(value)),
+            node_base::clock::now().plus_millis(ttl.as_secs() * 1000),
+        )
+    }
+
+    pub fn open_for<T: serde::de::DeserializeOwned>(&self, purpose: &str, text: &str) -> Option<T> {
+        serde_json::from_str(
+            self.open(text, node_base::clock::now())?
+                .0
+                .strip_prefix(purpose)?
+                .strip_prefix('\n')?,
+        )
+        .ok()
+    }
+
     /// Returns the token and its expiry if this cluster sealed it and it has not expired.
     pub fn open(&self, text: &str, now: Timestamp) -> Option<(String, Timestamp)> {
         let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;

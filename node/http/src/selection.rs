@@ -5,6 +5,7 @@ use std::convert::Infallible;
 
 use actors::device::{DeviceView, TwinView};
 use actors::expr::{DeviceFacts, ExprDialect, ExprParseError, FieldPath, NameRoot};
+use actors::usage::DeviceUsage;
 use node_api::query::SelectedFields;
 use serde_json::value::RawValue;
 use serde_json::Value;
@@ -39,24 +40,36 @@ impl FieldSelection {
         self.0.iter().any(|name| name.section().is_some())
     }
 
+    pub fn needs_usage(&self) -> bool {
+        self.0.iter().any(|name| {
+            matches!(
+                name.root,
+                NameRoot::UsageMessages | NameRoot::UsageBytes | NameRoot::UsageConnects
+            )
+        })
+    }
+
     /// Projects a device. Missing fields are null.
-    pub fn project(&self, view: &DeviceView, twin: Option<&TwinView>) -> SelectedFields {
+    pub fn project(&self, view: &DeviceView, twin: Option<&TwinView>, usage: DeviceUsage) -> SelectedFields {
         let mut selected = BTreeMap::new();
         for name in &self.0 {
-            let value = value(name, view, twin);
+            let value = value(name, view, twin, usage);
             insert(&mut selected, name.root.text(), &name.steps, value);
         }
         SelectedFields::Object(selected)
     }
 }
 
-fn value(name: &FieldPath, view: &DeviceView, twin: Option<&TwinView>) -> Option<Box<RawValue>> {
+fn value(name: &FieldPath, view: &DeviceView, twin: Option<&TwinView>, usage: DeviceUsage) -> Option<Box<RawValue>> {
     let json = match (name.root, name.section()) {
         (NameRoot::Model, _) => Value::from(twin?.model.clone()).to_string(),
         (_, Some(section)) => return member(&twin?.sections[section as usize].json, &name.steps),
         (_, None) => {
             let mut no_twin = |_| Ok::<_, Infallible>(Value::Null);
-            let label = DeviceFacts::new(view).evaluate_lazily(&mut no_twin, |facts| name.label(facts));
+            let label = DeviceFacts::new(view)
+                .with_usage(usage)
+                .at(node_base::clock::now())
+                .evaluate_lazily(&mut no_twin, |facts| name.label(facts));
             label.unwrap_or_default()
         }
     };

@@ -45,6 +45,9 @@ struct SeriesQuery {
     stream: Option<String>,
     /// `None` selects the storage time.
     time: Option<TimeSource>,
+    /// Without a `time` parameter, SenML readings keep their own times.
+    is_time_implicit: bool,
+    decoders: actors::payload::DecoderSet,
     /// Range of storage times to read.
     stored: (Timestamp, Option<Timestamp>),
 }
@@ -136,6 +139,7 @@ fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
     let invalid = |name: &'static str, reason: String| {
         HttpProblem::new(ProblemKind::BadParameter, reason).with("parameter", name)
     };
+    let is_time_implicit = time.is_none();
     let time = time.map_or(Ok(None), |text: String| TimeSource::parse(&text));
     let time = time.map_err(|reason| invalid("time", reason))?;
     let late = late.map(|text: String| duration::parse(&text)).transpose();
@@ -157,6 +161,8 @@ fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
         plan,
         fill,
         stream,
+        is_time_implicit,
+        decoders: context.app.backend.rules().schemas(context.tenant).decoders.clone(),
         time,
         stored,
     })
@@ -225,7 +231,7 @@ async fn series_of(
     series_query: &SeriesQuery,
     remaining: &std::cell::Cell<u64>,
 ) -> Result<Vec<SeriesView>, HttpProblem> {
-    let mut builder = SeriesBuilder::new(series_query);
+    let mut builder = SeriesBuilder::new(series_query, device.device.as_str());
     let fetch_page = |after_seq, from| {
         let query = TelemetryQuery {
             after_seq,
@@ -250,7 +256,8 @@ async fn series_of(
         })?);
         let Some(next) = page.next else {
             builder.add(&page.rows);
-            return Ok(builder.finish(device.device.as_str()));
+            let model = crate::models::validation::model_of(context, device).await?;
+            return Ok(builder.finish(model.as_deref()));
         };
         // Once the start is found, the shard need not search for it again.
         from = from.filter(|_| page.rows.is_empty());

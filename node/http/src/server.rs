@@ -70,6 +70,8 @@ pub fn serve(
         events,
         metrics,
         links: SignInLinks::default(),
+        rate_limiter: Default::default(),
+        enrollment_counts: Default::default(),
         import_near_quota: tokio::sync::Mutex::default(),
         since: HealthIssueTracker::default(),
         stopping: AtomicBool::new(false),

@@ -149,13 +149,29 @@ fn record_audit(context: &HttpRequestContext) {
     audit_buffer.note((context.tenant, AuditKind::Changed), context.actor(), details, now());
 }
 
-fn cookie<'a>(context: &HttpRequestContext, value: String, max_age: Duration) -> Cookie<'a> {
+pub(crate) fn new_cookie<'a>(
+    app: &HttpAppState,
+    request: &HttpRequest,
+    token: &str,
+    lifetime: Duration,
+) -> Result<Cookie<'a>, HttpProblem> {
+    Ok(cookie(
+        app,
+        request,
+        app.config
+            .seal
+            .seal(token, now().plus_millis(lifetime.as_secs() * 1000))?,
+        lifetime,
+    ))
+}
+
+fn cookie<'a>(app: &HttpAppState, request: &HttpRequest, value: String, max_age: Duration) -> Cookie<'a> {
     let max_age = time::Duration::seconds(i64::try_from(max_age.as_secs()).unwrap_or(0));
-    Cookie::build(context.app.config.seal.cookie().to_owned(), value)
+    Cookie::build(app.config.seal.cookie().to_owned(), value)
         .path("/")
         .http_only(true)
         .same_site(SameSite::Strict)
-        .secure(base_url(&context.request).starts_with("https:"))
+        .secure(base_url(request).starts_with("https:"))
         .max_age(max_age)
         .finish()
 }
@@ -170,7 +186,7 @@ pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     let sealed = sealed.map_err(|_| HttpProblem::new(ProblemKind::Internal, "failed to generate random bytes"))?;
     record_audit(&context);
     Ok(HttpResponse::Ok()
-        .cookie(cookie(&context, sealed, SESSION))
+        .cookie(cookie(&context.app, &context.request, sealed, SESSION))
         .json(view(&context, Some(until))))
 }
 
@@ -183,11 +199,31 @@ pub async fn get(context: HttpRequestContext) -> HttpResponse {
 }
 
 #[utoipa::path(delete, path = "/api/v1/session", tag = "access", operation_id = "signOut",
-    responses((status = 204, description = "The session cookie is cleared")))]
-pub async fn end(context: HttpRequestContext) -> HttpResponse {
-    HttpResponse::NoContent()
-        .cookie(cookie(&context, String::new(), Duration::ZERO))
-        .finish()
+    responses((status = 204, description = "The session cookie is cleared, and a token from single sign-on is revoked")))]
+pub async fn end(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    if let Caller::Token { id, of, .. } = &context.principal.caller {
+        let is_sign_in = context
+            .app
+            .backend
+            .access()
+            .borrow()
+            .tokens
+            .get(id)
+            .is_some_and(|it| it.subject().is_some());
+        if is_sign_in {
+            super::membership::admin(
+                &context,
+                cluster::admin::RevokeApiToken {
+                    id: id.clone(),
+                    tenant: *of,
+                },
+            )
+            .await?;
+        }
+    }
+    Ok(HttpResponse::NoContent()
+        .cookie(cookie(&context.app, &context.request, String::new(), Duration::ZERO))
+        .finish())
 }
 
 #[utoipa::path(post, path = "/api/v1/session/link", tag = "access", operation_id = "makeSignInLink",

@@ -76,10 +76,26 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
         from.is_none_or(|from| time >= from) && to.is_none_or(|to| time < to)
     });
     let page = truncate_page(keep_first(page, limit), PAGE_BYTES_MAX);
-    Ok(HttpResponse::Ok().json(TelemetryList {
-        items: page.rows.into_iter().map(telemetry_item).collect(),
+    let (rules, mut decoded_bytes) = (context.app.backend.rules(), 0);
+    let mut list = TelemetryList {
+        items: Vec::new(),
         next: page.next,
-    }))
+    };
+    for row in page.rows {
+        if decoded_bytes > PAGE_BYTES_MAX {
+            list.next = list.items.last().map(|item| item.seq);
+            break;
+        }
+        let item = telemetry_item(&rules.schemas(device.tenant).decoders, device.device.as_str(), row);
+        decoded_bytes += item
+            .decoded
+            .iter()
+            .chain(&item.readings)
+            .map(|json| json.get().len())
+            .sum::<usize>();
+        list.items.push(item);
+    }
+    Ok(HttpResponse::Ok().json(list))
 }
 
 /// Truncates a page to the payload limit.

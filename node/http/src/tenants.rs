@@ -131,6 +131,7 @@ fn view(tenant: &TenantRecord, uses: &BTreeMap<TenantId, TenantUsage>) -> Tenant
             connections: used.connections,
             messages_per_sec: (used.messages_per_sec * 10.0).round() / 10.0,
         },
+        warnings: used.quota_warnings(tenant),
         etag: tenant.version.to_string(),
         created_at: at(tenant.created),
         updated_at: at(tenant.updated),

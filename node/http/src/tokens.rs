@@ -64,7 +64,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
     let ApiTokenAdded { token } = admin(&context, request).await?;
     Ok(HttpResponse::Created().json(ApiTokenView {
         token: Some(access::compose(&id, &secret)),
-        ..view(&id, &token, &context)
+        ..view(&id, &token, &context.app)
     }))
 }
 
@@ -75,7 +75,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let chosen = context.principal.selected_tenant;
     let visible = |token: &ApiToken| chosen.is_none() || token.tenant == chosen;
     let visible = access.tokens.iter().filter(|(_, token)| visible(token));
-    let items = visible.map(|(id, token)| view(id, token, &context)).collect();
+    let items = visible.map(|(id, token)| view(id, token, &context.app)).collect();
     Ok(HttpResponse::Ok().json(ApiTokenList { items }))
 }
 
@@ -91,9 +91,9 @@ pub async fn revoke(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(HttpResponse::NoContent().finish())
 }
 
-fn view(id: &str, token: &ApiToken, context: &HttpRequestContext) -> ApiTokenView {
+pub(crate) fn view(id: &str, token: &ApiToken, app: &crate::context::HttpAppState) -> ApiTokenView {
     let permissions = Permissions::granted_for_tenant(token.tenant, &token.role, &token.scopes);
-    let tenants = context.app.backend.tenants().borrow().clone();
+    let tenants = app.backend.tenants().borrow().clone();
     let state = if token.expires > now() { "valid" } else { "expired" };
     ApiTokenView {
         id: id.to_owned(),
@@ -107,11 +107,12 @@ fn view(id: &str, token: &ApiToken, context: &HttpRequestContext) -> ApiTokenVie
         created_by: token.created_by.clone(),
         expires_at: rfc3339::text(token.expires),
         token: None,
+        subject: token.subject().map(str::to_owned),
     }
 }
 
 /// Returns the tenant's name, or its id if this node does not know the tenant yet.
-fn tenant_name(tenant: TenantId, tenants: &Tenants) -> String {
+pub(crate) fn tenant_name(tenant: TenantId, tenants: &Tenants) -> String {
     tenants
         .get(tenant)
         .map_or_else(|| tenant.0.to_string(), |tenant| tenant.name.clone())

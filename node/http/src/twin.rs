@@ -6,6 +6,7 @@ use actors::device::{
     Command, CommandResponse, SectionView, SectionWrite, TwinMatch, TwinSection, TwinView, WriteMode, WriteOrigin,
 };
 use actors::id::DeviceKey;
+use node_api::models::ForceParam;
 use node_api::twins::{OverrideParam, SectionTimes, SectionVersions, TwinResponse, TwinUpdateBody, TwinWritten};
 use node_base::rfc3339;
 use serde_json::value::RawValue;
@@ -30,6 +31,7 @@ fn twin_response(view: &TwinView) -> Result<TwinResponse, HttpProblem> {
     Ok(TwinResponse {
         id: view.id.to_string(),
         version: view.twin_version,
+        model: view.model.clone(),
         tags: document(tags)?,
         desired: document(desired)?,
         reported: document(reported)?,
@@ -77,7 +79,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 
 #[utoipa::path(patch, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "patchTwin",
     params(("id" = String, Path, description = "Device id"),
-        ("If-Match" = Option<String>, Header, description = "The version the twin must have")),
+        ("If-Match" = Option<String>, Header, description = "The version the twin must have"), ForceParam),
     request_body(content((TwinUpdateBody = "application/merge-patch+json"), (TwinUpdateBody = "application/json")),
         description = "A merge patch (RFC 7396) of tags and desired: null deletes"),
     responses((status = 200, description = "All named sections were changed", body = TwinWritten)))]
@@ -91,7 +93,7 @@ pub async fn patch(
 
 #[utoipa::path(put, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "putTwin",
     params(("id" = String, Path, description = "Device id"),
-        ("If-Match" = Option<String>, Header, description = "The version the twin must have")),
+        ("If-Match" = Option<String>, Header, description = "The version the twin must have"), ForceParam),
     request_body(content = TwinUpdateBody, description = "Replaces the given sections; the others are unchanged"),
     responses((status = 200, description = "All named sections were replaced", body = TwinWritten)))]
 pub async fn put(
@@ -164,6 +166,7 @@ async fn update(
     condition: Option<TwinMatch>,
     tag: impl Fn(&TwinWritten) -> u64,
 ) -> Result<HttpResponse, HttpProblem> {
+    crate::models::validation::check_twin(context, device, &writes).await?;
     let command = Command::UpdateTwin {
         origin: origin(context)?,
         writes,
@@ -215,7 +218,7 @@ pub async fn get_section(
 
 #[utoipa::path(patch, path = "/api/v1/devices/{id}/twin/{section}", tag = "twin", operation_id = "patchTwinSection",
     params(("id" = String, Path, description = "Device id"), ("section" = String, Path, description = "tags or desired"),
-        ("If-Match" = Option<String>, Header, description = "The version the section must have")),
+        ("If-Match" = Option<String>, Header, description = "The version the section must have"), ForceParam),
     request_body(content((Object = "application/merge-patch+json"), (Object = "application/json")),
         description = "A merge patch (RFC 7396) of the section: null deletes"),
     responses((status = 200, description = "Changed; ETag is the section's version", body = TwinWritten)))]
@@ -230,7 +233,7 @@ pub async fn patch_section(
 
 #[utoipa::path(put, path = "/api/v1/devices/{id}/twin/{section}", tag = "twin", operation_id = "putTwinSection",
     params(("id" = String, Path, description = "Device id"), ("section" = String, Path, description = "tags or desired"),
-        ("If-Match" = Option<String>, Header, description = "The version the section must have")),
+        ("If-Match" = Option<String>, Header, description = "The version the section must have"), ForceParam),
     request_body(content = Object, description = "The new document"),
     responses((status = 200, description = "Replaced; ETag is the section's version", body = TwinWritten)))]
 pub async fn put_section(

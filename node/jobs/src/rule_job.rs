@@ -30,6 +30,11 @@ pub fn job_for_rule(
              is set"
         )));
     }
+    if spec.contains_key("slo") {
+        return Err(InvalidJob::Invalid(
+            "remove slo: an SLO cannot pause a rule's job".to_owned(),
+        ));
+    }
     for key in ["until", "start"] {
         let text = spec.get(key).and_then(Value::as_str);
         if text.is_some_and(|text| duration::parse(text.trim()).is_err()) {

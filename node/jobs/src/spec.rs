@@ -39,6 +39,11 @@ pub fn condition(text: &str) -> Result<String, InvalidJob> {
         "true" | "TRUE" => Ok(String::new()),
         text => {
             let condition = Expr::parse(text, ExprDialect::Device).map_err(InvalidJob::Condition)?;
+            if condition.names_identity_kind() {
+                return Err(invalid(
+                    "jobs and configurations apply only to devices; remove `identity` from the condition",
+                ));
+            }
             Ok(condition.to_string())
         }
     }
@@ -91,7 +96,12 @@ pub fn plan_job(
 
 /// The JSON summary shown in job details.
 fn summary(spec: &JobSpec) -> String {
-    json!({ "where": spec.condition, "devices": spec.devices.as_ref().map(Vec::len), "do": spec.work }).to_string()
+    let mut summary =
+        json!({ "where": spec.condition, "devices": spec.devices.as_ref().map(Vec::len), "do": spec.work });
+    if let Some(slo) = &spec.slo {
+        summary["slo"] = slo.as_str().into();
+    }
+    summary.to_string()
 }
 
 fn target(

@@ -83,7 +83,7 @@ impl RecordBatchBuilder {
                 headers(record_buffer, &record::headers(sent));
             }
             DecodedFeedRecord::Change(_) => {
-                let (kind, text) = record::to_json(source.shard, source.tenant, record);
+                let (kind, text) = record::change_to_json(source.shard, source.tenant, record);
                 length_prefixed(record_buffer, text.as_bytes());
                 headers(record_buffer, &record::json_headers(kind));
             }

@@ -1,5 +1,7 @@
 //! Converts alarms to their JSON representation in the HTTP API, live events, feeds and notifications.
 
+use std::collections::BTreeMap;
+
 use actors::id::DeviceKey;
 use actors::rules::{Alarm, PendingNotification};
 use node_api::alarms::AlarmItem;
@@ -20,6 +22,15 @@ pub struct AlarmNotification {
     pub merged: u32,
     #[serde(flatten)]
     pub alarm: AlarmItem,
+    #[serde(flatten)]
+    pub labels: Option<ValueLabels>,
+}
+
+/// What the device's model says about an alarm's values, by the name of the value.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ValueLabels {
+    pub units: BTreeMap<String, String>,
+    pub display_names: BTreeMap<String, String>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde requires a reference
@@ -34,6 +45,7 @@ impl AlarmNotification {
             device: device.device.to_string(),
             change: pending.change.name(),
             merged: pending.merged,
+            labels: None,
             alarm: alarm_item(&pending.rule, &pending.alarm),
         }
     }

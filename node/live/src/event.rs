@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actors::device::{split_model, CloseCause, Event, RegistrationStatus, TelemetryRecorded};
 use actors::id::{DeviceKey, NodeId, ShardId};
+use actors::payload::DecoderSet;
 use actors::rules::AlarmChanged;
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
@@ -120,7 +121,7 @@ impl CommittedEvent<'_> {
     }
 
     /// Renders the event as a JSON object.
-    pub fn text(&self, kind: LiveEventKind) -> Arc<str> {
+    pub fn text(&self, kind: LiveEventKind, decoders: &DecoderSet) -> Arc<str> {
         let EventPosition { index, position } = self.position;
         let json = LiveEventJson {
             id: format!("{}-{index}-{position}", self.shard.0),
@@ -131,16 +132,18 @@ impl CommittedEvent<'_> {
             term: self.term,
             version: self.version,
             time: rfc3339::text(self.at),
-            what: self.what(),
+            what: self.what(decoders),
         };
         serde_json::to_string(&json)
             .expect("strings and numbers always serialize")
             .into()
     }
 
-    fn what(&self) -> LiveEventBody<'_> {
+    fn what(&self, decoders: &DecoderSet) -> LiveEventBody<'_> {
         match self.event {
-            Event::TelemetryRecorded(recorded) => LiveEventBody::Telemetry(Box::new(self.telemetry(recorded))),
+            Event::TelemetryRecorded(recorded) => {
+                LiveEventBody::Telemetry(Box::new(self.telemetry(recorded, decoders)))
+            }
             Event::TwinSectionChanged(change) => LiveEventBody::Twin {
                 section: change.section.name(),
                 section_version: change.section_version,
@@ -248,19 +251,23 @@ impl CommittedEvent<'_> {
         }
     }
 
-    fn telemetry(&self, recorded: &TelemetryRecorded) -> TelemetryItem {
-        telemetry_item(TelemetryRow {
-            seq: recorded.seq,
-            enqueued_at: self.at,
-            receipt: Receipt {
-                shard: self.shard,
-                term: self.term,
-                index: self.position.index,
+    fn telemetry(&self, recorded: &TelemetryRecorded, decoders: &DecoderSet) -> TelemetryItem {
+        telemetry_item(
+            decoders,
+            self.key.device.as_str(),
+            TelemetryRow {
                 seq: recorded.seq,
+                enqueued_at: self.at,
+                receipt: Receipt {
+                    shard: self.shard,
+                    term: self.term,
+                    index: self.position.index,
+                    seq: recorded.seq,
+                },
+                will: recorded.will,
+                telemetry: recorded.telemetry.clone(),
             },
-            will: recorded.will,
-            telemetry: recorded.telemetry.clone(),
-        })
+        )
     }
 }
 

@@ -92,7 +92,7 @@ pub async fn follow(
 /// Passes the page's events, in order, to `emit` with the index of each matching filter in `filters`. `term` is the
 /// term of the last entry seen and is updated from the page.
 pub fn distribute(
-    (shard, stamps): (ShardId, &cluster::catalog::stamps::Stamps),
+    (shard, stamps, rules): (ShardId, &cluster::catalog::stamps::Stamps, &actors::rules::RuleSet),
     page: &LivePage,
     term: &mut Option<u64>,
     filters: &[&LiveFilter],
@@ -133,7 +133,9 @@ pub fn distribute(
                 let (mut text, mut json) = (None, None);
                 for at in &matching {
                     if filters[*at].matches(kind, committed.stream()) {
-                        let text: Arc<str> = text.get_or_insert_with(|| committed.text(kind)).clone();
+                        let text: Arc<str> = text
+                            .get_or_insert_with(|| committed.text(kind, &rules.schemas(item.key.tenant).decoders))
+                            .clone();
                         if let Some(condition) = filters[*at].condition() {
                             let json = json.get_or_insert_with(|| serde_json::from_str(&text).unwrap_or_default());
                             if !condition.selects_event(json) {

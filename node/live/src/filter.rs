@@ -78,7 +78,7 @@ impl LiveFilter {
                 }
                 None => drop(
                     self.devices
-                        .insert(DeviceId::parse(part).map_err(|e| bad(e.to_string()))?),
+                        .insert(DeviceId::parse_with_module(part).map_err(|e| bad(e.to_string()))?),
                 ),
             }
         }

@@ -280,7 +280,11 @@ impl Handler<PageFetched> for LiveHub {
         let filters: Vec<&LiveFilter> = recipients.iter().map(|at| &*self.subscribers[*at].filter).collect();
         let (mut delivered, mut missed) = (0, 0);
         feed::distribute(
-            (shard, self.source.current_tenants().stamps()),
+            (
+                shard,
+                self.source.current_tenants().stamps(),
+                &self.source.current_rules(),
+            ),
             &page,
             &mut feed.term,
             &filters,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use actors::feed::{DecodedFeedRecord, TelemetryRecord};
 use actors::id::{DeviceKey, ShardId, TenantId};
+use actors::payload::DecoderSet;
 use actors::wire::receipt::Receipt;
 use cluster::api::TelemetryRow;
 use node_api::telemetry::TelemetryItem;
@@ -31,8 +32,18 @@ struct TelemetryRecordJson<'e> {
     item: TelemetryItem,
 }
 
+/// Like [`to_json`], for a record of the change feed, which has no payload to decode.
+pub fn change_to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> (&'static str, Arc<str>) {
+    to_json(shard, tenant, record, DecoderSet::NONE)
+}
+
 /// Returns the record's kind and its JSON object.
-pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> (&'static str, Arc<str>) {
+pub fn to_json(
+    shard: ShardId,
+    tenant: TenantId,
+    record: &DecodedFeedRecord,
+    decoders: &DecoderSet,
+) -> (&'static str, Arc<str>) {
     match record {
         DecodedFeedRecord::Change(changed) => {
             let committed = CommittedEvent {
@@ -48,7 +59,7 @@ pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> 
                 event: &changed.event,
             };
             match committed.kind() {
-                Some(kind) => (kind.name(), committed.text(kind)),
+                Some(kind) => (kind.name(), committed.text(kind, decoders)),
                 // An event from a newer version, or one that feeds do not publish.
                 None => ("other", "{}".into()),
             }
@@ -61,18 +72,22 @@ pub fn to_json(shard: ShardId, tenant: TenantId, record: &DecodedFeedRecord) -> 
                 index: sent.index,
                 term: sent.term,
                 time: rfc3339::text(sent.at),
-                item: telemetry_item(TelemetryRow {
-                    seq: sent.seq,
-                    enqueued_at: sent.at,
-                    receipt: Receipt {
-                        shard,
-                        term: sent.term,
-                        index: sent.index,
+                item: telemetry_item(
+                    decoders,
+                    sent.device.as_str(),
+                    TelemetryRow {
                         seq: sent.seq,
+                        enqueued_at: sent.at,
+                        receipt: Receipt {
+                            shard,
+                            term: sent.term,
+                            index: sent.index,
+                            seq: sent.seq,
+                        },
+                        will: sent.will,
+                        telemetry: sent.telemetry.clone(),
                     },
-                    will: sent.will,
-                    telemetry: sent.telemetry.clone(),
-                }),
+                ),
             };
             let text = serde_json::to_string(&to_json).expect("strings and numbers always serialize");
             (to_json.kind, text.into())

@@ -209,7 +209,11 @@ impl LiveSession {
                 let ready = &mut self.ready;
                 let mut emit = |_: usize, frame: LiveFrame| ready.push_back(frame);
                 feed::distribute(
-                    (shard, self.source.current_tenants().stamps()),
+                    (
+                        shard,
+                        self.source.current_tenants().stamps(),
+                        &self.source.current_rules(),
+                    ),
                     &page,
                     &mut self.catch_up_term,
                     &[&self.filter],

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actors::id::{DeviceKey, ShardId};
 use actors::ports::CallError;
+use actors::rules::RuleSet;
 use cluster::api::{LivePage, LiveQuery};
 use cluster::catalog::Tenants;
 use cluster::Cluster;
@@ -16,6 +17,11 @@ pub trait LiveSource: Send + Sync + 'static {
     fn page(&self, query: LiveQuery, attempt: usize) -> LocalBoxFuture<'_, Result<LivePage, CallError>>;
     /// The tenants that share this node's subscribers.
     fn current_tenants(&self) -> Arc<Tenants> {
+        Arc::default()
+    }
+
+    /// Includes the tenants' decoders.
+    fn current_rules(&self) -> Arc<RuleSet> {
         Arc::default()
     }
 }
@@ -35,5 +41,9 @@ impl LiveSource for Cluster {
 
     fn current_tenants(&self) -> Arc<Tenants> {
         self.tenants().borrow().clone()
+    }
+
+    fn current_rules(&self) -> Arc<RuleSet> {
+        self.policy().get().rules
     }
 }

@@ -2,19 +2,26 @@
 
 use std::collections::BTreeMap;
 
+use actors::device::TelemetryMessage;
+use actors::payload::{DecoderSet, PayloadFormat, SenmlReading};
+use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::TelemetryRow;
-use node_api::telemetry::{PropertyValues, TelemetryItem};
+use node_api::telemetry::{DecodedView, PropertyValues, ReadingView, TelemetryItem};
 use node_base::rfc3339;
-use serde_json::value::RawValue;
+use serde_json::value::{to_raw_value, RawValue};
 use serde_json::Value;
 
 /// Payloads that nest deeper are shown as base64.
 const BODY_DEPTH_MAX: usize = 64;
 
-pub fn telemetry_item(row: TelemetryRow) -> TelemetryItem {
+pub fn telemetry_item(decoders: &DecoderSet, device: &str, row: TelemetryRow) -> TelemetryItem {
     let telemetry = row.telemetry;
+    let format = Some(decoders.format_of(device, &telemetry)).filter(|format| !format.is_json());
+    let view = format
+        .map(|format| decoded_view(format, &telemetry, row.enqueued_at))
+        .unwrap_or_default();
     let body = json_body(telemetry.content_type.as_deref(), &telemetry.body);
     let body_base64 = body.is_none().then(|| STANDARD.encode(&telemetry.body));
     TelemetryItem {
@@ -25,10 +32,39 @@ pub fn telemetry_item(row: TelemetryRow) -> TelemetryItem {
         content_type: telemetry.content_type,
         body,
         body_base64,
+        format: format.map(|_| view.format),
+        decoded: view.decoded.and_then(|json| to_raw_value(&json).ok()),
+        readings: Some(view.readings)
+            .filter(|all| !all.is_empty())
+            .and_then(|all| to_raw_value(&all).ok()),
+        decode_error: view.decode_error,
         receipt: row.receipt.to_string(),
         device_time: telemetry.device_time.map(rfc3339::text),
         message_id: telemetry.message_id,
         will: row.will,
+    }
+}
+
+pub fn decoded_view(format: PayloadFormat<'_>, message: &TelemetryMessage, stored_at: Timestamp) -> DecodedView {
+    let view = DecodedView {
+        format: format.name().to_owned(),
+        ..DecodedView::default()
+    };
+    let reading = |SenmlReading { time, body, units, .. }| ReadingView {
+        time: rfc3339::text(time.or(message.device_time).unwrap_or(stored_at)),
+        body,
+        units,
+    };
+    match format.decode(message, stored_at) {
+        Ok(payload) => DecodedView {
+            decoded: Some(payload.body),
+            readings: payload.readings.into_iter().map(reading).collect(),
+            ..view
+        },
+        Err(error) => DecodedView {
+            decode_error: Some(error.to_string()),
+            ..view
+        },
     }
 }
 

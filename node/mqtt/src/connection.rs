@@ -356,6 +356,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             let latency = self.now.duration_since(finished.since);
             self.session.complete(finished.bytes, latency);
             metrics::answered(latency);
+            self.count_stored(&finished, latency);
             self.send_outcome(finished.after, finished.outcome)?;
         }
         Ok(())
@@ -583,6 +584,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     async fn finish(mut self: Box<Self>, end: DisconnectCause) {
         metrics::ended(end.label());
+        self.count_abandoned();
         tracing::debug!(device = %self.key, peer = %self.peer, generation = self.session.generation, reason = end.label(), "connection ended");
         let lifetime = self.connected_at.elapsed();
         if end == DisconnectCause::TakenOver && lifetime < DUPLICATE_ID_WINDOW {

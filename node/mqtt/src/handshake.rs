@@ -540,6 +540,25 @@ impl Drop for RegistryEntryGuard<'_> {
     }
 }
 
+/// A module connects only while the device that it was created for exists, is enabled and is not revoked.
+async fn check_module(shared: &GatewayContext, module: &DeviceKey, device: &DeviceKey) -> Result<(), CallError> {
+    use actors::device::{Refusal, RegistrationStatus};
+    if shared.devices.level() >= actors::level::Level::SECURITY {
+        let read = |key| call_device(&*shared.devices, key, Command::ReadDevice);
+        if let (CommandResponse::Device(device), CommandResponse::Device(module)) =
+            (read(device).await?.answer, read(module).await?.answer)
+        {
+            if device.status == RegistrationStatus::Enabled
+                && device.credentials != actors::device::CredentialsKind::Issued(None)
+                && device.created_at <= module.created_at
+            {
+                return Ok(());
+            }
+        }
+    }
+    Err(CallError::Refused(Refusal::NotRegistered))
+}
+
 async fn open_until(
     shared: &Arc<GatewayContext>,
     key: &DeviceKey,
@@ -559,7 +578,12 @@ async fn open_until(
             break ConnectRejection::Busy;
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let call = call_device(&*shared.devices, key, command.clone());
+        let call = async {
+            if let Some(device) = key.parent() {
+                Box::pin(check_module(shared, key, &device)).await?;
+            }
+            call_device(&*shared.devices, key, command.clone()).await
+        };
         let error = match tokio::time::timeout(remaining, call).await {
             Ok(Ok(reply)) => match reply.answer {
                 CommandResponse::Refused(refusal) => CallError::Refused(refusal),

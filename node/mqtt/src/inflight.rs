@@ -102,6 +102,8 @@ enum InFlightState {
 
 #[derive(Debug)]
 struct InFlightEntry {
+    /// The wait for capacity before `since`.
+    held_ms: u32,
     /// `None` if the gateway decides the outcome.
     command: Option<Command>,
     /// 0 for reads.
@@ -120,6 +122,8 @@ pub struct FinishedCommand {
     pub after: CompletionAction,
     pub outcome: InFlightOutcome,
     pub since: Instant,
+    /// The wait for capacity before `since`.
+    pub held: Duration,
     /// Bytes to return to the node's budget.
     pub bytes: usize,
 }
@@ -232,6 +236,7 @@ impl InFlightQueue {
             ordinal,
         };
         self.append(InFlightEntry {
+            held_ms: 0,
             command: Some(command(fence)),
             ordinal,
             state: InFlightState::Waiting,
@@ -245,6 +250,7 @@ impl InFlightQueue {
     /// Queues a read, which has no ordinal.
     pub fn push_read(&mut self, after: CompletionAction, command: Command, now: Instant) {
         self.append(InFlightEntry {
+            held_ms: 0,
             command: Some(command),
             ordinal: 0,
             state: InFlightState::Waiting,
@@ -258,6 +264,7 @@ impl InFlightQueue {
     /// Queues a finished entry that only waits for its turn.
     pub fn push_local(&mut self, after: CompletionAction, outcome: InFlightOutcome, now: Instant) {
         self.append(InFlightEntry {
+            held_ms: 0,
             command: None,
             ordinal: 0,
             state: InFlightState::Done(outcome),
@@ -266,6 +273,26 @@ impl InFlightQueue {
             bytes: 0,
             since: now,
         });
+    }
+
+    /// The entry of a child's message has no command.
+    pub fn telemetry_count(&self) -> usize {
+        self.entries
+            .iter()
+            .filter(|entry| {
+                matches!(
+                    (&entry.command, &entry.after),
+                    (Some(Command::RecordTelemetry { .. }), _) | (None, CompletionAction::Sampled(_))
+                )
+            })
+            .count()
+    }
+
+    /// Records how long the newest entry waited for capacity.
+    pub fn set_held(&mut self, held: Duration) {
+        if let Some(entry) = self.entries.back_mut() {
+            entry.held_ms = u32::try_from(held.as_millis()).unwrap_or(u32::MAX);
+        }
     }
 
     fn append(&mut self, entry: InFlightEntry) {
@@ -442,6 +469,7 @@ impl InFlightQueue {
             after: entry.after,
             outcome,
             since: entry.since,
+            held: Duration::from_millis(entry.held_ms.into()),
             bytes: entry.bytes,
         })
     }

@@ -27,6 +27,7 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Debug)]
 pub(super) struct QueuedPacket {
     pub(super) packet: ClientPacket,
+    queued_at: Instant,
     bytes: usize,
     /// When the packet first found no capacity; `None` if it has not been tried yet.
     since: Option<Instant>,
@@ -38,6 +39,10 @@ pub(super) struct InputQueue {
     bytes: usize,
     /// The last attempt to process the front packet found no capacity.
     is_blocked: bool,
+    /// The front packet has waited for its tenant's quota.
+    pub(super) is_over_quota: bool,
+    /// When the packet being processed entered the queue.
+    queued_at: Option<Instant>,
     /// Size and `since` of the packet being processed.
     current: (usize, Option<Instant>),
     /// When the client disconnected. Queued packets are retried a little longer.
@@ -66,6 +71,8 @@ impl InputQueue {
     /// Notes the size of a newly received packet that is about to be processed.
     pub(super) fn start_new(&mut self, bytes: usize) {
         self.current = (bytes, None);
+        self.is_over_quota = false;
+        self.queued_at = None;
     }
 
     /// When the current packet first found no capacity; `None` on its first attempt.
@@ -73,11 +80,29 @@ impl InputQueue {
         self.current.1
     }
 
+    /// How long the current packet has waited for the cluster's capacity.
+    pub(super) fn held_for(&self, now: Instant) -> Option<Duration> {
+        self.queued_at.filter(|_| !self.is_over_quota).map(|since| now - since)
+    }
+
+    /// The number of queued publishes, if the first has waited this long for the cluster's capacity.
+    pub(super) fn stalled_publishes(&self, now: Instant, wait: Duration) -> usize {
+        match self.packets.front().and_then(|front| front.since) {
+            Some(since) if !self.is_over_quota && now >= since + wait => self
+                .packets
+                .iter()
+                .filter(|it| matches!(it.packet, ClientPacket::Publish(_)))
+                .count(),
+            _ => 0,
+        }
+    }
+
     /// Removes the front packet for processing.
     pub(super) fn next(&mut self) -> Option<ClientPacket> {
         let next = self.packets.pop_front()?;
         self.bytes -= next.bytes + OVERHEAD_BYTES;
         self.current = (next.bytes, next.since);
+        self.queued_at = Some(next.queued_at);
         Some(next.packet)
     }
 
@@ -90,15 +115,17 @@ impl InputQueue {
             packet,
             bytes,
             since: since.or(Some(now)),
+            queued_at: self.queued_at.unwrap_or(now),
         });
     }
 
-    fn push(&mut self, packet: ClientPacket, bytes: usize) {
+    fn push(&mut self, packet: ClientPacket, bytes: usize, now: Instant) {
         self.bytes += bytes + OVERHEAD_BYTES;
         self.packets.push_back(QueuedPacket {
             packet,
             bytes,
             since: None,
+            queued_at: now,
         });
     }
 
@@ -157,7 +184,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             ClientPacket::Disconnect { .. } => self.on_client_disconnected(),
             _ => {}
         }
-        self.input.push(packet, bytes);
+        self.input.push(packet, bytes, self.now);
         Ok(())
     }
 
@@ -181,6 +208,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if self.input_deadline().is_none_or(|end| self.now < end) {
             return Ok(());
         }
+        self.count_stalled();
         self.socket.input.clear();
         match self.input.clear() {
             Some(disconnect) => self.process_packet(disconnect),
@@ -217,7 +245,7 @@ mod tests {
         let (mut input, now) = (InputQueue::default(), Instant::now());
         input.start_new(10);
         input.put_back(ClientPacket::Publish(publish(1, b"a")), now);
-        input.push(ClientPacket::Publish(publish(2, b"b")), 20);
+        input.push(ClientPacket::Publish(publish(2, b"b")), 20, Instant::now());
         let bytes = input.bytes();
         for later in 1..3 {
             assert!(input.is_blocked());
@@ -236,12 +264,12 @@ mod tests {
     #[test]
     fn disconnect_survives_clearing_the_queue() {
         let mut input = InputQueue::default();
-        input.push(ClientPacket::Publish(publish(1, b"a")), 9);
+        input.push(ClientPacket::Publish(publish(1, b"a")), 9, Instant::now());
         let disconnect = ClientPacket::Disconnect {
             with_will: false,
             expiry_secs: Some(7),
         };
-        input.push(disconnect, 2);
+        input.push(disconnect, 2, Instant::now());
         let returned = input.clear();
         assert!(matches!(
             returned,

@@ -19,6 +19,7 @@ mod downlink;
 mod handoff;
 mod handshake;
 mod inflight;
+mod ingest_slo;
 mod input_queue;
 mod limits;
 mod listener;

@@ -155,6 +155,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             origin: WriteOrigin::Session { fence, delivery },
             telemetry,
         });
+        if let Some(held) = self.input.held_for(self.now) {
+            self.inflight.set_held(held);
+        }
     }
 
     /// Returns the publish and its reserved bytes if there is capacity. Otherwise it is queued, with all later packets
@@ -176,6 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
         if may_be_lost {
             metrics::publish_dropped("overload");
+            self.count_failed(1);
             return None;
         }
         if admission == CommandAdmission::Queue {
@@ -188,6 +192,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Handles a publish over the tenant's quota. QoS 0 telemetry that is already buffered is dropped in one batch and
     /// reading pauses, so any volume is cheap to discard.
     fn on_quota_exceeded(&mut self, publish: Box<Publish>, target: &PublishTopic) {
+        self.input.is_over_quota = true;
         if self.input.blocked_since().is_none() {
             self.slot.meter().refused(QuotaKind::Messages);
         }
@@ -208,6 +213,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// The node currently accepts no telemetry. A rejection would lose the message, even in MQTT 5, because clients do
     /// not resend rejected publishes.
     fn defer(&mut self, publish: Box<Publish>, label: &'static str) {
+        if publish.packet_id.is_none() {
+            self.count_failed(1);
+        }
         match publish.packet_id {
             Some(_) => self.hold(ClientPacket::Publish(publish)),
             None => metrics::publish_dropped(label),

@@ -197,6 +197,7 @@ pub fn puback(refusal: &Refusal) -> PublishAckReason {
         Refusal::SectionTooLarge { .. }
         | Refusal::TooManySubscriptions { .. }
         | Refusal::MessageQueueFull { .. }
+        | Refusal::TooManyModules
         | Refusal::TenantFull { .. } => PublishAckReason::QuotaExceeded,
         Refusal::SectionTooDeep { .. } | Refusal::SectionInvalid { .. } | Refusal::TelemetryInvalid { .. } => {
             PublishAckReason::PayloadFormatInvalid
@@ -256,7 +257,7 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
         | Refusal::OrdinalGap { .. }
         | Refusal::Managed { .. }
         | Refusal::MessageIdTaken => 409,
-        Refusal::MessageQueueFull { .. } | Refusal::TenantFull { .. } => 429,
+        Refusal::MessageQueueFull { .. } | Refusal::TooManyModules | Refusal::TenantFull { .. } => 429,
         Refusal::Quarantined | Refusal::RootKeyUnavailable { .. } | Refusal::RandomUnavailable => 500,
         Refusal::TenantInactive => 503,
     }

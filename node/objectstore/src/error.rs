@@ -37,6 +37,12 @@ pub enum BlobStoreError {
         offset: u64,
         reason: String,
     },
+    /// The object is intact, but cannot be decrypted.
+    #[error("{object} is encrypted with the root key {root}, which is missing")]
+    KeyMissing {
+        object: String,
+        root: actors::device::RootId,
+    },
     #[error("object store request failed: {0}")]
     Failed(String),
 }
@@ -145,7 +151,7 @@ fn is_unreachable(error: &Error) -> bool {
 }
 
 /// The store's error message, or else the innermost cause.
-fn message(error: &Error) -> String {
+pub(crate) fn message(error: &Error) -> String {
     let text = error.to_string();
     let raw_message = between(&text, "<Message>", "</Message>").map(str::to_owned);
     let raw_message = raw_message.unwrap_or_else(|| {

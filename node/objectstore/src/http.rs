@@ -61,7 +61,16 @@ fn upload_timeout(bytes: usize) -> Duration {
 impl HttpService for S3HttpConnector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
-        let url = parts.uri.to_string().parse();
+        let mut url = parts.uri.to_string();
+        // The library sends the token file with its line ending.
+        if parts
+            .uri
+            .query()
+            .is_some_and(|query| query.starts_with("Action=AssumeRoleWithWebIdentity"))
+        {
+            url = url.replace("%0D", "").replace("%0A", "");
+        }
+        let url = url.parse();
         let url = url.map_err(|error| HttpError::new(HttpErrorKind::Unknown, io::Error::other(format!("{error}"))))?;
         let mut request = reqwest::Request::new(parts.method, url);
         *request.headers_mut() = parts.headers;

@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // file and network I/O use the real clock
 
 mod checksum;
+mod credentials;
 mod error;
 mod fault;
 mod http;
@@ -23,6 +24,7 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use node_auth::keys::Keyring;
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload};
 use serde::de::DeserializeOwned;
@@ -46,6 +48,7 @@ pub struct BlobStore {
     store: Arc<dyn ObjectStore>,
     location: Arc<str>,
     directory: Option<Arc<std::path::Path>>,
+    root_keys: Option<Arc<Keyring>>,
 }
 
 impl fmt::Debug for BlobStore {
@@ -83,6 +86,7 @@ impl BlobStore {
             store: opened.store,
             location: settings.location.trim().into(),
             directory: opened.directory.map(Arc::from),
+            root_keys: None,
         })
     }
 
@@ -92,7 +96,23 @@ impl BlobStore {
             store,
             location: location.into(),
             directory: None,
+            root_keys: None,
         }
+    }
+
+    /// Attaches the keys with which readers decrypt the store's objects.
+    #[must_use]
+    pub fn with_root_keys(self, root_keys: Option<Arc<Keyring>>) -> Self {
+        Self { root_keys, ..self }
+    }
+
+    pub fn root_keys(&self) -> Option<&Arc<Keyring>> {
+        self.root_keys.as_ref()
+    }
+
+    /// The name under which an object is stored: characters that some stores mishandle are percent-encoded.
+    pub fn stored_name(name: &str) -> String {
+        Path::from(name).to_string()
     }
 
     /// The configured location. It contains no secrets.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use node_auth::store_access::CredentialSource;
 use object_store::aws::{AmazonS3Builder, AwsCredential, Checksum};
-use object_store::client::StaticCredentialProvider;
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
@@ -14,6 +14,7 @@ use super::checksum::ChecksumNegotiator;
 use super::http::S3HttpConnector;
 use super::signing::RingCryptoProvider;
 use super::BlobStoreError;
+use crate::credentials::{for_role, AccessKeyProvider};
 use crate::settings::{BlobStoreSettings, RedactedString, S3Settings};
 
 const RETRIES_MAX: usize = 4;
@@ -89,7 +90,7 @@ fn bucket(location: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>,
     if bucket.is_empty() {
         return Err("the URL has no bucket: use s3://bucket/prefix".into());
     }
-    let credentials = credentials(settings, &|name| std::env::var(name).ok())?;
+
     let encrypted = is_encrypted(settings)?;
     let connector = S3HttpConnector::new(settings.ca_file.as_deref(), encrypted)?;
     let mut builder = AmazonS3Builder::new()
@@ -97,8 +98,6 @@ fn bucket(location: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>,
         .with_region(settings.region.as_deref().unwrap_or("us-east-1"))
         .with_virtual_hosted_style_request(settings.virtual_hosted)
         .with_allow_http(!encrypted)
-        // Static credentials keep the library from searching for others, especially on the network.
-        .with_credentials(Arc::new(StaticCredentialProvider::new(credentials)))
         .with_crypto_provider(Arc::new(RingCryptoProvider))
         .with_http_connector(connector)
         // Objects are deleted one by one, and not every store implements DeleteObjects.
@@ -114,6 +113,24 @@ fn bucket(location: &str, settings: &S3Settings) -> Result<Arc<dyn ObjectStore>,
         });
     if let Some(endpoint) = &settings.endpoint {
         builder = builder.with_endpoint(endpoint.trim_end_matches('/'));
+    }
+    let access = &settings.access;
+    // An explicit provider keeps the library from searching for credentials on the network.
+    let provider = match access.source {
+        CredentialSource::Static => Arc::new(AccessKeyProvider {
+            initial: Arc::new(credentials(settings, &|name| std::env::var(name).ok())?),
+            reloaded: access.reloaded.clone(),
+        }),
+        _ => for_role(builder.clone(), settings)?,
+    };
+    builder = builder.with_credentials(provider);
+    for (key, value) in [
+        ("aws_server_side_encryption", &access.server_side_encryption),
+        ("aws_sse_kms_key_id", &access.kms_key_id),
+    ] {
+        if let Some(value) = value {
+            builder = builder.with_config(key.parse().expect("the library has this key"), value);
+        }
     }
     let build = |builder: AmazonS3Builder| builder.build().map_err(|error| error.to_string());
     let with_checksum = build(builder.clone().with_checksum_algorithm(Checksum::SHA256))?;

@@ -14,7 +14,7 @@ impl fmt::Debug for RedactedString {
 }
 
 /// Location of the object store and how to access it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct BlobStoreSettings {
     /// An absolute path, `file:///path`, or `s3://bucket/prefix`.
     pub location: String,
@@ -22,8 +22,8 @@ pub struct BlobStoreSettings {
     pub s3: S3Settings,
 }
 
-/// Connection settings for an S3 bucket. Credentials that are not set here are read from environment variables only.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Connection settings for an S3 bucket. An access key that is not set here is read from environment variables only.
+#[derive(Clone, Debug, Default)]
 pub struct S3Settings {
     /// URL of the object store. `None` selects the AWS endpoint of the region.
     pub endpoint: Option<String>,
@@ -41,4 +41,5 @@ pub struct S3Settings {
     pub allow_http: bool,
     /// Whether the endpoint's host name already contains the bucket name.
     pub virtual_hosted: bool,
+    pub access: node_auth::store_access::StoreAccess,
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use actors::expr::Expr;
 use actors::feed::DecodedFeedRecord;
+use actors::payload::DecoderSet;
 use cluster::api::FeedPage;
 use node_kafka::records::RecordOrigin;
 use node_live::record::to_json;
@@ -37,11 +38,12 @@ pub struct RouteBatch {
 }
 
 /// Selects the records of a batch and their format.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct RecordSelection<'a> {
     pub source: RecordOrigin,
     pub condition: Option<&'a Expr>,
     pub as_json: bool,
+    pub decoders: DecoderSet,
 }
 
 /// Keeps a retried batch identical, or makes it smaller.
@@ -88,7 +90,7 @@ impl RouteBatch {
                 }
             };
             let needs_json = selection.as_json || condition.is_some() || matches!(record, DecodedFeedRecord::Change(_));
-            let json = needs_json.then(|| to_json(source.shard, source.tenant, &record));
+            let json = needs_json.then(|| to_json(source.shard, source.tenant, &record, &selection.decoders));
             let is_selected = condition.is_none_or(|condition| {
                 let json = json.as_ref().and_then(|(_, text)| serde_json::from_str(text).ok());
                 let result = condition.evaluate_event(&json.unwrap_or_default());
@@ -186,6 +188,7 @@ pub mod testing {
 
     pub fn batch(sent: &[(&str, &str)]) -> RouteBatch {
         let selection = RecordSelection {
+            decoders: DecoderSet::default(),
             source: SOURCE,
             condition: None,
             as_json: true,
@@ -205,6 +208,7 @@ mod tests {
     fn build(condition: &str, limits: RouteBatchLimits, acknowledged: &[u64]) -> (Vec<u64>, u64) {
         let condition = Expr::parse(condition, ExprDialect::Event).expect("a condition");
         let selection = RecordSelection {
+            decoders: DecoderSet::default(),
             source: SOURCE,
             condition: Some(&condition),
             as_json: false,
@@ -236,6 +240,7 @@ mod tests {
     fn a_wrong_type_is_counted_and_a_missing_value_is_not() {
         let condition = Expr::parse("body.t > 80", ExprDialect::Event).expect("a condition");
         let selection = RecordSelection {
+            decoders: DecoderSet::default(),
             source: SOURCE,
             condition: Some(&condition),
             as_json: false,
@@ -253,7 +258,7 @@ mod tests {
                 last,
                 count: usize::MAX,
             };
-            let batch = RouteBatch::build(&page, selection, limits, BTreeSet::new());
+            let batch = RouteBatch::build(&page, selection.clone(), limits, BTreeSet::new());
             assert_eq!((batch.items.len(), batch.unevaluated), (1, unevaluated));
         }
     }
@@ -262,6 +267,7 @@ mod tests {
     fn batch_is_size_limited_but_not_empty() {
         let long = "x".repeat(BATCH_BYTES_MAX * 2 / 3);
         let selection = RecordSelection {
+            decoders: DecoderSet::default(),
             source: SOURCE,
             condition: None,
             as_json: true,

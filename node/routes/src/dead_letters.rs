@@ -181,7 +181,7 @@ pub fn set_replay_error(route: &ActiveRoute, shard: ShardId, reason: Option<&str
 fn batch_of(route: &ActiveRoute, shard: ShardId, letter: &DeadLetterRecord) -> Option<RouteBatch> {
     let ((topic, number), tenant) = (letter.id, route.tenant);
     let record = DecodedFeedRecord::decode(topic, &letter.record).ok()?;
-    let (kind, text) = to_json(shard, tenant, &record);
+    let (kind, text) = to_json(shard, tenant, &record, &route.backend.rules().schemas(tenant).decoders);
     let item = RouteRecord {
         number,
         record,

@@ -10,14 +10,27 @@ use actors::rules::PendingNotification;
 use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
 use node_base::rfc3339;
+use node_live::alarm::ValueLabels;
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::template_check::{self, reason, Captures};
 
 /// The members of [`AlarmTemplateContext`].
-pub const VARIABLES: [&str; 11] = [
-    "rule", "severity", "change", "device", "state", "since", "values", "tags", "reported", "count", "alarms",
+pub const VARIABLES: [&str; 13] = [
+    "rule",
+    "severity",
+    "change",
+    "device",
+    "state",
+    "since",
+    "values",
+    "units",
+    "display_names",
+    "tags",
+    "reported",
+    "count",
+    "alarms",
 ];
 
 /// Maximum execution steps per template.
@@ -43,6 +56,8 @@ pub struct AlarmTemplateData {
     pub since: String,
     /// The values that the rule evaluated.
     pub values: Value,
+    #[serde(flatten)]
+    pub labels: ValueLabels,
     /// Only populated if the template uses them.
     pub tags: Value,
     pub reported: Value,
@@ -70,6 +85,7 @@ impl AlarmTemplateData {
             state: pending.alarm.state().name(),
             since: rfc3339::text(pending.alarm.since),
             values: serde_json::from_str(&pending.alarm.values).unwrap_or_default(),
+            labels: ValueLabels::default(),
             tags: Value::Null,
             reported: Value::Null,
         }
@@ -163,7 +179,20 @@ fn default_text(context: &AlarmTemplateContext) -> String {
     for alarm in &context.alarms {
         text.push_str(&format!("{}: {} since {}\n", alarm.device, alarm.state, alarm.since));
         for (name, value) in alarm.values.as_object().into_iter().flatten() {
-            text.push_str(&format!("  {name} = {value}\n"));
+            let unit = alarm
+                .labels
+                .units
+                .get(name)
+                .filter(|_| value.is_number())
+                .map(|unit| format!(" {unit}"))
+                .unwrap_or_default();
+            let label = alarm
+                .labels
+                .display_names
+                .get(name)
+                .map(|label| format!("{label}: "))
+                .unwrap_or_default();
+            text.push_str(&format!("  {label}{name} = {value}{unit}\n"));
         }
     }
     if context.count > context.alarms.len() {
@@ -197,6 +226,7 @@ mod tests {
 
     fn sample_context(count: usize) -> AlarmTemplateContext {
         let alarm = AlarmTemplateData {
+            labels: ValueLabels::default(),
             device: "pump-7".into(),
             state: "active",
             since: "2026-03-01T08:00:00.000Z".into(),

@@ -4,6 +4,7 @@
 //! one tenant's data, and keeps the state of PostgreSQL sessions.
 #![allow(clippy::disallowed_methods)] // timeouts use the real clock
 
+mod comments;
 mod json;
 mod pool;
 mod postgres;
@@ -11,6 +12,7 @@ mod query;
 mod records;
 mod service;
 mod source;
+mod usage;
 mod worker;
 
 pub use postgres::PostgresSettings;

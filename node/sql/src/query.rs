@@ -108,7 +108,8 @@ impl QueryTask {
         match &mut result {
             Err(error) if error.kind == SqlErrorKind::OutOfMemory => {
                 error.message = format!(
-                    "the query exceeded the memory limit of {} MiB ({error}); select less data, or raise sql.memory_bytes",
+                    "the query exceeded the memory limit of {} MiB ({error}); select less data, raise sql.memory_bytes, or on an \
+                     encrypted node set sql.spill_dir",
                     self.context.settings.memory_bytes >> 20
                 );
             }

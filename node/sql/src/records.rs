@@ -29,6 +29,8 @@ enum RecordSearch {
 impl RecordCursor {
     pub fn new(backend: &dyn Backend, tenant: TenantId, table: RecordTable) -> Self {
         let searches = match table {
+            // `crate::usage` reads the only page.
+            RecordTable::Usage => Vec::new(),
             RecordTable::Devices => vec![RecordSearch::Devices],
             // Open alarms are read first, so that one that ends during the scan is not missed.
             RecordTable::Alarms => [true, false].map(|ended| RecordSearch::Alarms { ended }).into(),

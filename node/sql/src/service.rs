@@ -28,10 +28,13 @@ pub struct SqlSettings {
     pub timeout: Duration,
     /// For sorts and aggregations that exceed the memory. Deleted at startup.
     pub spill_dir: PathBuf,
+    /// Spill files are not encrypted.
+    pub may_spill: bool,
 }
 
 /// What all queries of a node share.
 pub(crate) struct SqlContext {
+    pub cluster: cluster::Cluster,
     pub settings: SqlSettings,
     pub archive: Archive,
     pub backend: Arc<dyn Backend>,
@@ -45,8 +48,14 @@ pub(crate) struct SqlContext {
 pub struct SqlService(Arc<SqlContext>);
 
 impl SqlService {
-    pub fn start(settings: SqlSettings, archive: Archive, backend: Arc<dyn Backend>) -> Self {
+    pub fn start(
+        settings: SqlSettings,
+        cluster: cluster::Cluster,
+        archive: Archive,
+        backend: Arc<dyn Backend>,
+    ) -> Self {
         let context = Arc::new(SqlContext {
+            cluster,
             settings,
             archive,
             backend,

@@ -25,11 +25,14 @@ pub(crate) type InspectionLog = Mutex<BTreeMap<(TenantId, ShardId), FieldInspect
 pub(crate) struct FieldInspection {
     offset: u64,
     columns: usize,
+    decoders: Vec<u64>,
 }
 
 pub(crate) struct QuerySource<'a> {
     context: &'a SqlContext,
     tenant: TenantId,
+    /// The revisions of the tenant's decoders, which determine the fields of a message.
+    decoders: Vec<u64>,
     snapshot: OnceCell<TableSnapshot>,
     /// The shards that this query has searched to their end.
     inspected: RefCell<Vec<ShardId>>,
@@ -42,6 +45,12 @@ impl<'a> QuerySource<'a> {
         Self {
             context,
             tenant,
+            decoders: context
+                .backend
+                .definitions()
+                .for_tenant(tenant, cluster::catalog::DefinitionKind::Decoder)
+                .map(|(_, it)| it.revision)
+                .collect(),
             snapshot: OnceCell::new(),
             inspected: RefCell::default(),
             message_cursors: RefCell::default(),
@@ -54,11 +63,26 @@ impl<'a> QuerySource<'a> {
             DataRequest::Snapshot => Ok(DataReply::Snapshot(listing(self.snapshot().await?))),
             DataRequest::Read { path, ranges } => self.read(&path, &ranges).await,
             DataRequest::Messages { cursor, shard, scan } => self.messages(cursor, ShardId(shard), &scan).await,
+            DataRequest::Comments(paths) => {
+                let rules = self.context.backend.rules();
+                Ok(DataReply::Comments(crate::comments::column_comments(
+                    &rules.schemas(self.tenant).models,
+                    &crate::comments::models_in_use(&*self.context.backend, self.tenant).await,
+                    &paths,
+                )))
+            }
             DataRequest::AddFields(fields) => self.add_fields(&fields).await,
             DataRequest::Records { cursor, table } => {
                 let backend = &*self.context.backend;
                 let open = self.record_cursors.borrow_mut().remove(&cursor);
+                let is_usage = open.is_none() && table == worker_protocol::sql::RecordTable::Usage;
                 let mut reader = open.unwrap_or_else(|| RecordCursor::new(backend, self.tenant, table));
+                if is_usage {
+                    self.record_cursors.borrow_mut().insert(cursor, reader);
+                    return crate::usage::rows(&self.context.cluster, self.tenant)
+                        .await
+                        .map(DataReply::Records);
+                }
                 let failed = |error| {
                     let reason = describe_call_error(&error);
                     unavailable(format!("failed to read {} from a shard: {reason}", table.name()))
@@ -118,7 +142,7 @@ impl<'a> QuerySource<'a> {
 
     fn may_match(&self, shard: ShardId, bounds: &ScanBounds) -> bool {
         bounds.devices.as_ref().is_none_or(|devices| {
-            let mut ids = devices.iter().filter_map(|id| DeviceId::parse(id).ok());
+            let mut ids = devices.iter().filter_map(|id| DeviceId::parse_with_module(id).ok());
             ids.any(|id| self.context.backend.shard_of(&DeviceKey::new(self.tenant, id)) == shard)
         })
     }
@@ -128,7 +152,7 @@ impl<'a> QuerySource<'a> {
         // A concurrent query may have added columns after this snapshot was taken.
         let usable = inspections
             .get(&(self.tenant, shard))
-            .filter(|done| done.columns <= snapshot.schema().columns.len());
+            .filter(|done| done.decoders == self.decoders && done.columns <= snapshot.schema().columns.len());
         usable.map_or(0, |done| done.offset)
     }
 
@@ -142,7 +166,14 @@ impl<'a> QuerySource<'a> {
         let mut inspections = self.context.inspections.lock().expect("lock is not poisoned");
         for shard in self.inspected.take() {
             let offset = feed_ends.get(&shard).copied().unwrap_or(0);
-            inspections.insert((self.tenant, shard), FieldInspection { offset, columns });
+            inspections.insert(
+                (self.tenant, shard),
+                FieldInspection {
+                    offset,
+                    columns,
+                    decoders: self.decoders.clone(),
+                },
+            );
         }
         Ok(DataReply::Schema(schema))
     }

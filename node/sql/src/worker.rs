@@ -39,7 +39,7 @@ impl SqlWorker {
             .map_err(|error| unavailable(format!("failed to create a directory in {}: {error}", parent.display())))?;
         let settings = SqlWorkerSettings {
             database: tenant.name.to_string(),
-            spill_dir: spill_dir.path().to_owned(),
+            spill_dir: context.settings.may_spill.then(|| spill_dir.path().to_owned()),
         };
         let process = context
             .archive

@@ -12,9 +12,7 @@ use super::{restore_drill, root_key};
 
 fn groups(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<dyn BackupShardSource>> {
     let is_active = cluster.quarantine().is_none();
-    is_active.then(|| {
-        Arc::new(NodeBackupSource::new(cluster.clone(), config.cluster.id.clone())) as Arc<dyn BackupShardSource>
-    })
+    is_active.then(|| Arc::new(NodeBackupSource::new(cluster.clone(), config)) as Arc<dyn BackupShardSource>)
 }
 
 /// Returns `None` if backups are not configured.

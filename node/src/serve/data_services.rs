@@ -41,9 +41,18 @@ pub fn start(
     let settings = SqlSettings {
         memory_bytes: config.sql.memory_bytes,
         timeout: config.sql.timeout,
-        spill_dir: config.node.data_dir.join(SPILL),
+        spill_dir: match &config.sql.spill_dir {
+            Some(dir) => dir.join(format!("{SPILL}-{}-{}", config.cluster.id, cluster.gateway().node)),
+            None => config.node.data_dir.join(SPILL),
+        },
+        may_spill: config.sql.spill_dir.is_some() || !cluster.data_keys().is_enabled,
     };
-    let sql = SqlService::start(settings, archive.clone(), authenticator.backend.clone());
+    let sql = SqlService::start(
+        settings,
+        cluster.clone(),
+        archive.clone(),
+        authenticator.backend.clone(),
+    );
     if let Some(addr) = config.listen.postgres.or(config.listen.postgres_tls) {
         let settings = PostgresSettings {
             listen: config.listen.postgres,
@@ -62,6 +71,7 @@ pub fn start(
     let (stamps, link) = super::stamps::start(control, cluster, thread);
     let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, stamps.clone());
     Ok(Some(DataServices {
+        cluster: cluster.clone(),
         archive,
         sql,
         erasures,

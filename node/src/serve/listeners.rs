@@ -168,6 +168,10 @@ pub fn http_config(config: &NodeConfig) -> Result<HttpConfig, ServeError> {
         deadline: limits.http_request_deadline,
         hub: hub(config),
         destinations: Arc::new(config.destinations.clone()),
+        oidc: config
+            .oidc
+            .clone()
+            .map(|oidc| Arc::new(node_http::OidcProvider::new(oidc))),
         destination_test: Some(node_routes::test_destination),
         seal: Arc::new(SessionCookieCipher::derived_from(&config.cluster.secret)),
         ..HttpConfig::new(config.listen.http, token.transpose()?)

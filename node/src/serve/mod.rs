@@ -16,6 +16,7 @@ mod history_sampler;
 mod join;
 mod kafka;
 mod keys;
+mod kms;
 mod listeners;
 mod machine;
 mod misplaced_data;
@@ -26,7 +27,9 @@ mod restore_drill;
 mod root_key;
 mod routes;
 mod run;
+mod security;
 mod stamps;
+mod startup_pages;
 mod time_zones;
 mod tls;
 

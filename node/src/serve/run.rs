@@ -113,6 +113,7 @@ async fn serve(
     let registry = Registry::new();
     let clock = Arc::new(SystemClock::new());
     let starting = async {
+        super::kms::unlock(&config).await?;
         let identity = join::resolve_identity(&config).await?;
         let peers = tls::peers(control, identity.id)?;
         let settings = config.cluster_config(identity, peers);
@@ -168,8 +169,17 @@ async fn serve(
     log_listeners(&config, &cluster);
     first_token::create_if_missing(&config, &cluster);
     keys::log_protection(&config);
+    super::security::report(control, &cluster);
     notify::ready();
-    actix_rt::spawn(log_when_serving(cluster.clone()));
+    let (serving, is_edge) = (log_when_serving(cluster.clone()), config.edge.is_some());
+    actix_rt::spawn(async move {
+        serving.await;
+        if is_edge {
+            // The first election and the first connection upstream are part of the startup.
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            super::startup_pages::release();
+        }
+    });
     let key_mismatch = keys::watch_root_key(config.clone(), cluster.clone());
     tokio::select! {
         biased;
@@ -295,7 +305,7 @@ fn start_listeners(
     let dependencies = ListenerDependencies {
         tls,
         registrar: registrar.clone(),
-        authority,
+        authority: authority.clone(),
     };
     let authenticator = listeners::consumer_authenticator(control, cluster);
     let mqtt = listeners::gateway_config(
@@ -326,6 +336,8 @@ fn start_listeners(
         audit,
         registrar,
         starting,
+        device_roots: authority,
+        uploads: node_http::UploadStore::new(config),
         origin: backup::origin(config, cluster),
         backups,
         data_services: servers.data.clone(),

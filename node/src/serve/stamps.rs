@@ -68,7 +68,7 @@ pub fn start(
                 .security
                 .root_key_file
                 .clone()
-                .filter(|_| config.security.mode == SecurityMode::Development),
+                .filter(|_| config.security.mode == SecurityMode::Development && config.security.kms.is_none()),
         }),
         destinations: Arc::new(destinations_of),
         backlog_bytes: section.backlog_bytes,

@@ -17,6 +17,26 @@ pub struct MessageRow {
     pub properties: Vec<(String, String)>,
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
+    /// The position of the reading in its SenML pack. Only item 0 has the payload.
+    pub item: u32,
+    /// The values as JSON, if the payload has another format.
+    pub decoded: Option<String>,
+}
+
+impl MessageRow {
+    /// The size of its variable-length parts.
+    pub fn bytes(&self) -> usize {
+        let properties = self.properties.iter().flat_map(|(name, value)| [name, value]);
+        let optional = [&self.content_type, &self.message_id, &self.decoded]
+            .into_iter()
+            .flatten();
+        self.payload.len()
+            + properties
+                .chain(optional)
+                .chain([&self.device, &self.stream])
+                .map(String::len)
+                .sum::<usize>()
+    }
 }
 
 /// Decodes a [`MessageRow`] without copying its data, so it must have the same fields in the same order.
@@ -32,6 +52,8 @@ pub struct BorrowedRow<'a> {
     pub message_id: Option<&'a str>,
     pub properties: Vec<(&'a str, &'a str)>,
     pub payload: &'a [u8],
+    pub item: u32,
+    pub decoded: Option<&'a str>,
 }
 
 impl<'a> From<&'a MessageRow> for BorrowedRow<'a> {
@@ -47,6 +69,8 @@ impl<'a> From<&'a MessageRow> for BorrowedRow<'a> {
             message_id: row.message_id.as_deref(),
             properties: row.properties.iter().map(|(name, value)| (&**name, &**value)).collect(),
             payload: &row.payload,
+            item: row.item,
+            decoded: row.decoded.as_deref(),
         }
     }
 }
@@ -59,6 +83,8 @@ mod tests {
     #[test]
     fn a_borrowed_row_decodes_every_field() {
         let row = MessageRow {
+            item: 3,
+            decoded: Some("{}".into()),
             device: "pump".into(),
             seq: 1,
             time: 2,

@@ -18,6 +18,9 @@ pub const FIXED_COLUMNS: [&str; 11] = [
     "properties",
     "payload",
 ];
+/// The column of [`FieldKey::decoded`]. A table gets it with its first decoded message, even beyond [`COLUMNS_MAX`].
+pub const DECODED_COLUMN: &str = "decoded_payload";
+
 /// Further fields are only in `payload`.
 pub const COLUMNS_MAX: usize = 500;
 /// Fields with a longer or deeper path are only in `payload`.
@@ -70,6 +73,16 @@ pub struct TableSchema {
     pub has_overflowed: bool,
 }
 
+impl FieldKey {
+    /// The pseudo-field for [`crate::row::MessageRow::decoded`], from which compactions and rollups extract the other fields.
+    pub fn decoded() -> Self {
+        Self {
+            path: vec![format!("\0{DECODED_COLUMN}")],
+            kind: FieldType::Text,
+        }
+    }
+}
+
 impl TableSchema {
     /// Adds a column for each new field, as far as the limits allow. Earlier fields take precedence at the limit.
     pub fn extend(&mut self, fields: &[FieldKey]) {
@@ -80,9 +93,9 @@ impl TableSchema {
             if is_known || bytes > PATH_BYTES_MAX || field.path.len() > PATH_DEPTH_MAX {
                 continue;
             }
-            if self.columns.len() + added.len() >= COLUMNS_MAX {
+            if self.columns.len() + added.len() >= COLUMNS_MAX && *field != FieldKey::decoded() {
                 self.has_overflowed = true;
-                break;
+                continue;
             }
             added.push(field);
         }
@@ -97,7 +110,10 @@ impl TableSchema {
 
     fn free_name(&self, field: &FieldKey) -> String {
         let mut base = base_name(&field.path);
-        if FIXED_COLUMNS.contains(&base.as_str()) {
+        if *field == FieldKey::decoded() && self.columns.iter().all(|column| column.name != base) {
+            return base;
+        }
+        if FIXED_COLUMNS.contains(&base.as_str()) || base == DECODED_COLUMN {
             base = format!("body_{base}");
         }
         if let Some(first) = self.columns.iter().find(|column| column.field.path == field.path) {

@@ -21,7 +21,8 @@ pub const READ_SPAN_BYTES_MAX: u64 = 8 << 20;
 pub struct SqlWorkerSettings {
     /// The tenant's name.
     pub database: String,
-    pub spill_dir: PathBuf,
+    /// `None` if queries must fit in memory.
+    pub spill_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,6 +111,8 @@ pub enum DataRequest {
         cursor: u64,
         table: RecordTable,
     },
+    /// The comments of the columns with these paths.
+    Comments(Vec<Vec<String>>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -120,6 +123,7 @@ pub enum DataReply {
     Schema(TableSchema),
     Records(Vec<Vec<RecordValue>>),
     End,
+    Comments(Vec<Option<String>>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -154,6 +158,7 @@ pub enum RecordTable {
     Devices,
     Alarms,
     JobExecutions,
+    Usage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,6 +168,7 @@ pub enum RecordType {
     Boolean,
     /// An `Integer` value: milliseconds since 1970.
     Time,
+    Double,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -171,21 +177,23 @@ pub enum RecordValue {
     Text(String),
     Integer(i64),
     Boolean(bool),
+    Double(f64),
 }
 
 impl RecordTable {
-    pub const ALL: [Self; 3] = [Self::Devices, Self::Alarms, Self::JobExecutions];
+    pub const ALL: [Self; 4] = [Self::Devices, Self::Alarms, Self::JobExecutions, Self::Usage];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Devices => "devices",
             Self::Alarms => "alarms",
+            Self::Usage => "usage",
             Self::JobExecutions => "job_executions",
         }
     }
 
     pub fn columns(self) -> &'static [(&'static str, RecordType)] {
-        use RecordType::{Boolean, Integer, Text, Time};
+        use RecordType::{Boolean, Double, Integer, Text, Time};
         match self {
             Self::Devices => &[
                 ("id", Text),
@@ -201,6 +209,21 @@ impl RecordTable {
                 ("tags", Text),
                 ("desired", Text),
                 ("reported", Text),
+            ],
+            Self::Usage => &[
+                ("tenant", Text),
+                ("hour", Time),
+                ("messages", Integer),
+                ("bytes", Integer),
+                ("units_4k", Integer),
+                ("units_5k", Integer),
+                ("twin_updates", Integer),
+                ("messages_to_devices", Integer),
+                ("method_calls", Integer),
+                ("connects", Integer),
+                ("connected_minutes", Double),
+                ("stored_bytes", Integer),
+                ("archive_bytes", Integer),
             ],
             Self::Alarms => &[
                 ("device", Text),

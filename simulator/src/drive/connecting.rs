@@ -113,7 +113,7 @@ impl SimDevice {
                     self.open_if_http(cx);
                     return;
                 }
-                match self.send_connect() {
+                match self.send_connect(cx) {
                     Ok(()) => {
                         if self.is_rival {
                             cx.note(self.plan.subject, ConnectionEventKind::RivalAsked, 0);
@@ -136,7 +136,7 @@ impl SimDevice {
         }
     }
 
-    fn send_connect(&mut self) -> Result<(), SimConnectionError> {
+    fn send_connect(&mut self, cx: &DriveContext) -> Result<(), SimConnectionError> {
         let spec = &self.fleet.spec;
         let expand = |text: &Option<String>| text.as_ref().map(|text| text.replace("${device}", &self.plan.id));
         let credentials = self.fleet.credentials.as_ref();
@@ -144,9 +144,13 @@ impl SimDevice {
         let password = credential.or_else(|| expand(&spec.password));
         let of_tenant = || Some(format!("{}@{}", self.plan.id, self.fleet.tenant.as_ref()?));
         // MQTT 3.1.1 does not allow a password without a user name.
-        let username = expand(&spec.username)
+        let mut username = expand(&spec.username)
             .or_else(of_tenant)
             .or_else(|| password.as_ref().map(|_| self.plan.id.clone()));
+        if let Some(model) = self.fleet.profile.model.as_ref().filter(|_| cx.is_holdfast()) {
+            let name = username.as_deref().unwrap_or(&self.plan.id);
+            username = Some(format!("{name}?model-id={model}"));
+        }
         let opening = SimConnectOptions {
             client_id: &self.plan.id,
             clean_start: false,

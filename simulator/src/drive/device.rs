@@ -242,8 +242,11 @@ impl SimDevice {
     }
 
     fn init_reports(&mut self) {
+        if let Some(twin) = &self.fleet.profile.twin {
+            self.twin.to_report.extend(twin.reported.clone());
+        }
         if let Some(updater) = &self.behaviors.updater {
-            self.twin.to_report = updater.initial_report();
+            self.twin.to_report.extend(updater.initial_report());
         }
         let interval = self.fleet.profile.twin.as_ref().and_then(|twin| twin.report_interval);
         if let Some(interval) = interval {

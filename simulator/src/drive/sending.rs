@@ -294,7 +294,10 @@ impl SimDevice {
         if self.fleet.profile.twin.as_ref().is_some_and(|twin| twin.full_state) {
             patch.extend(self.twin.obeyed.full_state());
         }
-        patch.append(&mut self.twin.to_report);
+        // An applied desired property takes precedence over its initial value.
+        for (name, value) in std::mem::take(&mut self.twin.to_report) {
+            patch.entry(name).or_insert(value);
+        }
         patch.insert("sim".into(), serde_json::json!({ "run": cx.run, "k": k }));
         let payload = serde_json::to_vec(&patch).expect("a map of strings and numbers serializes to JSON");
         let topic = format!("devices/{}/twin/reported/{}-{k}", self.plan.id, cx.run);

@@ -106,6 +106,7 @@ mod tests {
             report_interval: None,
             obey: vec!["setpoint".into()],
             full_state: false,
+            reported: Default::default(),
         };
         let mut applied = AppliedDesiredState::default();
         let patch = object(r#"{"setpoint":19.5,"colour":1,"sim":{"run":7,"k":3},"firmware":"2.0"}"#);

@@ -16,6 +16,9 @@ use crate::scenario::HumanDuration;
 pub struct DeviceProfile {
     /// One-line description shown by `sim profiles`.
     pub title: String,
+    /// The DTDL model ID that devices announce in their MQTT user name, such as `dtmi:acme:Pump;1`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<String>,
     /// MQTT QoS: 0 or 1.
     #[serde(default = "one")]
     pub qos: u8,
@@ -147,6 +150,9 @@ pub struct TwinProfile {
     /// Whether every report includes all applied properties instead of only the changed ones.
     #[serde(default)]
     pub full_state: bool,
+    /// Properties that each device reports once, after it first connects.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reported: BTreeMap<String, serde_json::Value>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -112,6 +112,11 @@ fn axis_maximum(value: f64) -> f64 {
 }
 
 pub fn chart(chart: &Chart<'_>) -> String {
+    chart_with_axis(chart, format_duration)
+}
+
+/// Like [`chart`], with other labels for the time axis.
+pub fn chart_with_axis(chart: &Chart<'_>, axis: fn(u64) -> String) -> String {
     let scale = ChartScale::of(chart);
     let end = chart.end_us.max(1) as f64;
     let x = |at: u64| at as f64 / end * WIDTH;
@@ -142,8 +147,8 @@ pub fn chart(chart: &Chart<'_>) -> String {
             escape(text)
         );
     }
-    hover(chart, &mut svg);
-    frame(chart, &scale, &svg, legend(&chart.lines) + &faults(chart.bands))
+    hover(chart, axis, &mut svg);
+    frame(chart, axis, &scale, &svg, legend(&chart.lines) + &faults(chart.bands))
 }
 
 fn draw(line: &ChartLine, scale: &ChartScale, x: &impl Fn(u64) -> f64, svg: &mut String) {
@@ -171,7 +176,7 @@ fn draw(line: &ChartLine, scale: &ChartScale, x: &impl Fn(u64) -> f64, svg: &mut
 }
 
 /// Adds the tooltip columns.
-fn hover(chart: &Chart<'_>, svg: &mut String) {
+fn hover(chart: &Chart<'_>, axis: fn(u64) -> String, svg: &mut String) {
     let step = chart.end_us / COLUMNS as u64 + 1;
     for column in 0..COLUMNS as u64 {
         let (from, to) = (column * step, (column + 1) * step);
@@ -195,7 +200,7 @@ fn hover(chart: &Chart<'_>, svg: &mut String) {
                 "<rect class=\"hover\" x=\"{:.1}\" y=\"0\" width=\"{wide:.1}\" \
                  height=\"100\"><title>{}{}</title></rect>",
                 column as f64 * wide,
-                format_duration(from),
+                axis(from),
                 escape(&text)
             );
         }
@@ -223,7 +228,7 @@ fn faults(bands: &[ChartBand]) -> String {
     items.collect()
 }
 
-fn frame(chart: &Chart<'_>, scale: &ChartScale, svg: &str, legend: String) -> String {
+fn frame(chart: &Chart<'_>, axis: fn(u64) -> String, scale: &ChartScale, svg: &str, legend: String) -> String {
     let mut labels = String::new();
     for tick in scale.ticks() {
         let _ = write!(
@@ -234,7 +239,14 @@ fn frame(chart: &Chart<'_>, scale: &ChartScale, svg: &str, legend: String) -> St
         );
     }
     let strip = strip(chart.bands, chart.end_us);
-    figure(chart.title, chart.hint, chart.end_us, &(labels + &strip), svg, &legend)
+    figure(
+        chart.title,
+        chart.hint,
+        (chart.end_us, axis),
+        &(labels + &strip),
+        svg,
+        &legend,
+    )
 }
 
 /// Phase names above the plot, for the phases that are wide enough.
@@ -256,13 +268,20 @@ fn strip(bands: &[ChartBand], end_us: u64) -> String {
     format!("</div><div class=\"phases\">{names}")
 }
 
-fn figure(title: &str, hint: &str, end_us: u64, labels: &str, svg: &str, legend: &str) -> String {
+fn figure(
+    title: &str,
+    hint: &str,
+    (end_us, axis): (u64, fn(u64) -> String),
+    labels: &str,
+    svg: &str,
+    legend: &str,
+) -> String {
     let times = (0..=4u64).map(|at| {
         let class = ["first", "", "", "", "last"][at as usize];
         format!(
             "<span class=\"{class}\" style=\"left:{}%\">{}</span>",
             at * 25,
-            format_duration(end_us * at / 4)
+            axis(end_us * at / 4)
         )
     });
     let times: String = times.collect();
@@ -348,7 +367,14 @@ pub fn heat_map(map: &HeatMap<'_>) -> String {
         );
     }
     let legend = "<span class=\"key heat\">darker: a larger fraction of the messages at that time</span>";
-    figure(map.title, map.hint, map.end_us, &labels, &svg, legend)
+    figure(
+        map.title,
+        map.hint,
+        (map.end_us, format_duration),
+        &labels,
+        &svg,
+        legend,
+    )
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Loads and validates scenario files, and reports each error with its line and key.
 
 pub mod check;
+pub mod from_model;
 pub mod limits;
 pub mod locate;
 mod model;
@@ -15,6 +16,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+pub use from_model::scenario_from_model;
 pub use model::{
     AbortOn, CredentialsSpec, DeviceProtocol, GeneratorSettings, HistoryRetention, KeyPresentation, LoadPhase,
     LoadPhaseKind, LoadScenario, LoopMode, OperatorSettings, ReplaySpec, RunThresholds, ScenarioAudit, ScenarioFleet,

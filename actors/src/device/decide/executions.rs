@@ -6,9 +6,9 @@ use super::working_state::WorkingState;
 use super::DecisionContext;
 use crate::device::document::{parse_object, CanonicalJson};
 use crate::device::jobs::{
-    rollout_position, satisfies_patch, value_at, ActiveJob, DeviceJobs, ExecutionReason, ExecutionRequest,
-    ExecutionState, JobAction, JobExecution, JobHalt, JobId, MaintenanceWindow, MethodCallResult, SuccessCriterion,
-    WindowTimeZone, DETAIL_BYTES_MAX, OPEN_EXECUTIONS_MAX,
+    confirms_patch, rollout_position, satisfies_patch, value_at, ActiveJob, DeviceJobs, ExecutionReason,
+    ExecutionRequest, ExecutionState, JobAction, JobExecution, JobHalt, JobId, MaintenanceWindow, MethodCallResult,
+    SuccessCriterion, WindowTimeZone, DETAIL_BYTES_MAX, OPEN_EXECUTIONS_MAX,
 };
 use crate::device::{
     CloudToDeviceMessage, Command, DeliveryOutcome, DeviceState, Event, Precondition, Refusal, RegistrationStatus,
@@ -123,7 +123,9 @@ impl DecisionContext<'_> {
             || !executions.held.is_empty()
             || !self.policy.active_jobs.configurations_of(self.key.tenant).is_empty();
         let is_job_command = matches!(command, Command::JobExecution(_));
-        if !is_job_command && (events.is_empty() || !has_jobs || !may_affect_jobs(command)) {
+        if !is_job_command
+            && (events.is_empty() || !has_jobs || !may_affect_jobs(command) || !self.key.device.is_device())
+        {
             return events;
         }
         let Some(mut working) = WorkingState::after(self, &events) else {
@@ -499,7 +501,10 @@ impl WorkingState<'_> {
     fn is_in_target_state(&self, spec: &ActiveJob) -> bool {
         let satisfies = |section, patch: &Option<String>| {
             let patch = patch.as_deref().and_then(|patch| parse_object(patch).ok());
-            patch.is_none_or(|patch| satisfies_patch(&self.document(section), &patch))
+            patch.is_none_or(|patch| match section {
+                TwinSection::Reported => confirms_patch(&self.document(section), &patch),
+                _ => satisfies_patch(&self.document(section), &patch),
+            })
         };
         match &spec.action {
             JobAction::Twin { tags, desired } => {
@@ -520,7 +525,7 @@ impl WorkingState<'_> {
             SuccessCriterion::Seen => true,
             SuccessCriterion::Reported => {
                 let desired = desired.and_then(|patch| parse_object(patch).ok());
-                desired.is_none_or(|patch| satisfies_patch(&self.document(TwinSection::Reported), &patch))
+                desired.is_none_or(|patch| confirms_patch(&self.document(TwinSection::Reported), &patch))
             }
         }
     }

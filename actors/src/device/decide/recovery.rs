@@ -70,7 +70,7 @@ impl WorkingState<'_> {
         let is_detached = theirs.gateway.is_none() && !changes.was_deleted;
         let gateway = (changes.has_new_gateway && (is_unchanged || is_detached)).then_some(&theirs.gateway);
         self.run_decision(|context| context.patch_device(status, gateway, &None, Precondition::None))?;
-        let is_revoked = theirs.credentials.is_none() && !changes.was_deleted;
+        let is_revoked = theirs.credentials.as_ref().is_none_or(|it| it.is_revoked()) && !changes.was_deleted;
         if changes.has_new_credentials && (is_unchanged || is_revoked) {
             self.run_decision(|context| context.set_credentials(&theirs.credentials, Precondition::None))?;
         }

@@ -34,8 +34,12 @@ impl DecisionContext<'_> {
         Ok(events)
     }
 
-    pub(super) fn create_device(&self, new: &NewDevice) -> Result<Vec<Event>, Refusal> {
-        let mut events = self.put_device(new.status, &new.gateway, &new.credentials, Precondition::Absent)?;
+    pub(super) fn put_with_twin(&self, new: &NewDevice, condition: Precondition) -> Result<Vec<Event>, Refusal> {
+        let mut events = self.put_device(new.status, &new.gateway, &new.credentials, condition)?;
+        if events.is_empty() {
+            // Changes the etag, which also covers the twin.
+            events.push(Event::StatusChanged { status: new.status });
+        }
         if !new.writes.is_empty() {
             let mut working = WorkingState::after(self, &events).ok_or(Refusal::NotRegistered)?;
             working.write(&WriteOrigin::Operator, &new.writes)?;
@@ -76,6 +80,13 @@ impl DecisionContext<'_> {
     ) -> Result<(), Refusal> {
         if new.as_ref() == Some(&self.key.device) {
             let reason = "a device cannot be its own gateway; omit the gateway".to_owned();
+            return Err(Refusal::GatewayInvalid { reason });
+        }
+        if new
+            .as_ref()
+            .is_some_and(|gateway| !(gateway.is_device() && self.key.device.is_device()))
+        {
+            let reason = "a module cannot be or have a gateway".to_owned();
             return Err(Refusal::GatewayInvalid { reason });
         }
         if old == new.as_ref() {

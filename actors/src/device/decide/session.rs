@@ -2,7 +2,7 @@
 //! wills follow MQTT 5.
 
 use super::DecisionContext;
-use crate::device::twin::with_model;
+use crate::device::twin::{with_assigned_model, with_model};
 use crate::device::{
     check_telemetry, CloseCause, DeviceCredentials, DeviceSession, Event, KeyOwner, OpenSession, Refusal,
     RegistrationStatus, SessionOpened, TwinSection, TwinSectionChanged, VerifiedCredential, EXPIRY_NEVER_SECS,
@@ -19,7 +19,10 @@ impl DecisionContext<'_> {
         let mut events = Vec::with_capacity(2);
         match self.enabled() {
             Err(Refusal::NotRegistered)
-                if self.policy.auto_register && self.policy.local_edge.is_none() && open.via.is_none() =>
+                if self.policy.auto_register
+                    && self.key.device.is_device()
+                    && self.policy.local_edge.is_none()
+                    && open.via.is_none() =>
             {
                 self.check_id_not_reserved()?;
                 events.push(Event::DeviceRegistered {
@@ -37,6 +40,7 @@ impl DecisionContext<'_> {
         if let Some(will) = &open.will {
             check_telemetry(&will.telemetry)?;
         }
+        let superseded = self.retire_older_credentials(&proven);
         let present = self.resumes_previous(open);
         if let Some(previous) = self.state.session.as_deref() {
             self.will_at_reconnect(previous, present, &mut events);
@@ -56,18 +60,41 @@ impl DecisionContext<'_> {
             proven,
             connect_id: open.connect_id,
         })));
+        events.extend(superseded);
         events.extend(open.model.as_deref().and_then(|model| self.record_model(model)));
         Ok(events)
     }
 
+    /// The first use of an issued certificate ends the overlap. An edge leaves that to its upstream cluster.
+    fn retire_older_credentials(&self, used: &VerifiedCredential) -> Option<Event> {
+        let DeviceCredentials::Issued(issued) = self.state.registration.as_ref()?.credentials.as_deref()? else {
+            return None;
+        };
+        let remaining = issued.after_use_of(used).filter(|_| self.policy.local_edge.is_none())?;
+        Some(Event::CredentialsChanged {
+            credentials: Some(Box::new(remaining.into())),
+        })
+    }
+
     /// Records the announced model ID, which is retained until the device announces another.
     pub(super) fn record_model(&self, model: &str) -> Option<Event> {
+        self.change_model(|reported| with_model(reported, model))
+    }
+
+    pub(super) fn assign_model(&self, model: Option<&str>) -> Result<Vec<Event>, Refusal> {
+        self.registered()?;
+        Ok(Vec::from_iter(
+            self.change_model(|reported| with_assigned_model(reported, model)),
+        ))
+    }
+
+    fn change_model(&self, change: impl FnOnce(Option<&str>) -> Option<String>) -> Option<Event> {
         let stored = self.state.twin.section(TwinSection::Reported);
         Some(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
             section: TwinSection::Reported,
             ordinal: 0,
             section_version: stored.version.saturating_add(1),
-            json: with_model(stored.json.as_deref(), model)?,
+            json: change(stored.json.as_deref())?,
         })))
     }
 

@@ -90,13 +90,16 @@ impl<'a> WorkingState<'a> {
         let Some(view) = device_view(&self.context.key.device, &self.state) else {
             return false;
         };
-        let read = |section| -> Result<serde_json::Value, Infallible> {
+        let mut read = |section| -> Result<serde_json::Value, Infallible> {
             let json = self.state.twin.section(section).json.as_deref();
             Ok(json
                 .and_then(|json| serde_json::from_str(json).ok())
                 .unwrap_or_default())
         };
-        match condition.selects(&view, read) {
+        match crate::expr::DeviceFacts::new(&view)
+            .at(self.now())
+            .evaluate_lazily(&mut read, |facts| condition.matches(facts))
+        {
             Ok(is) => is,
             Err(never) => match never {},
         }

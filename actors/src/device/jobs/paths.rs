@@ -46,6 +46,27 @@ pub(in crate::device) fn satisfies_patch(document: &CanonicalObject, patch: &Can
         })
 }
 
+/// Like [`satisfies_patch`], but also accepts IoT Plug and Play acknowledgements: `{"value": …, "ac": 200, "av": …}`.
+pub(in crate::device) fn confirms_patch(reported: &CanonicalObject, patch: &CanonicalObject) -> bool {
+    satisfies_patch(reported, patch) || satisfies_patch(&acknowledged_values(reported), patch)
+}
+
+fn acknowledged_values(reported: &CanonicalObject) -> CanonicalObject {
+    let unwrap = |value: &CanonicalJson| {
+        let CanonicalJson::JsonObject(members) = value else {
+            return value.clone();
+        };
+        match (members.get("value"), members.get("ac")) {
+            (Some(value), Some(code)) if code.to_string() == "200" => value.clone(),
+            _ => CanonicalJson::JsonObject(acknowledged_values(members)),
+        }
+    };
+    reported
+        .iter()
+        .map(|(name, value)| (name.clone(), unwrap(value)))
+        .collect()
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -71,5 +92,13 @@ mod tests {
                 "{patch}"
             );
         }
+    }
+
+    #[test]
+    fn only_a_completed_acknowledgement_confirms_a_patch() {
+        let reported = parse_object(r#"{"c":{"a":{"value":3,"ac":200,"av":2},"b":{"value":3,"ac":202}}}"#).unwrap();
+        let confirmed = [r#"{"c":{"a":3}}"#, r#"{"c":{"a":4}}"#, r#"{"c":{"b":3}}"#]
+            .map(|patch| confirms_patch(&reported, &parse_object(patch).unwrap()));
+        assert_eq!(confirmed, [true, false, false]);
     }
 }

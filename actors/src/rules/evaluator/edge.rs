@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::super::telemetry_input::InputOrigin;
 use super::RuleEvaluator;
 use crate::device::{CloseCause, DeviceState, Event, Policy};
 use crate::edge::{AlarmRecord, EdgeEvent, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
@@ -100,7 +101,8 @@ impl<'a> RuleEvaluator<'a> {
     }
 
     /// Like [`RuleInput::from_event`], but a lost uplink is one event of the edge, and none of its devices.
-    pub(super) fn input_of<'e>(&self, event: &'e Event) -> Option<(RuleTrigger, RuleInput<'e>)>
+    /// Call it once per event, because it counts invalid payloads.
+    pub(super) fn input_of<'e>(&mut self, event: &'e Event) -> Option<(RuleTrigger, RuleInput<'e>)>
     where
         'a: 'e,
     {
@@ -116,7 +118,13 @@ impl<'a> RuleEvaluator<'a> {
             .as_deref()
             .is_some_and(|session| session.gateway == GatewayId::EDGE);
         if !is_link_lost {
-            return RuleInput::from_event(event, self.rules);
+            let (device, at) = (&self.key.device, self.now);
+            let model = self.cache.model(device, self.state, self.rules);
+            let input = RuleInput::from_event(event, self.rules, InputOrigin { device, model, at });
+            if let (Some((_, RuleInput::Telemetry(input))), Some(tenant)) = (&input, &self.rules.tenant_name) {
+                input.count_problems(|| tenant);
+            }
+            return input;
         }
         let input = json!({ "kind": "session", "change": "disconnected", "cause": EDGE_OFFLINE });
         self.state
@@ -141,10 +149,11 @@ impl<'a> RuleEvaluator<'a> {
 
 /// Whether the input is telemetry that has waited in the buffer of an edge.
 pub(super) fn is_backlog(state: &DeviceState, input: &RuleInput<'_>, now: Timestamp) -> bool {
-    let (RuleInput::Telemetry { recorded, .. }, Some(_)) = (input, &state.edge) else {
+    let (RuleInput::Telemetry(input), Some(_)) = (input, &state.edge) else {
         return false;
     };
-    let stored = recorded
+    let stored = input
+        .recorded
         .telemetry
         .properties
         .last()

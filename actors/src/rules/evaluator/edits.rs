@@ -40,6 +40,13 @@ impl<'a> RuleEvaluator<'a> {
         let Some(old) = self.track(&rule.name).map(|track| track.head) else {
             return;
         };
+        let learned = self
+            .track(&rule.name)
+            .and_then(|track| Some(track.detectors.as_ref()?.settings));
+        if learned.is_some() && learned != rule.detection {
+            self.detach_rule(&rule.name, "the rule was edited, and watches other values");
+            return self.refresh_applicable_rules();
+        }
         if old.revision >= rule.revision || is_group(&self.key.device) {
             return;
         }
@@ -70,7 +77,7 @@ impl<'a> RuleEvaluator<'a> {
             self.update_track(rule, RuleTimers { revision, ..old }, None);
         } else if old.revision == 0 {
             // The state contains only an alarm.
-        } else if self.alarm(&rule.name).is_some() || rule.per.is_some() {
+        } else if self.alarm(&rule.name).is_some() || rule.per.is_some() || learned.is_some() {
             self.update_track(rule, RuleTimers::default(), no_panes);
         } else {
             self.detach_rule(&rule.name, "the rule was edited");
@@ -202,7 +209,7 @@ impl<'a> RuleEvaluator<'a> {
         self.end_alarm(name, by, note);
     }
 
-    fn end_alarm(&mut self, name: &str, by: &str, note: &str) {
+    pub(super) fn end_alarm(&mut self, name: &str, by: &str, note: &str) {
         let Some(mut alarm) = self.alarm(name).cloned() else {
             return;
         };

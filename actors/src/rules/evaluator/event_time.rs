@@ -50,11 +50,21 @@ impl RuleEvaluator<'_> {
         for (on, input) in &all {
             self.evaluate_input(*on, input, |_, rule| rule.time.is_none());
         }
+        let readings: Vec<_> = all.iter().map(|(_, input)| input.readings()).collect();
         for (index, rule) in rules.all.iter().enumerate().filter(|(_, rule)| rule.time.is_some()) {
-            let mut sorted: Vec<_> = all.iter().collect();
+            let mut sorted = Vec::new();
+            for ((on, input), readings) in all.iter().zip(&readings) {
+                match rule.reads_fields && !readings.is_empty() {
+                    true => sorted.extend(readings.iter().map(|reading| (None, reading))),
+                    false => sorted.push((Some(*on), input)),
+                }
+            }
             sorted.sort_by_cached_key(|(_, input)| input.event_time(rule).ok().flatten().unwrap_or(self.now));
             for (on, input) in sorted {
-                self.evaluate_input(*on, input, |other, _| other == index);
+                match on {
+                    Some(on) => self.evaluate_reading(on, input, &|other, _| other == index),
+                    None => self.evaluate_pack_reading(input, &|other, _| other == index),
+                }
             }
         }
     }

@@ -34,7 +34,7 @@ pub(super) fn with_reading(
     let (mut sums, mut previous) = (Vec::new(), Vec::new());
     for (index, value) in values.iter().enumerate() {
         let (old, old_previous) = (stored(index), stored(values.len() + index));
-        let (merged, before_last) = match (old, value.map(|value| RunningStats::of(at, value))) {
+        let (merged, before_last) = match (old, value.map(|value| rule.stats(index, at, value))) {
             (Some(old), Some(new)) => {
                 let before_last = match old_previous {
                     _ if at >= old.last_at => RunningStats::of(old.last_at, old.last),

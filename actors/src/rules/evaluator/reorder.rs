@@ -76,7 +76,8 @@ impl RuleEvaluator<'_> {
         }
         let sums = values
             .iter()
-            .map(|value| value.map(|value| RunningStats::of(at, value)));
+            .enumerate()
+            .map(|(index, value)| value.map(|value| rule.stats(index, at, value)));
         let sums = sums.collect();
         self.update_track(rule, head, Some((Timestamp(0), Some(Pane { begin, sums }))));
         self.release_readings(rule, Some((begin, input)));
@@ -194,6 +195,7 @@ impl RuleEvaluator<'_> {
             subject: EvalSubject::Device(known),
             input: None,
             sums: &[],
+            detectors: &[],
             tables: &self.rules.tables,
         };
         let mut values = Map::new();

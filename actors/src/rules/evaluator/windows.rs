@@ -94,7 +94,7 @@ impl RuleEvaluator<'_> {
         }
         let existing = panes.iter().find(|pane| pane.begin == begin);
         let sums = values.iter().enumerate().map(|(index, value)| {
-            let new = value.map(|value| RunningStats::of(at, value));
+            let new = value.map(|value| rule.stats(index, at, value));
             let old = existing.and_then(|pane| pane.sums.get(index).copied().flatten());
             match (old, new) {
                 (Some(old), Some(new)) => Some(old.followed_by(&new)),
@@ -153,7 +153,10 @@ impl RuleEvaluator<'_> {
             let each = within().filter_map(|pane| pane.sums.get(index).copied().flatten());
             each.reduce(|before, next| before.followed_by(&next))
         });
-        let sums: Vec<Option<RunningStats>> = sums.collect();
+        let mut sums: Vec<Option<RunningStats>> = sums.collect();
+        if matches!(rule.window, RuleWindow::Hopping { .. }) {
+            sums.iter_mut().flatten().for_each(|sums| sums.predict_from(to));
+        }
         let is_empty = sums.iter().all(Option::is_none);
         let alarm = track.and_then(|track| track.alarm.as_deref());
         let known = self.cache.get_or_refresh(&self.key.device, self.state, self.rules)?;
@@ -161,6 +164,7 @@ impl RuleEvaluator<'_> {
             subject: EvalSubject::Device(known),
             input,
             sums: &sums,
+            detectors: &[],
             tables: &self.rules.tables,
         };
         Some((RuleVerdict::of(rule, &context, is_empty, alarm), is_empty))

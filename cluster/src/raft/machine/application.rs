@@ -161,6 +161,11 @@ pub trait GroupApplication: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Whether usage is counted.
+    fn is_metered(&self) -> bool {
+        false
+    }
+
     /// Whether feeds are written.
     fn has_feeds(&self) -> bool {
         false
@@ -264,6 +269,14 @@ impl RowWriter<'_> {
         let bytes = key.len() + value.len();
         self.buffered.push(StateOp::Put { key, value }, bytes);
     }
+    pub fn apply(&mut self, op: StateOp) {
+        match op {
+            StateOp::Put { key, value } => self.put(key, value),
+            StateOp::Delete { key } => self.delete(key),
+            StateOp::DeleteRange { from, to } => self.delete_range(KeyRange { from, to }),
+        }
+    }
+
     pub fn delete(&mut self, key: Vec<u8>) {
         let bytes = key.len();
         self.buffered.push(StateOp::Delete { key }, bytes);

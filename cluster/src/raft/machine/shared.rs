@@ -191,6 +191,10 @@ impl GroupShared {
         }
     }
 
+    pub fn is_metered(&self) -> bool {
+        self.core().is_some_and(|core| lock(&core).app.is_metered())
+    }
+
     /// The applied state of a device, if it is in memory.
     pub fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
         lock(&*self.core()?).app.device(key)

@@ -3,11 +3,10 @@
 
 use std::io;
 
-use actors::device::{apply, decide, Command, DeviceState, Event, Policy, Precondition};
+use actors::device::{apply, decide, Command, Event, Policy, Precondition};
 use actors::id::{DeviceKey, ShardId};
 use actors::rules::discard_rule_state;
 use actors::time::Timestamp;
-use actors::wire::codec;
 use bytes::Bytes;
 
 use super::state_restore::GroupReplay;
@@ -124,10 +123,11 @@ pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestam
     })?)?;
     let KeyRange { from, to } = space.devices();
     let mut devices = 0;
-    shared.store.view().scan(&from, &to, &mut |_, row| {
+    shared.store.view().scan(&from, &to, &mut |key, row| {
+        let is_device = crate::storage::keys::parse_device(key).is_some_and(|key| key.device.is_device());
         // A deleted or erased device leaves a row without a registration.
-        let state = codec::decode::<DeviceState>(row);
-        devices += u64::from(state.is_ok_and(|state| state.registration.is_some()));
+        let state = rows::decode_core(row);
+        devices += u64::from(is_device && state.is_ok_and(|(state, _)| state.registration.is_some()));
         true
     })?;
     Ok(devices)

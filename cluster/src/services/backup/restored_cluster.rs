@@ -21,6 +21,7 @@ use crate::node::disk::log_salt;
 use crate::raft::log::log_id;
 use crate::raft::machine::GroupMeta;
 use crate::raft::types::{RaftMembership, RaftVote, StoredMembership};
+use crate::storage::encryption::DataKeyStore;
 use crate::storage::identity::{DirIdentity, DirLock, ExpectedIdentity, RESTORE_IN_PROGRESS};
 use crate::storage::keys;
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
@@ -64,7 +65,7 @@ impl RestoredCluster {
         }
         let level = catalog::level_on_disk(&*restored.store)?;
         restored.store.flush()?;
-        let dir = restored.dir.clone();
+        let (dir, data_keys) = (restored.dir.clone(), restored.data_keys.clone());
         drop(restored);
         let local_nodes = self
             .nodes
@@ -81,6 +82,7 @@ impl RestoredCluster {
                 data_dir,
                 &|to| transfer(&dir, to),
                 (&catalog, groups, level),
+                &data_keys,
             )?;
         }
         Ok(())
@@ -125,6 +127,7 @@ impl RestoredCluster {
         dir: &Path,
         place_state: &dyn Fn(&Path) -> io::Result<()>,
         (catalog, groups, level): (&Catalog, &[RestoredGroup], Level),
+        data_keys: &DataKeyStore,
     ) -> io::Result<()> {
         let lock = DirLock::acquire(dir).map_err(io::Error::other)?;
         if DirIdentity::read(dir).map_err(io::Error::other)?.is_some() {
@@ -150,12 +153,13 @@ impl RestoredCluster {
         let (hosted, others): (Vec<&RestoredGroup>, Vec<&RestoredGroup>) =
             groups.iter().partition(|group| is_hosted(group.shard));
         if !others.is_empty() {
-            drop_groups(&state_dir, &others)?;
+            drop_groups(&state_dir, &others, data_keys)?;
         }
         create_log(dir, (node, uuid), &hosted)?;
         identity.mark_initialised(dir).map_err(io::Error::other)?;
         // Otherwise the node's peers would reject it.
         DirIdentity::mark_level(dir, level).map_err(io::Error::other)?;
+        data_keys.copy_to(dir)?;
         fs::remove_dir_all(unfinished)?;
         drop(lock);
         fs::File::open(dir)?.sync_all()
@@ -215,8 +219,12 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     fs::File::open(to)?.sync_all()
 }
 
-fn drop_groups(state: &Path, groups: &[&RestoredGroup]) -> io::Result<()> {
-    let store = RocksState::open(state, StateOptions::new(BlockCache::new(1 << 20))).map_err(io::Error::other)?;
+fn drop_groups(state: &Path, groups: &[&RestoredGroup], data_keys: &DataKeyStore) -> io::Result<()> {
+    let options = StateOptions {
+        cipher: data_keys.cipher.clone(),
+        ..StateOptions::new(BlockCache::new(1 << 20))
+    };
+    let store = RocksState::open(state, options).map_err(io::Error::other)?;
     let mut ops = Vec::new();
     for group in groups {
         let keys::KeyRange { from, to } = keys::all_generations(group.shard);

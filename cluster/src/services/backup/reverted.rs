@@ -3,10 +3,9 @@
 
 use std::io;
 
-use actors::device::{DeviceCredentials, DeviceRegistration, DeviceState, RegistrationStatus, SecretKey};
+use actors::device::{DeviceCredentials, DeviceRegistration, RegistrationStatus, SecretKey};
 use actors::id::{ShardId, TenantId};
 use actors::time::Timestamp;
-use actors::wire::codec;
 use serde::Serialize;
 
 use super::state_restore::GENERATION;
@@ -54,7 +53,7 @@ impl StateRestore {
             return Ok(catalog_changes(&restored, &Grants::read(&*later.shared.store)?, now));
         }
         let registration = |core: &[u8]| {
-            let state = codec::decode::<DeviceState>(core).map_err(io::Error::other)?;
+            let (state, _) = crate::shard::rows::decode_core(core)?;
             io::Result::Ok(state.registration)
         };
         let mut found = Vec::new();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use actors::device::{DeviceCredentials, DeviceState, RootId, SecretKey};
+use actors::device::{DeviceCredentials, RootId, SecretKey};
 use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
@@ -23,14 +23,16 @@ pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::R
     let mut add_root = |key: &SecretKey| roots.extend(key.wrapped().map(|wrapped| wrapped.root));
     match (*kind, name) {
         (DEVICE, _) => {
-            let state: DeviceState = decode(value)?;
+            let (state, _) = crate::shard::rows::decode_core(value)?;
             let credentials = state
                 .registration
                 .as_ref()
                 .and_then(|registration| registration.credentials.as_deref());
-            if let Some(DeviceCredentials::Keys { primary, secondary }) = credentials {
-                [primary, secondary].into_iter().for_each(add_root);
-            }
+            credentials
+                .and_then(DeviceCredentials::keys)
+                .into_iter()
+                .flatten()
+                .for_each(add_root);
         }
         (EXTRA, ACCESS_ROW) => {
             let access: AccessControl = decode(value)?;

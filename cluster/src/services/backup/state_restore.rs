@@ -3,6 +3,7 @@
 
 use crate::raft::machine::PAYLOAD_REPLICATION;
 use crate::shard::replication::ReplicationCommand;
+use crate::storage::encryption::DataKeyStore;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +22,9 @@ use crate::api::DeviceQuery;
 use crate::background::BackgroundWorker;
 use crate::catalog::{command_time, CatalogApply};
 use crate::raft::log::log_id;
-use crate::raft::machine::{hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_APP};
+use crate::raft::machine::{
+    hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_FEED,
+};
 use crate::shard::apply::ShardApply;
 use crate::shard::{batch, reads, rows};
 use crate::storage::keys::{self, KeySpace};
@@ -37,6 +40,7 @@ pub(super) const GENERATION: u32 = 1;
 /// A state store that is being restored.
 pub struct StateRestore {
     pub(super) dir: PathBuf,
+    pub(super) data_keys: Arc<DataKeyStore>,
     pub(super) store: Arc<dyn StateStore>,
     pub(super) background: Arc<BackgroundWorker>,
 }
@@ -46,15 +50,20 @@ impl StateRestore {
     ///
     /// # Errors
     /// Fails on a disk error, or if the directory is not empty.
-    pub fn create(dir: &Path) -> io::Result<Self> {
+    pub fn create(dir: &Path, data_keys: DataKeyStore) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         if dir.read_dir()?.next().is_some() {
             let reason = format!("{} is not empty", dir.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
         }
-        let store = RocksState::open(dir, StateOptions::new(BlockCache::new(CACHE_BYTES))).map_err(io::Error::other)?;
+        let options = StateOptions {
+            cipher: data_keys.cipher.clone(),
+            ..StateOptions::new(BlockCache::new(CACHE_BYTES))
+        };
+        let store = RocksState::open(dir, options).map_err(io::Error::other)?;
         Ok(Self {
             dir: dir.to_owned(),
+            data_keys: Arc::new(data_keys),
             store: Arc::new(store),
             background: Arc::new(BackgroundWorker::start("restore")?),
         })
@@ -217,6 +226,15 @@ impl GroupReplay {
     fn payload_until(&self, payload: &Bytes, until: Timestamp) -> Option<Bytes> {
         if payload.first() == Some(&PAYLOAD_REPLICATION) {
             return (ReplicationCommand::latest_write(&payload[1..]) <= Some(until)).then(|| payload.clone());
+        }
+        if payload.first() == Some(&PAYLOAD_FEED) {
+            let at = actors::wire::codec::decode::<crate::feed::FeedChange>(&payload[1..])
+                .ok()
+                .and_then(|change| change.counted_at());
+            if at > Some(until) {
+                // A barrier of the same length, because earlier messages can follow it in the log.
+                return Some(vec![PAYLOAD_BARRIER; payload.len()].into());
+            }
         }
         if payload.first() != Some(&PAYLOAD_APP) {
             return Some(payload.clone());

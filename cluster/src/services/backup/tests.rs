@@ -82,7 +82,7 @@ impl LiveGroup {
 
 fn restore(full_backup: &mut FullBackup) -> (tempfile::TempDir, StateRestore, GroupReplay) {
     let dir = tempfile::tempdir().unwrap();
-    let restoration = StateRestore::create(&dir.path().join("state")).unwrap();
+    let restoration = StateRestore::create(&dir.path().join("state"), Default::default()).unwrap();
     let group = restoration.group(full_backup.head.clone()).unwrap();
     loop {
         let rows = full_backup.rows(100).unwrap();

@@ -43,7 +43,7 @@ impl Cluster {
     }
 
     /// The default state if the device is not registered.
-    async fn read_state(&self, key: &DeviceKey) -> Result<DeviceState, CallError> {
+    pub async fn read_state(&self, key: &DeviceKey) -> Result<DeviceState, CallError> {
         match self.call_for_state(key, EdgeCommand::Read).await {
             Err(CallError::Refused(Refusal::NotRegistered)) => Ok(DeviceState::default()),
             result => result,

@@ -223,7 +223,13 @@ impl JobDispatcher {
 
     /// Returns whether the execution may have started, which uses a permit.
     async fn start(&self, handle: &ShardHandle, key: DeviceKey, id: JobId, job: &JobRecord) -> bool {
-        match send_to_device(handle, key.clone(), ExecutionRequest::Start { job: id }).await {
+        let result = send_to_device(handle, key.clone(), ExecutionRequest::Start { job: id }).await;
+        if matches!(job.plan.work, JobAction::Delete | JobAction::Status(_)) {
+            if let Err(error) = self.cluster.reconcile_modules(&key, Instant::now() + DEADLINE).await {
+                tracing::warn!(device = %key, %error, "failed to delete or disconnect the device's modules");
+            }
+        }
+        match result {
             Ok(reply) if matches!(&reply.answer, CommandResponse::Started(jobs) if jobs.contains(&id)) => {
                 self.call_method(handle.group.shard, key, id, &job.plan.work);
                 true
@@ -309,8 +315,9 @@ impl JobDispatcher {
                     limit: 1000,
                     filter,
                 };
+                let now = Some(self.cluster.clock().now());
                 let page = service
-                    .scan(move || reads::devices(&shared, &query, reads::SCAN_ROWS_MAX))
+                    .scan(move || reads::devices_at(&shared, &query, reads::SCAN_ROWS_MAX, now))
                     .await?;
                 Ok((page.devices.into_iter().map(|device| device.id).collect(), page.next))
             }

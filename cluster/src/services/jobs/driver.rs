@@ -2,6 +2,7 @@
 //! catalog leader; steps from a former leader are rejected or have no effect.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actors::device::jobs::POSITIONS_END;
@@ -66,6 +67,7 @@ async fn keep_checking_thresholds(cluster: &Cluster, state: &RefCell<DriverState
 /// means that they have missed a whole round: a leader election is no reason to leave a shard out.
 async fn partial_round(cluster: &Cluster, state: &RefCell<DriverState>, unavailable: &[ShardId]) {
     let active_jobs = super::active(cluster, &cluster.jobs());
+    let blocked = apply_slo_pauses(cluster, &active_jobs).await;
     let counted = count(cluster, state, &active_jobs, PARTIAL_DEADLINE).await;
     let missing = counted.missing.as_slice();
     let is_outage = !missing.is_empty() && missing.iter().all(|shard| unavailable.contains(shard));
@@ -80,7 +82,7 @@ async fn partial_round(cluster: &Cluster, state: &RefCell<DriverState>, unavaila
         };
         let step = if !matches!(job.stage, JobStage::Stopping(_)) && counts.exceeds_threshold(job) {
             JobStep::SetStage(JobStage::Stopping(ExecutionReason::ByThreshold))
-        } else if is_outage {
+        } else if is_outage && !blocked.contains(at) {
             counts.next(job, now, level)
         } else {
             continue;
@@ -146,15 +148,27 @@ async fn count(
 /// Takes each job's next step if all shards answer. Otherwise returns the shards that do not.
 async fn round(cluster: &Cluster, state: &RefCell<DriverState>) -> Vec<ShardId> {
     let active_jobs = super::active(cluster, &cluster.jobs());
+    let blocked = apply_slo_pauses(cluster, &active_jobs).await;
     let counted = count(cluster, state, &active_jobs, DEADLINE).await;
     if counted.missing.is_empty() {
         let (now, level) = (cluster.clock().now(), cluster.running.router.level.get());
         for ((at, job), tally) in active_jobs.iter().zip(&counted.tallies) {
             let step = progress::next(job, tally, (cluster.shard_count(), now), level);
-            take_step(cluster, (*at, job.as_ref()), step, tally, &[]).await;
+            if !(blocked.contains(at) && matches!(step, JobStep::Open(_) | JobStep::Extend(_))) {
+                take_step(cluster, (*at, job.as_ref()), step, tally, &[]).await;
+            }
         }
     }
     counted.missing
+}
+
+/// Returns the jobs that must not open a wave.
+async fn apply_slo_pauses(cluster: &Cluster, jobs: &ActiveJobs) -> BTreeSet<JobKey> {
+    let (changes, blocked) = super::slo_pause::check(cluster, jobs).await;
+    for change in changes {
+        write(cluster, change.at(), change, cluster.clock().now()).await;
+    }
+    blocked
 }
 
 /// Writes the step to the catalog. `tally` leaves out the `missing` shards.

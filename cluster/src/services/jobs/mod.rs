@@ -8,22 +8,17 @@ mod driver;
 mod outage;
 pub mod progress;
 mod rate_limiter;
+mod slo_pause;
 
-use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
-use actors::shell::supervisor::TaskError;
-
+use super::supervisor::supervise;
 use crate::api::ArbiterHandle;
 use crate::catalog::jobs::{JobKey, JobStage};
 use crate::catalog::{JobRecord, JobRegistry};
 use crate::handle::Cluster;
 
 pub use outage::has_enough_shards;
-
-/// Delay before a failed task is restarted.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 type ActiveJobs = Vec<(JobKey, Arc<JobRecord>)>;
 
@@ -35,10 +30,10 @@ pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
 /// Runs until the node stops. Must run on a `LocalSet`.
 async fn run(cluster: Cluster) {
     let mut stop = cluster.running.stop.subscribe();
-    let dispatcher = restart_forever("job dispatcher", || {
+    let dispatcher = supervise("the job dispatcher", || {
         dispatcher::JobDispatcher::new(cluster.clone()).run()
     });
-    let driver = restart_forever("job driver", || driver::run(cluster.clone()));
+    let driver = supervise("the job driver", || driver::run(cluster.clone()));
     tokio::select! {
         _ = stop.wait_for(|stopped| *stopped) => {}
         () = dispatcher => {}
@@ -56,13 +51,4 @@ fn active(cluster: &Cluster, jobs: &JobRegistry) -> ActiveJobs {
         .filter(|(at, job)| tenants.is_enabled(at.0) || matches!(job.stage, JobStage::Stopping(_)))
         .map(|(at, job)| (at, job.clone()))
         .collect()
-}
-
-/// Runs a task, logging and restarting it whenever it ends or panics. No state is lost.
-async fn restart_forever<F: Future<Output = Result<(), TaskError>> + 'static>(part: &str, start: impl Fn() -> F) {
-    loop {
-        let ended = tokio::task::spawn_local(start()).await;
-        tracing::error!(part, ?ended, "job task failed; restarting");
-        tokio::time::sleep(RESTART_DELAY).await;
-    }
 }

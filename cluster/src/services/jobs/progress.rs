@@ -128,7 +128,7 @@ pub(super) fn has_minimum(job: &JobRecord, tally: &JobTotals) -> bool {
 /// The next step of the waves of a job that has open executions and is within its threshold.
 pub(super) fn wave_step(job: &JobRecord, tally: &JobTotals, now: Timestamp, level: Level) -> JobStep {
     let is_early = job.plan.start.is_some_and(|start| now < start);
-    if job.stage == JobStage::Paused || is_last_wave(job) || is_early {
+    if matches!(job.stage, JobStage::Paused | JobStage::PausedBySlo) || is_last_wave(job) || is_early {
         return JobStep::Nothing;
     }
     let all = tally.counts.total();
@@ -169,6 +169,13 @@ pub fn status(job: &JobRecord, tally: &JobTotals, now: Timestamp) -> (&'static s
         }
         JobStage::Stopping(_) | JobStage::Stopped(_) => (stage, "stopped by an operator".to_owned()),
         JobStage::Addressing => (stage, "assigning the job to its devices".to_owned()),
+        JobStage::PausedBySlo => {
+            let slo = job.slo().unwrap_or_default();
+            (
+                stage,
+                format!("paused while the error budget of the SLO {slo} burns fast; it resumes automatically"),
+            )
+        }
         JobStage::Paused => (stage, "paused by an operator; resume the job to continue".to_owned()),
         JobStage::Ended => (stage, String::new()),
         JobStage::Running if is_last_wave(job) => (

@@ -39,4 +39,9 @@ impl Cluster {
         let (devices, next) = merge_pages(parts.collect(), limit as usize, |entry| &entry.device);
         Ok(AlarmPage { devices, next })
     }
+
+    /// A device's state in this node's replica, with its rule state. It may be stale. `None` without a readable replica.
+    pub fn replica_state(&self, key: &DeviceKey) -> Option<actors::device::DeviceState> {
+        crate::shard::rows::applied(&self.running.router.handle(self.shard_of(key))?.group.shared, key).ok()
+    }
 }

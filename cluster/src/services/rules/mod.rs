@@ -8,15 +8,9 @@ mod reloader;
 mod skip_metrics;
 mod window_queue;
 
-use std::fmt::Debug;
-use std::future::Future;
-use std::time::Duration;
-
+use super::supervisor::supervise;
 use crate::api::ArbiterHandle;
 use crate::handle::Cluster;
-
-/// Delay before a failed task is restarted.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the reloader, the group rule evaluator and the metrics exporter on `arbiter`.
 pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
@@ -36,16 +30,5 @@ async fn run(cluster: Cluster) {
         () = reload => {}
         () = evaluate => {}
         () = export => {}
-    }
-}
-
-async fn supervise<F>(task_name: &str, start: impl Fn() -> F)
-where
-    F: Future<Output: Debug> + 'static,
-{
-    loop {
-        let ended = tokio::task::spawn_local(start()).await;
-        tracing::error!(?ended, "{task_name} failed; restarting");
-        tokio::time::sleep(RESTART_DELAY).await;
     }
 }

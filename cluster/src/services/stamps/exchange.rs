@@ -257,7 +257,7 @@ impl StampService {
         destinations.retain(|name| {
             let (quoted, kinds) = (
                 serde_json::json!(name).to_string(),
-                [DefinitionKind::Route, DefinitionKind::Rule],
+                [DefinitionKind::Route, DefinitionKind::Rule, DefinitionKind::Slo],
             );
             let mut users = kinds
                 .into_iter()

@@ -271,6 +271,10 @@ impl StampService {
             let is_up = report.links.get(peer).is_some_and(LinkReport::is_up);
             set("holdfast_stamp_link_up", ("stamp", peer), f64::from(u8::from(is_up)));
         }
+        for (tenant, meter) in self.cluster.running.service.meters.all() {
+            meter.slis.gauges().replication_lag =
+                stamps.tenants.get(&tenant).and_then(|record| self.lag(tenant, record));
+        }
         let mut problems = Vec::new();
         for (tenant, record) in &stamps.tenants {
             let Some(lag) = self.lag(*tenant, record) else { continue };

@@ -179,7 +179,7 @@ impl StampService {
                 if self.lacks_root_keys(&offer) {
                     self.fetch_root_keys(caller).await?;
                 }
-                respond(self.check_offer(caller, &offer, &self.survey().await)?)
+                respond(self.check_offer(caller, &offer, &self.survey().await).await?)
             }
             LinkRequest::CheckWitness(witness) => respond(self.check_witness(&witness).await?),
             LinkRequest::Leases(requests) => respond(self.grant(caller, &requests)),

@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
+use actors::expr::Expr;
+use actors::id::IdentityKind;
 use actors::id::{ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
@@ -218,7 +220,7 @@ impl StampService {
 
     pub(super) async fn add_standby(&self, peer: &str, theirs: &TenantStatus, survey: &ShardSurvey) -> Result<()> {
         let (tenant, stamps) = (theirs.offer.tenant.clone(), self.stamps());
-        self.check_offer(peer, &theirs.offer, survey)?;
+        self.check_offer(peer, &theirs.offer, survey).await?;
         let record = TenantReplication {
             peer: peer.to_owned(),
             confirmed_revision: 0,
@@ -235,7 +237,7 @@ impl StampService {
     }
 
     /// Checks that this stamp can be the tenant's standby.
-    pub(super) fn check_offer(&self, peer: &str, offer: &TenantOffer, survey: &ShardSurvey) -> Result<()> {
+    pub(super) async fn check_offer(&self, peer: &str, offer: &TenantOffer, survey: &ShardSurvey) -> Result<()> {
         let (snapshot, stamps, tenant) = (self.snapshot(), self.stamps(), &offer.tenant);
         let (here, shards) = (stamps.name().unwrap_or_default(), self.cluster.shard_count());
         self.check_requirements(offer).map_err(StampError::Conflict)?;
@@ -278,7 +280,11 @@ impl StampService {
                 leader: None,
             })?;
             let is_replicated = stamps.phase(known.id) != ReplicationPhase::Unreplicated;
-            if devices > 0 || is_replicated || snapshot.documents(known.id, 0).len() > 1 {
+            if devices > 0
+                || is_replicated
+                || snapshot.documents(known.id, 0).len() > 1
+                || self.has_enrollments(known.id).await?
+            {
                 let is_same = (known.id, &known.name, known.created) == (tenant.id, &tenant.name, tenant.created);
                 let is_restored = snapshot.definitions.restore_revision().is_some();
                 if is_same && is_restored && !stamps.tenants.contains_key(&known.id) {
@@ -294,13 +300,29 @@ impl StampService {
                 };
                 return refuse(format!(
                     "stamp {here} has a tenant {} with the same {same}, and it is not empty: it has devices, tokens, \
-                     definitions or a standby. Move one of the two to a new tenant, with `holdfast device export` and `import`",
+                     definitions, enrollments or a standby. Move one of the two to a new tenant, \
+                     with `holdfast device export` and `import`",
                     known.name
                 ));
             }
         }
         let added = crate::catalog::Tenants::clone(&snapshot.tenants).add_standby(tenant.clone());
         added.or_else(|refusal| refuse(format!("stamp {here} cannot add the tenant: {refusal}")))
+    }
+
+    async fn has_enrollments(&self, tenant: TenantId) -> Result<bool> {
+        let query = crate::api::CountQuery {
+            tenant,
+            after: None,
+            filter: Some(Expr::of_kind(IdentityKind::Enrollment)),
+            by: Vec::new(),
+        };
+        Ok(self
+            .cluster
+            .count_devices(query, std::time::Duration::from_secs(5))
+            .await?
+            .total
+            > 0)
     }
 
     /// Checks the part of this stamp's configuration that the tenant depends on.

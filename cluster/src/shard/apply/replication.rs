@@ -259,6 +259,12 @@ impl ShardApply {
                     }
                     time = time.max(item.at);
                     if split.is_some_and(|split| !split.has_device(&item.key)) {
+                        // The source writes no heartbeat while any of its devices is active.
+                        self.metering.ledger(tenant, &*self.store, rows.space)?.record(
+                            item.at,
+                            crate::api::UsageEvent::Heartbeat,
+                            rows,
+                        );
                         item.events
                             .iter()
                             .for_each(|event| self.feeds.append_placeholder(tenant, item.at, event));

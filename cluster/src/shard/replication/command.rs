@@ -141,6 +141,7 @@ impl ReplicationCommand {
                 ReplicationRecord::Items { items, .. } => {
                     crate::shard::batch::items(&items).flatten().map(|it| it.at).max()
                 }
+                ReplicationRecord::Feed(change) => change.counted_at(),
                 _ => None,
             })
     }

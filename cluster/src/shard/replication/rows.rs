@@ -28,8 +28,16 @@ pub fn ranges(space: KeySpace, tenant: TenantId) -> Vec<KeyRange> {
     all.push(Tallies::rows_of(space, tenant));
     all.extend(ConsumerGroupStore::rows_of(space, tenant));
     all.extend(dead_letters::rows_of(space, tenant));
+    all.extend(history_ranges(space, tenant));
     all.sort_by(|a, b| a.from.cmp(&b.from));
     all
+}
+
+/// Usage and SLO counts.
+pub(super) fn history_ranges(space: KeySpace, tenant: TenantId) -> impl Iterator<Item = KeyRange> {
+    crate::shard::metering::rows_of(space, tenant)
+        .into_iter()
+        .chain(crate::slo::history::rows_of(space, tenant))
 }
 
 /// Equal on the active stamp and the standby at the same position of the log. It omits the indexes, which follow from

@@ -2,7 +2,7 @@
 //!
 //! Devices and consumer groups follow their hash. Each new shard gets the whole feed, with an empty record in place of
 //! each record of another shard's device, so offsets stay valid and a group continues in every new partition at its
-//! offset in the old one. An audit chain stays in the shard with its number.
+//! offset in the old one. Audit chains, usage and SLO counts stay in the shard with their number.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +63,11 @@ impl ShardSplit {
             }
             Some((group, _)) => self.has_group(&group),
             None if keys::is_audit(key) => self.has_audit_chain(),
+            None if keys::after_extra(key, b"").is_some()
+                && super::rows::history_ranges(space, tenant).any(|range| range.contains(key)) =>
+            {
+                self.has_audit_chain()
+            }
             None if Tallies::rows_of(space, tenant).contains(key) => false,
             None => {
                 let device = keys::device_of(key).map(|key| key.device);
@@ -94,6 +99,8 @@ impl ShardSplit {
                 route,
                 change: DeadLetterChange::Add { letter, .. },
             } => self.has_device(&DeviceKey::new(route.0, letter.header.device.clone())),
+            FeedChange::Usage { event, .. } => *event == crate::api::UsageEvent::Heartbeat || self.has_audit_chain(),
+            FeedChange::Slo { .. } => self.has_audit_chain(),
             _ => true,
         };
         belongs.then_some(change)

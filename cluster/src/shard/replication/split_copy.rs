@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::device::DeviceState;
 use actors::id::{ShardMap, TenantId};
 use actors::wire::codec;
 
@@ -99,11 +98,11 @@ pub(in crate::shard) fn count(
     census: &mut TenantDeviceCounts,
     tallies: &mut Tallies,
 ) {
-    if keys::core_of(key).is_some() {
+    if keys::core_of(key).is_some() && keys::parse_device(key).is_some_and(|key| key.device.is_device()) {
         census.count(
             tenant,
             false,
-            codec::decode::<DeviceState>(value).is_ok_and(|it| it.registration.is_some()),
+            crate::shard::rows::decode_core(value).is_ok_and(|(it, _)| it.registration.is_some()),
         );
     } else if let Some(job) = keys::parse_execution_job(key) {
         if let Ok(row) = codec::decode::<JobExecutionRow>(value) {

@@ -3,6 +3,7 @@
 mod on_disk;
 mod properties;
 mod state;
+mod table_keys;
 
 use std::fs::OpenOptions;
 use std::io;

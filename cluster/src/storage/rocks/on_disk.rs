@@ -26,17 +26,23 @@ pub struct CheckpointView {
     dir: PathBuf,
 }
 
-/// Returns the checkpoint directory for the store in `dir`.
-pub fn checkpoint_dir(dir: &Path) -> PathBuf {
-    dir.with_extension("scrub")
+/// The directory in which RocksDB prepares a checkpoint of the store in `dir`, and that of the finished one.
+fn checkpoint_dirs(dir: &Path) -> [PathBuf; 2] {
+    ["scrub.tmp", "scrub"].map(|extension| dir.with_extension(extension))
+}
+
+pub fn has_checkpoint(dir: &Path) -> bool {
+    checkpoint_dirs(dir).iter().any(|it| it.exists())
 }
 
 /// Removes a checkpoint left by a process that exited during a scrub.
 pub fn clear(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(checkpoint_dir(dir)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    checkpoint_dirs(dir)
+        .iter()
+        .try_for_each(|it| match fs::remove_dir_all(it) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        })
 }
 
 impl CheckpointView {
@@ -44,17 +50,20 @@ impl CheckpointView {
     /// A file cannot be linked or opened; `InvalidData` if it is corrupt.
     pub fn open(live: &DB, dir: &Path, options: &Options, faults: Option<Arc<dyn DiskFaults>>) -> io::Result<Self> {
         clear(dir)?;
-        let checkpoint_path = checkpoint_dir(dir);
+        // Created first, so that a failure removes the checkpoint.
+        let mut view = Self {
+            faults,
+            db: None,
+            dir: dir.to_owned(),
+        };
+        let [_, checkpoint_path] = checkpoint_dirs(dir);
         let checkpoint = Checkpoint::new(live).map_err(|e| io_error(&e))?;
         checkpoint
             .create_checkpoint(&checkpoint_path)
             .map_err(|e| io_error(&e))?;
         let db = DB::open_for_read_only(options, &checkpoint_path, false).map_err(|e| io_error(&e))?;
-        Ok(Self {
-            faults,
-            db: Some(db),
-            dir: dir.to_owned(),
-        })
+        view.db = Some(db);
+        Ok(view)
     }
 
     fn db(&self) -> &DB {

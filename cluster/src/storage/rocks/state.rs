@@ -15,10 +15,12 @@ use rocksdb::{
 use self_cell::self_cell;
 
 use super::on_disk::{self, CheckpointView};
+use super::table_keys;
 use super::{
     base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io, BlockCache,
 };
 use crate::storage::disk_space::{self, HasSpace};
+use crate::storage::encryption::ValueCipher;
 use crate::storage::fault::DiskFaults;
 use crate::storage::{sealed, StateBatch, StateOp, StateStore, StateView, StorageOpenError};
 
@@ -34,6 +36,7 @@ pub struct StateOptions {
     pub memtable_bytes: usize,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
+    pub cipher: ValueCipher,
 }
 
 impl StateOptions {
@@ -44,6 +47,7 @@ impl StateOptions {
             memtable_bytes: 64 << 20,
             faults: None,
             has_space: disk_space::unmonitored(),
+            cipher: ValueCipher::default(),
         }
     }
 }
@@ -53,6 +57,7 @@ pub struct RocksState {
     dir: PathBuf,
     faults: Option<Arc<dyn DiskFaults>>,
     has_space: HasSpace,
+    cipher: ValueCipher,
 }
 
 impl RocksState {
@@ -62,16 +67,19 @@ impl RocksState {
     /// `Corrupt` if the files checked at open are corrupt or missing. Other corruption is detected on read.
     pub fn open(dir: &Path, options: StateOptions) -> Result<Self, StorageOpenError> {
         reject_missing_current(dir, options.must_exist)?;
-        on_disk::clear(dir).map_err(|source| StorageOpenError::Disk {
-            dir: dir.to_owned(),
-            source,
-        })?;
+        on_disk::clear(dir)
+            .and_then(|()| table_keys::check_keys(&options.cipher, dir))
+            .map_err(|source| StorageOpenError::Disk {
+                dir: dir.to_owned(),
+                source,
+            })?;
         let db = DB::open(&rocks_options(&options, dir), dir).map_err(|e| open_error(dir, &e))?;
         Ok(Self {
             db: Arc::new(db),
             dir: dir.to_owned(),
             faults: options.faults,
             has_space: options.has_space,
+            cipher: options.cipher,
         })
     }
 }
@@ -109,7 +117,10 @@ impl StateStore for RocksState {
     }
 
     fn on_disk(&self) -> io::Result<Box<dyn StateView>> {
-        let options = StateOptions::new(BlockCache::new(on_disk::CACHE_BYTES));
+        let options = StateOptions {
+            cipher: self.cipher.clone(),
+            ..StateOptions::new(BlockCache::new(on_disk::CACHE_BYTES))
+        };
         let mut rocks = rocks_options(&options, &self.dir);
         // Bypass the page cache as well.
         rocks.set_use_direct_reads(supports_direct_io(&self.dir));
@@ -158,6 +169,10 @@ impl StateStore for RocksState {
         }
     }
 
+    fn uses_only_active_key(&self) -> io::Result<bool> {
+        Ok(!on_disk::has_checkpoint(&self.dir) && table_keys::are_current(&self.cipher, &self.dir)?)
+    }
+
     fn write_position(&self) -> u64 {
         self.db.latest_sequence_number()
     }
@@ -169,7 +184,7 @@ impl StateStore for RocksState {
             .ok()
             .flatten()
             .is_none_or(|oldest| (1..position).contains(&oldest));
-        is_older || on_disk::checkpoint_dir(&self.dir).exists()
+        is_older || on_disk::has_checkpoint(&self.dir)
     }
 
     fn unflushed_bytes(&self) -> u64 {
@@ -276,6 +291,7 @@ pub(super) fn corrupt_row(key: &[u8], reason: &io::Error) -> io::Error {
 
 fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
     let mut rocks = base_options(&options.cache, dir);
+    rocks.set_env(&rocksdb_encryption::environment(options.cipher.clone()));
     rocks.set_compression_type(DBCompressionType::Lz4);
     rocks.set_write_buffer_size(options.memtable_bytes);
     rocks.set_max_write_buffer_number(4);

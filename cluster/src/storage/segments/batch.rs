@@ -14,13 +14,14 @@ use std::ops::Range;
 use actors::id::ShardId;
 use bytes::{Buf, Bytes};
 
-use crate::storage::{sealed, LogOp, LogRecord};
+use crate::storage::encryption::{self, ValueCipher};
+use crate::storage::{LogOp, LogRecord};
 
 pub const PAGE: usize = 4096;
 const HEADER_LEN: usize = 32;
 /// Maximum overhead in bytes of a change and, below, of an entry.
 const CHANGE_OVERHEAD_MAX: usize = 64;
-const ENTRY_OVERHEAD: usize = 4 + sealed::OVERHEAD;
+const ENTRY_OVERHEAD: usize = 4 + encryption::OVERHEAD_MAX;
 
 const ENTRIES: u8 = 1;
 const TRUNCATED: u8 = 2;
@@ -111,6 +112,11 @@ pub fn encoded_size_max(op: &LogOp) -> usize {
 /// Maximum overhead of a write, excluding its operations.
 pub const BATCH_OVERHEAD_MAX: usize = HEADER_LEN + PAGE;
 
+/// The associated data of an encrypted entry.
+pub fn entry_context(shard: ShardId, index: u64) -> [u8; 16] {
+    (u128::from(shard.0) << 64 | u128::from(index)).to_le_bytes()
+}
+
 /// Builder of one write.
 pub struct SegmentBatch {
     bytes: Vec<u8>,
@@ -134,7 +140,7 @@ impl SegmentBatch {
         self.changes.is_empty()
     }
 
-    pub fn push(&mut self, op: &LogOp) {
+    pub fn push(&mut self, op: &LogOp, cipher: &ValueCipher) {
         match op {
             LogOp::Append { entries, .. } if entries.is_empty() => {}
             LogOp::Append {
@@ -142,20 +148,7 @@ impl SegmentBatch {
                 first_index,
                 entries,
             } => {
-                self.open_entries(*shard, *first_index, entries.len());
-                let locations = entries.iter().map(|entry| {
-                    let len = sealed::OVERHEAD + entry.len();
-                    self.bytes.extend_from_slice(&(len as u32).to_le_bytes());
-                    let entry_location = location(self.at, self.bytes.len(), len);
-                    sealed::seal_into(&mut self.bytes, entry);
-                    entry_location
-                });
-                let locations = locations.collect();
-                self.changes.push(SegmentChange::Entries {
-                    shard: *shard,
-                    first_index: *first_index,
-                    locations,
-                });
+                self.push_entries(*shard, *first_index, entries, cipher);
             }
             LogOp::Truncate { shard, last_kept } => {
                 let from = last_kept.map_or(0, |kept| kept.saturating_add(1));
@@ -196,15 +189,31 @@ impl SegmentBatch {
         });
     }
 
-    /// Relocates an already sealed entry into this write.
-    pub fn push_relocated(&mut self, shard: ShardId, index: u64, sealed: &[u8]) {
-        self.open_entries(shard, index, 1);
-        self.bytes.extend_from_slice(&(sealed.len() as u32).to_le_bytes());
-        let locations = vec![location(self.at, self.bytes.len(), sealed.len())];
-        self.bytes.extend_from_slice(sealed);
+    /// Adds new or relocated entries.
+    pub fn push_entries(
+        &mut self,
+        shard: ShardId,
+        first_index: u64,
+        entries: &[impl AsRef<[u8]>],
+        cipher: &ValueCipher,
+    ) {
+        self.open_entries(shard, first_index, entries.len());
+        let locations = entries.iter().enumerate().map(|(number, entry)| {
+            self.bytes.extend_from_slice(&[0; 4]);
+            let start = self.bytes.len();
+            cipher.encode(
+                &mut self.bytes,
+                &entry_context(shard, first_index + number as u64),
+                entry.as_ref(),
+            );
+            let written = location(self.at, start, self.bytes.len() - start);
+            self.bytes[start - 4..start].copy_from_slice(&written.len.to_le_bytes());
+            written
+        });
+        let locations = locations.collect();
         self.changes.push(SegmentChange::Entries {
             shard,
-            first_index: index,
+            first_index,
             locations,
         });
     }
@@ -369,6 +378,7 @@ fn record_from_u8(number: u8) -> Option<LogRecord> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::sealed;
 
     const AT: SegmentPosition = SegmentPosition {
         segment: 7,
@@ -393,21 +403,30 @@ mod tests {
         let value = Bytes::from_static(b"value");
         let (bytes, changes) = segment(3, |batch| {
             batch.push_entry_range(shard, 4..9);
-            batch.push(&LogOp::Append {
-                shard,
-                first_index: 9,
-                entries: vec![Bytes::from_static(b"one"), Bytes::new()],
-            });
-            batch.push(&LogOp::Truncate {
-                shard,
-                last_kept: Some(9),
-            });
-            batch.push(&LogOp::Truncate { shard, last_kept: None });
-            batch.push(&LogOp::Purge {
-                shard,
-                up_to: 3,
-                record: value.clone(),
-            });
+            batch.push(
+                &LogOp::Append {
+                    shard,
+                    first_index: 9,
+                    entries: vec![Bytes::from_static(b"one"), Bytes::new()],
+                },
+                &ValueCipher::default(),
+            );
+            batch.push(
+                &LogOp::Truncate {
+                    shard,
+                    last_kept: Some(9),
+                },
+                &ValueCipher::default(),
+            );
+            batch.push(&LogOp::Truncate { shard, last_kept: None }, &ValueCipher::default());
+            batch.push(
+                &LogOp::Purge {
+                    shard,
+                    up_to: 3,
+                    record: value.clone(),
+                },
+                &ValueCipher::default(),
+            );
             for record in [
                 LogRecord::Vote,
                 LogRecord::Committed,
@@ -416,11 +435,14 @@ mod tests {
             ] {
                 batch.put(shard, record, &value);
             }
-            batch.push(&LogOp::Retire {
-                shard,
-                record: value.clone(),
-            });
-            batch.push_relocated(shard, 5, &sealed::seal_raw(b"five"));
+            batch.push(
+                &LogOp::Retire {
+                    shard,
+                    record: value.clone(),
+                },
+                &ValueCipher::default(),
+            );
+            batch.push_entries(shard, 5, &[b"five"], &ValueCipher::default());
         });
         let write = read(&bytes, AT, 3).unwrap();
         assert_eq!((write.mark, write.end as usize), (MARK, bytes.len()));

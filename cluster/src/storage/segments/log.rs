@@ -2,6 +2,7 @@
 //!
 //! It does not interpret entries or decide when they are purged.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -24,6 +25,7 @@ use super::shredder::{SegmentDeleter, SPENT};
 use super::writer::{LogFailureHandler, SegmentWriter};
 use crate::storage::corruption_detection::unreadable;
 use crate::storage::disk_space::{self, HasSpace};
+use crate::storage::encryption::{self, ValueCipher};
 use crate::storage::fault::DiskFaults;
 use crate::storage::{sealed, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StorageOpenError};
 
@@ -33,6 +35,7 @@ pub struct LogOptions {
     pub must_exist: bool,
     /// Checksum salt. Unknown to clients, and constant for a directory.
     pub salt: u32,
+    pub cipher: ValueCipher,
     /// Skips the sync of writes that only append. Exists to verify that the power failure test detects this.
     pub skip_fsync: bool,
     /// Likewise skips the sync of writes that contain only votes.
@@ -48,6 +51,7 @@ impl Default for LogOptions {
         Self {
             must_exist: false,
             salt: 0,
+            cipher: ValueCipher::default(),
             skip_fsync: false,
             skip_vote_fsync: false,
             faults: None,
@@ -59,6 +63,7 @@ impl Default for LogOptions {
 
 pub struct SegmentLog {
     queue: Arc<LogWriteQueue>,
+    cipher: ValueCipher,
     salt: u32,
     faults: Option<Arc<dyn DiskFaults>>,
     writer: Mutex<Option<JoinHandle<()>>>,
@@ -115,6 +120,7 @@ impl SegmentLog {
         let log = Self {
             queue: writer.queue.clone(),
             salt: options.salt,
+            cipher: options.cipher.clone(),
             faults: options.faults,
             writer: Mutex::default(),
             shredder: None,
@@ -147,6 +153,7 @@ fn writer(
         skip_fsync: options.skip_fsync,
         skip_vote_fsync: options.skip_vote_fsync,
         salt: options.salt,
+        cipher: options.cipher.clone(),
         file: last,
         end,
         synced: end.up_to,
@@ -188,7 +195,7 @@ impl LogStore for SegmentLog {
             let written = range.start..range.end.min(overlay.first_index()).max(range.start);
             let located = LocatedEntries::of(&state, shard, written, bytes_max);
             drop(state);
-            let read = located.read(shard);
+            let read = located.read(shard, &self.cipher);
             // A segment that was recycled during the read may contain anything; retry in that case.
             if located.segments_exist(&self.queue.lock()) {
                 return overlay::collect(read?, &overlay, shard, range, bytes_max);
@@ -305,13 +312,17 @@ impl LocatedEntries {
         Self(found.collect())
     }
 
-    fn read(&self, shard: ShardId) -> io::Result<Vec<(u64, Bytes)>> {
+    fn read(&self, shard: ShardId, cipher: &ValueCipher) -> io::Result<Vec<(u64, Bytes)>> {
         let read = self.0.iter().map(|(index, location, file)| {
             let mut sealed = vec![0; location.len as usize];
             file.read_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
-            sealed::open_raw(&sealed).map_err(|error| overlay::corrupt_entry(shard, *index, &error))?;
-            Ok((*index, Bytes::from(sealed).slice(sealed::OVERHEAD..)))
+            match cipher.decode(&super::batch::entry_context(shard, *index), &sealed) {
+                Ok(Cow::Owned(entry)) => Ok((*index, entry.into())),
+                Ok(Cow::Borrowed(_)) => Ok((*index, Bytes::from(sealed).slice(sealed::OVERHEAD..))),
+                Err(error) if encryption::is_missing_key(&error) => Err(error),
+                Err(error) => Err(overlay::corrupt_entry(shard, *index, &error)),
+            }
         });
         read.collect()
     }

@@ -19,7 +19,7 @@ use super::files::SegmentFile;
 use super::queue::LogQueueState;
 use super::writer::SegmentWriter;
 use crate::storage::corruption_detection::unreadable;
-use crate::storage::{disk_space, sealed};
+use crate::storage::disk_space;
 
 /// Entries, by shard and index, to relocate from the oldest segment.
 pub type RelocationQueue = VecDeque<(ShardId, u64)>;
@@ -131,8 +131,10 @@ impl SegmentWriter {
             file.read_at(&mut sealed, location.at.offset.into())
                 .map_err(unreadable)?;
             // Verify first: corrupt data must not get a new checksum while its old location is overwritten.
-            sealed::open_raw(&sealed)?;
-            batch.push_relocated(shard, index, &sealed);
+            let entry = self
+                .cipher
+                .decode(&super::batch::entry_context(shard, index), &sealed)?;
+            batch.push_entries(shard, index, &[entry], &self.cipher);
             bytes += sealed.len();
         }
         Ok(bytes > 0)

@@ -14,6 +14,7 @@ use super::queue::{LogWriteQueue, QueuedLogOp};
 use super::roll::RelocationQueue;
 use crate::fatal::{FatalError, OnFatal};
 use crate::storage::disk_space::{self, HasSpace};
+use crate::storage::encryption::ValueCipher;
 use crate::storage::fault::DiskFaults;
 use crate::storage::{LogOp, LogRecord};
 
@@ -35,6 +36,7 @@ pub struct SegmentWriter {
     pub(super) skip_fsync: bool,
     pub(super) skip_vote_fsync: bool,
     pub(super) salt: u32,
+    pub(super) cipher: ValueCipher,
     /// The current segment; `None` before the first one is created.
     pub(super) file: Option<Arc<dyn SegmentFile>>,
     /// The position of the next write and the total number of changes.
@@ -199,7 +201,7 @@ impl SegmentWriter {
         // Relocate first, because the queued operations may truncate or purge the same entries.
         let has_relocated = self.relocate_entries(&mut batch)?;
         for item in items {
-            batch.push(&item.op);
+            batch.push(&item.op, &self.cipher);
         }
         if batch.is_empty() {
             return Ok(WriteOutcome::default());

@@ -44,7 +44,7 @@ pub fn event(
     let message = match record {
         DecodedFeedRecord::Telemetry(sent) => telemetry(sent),
         DecodedFeedRecord::Change(_) => {
-            let (kind, text) = record::to_json(shard, tenant, record);
+            let (kind, text) = record::change_to_json(shard, tenant, record);
             AmqpMessage {
                 properties: AmqpProperties {
                     content_type: Some("application/json".to_owned()),
@@ -61,7 +61,7 @@ pub fn event(
         DecodedFeedRecord::Telemetry(_) => "Telemetry",
         DecodedFeedRecord::Change(_) => "changes",
     };
-    let (device, at) = (record.device().as_str(), timestamp(record.at()));
+    let (device, at) = (record.device().owner(), timestamp(record.at()));
     let number = i64::try_from(number).unwrap_or(i64::MAX);
     let annotations = [
         ("x-opt-sequence-number", AmqpValue::Long(number)),
@@ -72,10 +72,17 @@ pub fn event(
         ("iothub-enqueuedtime", at),
         ("iothub-message-source", AmqpValue::text(source)),
     ];
-    let annotations = annotations.map(|(name, value)| (AmqpValue::symbol(name), value));
+    let module = record
+        .device()
+        .module()
+        .map(|id| ("iothub-connection-module-id", AmqpValue::text(id)));
+    let annotations = annotations
+        .into_iter()
+        .chain(module)
+        .map(|(name, value)| (AmqpValue::symbol(name), value));
     AmqpMessage {
         delivery_annotations: last.map(LastEnqueued::annotations).unwrap_or_default(),
-        annotations: annotations.into(),
+        annotations: annotations.collect(),
         ..message
     }
     .bytes()

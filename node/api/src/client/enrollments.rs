@@ -1,11 +1,15 @@
-//! Client methods for enrollment groups.
+//! Client methods for enrollment groups and individual enrollments.
 
 use reqwest::Method;
 
 use super::{escape, json_body, ApiClient, ApiRequest, ApiResponse, ClientError, PageRange};
-use crate::enrollments::{EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, RegistrationList};
+use crate::enrollments::{
+    EnrollmentGroupBody, EnrollmentGroupList, EnrollmentGroupView, IndividualEnrollmentBody, IndividualEnrollmentList,
+    RegistrationList,
+};
 
 const PATH: &str = "/api/v1/enrollments";
+const INDIVIDUAL: &str = "/api/v1/individual-enrollments";
 
 impl ApiClient {
     /// Creates a group. Fails with status 412 if it already exists.
@@ -52,6 +56,51 @@ impl ApiClient {
             limit,
         };
         self.get_pages(&path, &[], range).await?.parse()
+    }
+
+    /// Fails with status 412 if the enrollment already exists.
+    pub async fn create_individual_enrollment(
+        &self,
+        id: &str,
+        body: &IndividualEnrollmentBody,
+    ) -> Result<ApiResponse, ClientError> {
+        let path = &format!("{INDIVIDUAL}/{}", escape(id));
+        self.send(
+            Method::PUT,
+            ApiRequest {
+                path,
+                headers: vec![("if-none-match", "*".to_owned())],
+                body: Some(json_body(body)?),
+            },
+        )
+        .await
+    }
+
+    pub async fn get_individual_enrollment(&self, id: &str) -> Result<ApiResponse, ClientError> {
+        self.get(&format!("{INDIVIDUAL}/{}", escape(id))).await
+    }
+
+    pub async fn delete_individual_enrollment(&self, id: &str) -> Result<ApiResponse<()>, ClientError> {
+        self.send_as(Method::DELETE, &format!("{INDIVIDUAL}/{}", escape(id)), None::<&()>)
+            .await
+    }
+
+    pub async fn list_individual_enrollments(
+        &self,
+        from: Option<String>,
+        limit: u32,
+    ) -> Result<ApiResponse<IndividualEnrollmentList>, ClientError> {
+        self.get_pages(
+            INDIVIDUAL,
+            &[],
+            PageRange {
+                cursor: "cursor",
+                from,
+                limit,
+            },
+        )
+        .await?
+        .parse()
     }
 }
 

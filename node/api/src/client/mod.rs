@@ -23,6 +23,7 @@ mod feeds;
 mod jobs;
 mod membership;
 mod messages;
+mod models;
 mod node;
 mod paging;
 mod path;
@@ -33,6 +34,7 @@ mod restore;
 mod rewrap;
 mod routes;
 mod rules;
+mod security;
 mod session;
 mod sql;
 mod stamps;
@@ -40,6 +42,7 @@ mod tables;
 mod telemetry;
 mod tenants;
 mod tokens;
+mod usage;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -80,6 +83,7 @@ pub struct ApiClient {
     /// Tokens to try in order until one is accepted.
     tokens: Vec<String>,
     /// The tenant to select in each request.
+    is_forced: bool,
     tenant: Option<String>,
     deadline: Duration,
 }
@@ -159,6 +163,7 @@ impl ApiClient {
             endpoints: urls.into_iter().map(endpoint).collect(),
             tokens: vec![token.to_owned()],
             tenant: None,
+            is_forced: false,
             deadline: REQUEST_TIMEOUT,
         })
     }
@@ -185,6 +190,12 @@ impl ApiClient {
     #[must_use]
     pub fn for_tenant(self, tenant: Option<String>) -> Self {
         Self { tenant, ..self }
+    }
+
+    /// With `is_forced`, writes are not validated against device models.
+    #[must_use]
+    pub fn forced(self, is_forced: bool) -> Self {
+        Self { is_forced, ..self }
     }
 
     fn add_tenant_header(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
@@ -411,6 +422,9 @@ impl ApiClient {
             .timeout(self.deadline)
             .bearer_auth(token)
             .headers(request.headers.clone());
+        if self.is_forced && method != Method::GET {
+            builder = builder.query(&[("force", "true")]);
+        }
         if let Some((content_type, body)) = &request.body {
             builder = builder.header("content-type", *content_type).body(body.clone());
         }

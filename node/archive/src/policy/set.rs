@@ -6,8 +6,8 @@ use std::time::Duration;
 use actors::event_time::TimeSource;
 use actors::feed::TelemetryRecord;
 use actors::id::TenantId;
+use actors::payload::{DecoderSet, MessageFields, PayloadItem};
 use cluster::catalog::definitions::{DefinitionKind, Definitions};
-use cluster::message_fields::MessageFields;
 use worker_protocol::row::MessageRow;
 
 use super::{RetentionPolicy, DEFAULT};
@@ -21,6 +21,7 @@ pub type EventTimeRule = (Option<String>, String);
 pub(crate) struct PolicySet {
     /// In the order of evaluation. The last one is the default.
     policies: Vec<RetentionPolicy>,
+    pub decoders: DecoderSet,
     lateness_ms_max: u64,
 }
 
@@ -59,6 +60,7 @@ impl PolicySet {
         let lateness_ms_max = max_lateness.as_millis() as u64;
         Ok(Self {
             policies,
+            decoders: DecoderSet::default(),
             lateness_ms_max,
         })
     }
@@ -89,13 +91,45 @@ impl PolicySet {
         (rules.collect(), self.lateness_ms_max)
     }
 
-    pub fn classify(&self, record: TelemetryRecord) -> ClassifiedMessage {
-        let fields = MessageFields::new(record.device.as_str(), &record.telemetry);
-        let policy = self
-            .policies
+    /// Passes the message's rows to `emit`: one, or one for each reading of a SenML pack.
+    pub fn expand(&self, mut record: TelemetryRecord, mut emit: impl FnMut(ClassifiedMessage)) {
+        let format = self.decoders.format_of(record.device.as_str(), &record.telemetry);
+        let Some(Ok(payload)) = (!format.is_json()).then(|| format.decode(&record.telemetry, record.at)) else {
+            return emit(self.classify(record));
+        };
+        let policy = payload
+            .items()
+            .map(|item| {
+                self.policy_of(&MessageFields::new(
+                    record.device.as_str(),
+                    &record.telemetry,
+                    Some(item),
+                ))
+            })
+            .min();
+        for (number, item) in (0..).zip(payload.items()) {
+            let mut message = self.row(record.clone(), Some(item), policy);
+            (message.row.item, message.row.decoded) = (number, Some(item.body().to_string()));
+            emit(message);
+            record.telemetry.body.clear();
+        }
+    }
+
+    pub(super) fn classify(&self, record: TelemetryRecord) -> ClassifiedMessage {
+        self.row(record, None, None)
+    }
+
+    fn policy_of(&self, fields: &MessageFields<'_>) -> usize {
+        self.policies
             .iter()
-            .position(|policy| fields.satisfy(&policy.condition));
-        let policy = policy.expect("the default policy has no condition");
+            .position(|policy| fields.satisfy(&policy.condition))
+            .expect("the default policy has no condition")
+    }
+
+    /// All rows of a message have the same `policy`, because the first holds the payload of all.
+    fn row(&self, record: TelemetryRecord, item: Option<PayloadItem<'_>>, policy: Option<usize>) -> ClassifiedMessage {
+        let fields = MessageFields::new(record.device.as_str(), &record.telemetry, item);
+        let policy = policy.unwrap_or_else(|| self.policy_of(&fields));
         let time = fields.event_time(self.policies[policy].time.as_ref(), record.at, self.lateness_ms_max);
         let device_time = fields.device_time();
         let message = record.telemetry;
@@ -110,6 +144,8 @@ impl PolicySet {
             message_id: message.message_id,
             properties: message.properties,
             payload: message.body,
+            item: 0,
+            decoded: None,
         };
         let has_bad_time = time.is_err();
         ClassifiedMessage {

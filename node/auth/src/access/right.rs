@@ -60,7 +60,7 @@ impl Right {
             "service" => &[Right::ServiceConnect],
             "device" => &[Right::DeviceConnect],
             "registryRead" => &[Right::RegistryRead],
-            "registryReadWrite" => &[Right::RegistryReadWrite],
+            "registryReadWrite" | "provisioningserviceowner" => &[Right::RegistryReadWrite],
             _ => return None,
         })
     }

@@ -62,6 +62,18 @@ impl Certificate {
         })
     }
 
+    /// The certificate as a proof for the device of the named tenant.
+    pub fn proof(&self, device: &DeviceId, tenant: &str) -> AuthProof {
+        let names_device = |it: &CertificateIdentity| {
+            it.device == device.as_str() && it.tenant.as_deref().unwrap_or(cluster::catalog::tenants::DEFAULT) == tenant
+        };
+        AuthProof::Certificate {
+            sha1: self.sha1,
+            sha256: self.sha256,
+            authorised: self.issued_for.as_ref().is_some_and(names_device),
+        }
+    }
+
     /// Checks the validity period, which applies however the certificate is trusted: by an authority or by thumbprint.
     ///
     /// # Errors
@@ -123,11 +135,18 @@ impl Authenticator {
             return Err(IdentityRejection::NotAuthorised(AuthFailure::RemoteClient));
         }
         let name = claim.username.and_then(|name| azure::parse(name, claim.client_id));
+        let (native_name, native_model) = claim
+            .username
+            .map(|name| azure::split_model_suffix(name, claim.client_id))
+            .unzip();
         let edge_tenant = self.hub.edge_tenant.as_deref();
         let (dialect, host, claimed_tenant) = match &name {
             Some(name) => {
-                // Module identities are not supported yet.
-                if name.module.is_some() || name.device != claim.client_id {
+                if !claim
+                    .client_id
+                    .split('/')
+                    .eq(std::iter::once(&name.device).chain(&name.module))
+                {
                     return Err(IdentityRejection::ClientId);
                 }
                 let tenant = self.hub.tenant_for_host(&name.host, tenants);
@@ -140,15 +159,23 @@ impl Authenticator {
             }
             None if edge_tenant.is_some() => (Dialect::Native, None, ClaimedTenant::Unspecified),
             None => {
-                let claimed_tenant = tenant::claimed(claim.username, claim.client_id, tenants)?;
+                let claimed_tenant = tenant::claimed(native_name, claim.client_id, tenants)?;
                 (Dialect::Native, None, claimed_tenant)
             }
         };
-        let device = DeviceId::parse(claim.client_id).map_err(|_| IdentityRejection::ClientId)?;
+        let device = match &name {
+            Some(azure::UserName {
+                device,
+                module: Some(module),
+                ..
+            }) => DeviceId::parse(device).and_then(|device| device.with_module(module)),
+            _ => DeviceId::parse(claim.client_id),
+        };
+        let device = device.map_err(|_| IdentityRejection::ClientId)?;
         let tenant = tenant::resolve(claimed_tenant, claim.dialled, tenants)?;
         let issued = |issued: &CertificateIdentity| {
             let is_named = |name| issued.tenant.as_deref().unwrap_or(cluster::catalog::tenants::DEFAULT) == name;
-            issued.device == device.as_str()
+            issued.device == claim.client_id
                 && edge_tenant.map_or_else(|| belongs_to_tenant(issued, tenant, tenants), is_named)
         };
         let PresentedCredentials {
@@ -163,7 +190,7 @@ impl Authenticator {
             proof,
             expires_at,
             policy,
-            model: name.and_then(|name| name.model),
+            model: name.map_or(native_model.flatten(), |name| name.model),
         })
     }
 }
@@ -304,6 +331,27 @@ mod tests {
             assert_eq!(identity.expires_at.is_some(), proof.starts_with("signature"));
             (identity.dialect, proof)
         })
+    }
+
+    #[test]
+    fn native_user_name_announces_a_model() {
+        let open = authenticator(SecurityMode::Development, &[]);
+        for (name, model) in [
+            ("lamp?model-id=dtmi:a:B;1", Some("dtmi:a:B;1")),
+            ("?model-id=dtmi%3Aa%3AB%3B1", Some("dtmi:a:B;1")),
+            ("lamp?model-id=", None),
+            ("lamp", None),
+        ] {
+            let identity = open.identify(&claim(Some(name), None), &Tenants::default()).unwrap();
+            assert_eq!((identity.dialect, identity.model.as_deref()), (Dialect::Native, model));
+        }
+        for name in ["lamp@default", "lamp@unknown"] {
+            let with_model = format!("{name}?model-id=dtmi:a:B;1");
+            assert_eq!(
+                resolve(&open, &claim(Some(&with_model), None)),
+                resolve(&open, &claim(Some(name), None))
+            );
+        }
     }
 
     #[test]

@@ -38,6 +38,20 @@ pub fn parse(text: &str, client_id: &str) -> Option<UserName> {
     })
 }
 
+/// Splits a native user name into the name and the model ID of its optional suffix `?model-id=…`.
+pub fn split_model_suffix<'a>(text: &'a str, client_id: &str) -> (&'a str, Option<String>) {
+    // The user name may start with the client ID, which is never part of the suffix.
+    let start = if text.starts_with(client_id) {
+        client_id.len()
+    } else {
+        0
+    };
+    match text.rfind("?model-id=").filter(|at| *at >= start) {
+        Some(at) => (&text[..at], model(&text[at + 1..])),
+        None => (text, None),
+    }
+}
+
 /// Splits a user name into its name and optional query.
 fn split_query(text: &str) -> (&str, Option<&str>) {
     if let Some((name, query)) = text.rsplit_once("/?") {

@@ -3,10 +3,14 @@
 //! Uses AES-256-GCM with a random nonce per wrapped key. The first root key wraps and all of them unwrap, which allows
 //! rotation. Key material is never printed.
 
+use super::{Kms, KmsError};
 use std::fmt;
+use std::sync::OnceLock;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use actors::device::KeyProtection;
 use actors::device::{KeyOwner, KeyWrapper, RandomUnavailableError, RootId, SecretKey, WrappedKey, NONCE_BYTES};
+use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use node_base::random;
 use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_256_GCM};
@@ -16,12 +20,22 @@ use ring::hmac;
 const ROOT_BYTES: usize = 32;
 /// Maximum number of root keys: the active one plus those retained for unwrapping.
 const ROOTS_MAX: usize = 8;
+const KMS_PREFIX: &str = "kms:";
 
 /// A non-empty list of root keys.
 pub struct Keyring(RwLock<Vec<Arc<RootKey>>>);
 
 struct RootKey {
     id: RootId,
+    /// The stored form, if a KMS has wrapped the key.
+    ciphertext: Option<String>,
+    /// Unset until the KMS has decrypted the key.
+    material: OnceLock<RootKeyMaterial>,
+}
+
+#[derive(Clone)]
+struct RootKeyMaterial {
+    bytes: [u8; ROOT_BYTES],
     key: LessSafeKey,
 }
 
@@ -34,7 +48,7 @@ impl fmt::Debug for Keyring {
 
 impl Keyring {
     /// Parses base64-encoded 32-byte keys, separated by newlines, commas or spaces. The first key is used for wrapping.
-    /// Lines that start with `#` are ignored.
+    /// Lines that start with `#` are ignored. A key in the form `kms:ID:CIPHERTEXT` is usable after [`Self::unlock`].
     ///
     /// # Errors
     /// Describes the problem without quoting the input.
@@ -50,18 +64,12 @@ impl Keyring {
         }
         let mut roots: Vec<RootKey> = Vec::new();
         for (number, word) in (1..).zip(words) {
-            let bytes = base64::engine::general_purpose::STANDARD
-                .decode(word)
-                .unwrap_or_default();
-            let root = <[u8; ROOT_BYTES]>::try_from(bytes)
-                .ok()
-                .and_then(|bytes| RootKey::new(&bytes))
-                .ok_or_else(|| {
-                    format!(
-                        "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are identical; \
+            let root = RootKey::parse(word).ok_or_else(|| {
+                format!(
+                    "root key {number} is not base64 of {ROOT_BYTES} bytes, or all its bytes are identical; \
                          put each key on a line of its own, and generate a new one with `openssl rand -base64 32`"
-                    )
-                })?;
+                )
+            })?;
             if roots.iter().any(|known| known.id == root.id) {
                 return Err(format!("root key {number} is listed twice"));
             }
@@ -76,6 +84,62 @@ impl Keyring {
 
     pub fn has(&self, id: RootId) -> bool {
         self.roots().iter().any(|root| root.id == id)
+    }
+
+    pub fn is_kms_wrapped(&self, id: RootId) -> bool {
+        self.roots()
+            .iter()
+            .any(|root| root.id == id && root.ciphertext.is_some())
+    }
+
+    pub fn kms_wrapped_count(&self) -> usize {
+        self.roots().iter().filter(|root| root.ciphertext.is_some()).count()
+    }
+
+    /// Decrypts the keys that a KMS has wrapped.
+    ///
+    /// # Errors
+    /// See [`KmsError`].
+    pub async fn unlock(&self, kms: &Kms) -> Result<(), KmsError> {
+        let roots = self.roots().clone();
+        for root in roots {
+            root.decrypted(Some(kms)).await?;
+        }
+        Ok(())
+    }
+
+    /// The text of a root key file with these unlocked keys, wrapped by `kms` if there is one.
+    ///
+    /// # Errors
+    /// Fails unless the KMS also decrypts the result.
+    pub async fn export(&self, kms: Option<&Kms>) -> Result<String, KmsError> {
+        let (roots, mut text) = (self.roots().clone(), String::new());
+        for root in roots {
+            let bytes = root.decrypted(None).await?.bytes;
+            text += &match kms {
+                Some(kms) => format!("{KMS_PREFIX}{}:{}\n", root.id, kms.encrypt(&bytes).await?),
+                None => STANDARD.encode(bytes) + "\n",
+            };
+        }
+        if let Some(kms) = kms {
+            Self::parse(&text).map_err(KmsError::Rejected)?.unlock(kms).await?;
+        }
+        Ok(text)
+    }
+
+    /// An AES-256-GCM key from HKDF-SHA256. `None` if the root key is missing or locked.
+    pub fn derive(&self, id: RootId, salt: &[u8], purpose: &str) -> Option<LessSafeKey> {
+        let roots = self.roots();
+        let material = roots.iter().find(|root| root.id == id)?.material.get()?;
+        let secret = ring::hkdf::Salt::new(ring::hkdf::HKDF_SHA256, salt).extract(&material.bytes);
+        Some(LessSafeKey::new(
+            secret.expand(&[purpose.as_bytes()], &AES_256_GCM).ok()?.into(),
+        ))
+    }
+
+    /// Keeps the keyring until the process exits.
+    pub fn leak(self: Arc<Self>) -> KeyProtection {
+        KeyProtection::with_wrapper(&**Box::leak(Box::new(self)))
     }
 
     /// Adds the keys that this keyring lacks, for unwrapping only.
@@ -99,6 +163,38 @@ impl Keyring {
 }
 
 impl RootKey {
+    fn parse(word: &str) -> Option<Self> {
+        let Some(wrapped) = word.strip_prefix(KMS_PREFIX) else {
+            return Self::new(&STANDARD.decode(word).ok()?.try_into().ok()?);
+        };
+        let (id, ciphertext) = wrapped.split_once(':')?;
+        Some(Self {
+            id: RootId::parse(id)?,
+            ciphertext: Some(ciphertext.to_owned()),
+            material: OnceLock::new(),
+        })
+    }
+
+    async fn decrypted(&self, kms: Option<&Kms>) -> Result<&RootKeyMaterial, KmsError> {
+        if let (None, Some(ciphertext), Some(kms)) = (self.material.get(), &self.ciphertext, kms) {
+            let key = kms
+                .decrypt(ciphertext)
+                .await?
+                .try_into()
+                .ok()
+                .and_then(|bytes| Self::new(&bytes));
+            if let Some(material) = key
+                .filter(|key| key.id == self.id)
+                .and_then(|key| key.material.into_inner())
+            {
+                self.material.get_or_init(|| material);
+            }
+        }
+        self.material
+            .get()
+            .ok_or_else(|| KmsError::Rejected(format!("the decrypted bytes are not root key {}", self.id)))
+    }
+
     fn new(bytes: &[u8; ROOT_BYTES]) -> Option<Self> {
         // Rejects degenerate keys, such as the zeros of an uninitialized file.
         if bytes.iter().all(|byte| *byte == bytes[0]) {
@@ -108,7 +204,11 @@ impl RootKey {
         let (id, _) = tag.as_ref().split_first_chunk::<8>()?;
         Some(Self {
             id: RootId(*id),
-            key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes).ok()?),
+            ciphertext: None,
+            material: OnceLock::from(RootKeyMaterial {
+                bytes: *bytes,
+                key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes).ok()?),
+            }),
         })
     }
 }
@@ -127,7 +227,10 @@ impl KeyWrapper for Keyring {
         let context = wrapped.context(owner);
         let mut sealed = key.0.clone();
         let nonce = Nonce::assume_unique_for_key(nonce);
-        root.key
+        root.material
+            .get()
+            .expect("the keyring is unlocked before it is used")
+            .key
             .seal_in_place_append_tag(nonce, Aad::from(context), &mut sealed)
             .map_err(|_| RandomUnavailableError)?;
         wrapped.sealed = &sealed;
@@ -139,7 +242,13 @@ impl KeyWrapper for Keyring {
         let mut bytes = wrapped.sealed.to_vec();
         let nonce = Nonce::assume_unique_for_key(wrapped.nonce);
         let context = Aad::from(wrapped.context(owner));
-        let length = root.key.open_in_place(nonce, context, &mut bytes).ok()?.len();
+        let length = root
+            .material
+            .get()?
+            .key
+            .open_in_place(nonce, context, &mut bytes)
+            .ok()?
+            .len();
         bytes.truncate(length);
         Some(SecretKey(bytes))
     }
@@ -227,5 +336,14 @@ mod tests {
         assert!(old.to_plaintext(&rewrapped, &GROUP).is_err());
         assert_eq!(both.to_plaintext(&rewrapped, &GROUP).expect("unwrapped"), key);
         assert!(protection(&text(3)).to_plaintext(&stored, &GROUP).is_err());
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn fuzzed_key_files_never_appear_in_errors(before in "(kms:)?[0-9a-fé+]{0,17}:?[ ,#\r\n]?", after in ".{0,4}") {
+            const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+            let error = Keyring::parse(&format!("{before}{KEY}{after}")).err().unwrap_or_default();
+            assert!(!error.contains(&KEY[..12]), "{error}");
+        }
     }
 }

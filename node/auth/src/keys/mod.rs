@@ -2,6 +2,8 @@
 
 mod derived;
 mod keyring;
+mod kms;
 
 pub use derived::derive_key;
 pub use keyring::Keyring;
+pub use kms::{CommandKms, Kms, KmsError, TransitKms};

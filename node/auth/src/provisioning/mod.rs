@@ -7,6 +7,7 @@
 
 pub mod allocation;
 mod attempts;
+pub mod individual;
 mod outcome;
 
 use std::net::SocketAddr;
@@ -81,6 +82,8 @@ pub struct Registrant {
     origin: (String, &'static str),
     /// The request's `payload` as JSON, for the audit log; empty if there is none.
     request_payload: String,
+    /// Set during an attempt. Groups are ignored if there is one.
+    individual: Option<Box<individual::IndividualEnrollment>>,
 }
 
 /// The enrollment group that authenticated a registrant.
@@ -133,6 +136,7 @@ impl Registrant {
             chain: chain.to_vec(),
             origin: Default::default(),
             request_payload: String::new(),
+            individual: None,
         })
     }
 
@@ -153,6 +157,7 @@ impl Registrant {
             chain: Vec::new(),
             origin: Default::default(),
             request_payload: String::new(),
+            individual: None,
         })
     }
 
@@ -256,23 +261,70 @@ impl Registrar {
         if self.scope(&registrant.scope.id).as_ref() != Some(&registrant.scope) {
             return Err(RegistrationError::Unauthenticated);
         }
+        self.register_in_scope(registrant.clone(), attempt).await
+    }
+
+    /// Registers a device that requests its first certificate over EST, which needs no ID scope.
+    ///
+    /// # Errors
+    /// See [`RegistrationError`].
+    pub async fn register_for_certificate(
+        &self,
+        tenant: TenantId,
+        (id, proof, chain): (&str, AuthProof, &[CertificateDer<'static>]),
+        from: Option<SocketAddr>,
+    ) -> Result<DeviceId, RegistrationError> {
+        let registrant = Registrant {
+            scope: ProvisioningScope {
+                tenant,
+                id: String::new(),
+                hub: String::new(),
+            },
+            id: id.to_owned(),
+            proof,
+            chain: chain.to_vec(),
+            origin: Default::default(),
+            request_payload: String::new(),
+            individual: None,
+        };
+        Ok(self
+            .register_in_scope(registrant.origin(from, "EST"), RegistrationOperation::Register)
+            .await?
+            .device)
+    }
+
+    async fn register_in_scope(
+        &self,
+        mut registrant: Registrant,
+        attempt: RegistrationOperation,
+    ) -> Result<DeviceAssignment, RegistrationError> {
         if !self.attempts.try_acquire(registrant.scope.tenant) {
             return Err(RegistrationError::RateLimited);
         }
         let device = registrant.device()?;
         let now = self.clock.now();
-        self.check_certificate(registrant, &device, now)?;
+        self.check_certificate(&registrant, &device, now)?;
         let deadline = Instant::now() + DEADLINE;
-        let device = self.allocate(registrant, device, (now, deadline)).await?;
+        let key = individual::key(device.tenant, &registrant.id).ok_or(RegistrationError::BadId)?;
+        let individual = individual::IndividualEnrollment::read(&*self.backend, &key, DEADLINE).await;
+        registrant.individual = individual.map_err(|_| RegistrationError::Unavailable)?.map(Box::new);
+        let registrant = &registrant;
+        let device = match &registrant.individual {
+            Some(it) if it.is_enabled() => DeviceKey::new(device.tenant, it.settings.device.clone()),
+            Some(_) if self.enrollment(registrant, now).is_some() => return Err(RegistrationError::Disabled),
+            Some(_) => return Err(RegistrationError::Unauthenticated),
+            None => self.allocate(registrant, device, (now, deadline)).await?,
+        };
         match self.stored_credentials(&device, deadline).await? {
             Some(credentials) => {
                 self.authenticated(registrant, &device, &credentials, (now, deadline))
                     .await?;
                 match attempt {
-                    RegistrationOperation::Register => self.reprovision(registrant, &device, (now, deadline)).await,
-                    RegistrationOperation::QueryStatus => {
-                        Ok(self.assignment(registrant, &device, Substatus::InitialAssignment, now))
+                    // Reprovisioning would replace the certificates of an EST client.
+                    RegistrationOperation::Register if !matches!(credentials, DeviceCredentials::Issued(_)) => {
+                        self.reprovision(registrant, &device, (now, deadline)).await
                     }
+                    _ => Ok(self.assignment(registrant, &device, Substatus::InitialAssignment, now)),
                 }
             }
             None => self.register_new(registrant, &device, (now, deadline)).await,
@@ -363,7 +415,8 @@ impl Registrar {
     }
 
     /// Authenticates an existing device with its stored credentials, so that a group cannot take over a device that has
-    /// different ones. A renewed certificate is accepted if the same CA issued it.
+    /// different ones. A renewed certificate is accepted if the same CA issued it. An individual enrollment names
+    /// its device, and does replace its credentials.
     async fn authenticated(
         &self,
         registrant: &Registrant,
@@ -376,7 +429,11 @@ impl Registrar {
             self.enrollment(registrant, now)
                 .is_some_and(|enrollment| is_renewal(&enrollment.credentials, credentials))
         };
-        if authenticated.is_err() && !renewed() {
+        let is_authenticated = match (credentials, &registrant.individual) {
+            (DeviceCredentials::Issued(_), _) | (_, None) => authenticated.is_ok() || renewed(),
+            (_, Some(_)) => self.enrollment(registrant, now).is_some(),
+        };
+        if !is_authenticated {
             return Err(RegistrationError::Unauthenticated);
         }
         self.check_enabled(device, deadline).await
@@ -403,8 +460,8 @@ impl Registrar {
         if let Some(enrollment) = self.enrollment(registrant, now) {
             self.record_enrollment(device, &enrollment, deadline).await?;
             match enrollment.group.reprovision {
-                Reprovision::Never => {}
-                Reprovision::Keep => self.set_credentials(device, &enrollment, deadline).await?,
+                Reprovision::Never if registrant.individual.is_none() => {}
+                Reprovision::Never | Reprovision::Keep => self.set_credentials(device, &enrollment, deadline).await?,
                 Reprovision::Reset => {
                     self.write_twin(device, &enrollment, (enrollment.twin(), None), deadline)
                         .await?;
@@ -420,6 +477,38 @@ impl Registrar {
     /// key derived from the group's key for this ID signed the token, or one of the group's CAs issued the certificate
     /// for this ID.
     fn enrollment(&self, registrant: &Registrant, now: Timestamp) -> Option<EnrollmentMatch> {
+        let (id, group, credentials) = match &registrant.individual {
+            Some(it) => {
+                it.credentials
+                    .verify(&registrant.proof, now, self.tolerance_secs)
+                    .ok()?;
+                (it.view.id.to_string(), it.as_group(), it.credentials.clone())
+            }
+            None => self.matching_group(registrant, now)?,
+        };
+        let (from, protocol) = &registrant.origin;
+        let by = AuditOrigin {
+            who: format!("enrollment:{id}"),
+            name: registrant.id.clone(),
+            from: from.clone(),
+            node: self.backend.node(),
+            what: (*protocol).to_owned(),
+            detail: String::new(),
+        };
+        Some(EnrollmentMatch {
+            id,
+            group,
+            credentials,
+            by,
+            request_payload: registrant.request_payload.clone(),
+        })
+    }
+
+    fn matching_group(
+        &self,
+        registrant: &Registrant,
+        now: Timestamp,
+    ) -> Option<(String, EnrollmentGroup, DeviceCredentials)> {
         let (catalog, protection) = (self.backend.catalog(), self.backend.key_protection());
         let tenant = registrant.scope.tenant;
         let mut groups = catalog.groups_of(tenant).filter(|(_, group)| group.enabled);
@@ -434,23 +523,7 @@ impl Registrar {
                     authenticated.is_ok().then_some(keys)
                 }
                 None => certificate_credentials(&group, registrant, &self.backend.tenants().borrow()),
-            };
-            let (from, protocol) = &registrant.origin;
-            let by = AuditOrigin {
-                who: format!("enrollment:{id}"),
-                name: registrant.id.clone(),
-                from: from.clone(),
-                node: self.backend.node(),
-                what: (*protocol).to_owned(),
-                detail: String::new(),
-            };
-            credentials.map(|credentials| EnrollmentMatch {
-                id: id.to_owned(),
-                group,
-                credentials,
-                by,
-                request_payload: registrant.request_payload.clone(),
-            })
+            }; credentials.map(|credentials| (id.to_owned(), group, credentials))
         })
     }
 
@@ -618,7 +691,7 @@ fn certificate_credentials(
 fn is_renewal(presented: &DeviceCredentials, stored: &DeviceCredentials) -> bool {
     let authority = |credentials: &DeviceCredentials| match credentials {
         DeviceCredentials::Thumbprints { secondary, .. } => secondary.clone(),
-        DeviceCredentials::Keys { .. } | DeviceCredentials::Authority => None,
+        DeviceCredentials::Keys { .. } | DeviceCredentials::Issued(_) | DeviceCredentials::Authority => None,
     };
     authority(presented).is_some() && authority(presented) == authority(stored)
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{self, BackupFormatError, BackupFrameKind, FrameContentCursor};
 use super::stream::BackupFrameStream;
+use crate::format::FrameKeys;
 
 /// The footer that readers use to verify a full backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,13 +29,13 @@ impl FullBackupWriter {
     /// # Errors
     /// Fails if the header is too large.
     pub fn head(&self, head: &FullBackupHeader) -> Result<Bytes, BackupFormatError> {
-        let text = serde_json::to_vec(head).map_err(|error| BackupFormatError(error.to_string()))?;
-        frame::seal(BackupFrameKind::BaseHead, &text)
+        let text = serde_json::to_vec(head).map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
+        frame::seal(BackupFrameKind::BaseHead, &text, None)
     }
 
     /// # Errors
     /// Fails if the rows do not fit in one frame.
-    pub fn rows(&mut self, rows: &[BackupRow]) -> Result<Bytes, BackupFormatError> {
+    pub fn rows(&mut self, rows: &[BackupRow], keys: FrameKeys<'_>) -> Result<Bytes, BackupFormatError> {
         let bytes: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
         let mut content = Vec::with_capacity(bytes + 8 * rows.len());
         for (key, value) in rows {
@@ -47,7 +48,7 @@ impl FullBackupWriter {
         }
         self.end.rows += rows.len() as u64;
         self.end.bytes += bytes as u64;
-        frame::seal(BackupFrameKind::Rows, &content)
+        frame::seal(BackupFrameKind::Rows, &content, keys)
     }
 
     /// Returns the footer frame and trailer, and the footer's content.
@@ -56,8 +57,8 @@ impl FullBackupWriter {
     /// Fails if the digest is too long.
     pub fn end(self, digest: String) -> Result<([Bytes; 2], FullBackupFooter), BackupFormatError> {
         let end = FullBackupFooter { digest, ..self.end };
-        let text = serde_json::to_vec(&end).map_err(|error| BackupFormatError(error.to_string()))?;
-        let last = frame::seal(BackupFrameKind::BaseEnd, &text)?;
+        let text = serde_json::to_vec(&end).map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
+        let last = frame::seal(BackupFrameKind::BaseEnd, &text, None)?;
         let trailer = frame::trailer(last.len());
         Ok(([last, trailer], end))
     }
@@ -112,8 +113,10 @@ impl FullBackupReader {
                 }
                 BackupFrameKind::BaseEnd => {
                     let end = serde_json::from_slice(&frame.content);
-                    let end: FullBackupFooter =
-                        end.map_err(|error| self.frames.corruption_error(&BackupFormatError(error.to_string())))?;
+                    let end: FullBackupFooter = end.map_err(|error| {
+                        self.frames
+                            .corruption_error(&BackupFormatError::Invalid(error.to_string()))
+                    })?;
                     if (end.rows, end.bytes) != (self.seen.rows, self.seen.bytes) {
                         return Err(self
                             .frames

@@ -1,11 +1,14 @@
 //! Encodes and decodes frames. A frame has a checksum, and its content is compressed if that makes it smaller.
 
+use super::encryption::{self, FrameKeys};
 use bytes::Bytes;
+use node_objectstore::BlobStoreError;
 use xxhash_rust::xxh3::Xxh3;
 
 const MAGIC: [u8; 4] = *b"HFBK";
 const END_MAGIC: [u8; 4] = *b"HEND";
 const VERSION: u8 = 1;
+const ENCRYPTED_VERSION: u8 = 2;
 pub const HEADER_BYTES: usize = 24;
 /// Size of the trailer, which follows the last frame and contains its length.
 pub const TRAILER_BYTES: usize = 8;
@@ -36,23 +39,39 @@ impl BackupFrameKind {
 
 /// Describes invalid or unencodable frame data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BackupFormatError(pub String);
+pub enum BackupFormatError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("the data is encrypted with the root key {0}, which is missing")]
+    KeyMissing(actors::device::RootId),
+}
 
 impl BackupFormatError {
     pub fn new(reason: &str) -> Self {
-        Self(reason.to_owned())
+        Self::Invalid(reason.to_owned())
+    }
+
+    pub fn in_object(&self, object: &str, offset: u64) -> BlobStoreError {
+        match self {
+            Self::Invalid(reason) => BlobStoreError::damaged(object, offset, reason),
+            Self::KeyMissing(root) => BlobStoreError::KeyMissing {
+                object: object.to_owned(),
+                root: *root,
+            },
+        }
     }
 }
 
-/// Encodes a frame.
+/// Encodes a frame, and encrypts it if there are keys.
 ///
 /// # Errors
 /// Fails if the content is too large.
-pub fn seal(kind: BackupFrameKind, content: &[u8]) -> Result<Bytes, BackupFormatError> {
+pub fn seal(kind: BackupFrameKind, content: &[u8], keys: FrameKeys<'_>) -> Result<Bytes, BackupFormatError> {
     if content.len() > CONTENT_BYTES_MAX {
         let bytes = content.len();
-        return Err(BackupFormatError(format!("{bytes} bytes do not fit into one frame")));
+        return Err(BackupFormatError::Invalid(format!(
+            "{bytes} bytes do not fit into one frame"
+        )));
     }
     let mut out = vec![0; HEADER_BYTES + lz4_flex::block::get_maximum_output_size(content.len())];
     let compressed = lz4_flex::block::compress_into(content, &mut out[HEADER_BYTES..]);
@@ -66,7 +85,10 @@ pub fn seal(kind: BackupFrameKind, content: &[u8]) -> Result<Bytes, BackupFormat
     };
     out.truncate(HEADER_BYTES + stored);
     out[..4].copy_from_slice(&MAGIC);
-    out[4..8].copy_from_slice(&[VERSION, kind as u8, compression, 0]);
+    let (version, stored) = keys.map_or((VERSION, stored), |_| {
+        (ENCRYPTED_VERSION, stored + encryption::OVERHEAD)
+    });
+    out[4..8].copy_from_slice(&[version, kind as u8, compression, 0]);
     let length = |bytes: usize| {
         u32::try_from(bytes)
             .expect("the content size limit fits in u32")
@@ -74,6 +96,11 @@ pub fn seal(kind: BackupFrameKind, content: &[u8]) -> Result<Bytes, BackupFormat
     };
     out[8..12].copy_from_slice(&length(stored));
     out[12..16].copy_from_slice(&length(content.len()));
+    if let Some(keys) = keys {
+        let (header, body) = out.split_at_mut(HEADER_BYTES);
+        let suffix = encryption::encrypt(keys, &header[..16], body)?;
+        out.extend(suffix);
+    }
     let sum = checksum(&out[..16], &out[HEADER_BYTES..]);
     out[16..24].copy_from_slice(&sum.to_le_bytes());
     // The frame stays in memory while its object is open.
@@ -122,12 +149,15 @@ impl BackupFrameHeader {
         if bytes[..4] != MAGIC {
             return Err(BackupFormatError::new("invalid frame magic"));
         }
-        if bytes[4] != VERSION {
-            return Err(BackupFormatError(format!("unsupported format version {}", bytes[4])));
+        if !matches!(bytes[4], VERSION | ENCRYPTED_VERSION) {
+            return Err(BackupFormatError::Invalid(format!(
+                "unsupported format version {}",
+                bytes[4]
+            )));
         }
         let kind = BackupFrameKind::of(bytes[5]).ok_or_else(|| BackupFormatError::new("unknown frame kind"))?;
         let (stored, content) = (number(8), number(12));
-        if stored > CONTENT_BYTES_MAX || content > CONTENT_BYTES_MAX {
+        if stored > CONTENT_BYTES_MAX + encryption::OVERHEAD || content > CONTENT_BYTES_MAX {
             return Err(BackupFormatError::new("invalid frame length"));
         }
         let (mut head, mut sum) = ([0; 16], [0; 8]);
@@ -147,15 +177,18 @@ impl BackupFrameHeader {
     ///
     /// # Errors
     /// Fails if they are corrupt.
-    pub fn open(&self, stored: Bytes) -> Result<Bytes, BackupFormatError> {
+    pub fn open(&self, mut stored: Bytes, keys: FrameKeys<'_>) -> Result<Bytes, BackupFormatError> {
         if stored.len() != self.stored || checksum(&self.head, &stored) != self.sum {
             return Err(BackupFormatError::new("the checksum does not match"));
+        }
+        if self.head[4] == ENCRYPTED_VERSION {
+            stored = encryption::decrypt(keys, &self.head, &stored)?.into();
         }
         match self.compression {
             PLAIN if self.content == stored.len() => Ok(stored),
             LZ4 => {
                 let content = lz4_flex::block::decompress(&stored, self.content);
-                let content = content.map_err(|error| BackupFormatError(error.to_string()))?;
+                let content = content.map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
                 match content.len() == self.content {
                     true => Ok(content.into()),
                     false => Err(BackupFormatError::new(
@@ -172,12 +205,12 @@ impl BackupFrameHeader {
 ///
 /// # Errors
 /// See [`BackupFrameHeader::read`] and [`BackupFrameHeader::open`].
-pub fn open(frame: &Bytes) -> Result<(BackupFrameKind, Bytes), BackupFormatError> {
+pub fn open(frame: &Bytes, keys: FrameKeys<'_>) -> Result<(BackupFrameKind, Bytes), BackupFormatError> {
     let header = frame
         .first_chunk()
         .ok_or_else(|| BackupFormatError::new("truncated frame"))?;
     let header = BackupFrameHeader::read(header)?;
-    Ok((header.kind, header.open(frame.slice(HEADER_BYTES..))?))
+    Ok((header.kind, header.open(frame.slice(HEADER_BYTES..), keys)?))
 }
 
 fn checksum(head: &[u8], stored: &[u8]) -> u64 {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{self, BackupFormatError, BackupFrameKind, FrameContentCursor, TRAILER_BYTES};
 use super::stream::BackupFrameStream;
+use crate::format::FrameKeys;
 
 /// Length value that marks an entry without a payload.
 const NO_PAYLOAD: u32 = u32::MAX;
@@ -63,7 +64,11 @@ pub struct BackupWatermark {
 ///
 /// # Errors
 /// Fails if they do not fit in one frame.
-pub fn encode_entries(shard: ShardId, entries: &[PlainLogEntry]) -> Result<Bytes, BackupFormatError> {
+pub fn encode_entries(
+    shard: ShardId,
+    entries: &[PlainLogEntry],
+    keys: FrameKeys<'_>,
+) -> Result<Bytes, BackupFormatError> {
     let payload = |entry: &PlainLogEntry| entry.payload.as_ref().map_or(0, Bytes::len);
     let bytes: usize = entries.iter().map(|entry| 20 + payload(entry)).sum();
     let mut content = Vec::with_capacity(2 + bytes);
@@ -80,7 +85,7 @@ pub fn encode_entries(shard: ShardId, entries: &[PlainLogEntry]) -> Result<Bytes
         content.extend_from_slice(&length.to_le_bytes());
         content.extend_from_slice(entry.payload.as_deref().unwrap_or_default());
     }
-    frame::seal(BackupFrameKind::Entries, &content)
+    frame::seal(BackupFrameKind::Entries, &content, keys)
 }
 
 /// Encodes the footer frame and trailer.
@@ -88,8 +93,8 @@ pub fn encode_entries(shard: ShardId, entries: &[PlainLogEntry]) -> Result<Bytes
 /// # Errors
 /// Fails if there are too many spans.
 pub fn encode_footer(contents: &LogObjectFooter) -> Result<[Bytes; 2], BackupFormatError> {
-    let text = serde_json::to_vec(contents).map_err(|error| BackupFormatError(error.to_string()))?;
-    let last = frame::seal(BackupFrameKind::LogEnd, &text)?;
+    let text = serde_json::to_vec(contents).map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
+    let last = frame::seal(BackupFrameKind::LogEnd, &text, None)?;
     let trailer = frame::trailer(last.len());
     Ok([last, trailer])
 }
@@ -98,8 +103,12 @@ pub fn encode_footer(contents: &LogObjectFooter) -> Result<[Bytes; 2], BackupFor
 ///
 /// # Errors
 /// Fails if the frame is corrupt or does not match the span.
-pub fn decode_span(span: &LogEntrySpan, frame: &Bytes) -> Result<Vec<PlainLogEntry>, BackupFormatError> {
-    let (kind, content) = frame::open(frame)?;
+pub fn decode_span(
+    span: &LogEntrySpan,
+    frame: &Bytes,
+    keys: FrameKeys<'_>,
+) -> Result<Vec<PlainLogEntry>, BackupFormatError> {
+    let (kind, content) = frame::open(frame, keys)?;
     let (shard, entries) = decode_entries(kind, content)?;
     let ends = entries.first().zip(entries.last());
     match ends.map(|(first, last)| (shard, first.index, last.index)) == Some((span.shard, span.first, span.last)) {
@@ -154,11 +163,11 @@ pub fn parse_footer(tail: &Bytes) -> Result<LogObjectFooter, BackupFormatError> 
     let needed = frame::last_frame_bytes(tail)? + TRAILER_BYTES;
     let from = tail.len().checked_sub(needed);
     let from = from.ok_or_else(|| BackupFormatError::new("the object is shorter than its trailer specifies"))?;
-    let (kind, content) = frame::open(&tail.slice(from..tail.len() - TRAILER_BYTES))?;
+    let (kind, content) = frame::open(&tail.slice(from..tail.len() - TRAILER_BYTES), None)?;
     if kind != BackupFrameKind::LogEnd {
         return Err(BackupFormatError::new("not a log object"));
     }
-    serde_json::from_slice(&content).map_err(|error| BackupFormatError(error.to_string()))
+    serde_json::from_slice(&content).map_err(|error| BackupFormatError::Invalid(error.to_string()))
 }
 
 /// Streams a whole log object to verify it.
@@ -195,8 +204,10 @@ impl LogObjectReader {
         };
         if found.kind == BackupFrameKind::LogEnd {
             let contents = serde_json::from_slice(&found.content);
-            self.contents =
-                Some(contents.map_err(|error| self.frames.corruption_error(&BackupFormatError(error.to_string())))?);
+            self.contents = Some(contents.map_err(|error| {
+                self.frames
+                    .corruption_error(&BackupFormatError::Invalid(error.to_string()))
+            })?);
             return Box::pin(self.next()).await;
         }
         let after = self.frames.offset();

@@ -9,6 +9,7 @@
 //! ```
 
 pub mod base;
+mod encryption;
 mod footer;
 mod frame;
 pub mod log;
@@ -16,5 +17,6 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+pub use encryption::FrameKeys;
 pub use footer::read_footer;
 pub(crate) use frame::BackupFormatError;

@@ -10,6 +10,7 @@ use super::frame::{BackupFormatError, BackupFrameHeader, BackupFrameKind, HEADER
 pub struct BackupFrameStream {
     object: String,
     reader: BlobReader,
+    store: BlobStore,
     buffer: BytesMut,
     /// Object offset of the start of `buffer`.
     offset: u64,
@@ -31,6 +32,7 @@ impl BackupFrameStream {
         Ok(Self {
             object: object.to_owned(),
             reader: store.read(object).await?,
+            store: store.clone(),
             buffer: BytesMut::new(),
             offset: 0,
             last: 0,
@@ -61,7 +63,7 @@ impl BackupFrameStream {
             return Err(self.corruption_error(&BackupFormatError::new("truncated frame")));
         }
         let frame = self.buffer.split_to(HEADER_BYTES + header.stored).freeze();
-        let content = header.open(frame.slice(HEADER_BYTES..));
+        let content = header.open(frame.slice(HEADER_BYTES..), self.store.root_keys());
         let content = content.map_err(|corruption| self.corruption_error(&corruption))?;
         let offset = self.offset;
         self.last = frame.len();
@@ -95,6 +97,6 @@ impl BackupFrameStream {
     }
 
     pub fn corruption_error(&self, corruption: &BackupFormatError) -> BlobStoreError {
-        BlobStoreError::damaged(&self.object, self.offset, corruption)
+        corruption.in_object(&self.object, self.offset)
     }
 }

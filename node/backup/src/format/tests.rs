@@ -33,7 +33,7 @@ fn head() -> FullBackupHeader {
 fn encode_full_backup(pieces: &[Vec<BackupRow>]) -> Vec<Bytes> {
     let mut writer = FullBackupWriter::default();
     let mut parts = vec![writer.head(&head()).unwrap()];
-    parts.extend(pieces.iter().map(|rows| writer.rows(rows).unwrap()));
+    parts.extend(pieces.iter().map(|rows| writer.rows(rows, None).unwrap()));
     parts.extend(writer.end("digest".into()).unwrap().0);
     parts
 }
@@ -64,7 +64,7 @@ fn encode_log(frames: &[Vec<Option<Vec<u8>>>]) -> (Vec<Bytes>, Vec<PlainLogEntry
             payload: payload.clone().map(Bytes::from),
         });
         let entries: Vec<PlainLogEntry> = entries.collect();
-        let sealed = encode_entries(ShardId(3), &entries).unwrap();
+        let sealed = encode_entries(ShardId(3), &entries, None).unwrap();
         let bytes = sealed.len() as u64;
         contents.spans.push(LogEntrySpan {
             shard: ShardId(3),
@@ -96,7 +96,7 @@ async fn read_by_spans(store: &BlobStore) -> Result<Vec<PlainLogEntry>, BlobStor
     let mut all = Vec::new();
     for span in contents(store, "object").await?.spans {
         let frame = store.ranges("object", &[span.range()]).await?.remove(0);
-        let entries = decode_span(&span, &frame);
+        let entries = decode_span(&span, &frame, None);
         all.extend(entries.map_err(|damage| BlobStoreError::damaged("object", span.offset, damage))?);
     }
     Ok(all)
@@ -190,6 +190,6 @@ fn log_offsets_stay_valid_when_object_grows() {
             .await
             .unwrap()
             .remove(0);
-        assert_eq!(decode_span(&before.spans[0], &frame).unwrap().len(), 1);
+        assert_eq!(decode_span(&before.spans[0], &frame, None).unwrap().len(), 1);
     });
 }

@@ -163,8 +163,8 @@ impl BackupLogReplay {
             let object = &self.plan.logs[self.next_log - 1];
             let read = self.cache.ranges(object, &[span.range()]).await?;
             let frame = read.into_iter().next().unwrap_or_default();
-            let entries = log::decode_span(&span, &frame);
-            let mut entries = entries.map_err(|corruption| BlobStoreError::damaged(object, span.offset, corruption))?;
+            let entries = log::decode_span(&span, &frame, self.cache.store.root_keys());
+            let mut entries = entries.map_err(|corruption| corruption.in_object(object, span.offset))?;
             entries.retain(|entry| entry.index > self.last && entry.index <= self.plan.until);
             if let Some(last) = entries.last() {
                 self.last = last.index;

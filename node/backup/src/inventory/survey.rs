@@ -386,9 +386,14 @@ async fn intact_part(
     let ranges: Vec<_> = contents.spans.iter().map(log::LogEntrySpan::range).collect();
     let frames = store.ranges(&listed.name, &ranges).await?;
     let mut frames = frames.iter();
-    contents
-        .spans
-        .retain(|span| frames.next().is_some_and(|frame| log::decode_span(span, frame).is_ok()));
+    contents.spans.retain(|span| {
+        frames.next().is_some_and(|frame| {
+            !matches!(
+                log::decode_span(span, frame, store.root_keys()),
+                Err(crate::format::BackupFormatError::Invalid(_))
+            )
+        })
+    });
     Ok(Some(log_file(listed, name, &contents)))
 }
 

@@ -49,6 +49,8 @@ pub struct BackupVerification {
     pub reported: Option<Timestamp>,
     /// The root keys required to authenticate devices and applications after a restore.
     pub roots: BTreeSet<RootId>,
+    /// The number of objects that were not read, by the root key that is missing.
+    pub undecrypted: std::collections::BTreeMap<RootId, u64>,
 }
 
 #[derive(Default)]
@@ -87,6 +89,7 @@ pub async fn verify(
                 report.roots.extend(object.roots);
             }
             Err(error @ BlobStoreError::Damaged { .. }) => survey.exclude_damage(store, error).await?,
+            Err(BlobStoreError::KeyMissing { root, .. }) => *report.undecrypted.entry(root).or_default() += 1,
             // Retention deleted it after the listing.
             Err(BlobStoreError::Missing(_)) => {}
             Err(error) => return Err(error),

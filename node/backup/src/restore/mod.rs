@@ -12,11 +12,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use actors::device::KeyProtection;
 use actors::device::RootId;
 use actors::id::{DeviceKey, ShardId, ShardMap};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::services::backup::{active_root_in_entry, active_root_in_row, RestoredGroup, StateRestore};
+use cluster::storage::encryption::DataKeyStore;
 use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 
@@ -63,6 +65,8 @@ pub struct BackupRestoreRequest {
     pub check: bool,
     /// Node count of the new cluster. All nodes' data is written to this disk.
     pub nodes: u16,
+    /// If it has a root key, the restored data is encrypted.
+    pub encryption: KeyProtection,
 }
 
 /// Restore progress. Byte counts refer to backup store objects.
@@ -182,7 +186,7 @@ impl BackupRestoreRequest {
         self.check_disk_space(plan, work).await?;
         let copies = work.join("log-objects");
         std::fs::create_dir_all(&copies)?;
-        let restoration = StateRestore::create(state)?;
+        let restoration = create_store(state, self.encryption)?;
         progress.total.store(total_bytes(survey, plan), Ordering::Relaxed);
         progress.read.store(0, Ordering::Relaxed);
         progress.rows.store(0, Ordering::Relaxed);
@@ -226,7 +230,8 @@ impl BackupRestoreRequest {
                 .map(|()| restoration)
         };
         let restoration = group::blocking(compact).await?;
-        let roots = std::mem::take(&mut *shared.roots.lock().expect("root key set lock is not poisoned"));
+        let mut roots = std::mem::take(&mut *shared.roots.lock().expect("root key set lock is not poisoned"));
+        roots.extend(self.encryption.root());
         let access = self.access_report(work, &restoration).await;
         Ok(RestoredBackupState {
             access,
@@ -262,6 +267,36 @@ impl BackupRestoreRequest {
                 Err(error) => source.fall_back(error, Some(ShardId::CATALOG)).await?,
             }
         }
+    }
+
+    /// A root key that encrypts the restore point, judging by the full backups and the newest log objects.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn encrypted_with(&self) -> Result<Option<RootId>, RestoreError> {
+        let plan = RestoreSource::open(self).await?.plan;
+        let store = self.store.clone().with_root_keys(None);
+        let missing = |error| match error {
+            BlobStoreError::KeyMissing { root, .. } => Some(root),
+            _ => None,
+        };
+        for shard in &plan.shards {
+            let first_rows = async { FullBackupReader::open(&store, &shard.base.object).await?.rows().await };
+            if let Some(root) = first_rows.await.err().and_then(missing) {
+                return Ok(Some(root));
+            }
+        }
+        let newest: BTreeSet<&String> = plan.shards.iter().filter_map(|shard| shard.logs.last()).collect();
+        for object in newest {
+            if let Some(root) = crate::inventory::check_object(&store, object)
+                .await
+                .err()
+                .and_then(missing)
+            {
+                return Ok(Some(root));
+            }
+        }
+        Ok(None)
     }
 
     /// `None` also if the log changes the key and a time is given: the restore may end before that entry.
@@ -307,6 +342,13 @@ impl BackupRestoreRequest {
         );
         Err(std::io::Error::new(std::io::ErrorKind::StorageFull, reason).into())
     }
+}
+
+fn create_store(dir: &Path, encryption: KeyProtection) -> std::io::Result<StateRestore> {
+    let data_keys = encryption
+        .root()
+        .map(|_| DataKeyStore::for_restore(encryption, node_base::clock::now()));
+    StateRestore::create(dir, data_keys.transpose()?.unwrap_or_default())
 }
 
 /// Every attempt has a directory of its own, because the previous one may not be closed yet.

@@ -38,6 +38,7 @@ pub struct ShardReader {
     source: tokio::sync::Mutex<RestoreSource>,
     at: Timestamp,
     state_dir: PathBuf,
+    encryption: actors::device::KeyProtection,
     erased: Erasures,
     pub shard_count: u16,
 }
@@ -66,7 +67,7 @@ impl ShardReader {
         }
         let mut attempt = 0;
         loop {
-            let restoration = StateRestore::create(&state_dir(&self.state_dir, attempt))?;
+            let restoration = super::create_store(&state_dir(&self.state_dir, attempt), self.encryption)?;
             match group::replayed(&self.context, &restoration, shard_plan(&source.plan, shard)?).await {
                 Ok(group) => return Ok(group),
                 Err(error) => source.fall_back(error, Some(shard)).await?,
@@ -145,6 +146,7 @@ impl BackupRestoreRequest {
                 roots: Mutex::default(),
             }),
             state_dir: work.join("state"),
+            encryption: self.encryption,
             erased: Erasures::default(),
             shard_count: source.survey.shard_count,
             source: tokio::sync::Mutex::new(source),

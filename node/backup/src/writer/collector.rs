@@ -233,7 +233,7 @@ impl<'a> BackupLogCollector<'a> {
             term: last.term,
             index: last.index,
         };
-        match self.open.append(shard, &entries) {
+        match self.open.append(shard, &entries, self.shared.groups.encryption_keys()) {
             Ok(bytes) => progress.advance(position, bytes),
             Err(error) => {
                 tracing::error!(%shard, %error, "failed to encode log entries for the backup; writing a new full backup");

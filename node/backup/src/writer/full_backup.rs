@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use super::progress::{due, FullBackupCriteria};
 use super::shared::BackupWriterShared;
 use crate::format::base::FullBackupWriter;
+use crate::format::FrameKeys;
 use crate::layout::{BackupHistory, FullBackupName};
 use crate::progress_file::FullBackupRef;
 
@@ -94,7 +95,7 @@ async fn write(
     tokio::task::spawn_blocking(move || {
         let now = || groups.now();
         let read = groups.base(shard).map_err(|error| error.to_string());
-        let read = read.and_then(|snapshot| read_rows(snapshot, shard, &now, &sender));
+        let read = read.and_then(|snapshot| read_rows(snapshot, shard, &now, &sender, groups.encryption_keys()));
         // The receiver is gone if the upload failed.
         let _ = sender.blocking_send(match read {
             Ok(()) => FullBackupChunk::End,
@@ -148,6 +149,7 @@ fn read_rows(
     shard: ShardId,
     now: BackupClockFn<'_>,
     sender: &mpsc::Sender<FullBackupChunk>,
+    keys: FrameKeys<'_>,
 ) -> Result<(), String> {
     // Read the time after taking the snapshot, so that nothing in it is newer.
     let at = now();
@@ -167,7 +169,7 @@ fn read_rows(
             break;
         }
         send(FullBackupChunk::Frame(
-            writer.rows(&rows).map_err(|error| error.to_string())?,
+            writer.rows(&rows, keys).map_err(|error| error.to_string())?,
         ))?;
     }
     let digest = snapshot.digest().map_err(|error| error.to_string())?;

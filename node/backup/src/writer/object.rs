@@ -9,6 +9,7 @@ use cluster::services::backup::PlainLogEntry;
 
 use crate::format::log::{encode_entries, encode_footer, BackupWatermark, LogEntrySpan, LogObjectFooter};
 use crate::format::BackupFormatError;
+use crate::format::FrameKeys;
 use crate::layout::LogObjectName;
 
 /// Size at which a new object is started.
@@ -67,11 +68,16 @@ impl OpenLogObject {
     ///
     /// # Errors
     /// Fails if an entry is too large.
-    pub fn append(&mut self, shard: ShardId, entries: &[PlainLogEntry]) -> Result<u64, BackupFormatError> {
+    pub fn append(
+        &mut self,
+        shard: ShardId,
+        entries: &[PlainLogEntry],
+        keys: FrameKeys<'_>,
+    ) -> Result<u64, BackupFormatError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else {
             return Ok(0);
         };
-        let frame = encode_entries(shard, entries)?;
+        let frame = encode_entries(shard, entries, keys)?;
         let bytes = frame.len() as u64;
         self.spans.push(LogEntrySpan {
             shard,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
@@ -11,8 +12,11 @@ use cluster::catalog::{ErasedDevice, ErasureChange};
 use cluster::services::backup::{BackupRow, BackupSource, FullBackup, FullBackupHeader, PlainLogEntry, RaftPosition};
 use cluster::Cluster;
 use futures::future::BoxFuture;
+use node_auth::keys::Keyring;
+use node_config::NodeConfig;
 use tokio::sync::oneshot;
 
+use crate::format::FrameKeys;
 use crate::layout::BackupHistory;
 
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +45,11 @@ pub trait BackupShardSource: Send + Sync + 'static {
     /// # Errors
     /// See [`BackupSource::base`].
     fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>>;
+    /// The keys that encrypt new backup data; `None` if it is not encrypted.
+    fn encryption_keys(&self) -> FrameKeys<'_> {
+        None
+    }
+
     /// Whether the disk has space for spooling.
     fn has_disk_space(&self) -> bool;
     /// The check value of the root key that wraps new keys, if there is one and it is known.
@@ -90,19 +99,39 @@ pub struct NodeBackupSource {
     cluster: Cluster,
     source: BackupSource,
     cluster_id: String,
+    keyring: Option<Arc<Keyring>>,
+    /// The value of `backup.encryption`.
+    encryption: Option<bool>,
 }
 
 impl NodeBackupSource {
-    pub fn new(cluster: Cluster, cluster_id: String) -> Self {
+    pub fn new(cluster: Cluster, config: &NodeConfig) -> Self {
         Self {
             source: cluster.backup_source(),
             cluster,
-            cluster_id,
+            cluster_id: config.cluster.id.clone(),
+            keyring: config.security.keyring.clone(),
+            encryption: config.backup.encryption,
         }
     }
 }
 
 impl BackupShardSource for NodeBackupSource {
+    fn encryption_keys(&self) -> FrameKeys<'_> {
+        // Nodes of earlier versions would report encrypted objects as corrupt.
+        let default = || {
+            self.cluster.data_keys().is_enabled
+                && self
+                    .cluster
+                    .catalog()
+                    .levels()
+                    .all(|(_, level)| level >= actors::level::Level::SECURITY)
+        };
+        self.keyring
+            .as_ref()
+            .filter(|_| self.encryption.unwrap_or_else(default))
+    }
+
     fn node(&self) -> NodeId {
         self.cluster.gateway().node
     }

@@ -714,7 +714,7 @@ fn log_object_rewrites_are_limited() {
             term: 1,
             payload: Some(noise.collect()),
         };
-        log.append(ShardId(0), &[entry]).unwrap();
+        log.append(ShardId(0), &[entry], None).unwrap();
         let sealed = log.seal((1, 1), Timestamp(index)).unwrap();
         uploaded += sealed.bytes();
         if sealed.is_last {

@@ -275,9 +275,23 @@ metrics_table! {
         "Skipped records that were not stored as dead letters: the device is deleted, or an upgrade is not finished.";
     NOTICES Counter "holdfast_notices_total" ["outcome"] "notices"
         "Alarm notifications by outcome: sent, dead (dead-lettered) or failed (the destination was unreachable).";
+    SLO_EVENTS Counter "holdfast_slo_events_total" ["tenant", "slo"] "events"
+        "Events, or minutes with timeslices, that this node has added to an SLO as its evaluator. Sum over nodes.";
+    SLO_BAD_EVENTS Counter "holdfast_slo_bad_events_total" ["tenant", "slo"] "events"
+        "The bad ones among them, including those charged for downtime.";
+    SLO_BUDGET_REMAINING Gauge "holdfast_slo_budget_remaining" ["tenant", "slo"] "ratio"
+        "Unspent share of the error budget. NaN without events, and on a former evaluator.";
+    SLO_BURN_RATE Gauge "holdfast_slo_burn_rate" ["tenant", "slo"] "ratio"
+        "Burn rate over the last hour. At 1, the error budget lasts exactly one window.";
+    SLO_EVALUATED Gauge "holdfast_slo_evaluated_timestamp_seconds" ["tenant", "slo"] "seconds"
+        "Unix time of the SLO's last evaluation.";
+    DECODE_ERRORS Counter "holdfast_decode_errors_total" ["tenant", "format"] "messages"
+        "CBOR, SenML and Protobuf messages that could not be decoded on arrival. They are stored.";
+    MODEL_MISMATCHES Counter "holdfast_model_mismatches_total" ["tenant", "model"] "messages"
+        "Messages that contradicted their device's model on arrival. They are stored.";
     RULE_UNEVALUATED Counter "holdfast_rule_unevaluated_total" ["tenant", "rule", "reason"] "readings"
         "Readings that a rule could not evaluate on this node: late, unreadable_time, wrong_type, missing_value, \
-         missing_table, missing_row, arithmetic or too_many_rules.";
+         missing_table, missing_row, arithmetic, too_many_rules or too_many_readings.";
     DESTINATION_FAILING Gauge "holdfast_destination_failing" ["tenant", "destination", "code"] "1"
         "1 while notifications to a destination fail, on the catalog's leader. The code is the receiver's HTTP or \
          SMTP status, or none.";
@@ -319,6 +333,22 @@ metrics_table! {
     CERTIFICATE_EXPIRY Gauge "holdfast_certificate_expiry_days" ["role"] "days"
         "Days until the active certificate expires, negative after expiry. Role `listeners` is the certificate for \
          clients, `peers` the one for other nodes.";
+    DEVICE_CERTIFICATES_EXPIRING Gauge "holdfast_device_certificates_expiring" ["tenant"] "devices"
+        "Enabled devices whose newest issued certificate has expired or is overdue for renewal. Every node reports \
+         the count of the whole cluster.";
+    DEVICE_CA_EXPIRY Gauge "holdfast_device_ca_expiry_timestamp_seconds" ["tenant"] "seconds"
+        "Unix time at which the tenant's device CA expires.";
+    EST_REQUESTS Counter "holdfast_est_requests_total" ["tenant", "result"] "requests"
+        "Certificate requests: `issued`, `unauthenticated`, `forbidden`, `overloaded` or `unavailable`.";
+    OIDC_SIGN_INS Counter "holdfast_oidc_sign_ins_total" ["result"] "sign-ins"
+        "Single sign-on attempts: `signed_in`, `denied` (no role), `rejected` by the provider, `invalid_token` or \
+         `unavailable`.";
+    UPLOADED_BYTES Counter "holdfast_uploaded_bytes_total" ["tenant"] "bytes"
+        "Size of the files that devices have uploaded.";
+    STORAGE_ENCRYPTED Gauge "holdfast_storage_encrypted" [] "boolean"
+        "1 if the node encrypts new log entries and rows.";
+    REENCRYPTION_PENDING Gauge "holdfast_storage_reencryption_pending" [] "boolean"
+        "1 if encryption is on, but older data is not encrypted yet.";
     CONFIG_RELOADS Counter "holdfast_config_reloads_total" ["result"] "reloads"
         "Configuration reloads by result: taken (applied) or refused (rejected).";
     CONFIG_RESTART_KEYS Gauge "holdfast_config_restart_keys" [] "keys"
@@ -596,6 +626,7 @@ mod tests {
                 metric.kind == MetricKind::Histogram
                     || [
                         names::PROCESS_START,
+                        names::DEVICE_CA_EXPIRY,
                         names::CLOCK_OFFSET,
                         names::CATALOG_LEASE_AGE,
                         names::BACKUP_RESTORABLE_AGE,

@@ -189,6 +189,32 @@ async fn read(
     Ok(())
 }
 
+/// Returns a summary, and the nodes whose replicas were not compared.
+pub(crate) async fn verify_cluster(
+    client: &node_api::client::ApiClient,
+    heads: Option<&std::path::Path>,
+) -> Result<(String, Vec<u64>), CliError> {
+    let saved = heads.map(file::read_heads).transpose()?.unwrap_or_default();
+    let (anchors, restores) = (
+        saved.chains.len(),
+        restores::RestoreHistory::after(saved.last_restore_ms),
+    );
+    let (mut verifier, mut progress) = (verify::AuditVerifier::new(saved, restores), ProgressLine::new());
+    let nodes = verifier.fetch_replica_heads(client).await?;
+    read(client, &mut verifier, &mut progress).await?;
+    let (chains, records) = verifier.finish()?;
+    verifier.replicas(client, &mut progress).await?;
+    let summary = format!(
+        "verified {records} records in {} chains against nodes {} and {anchors} saved heads; {} records are redacted, \
+         and a restore rolled back {} chains",
+        chains.len(),
+        nodes.list(),
+        verifier.redacted_records(),
+        verifier.rolled_back.len()
+    );
+    Ok((summary, nodes.unreachable))
+}
+
 async fn check(args: &AuditVerifyArgs, output: OutputMode) -> Result<(), CliError> {
     let saved = match &args.heads {
         Some(path) => file::read_heads(path)?,

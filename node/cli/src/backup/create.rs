@@ -27,6 +27,9 @@ pub struct BackupCreateArgs {
     /// Write a one-off backup to this directory or s3://BUCKET/PREFIX [default: the cluster's backup.url]
     #[arg(long, value_name = "LOCATION", aliases = ["depot", "from"])]
     to: Option<String>,
+    /// Root key file, for a one-off backup of a cluster with encrypted backups [default: from the configuration]
+    #[arg(long, value_name = "FILE", requires = "to", value_parser = crate::value_parsers::path())]
+    root_key_file: Option<std::path::PathBuf>,
     #[command(flatten)]
     access: BackupStoreArgs,
     #[command(flatten)]
@@ -40,7 +43,17 @@ pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliEr
         create_directory(to)?;
         let store = args.access.open(Some(to), None)?.store;
         let location = store.location().to_owned();
-        let (name, restorable) = remote::write(remote::nodes(&args.target).await?, store).await?;
+        let node = args
+            .access
+            .configured(args.target.url.is_none().then_some(&args.target.dir))
+            .ok()
+            .flatten();
+        let (name, restorable) = remote::write(
+            remote::nodes(&args.target).await?,
+            store,
+            (args.root_key_file.as_deref(), node.as_ref()),
+        )
+        .await?;
         print_result(&location, &name, &rfc3339::text(restorable), output);
         return Ok(());
     }

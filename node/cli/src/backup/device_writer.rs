@@ -252,6 +252,16 @@ fn credentials_body(
             primary_thumbprint: primary.map(|thumbprint| hex(&thumbprint.0)),
             secondary_thumbprint: secondary.map(|thumbprint| hex(&thumbprint.0)),
         },
+        DeviceCredentials::Issued(issued) => CredentialsBody::Issued {
+            certificates: issued
+                .certificates
+                .iter()
+                .map(|it| node_api::credentials::IssuedCertificateView {
+                    thumbprint: hex(&it.sha256),
+                    expires_at: node_base::rfc3339::text(it.expires_at),
+                })
+                .collect(),
+        },
         DeviceCredentials::Authority => CredentialsBody::Authority {},
     })
 }

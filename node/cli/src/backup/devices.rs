@@ -59,7 +59,7 @@ impl DeviceSelectionArgs {
         let listed = self.devices.as_deref().map(crate::job::ids::read).transpose()?;
         let parse = |id: &String| {
             let message = format!("{id:?} is not a valid device id");
-            DeviceId::parse(id).map_err(|error| CliError::new(Exit::Usage, message).because(error))
+            DeviceId::parse_with_module(id).map_err(|error| CliError::new(Exit::Usage, message).because(error))
         };
         self.device.iter().chain(listed.iter().flatten()).map(parse).collect()
     }
@@ -95,7 +95,13 @@ pub async fn run(
         super::lineage::check(&cluster, &order).await?;
     }
     let work = ScratchDir::create(None, node.as_ref())?;
-    let keyring = node.and_then(|config| config.security.keyring);
+    let order = super::keys::prepare(order, (root_key_file, node.as_ref())).await?;
+    // An unencrypted key file is read again for each set of root keys, which gives a more precise error.
+    let keyring = order
+        .store
+        .root_keys()
+        .filter(|keys| root_key_file.is_none() || keys.kms_wrapped_count() > 0)
+        .cloned();
     let reader = order.shard_reader(work.path()).await.map_err(restore_failure)?;
     let tenant = tenant_in_backup(&reader, &tenant_name).await?;
     let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
@@ -116,7 +122,7 @@ pub async fn run(
         order: &order,
         reader: &reader,
         root_key_file,
-        configured: keyring.filter(|_| root_key_file.is_none()),
+        configured: keyring,
         keys: BTreeMap::new(),
         results: BTreeMap::new(),
         unreadable_shards: Vec::new(),
@@ -215,8 +221,8 @@ impl DeviceRestore<'_> {
             }
         };
         // Leaks once per set of root keys, until the command exits.
-        let leaked = |keyring: Arc<Keyring>| KeyProtection::with_wrapper(&**Box::leak(Box::new(keyring)));
-        let keys = keyring.map(|keyring| keyring.map(leaked).unwrap_or_default());
+
+        let keys = keyring.map(|keyring| keyring.map(Keyring::leak).unwrap_or_default());
         self.keys.insert(roots, keys.clone());
         keys
     }
@@ -308,10 +314,11 @@ fn summary(failure: &CliError) -> String {
 
 /// The root keys that wrap the device's keys.
 fn wrapping_roots(credentials: Option<&DeviceCredentials>) -> BTreeSet<RootId> {
-    let Some(DeviceCredentials::Keys { primary, secondary }) = credentials else {
-        return BTreeSet::new();
-    };
-    let wrapped = [primary, secondary].into_iter().filter_map(SecretKey::wrapped);
+    let wrapped = credentials
+        .and_then(DeviceCredentials::keys)
+        .into_iter()
+        .flatten()
+        .filter_map(SecretKey::wrapped);
     wrapped.map(|wrapped| wrapped.root).collect()
 }
 

@@ -70,7 +70,7 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
                 () = stop_requested() => {
                     return Err(CliError::new(Exit::Unavailable, "the drill was interrupted").advise("run it again"));
                 }
-                result = run_drill(&order, (&dir, key), &mut report, &mut progress) => result,
+                result = run_drill(&order, (&dir, key, node.as_ref()), &mut report, &mut progress) => result,
             }
         }
         Err(failure) => Err(failure),
@@ -143,11 +143,13 @@ fn write_pending(data_dir: &Path, pending: &PendingDrill) -> std::io::Result<()>
 
 async fn run_drill(
     order: &BackupRestoreRequest,
-    (dir, key): (&Path, Option<&Path>),
+    (dir, key, config): (&Path, Option<&Path>, Option<&node_config::NodeConfig>),
     report: &mut DrillReport,
     progress: &mut ProgressLine,
 ) -> Result<Vec<DigestComparison>, CliError> {
     let start = Instant::now();
+    let order = &super::keys::prepare(order.clone(), (key, config)).await?;
+    let kms = config.and_then(|config| config.security.kms.clone());
     let restore_target = RestoreTarget::prepare(dir)?;
     let read = std::sync::Arc::default();
     let restored = with_progress(order.restore(&restore_target.work_dir(), &read), &read, progress).await?;
@@ -171,7 +173,7 @@ async fn run_drill(
         CliError::new(Exit::Unavailable, "failed to find free ports for the scratch cluster").because(error)
     })?;
     let now = clock::now();
-    let created = tokio::task::spawn_blocking(move || restore_target.finish(restored, (1, port), (key, now)));
+    let created = tokio::task::spawn_blocking(move || restore_target.finish(restored, (1, port), (key, kms, now)));
     let directory = created
         .await
         .map_err(|error| CliError::new(Exit::Unavailable, "failed to create the scratch cluster").because(error))??;

@@ -5,6 +5,7 @@ mod device_writer;
 mod devices;
 mod drill;
 mod generation;
+mod keys;
 mod lineage;
 mod list;
 mod ownership;

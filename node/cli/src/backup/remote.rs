@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use node_api::backups::RootKeyFileView;
 use node_api::client::{ApiClient, ClientError};
 use node_api::cluster::ClusterNodeView;
+use node_auth::keys::Keyring;
 use node_backup::export::{self, BackupExportInfo, DownloadedFullBackup};
 use node_backup::writer::{BackupShardSource, BackupWriter, ShardRowSnapshot};
 use node_backup::{progress_file, roots, BackupHistory, BackupWriterSettings};
@@ -39,6 +40,7 @@ const OBJECT: &str = "base.rows";
 struct RemoteGroups {
     client: Arc<ApiClient>,
     origin_info: BackupExportInfo,
+    keyring: Option<Arc<Keyring>>,
     fetched_at: Instant,
     runtime: Handle,
     /// Index of the node that responded last; it is tried first.
@@ -73,13 +75,23 @@ pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
 }
 
 /// Writes a backup and returns its name and latest restore point, which is not before this call.
-pub async fn write(client: ApiClient, store: BlobStore) -> Result<(String, Timestamp), CliError> {
+pub async fn write(
+    client: ApiClient,
+    store: BlobStore,
+    key_sources: (Option<&std::path::Path>, Option<&node_config::NodeConfig>),
+) -> Result<(String, Timestamp), CliError> {
     let origin_info = fetch_origin(&client).await?;
+    let keyring = match origin_info.encrypted_with {
+        Some(root) => Some(super::keys::find(root, key_sources, origin_info.key_file.as_slice()).await?),
+        None => None,
+    };
+    let store = store.with_root_keys(keyring.clone());
     let (since, history) = (origin_info.now, BackupHistory::named(&origin_info.history));
     let spool =
         tempfile::tempdir().map_err(|error| CliError::disk("failed to create a temporary directory", &error))?;
     let remote = RemoteGroups {
         client: Arc::new(client),
+        keyring,
         origin_info: origin_info.clone(),
         fetched_at: Instant::now(),
         runtime: Handle::current(),
@@ -117,6 +129,7 @@ async fn fetch_origin(client: &ApiClient) -> Result<BackupExportInfo, CliError> 
         history: origin.history,
         shards: origin.shards,
         now: Timestamp(origin.now),
+        encrypted_with: origin.encrypted_with.as_deref().and_then(actors::device::RootId::parse),
         key_file: origin.key_file.map(key_file),
     })
 }
@@ -244,14 +257,19 @@ impl BackupShardSource for RemoteGroups {
     fn entries(&self, shard: ShardId, after: u64, _: usize) -> io::Result<Vec<PlainLogEntry>> {
         let request = self.fetched_at(format!("/api/v1/backups/shards/{shard}/entries?after={after}"));
         let response = self.block_on(async move { request.await?.bytes().await.map_err(io::Error::other) })?;
-        export::entries(shard, &response?)
+        export::entries(shard, &response?, self.keyring.as_ref())
     }
 
     /// Downloads to a local file first, so that an interrupted transfer leaves nothing in the store.
     fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>> {
         let request = self.fetched_at(format!("/api/v1/backups/shards/{shard}/base"));
-        let copied = self.block_on(async move { copy(request.await?).await })?;
+        let keyring = self.keyring.clone();
+        let copied = self.block_on(async move { copy(request.await?, keyring).await })?;
         Ok(Box::new(copied?))
+    }
+
+    fn encryption_keys(&self) -> Option<&Arc<Keyring>> {
+        self.keyring.as_ref()
     }
 
     fn has_disk_space(&self) -> bool {
@@ -259,7 +277,7 @@ impl BackupShardSource for RemoteGroups {
     }
 }
 
-async fn copy(response: reqwest::Response) -> io::Result<DownloadedFullBackup> {
+async fn copy(response: reqwest::Response, keyring: Option<Arc<Keyring>>) -> io::Result<DownloadedFullBackup> {
     let dir: TempDir = tempfile::tempdir()?;
     let mut file = tokio::fs::File::create(dir.path().join(OBJECT)).await?;
     let mut response = response;
@@ -272,5 +290,5 @@ async fn copy(response: reqwest::Response) -> io::Result<DownloadedFullBackup> {
         location,
         ..BlobStoreSettings::default()
     })?;
-    Ok(DownloadedFullBackup::open(&store, OBJECT, Box::new(dir)).await?)
+    Ok(DownloadedFullBackup::open(&store.with_root_keys(keyring), OBJECT, Box::new(dir)).await?)
 }

@@ -8,6 +8,7 @@ use std::time::Instant;
 use actors::device::RootId;
 use actors::time::Timestamp;
 use clap::Args;
+use cluster::storage::encryption::EncryptionMode;
 use node_backup::restore::RestoredBackupState;
 use node_base::{clock, rfc3339};
 use serde_json::json;
@@ -82,6 +83,14 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
     let (request, node) = args.source.resolve(&args.target, (args.nodes, false)).await?;
     check_shards(args.shards, &request).await?;
     let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
+    let request = super::keys::prepare(request, (args.root_key_file.as_deref(), node.as_ref())).await?;
+    if args.without_root_key && request.encryption.root().is_some() {
+        return Err(CliError::new(
+            Exit::Usage,
+            "the backup is encrypted, so the new cluster needs its root key",
+        )
+        .advise("omit --without-root-key"));
+    }
     if !args.without_root_key {
         // Fail before reading the backup if the root key is missing.
         root_key(&request.root().await.map_err(restore_failure)?, file, &request).await?;
@@ -98,7 +107,8 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
     progress.set_status("writing the new nodes' data");
     let summary = RestoreSummary::new(&restored, start);
     let nodes = (args.nodes, args.base_port);
-    let directory = blocking(move || restore_target.finish(restored, nodes, (key, clock::now()))).await?;
+    let kms = node.and_then(|config| config.security.kms);
+    let directory = blocking(move || restore_target.finish(restored, nodes, (key, kms, clock::now()))).await?;
     drop(progress);
     summary.print(
         output,
@@ -115,7 +125,19 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
 async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(), CliError> {
     let start = Instant::now();
     let config = this_node::config(args.source.config())?;
-    let (request, keyring) = args.source.restore_request(&args.target, (1, false)).await?;
+    let (request, _) = args.source.resolve(&args.target, (1, false)).await?;
+    let mut request = super::keys::prepare(request, (None, Some(&config))).await?;
+    let keyring = config.security.keyring.clone();
+    let encrypts = match config.storage_encryption() {
+        EncryptionMode::On | EncryptionMode::OnIfNew => true,
+        EncryptionMode::Off => false,
+        EncryptionMode::Unchanged => request.encryption.root().is_some(),
+    };
+    request.encryption = keyring
+        .clone()
+        .filter(|_| encrypts)
+        .map(node_auth::keys::Keyring::leak)
+        .unwrap_or_default();
     let has = |roots: &BTreeSet<RootId>| {
         let has = |root: &RootId| keyring.as_ref().is_some_and(|keyring| keyring.has(*root));
         match roots.iter().find(|root| !has(root)) {

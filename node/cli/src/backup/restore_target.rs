@@ -62,7 +62,7 @@ impl RestoreTarget {
         self,
         restored: RestoredBackupState,
         (nodes, base_port): (u16, u16),
-        (root_key, now): (Option<String>, Timestamp),
+        (root_key, kms, now): (Option<String>, Option<node_auth::keys::Kms>, Timestamp),
     ) -> Result<ClusterDirectory, CliError> {
         let plan = LocalClusterPlan {
             nodes,
@@ -78,6 +78,12 @@ impl RestoreTarget {
         directory.write_node_files()?;
         let mut new = Vec::new();
         for node in &directory.file.nodes {
+            if let Some(kms) = &kms {
+                let written = fs::read_to_string(&node.config)
+                    .and_then(|text| fs::write(&node.config, text + &node_config::kms::to_toml(kms)));
+                written
+                    .map_err(|error| CliError::disk(format!("failed to write {}", node.config.display()), &error))?;
+            }
             let config = environment::load_generated(&node.config).map_err(bad_config)?;
             let id: NodeId = node.id;
             let member = config.cluster.members.iter().find(|member| member.id == id).cloned();
@@ -210,7 +216,8 @@ fn named_root_key(roots: &BTreeSet<RootId>, file: &Path) -> Result<String, CliEr
         let summary = format!("failed to read the root key from {}", file.display());
         CliError::new(Exit::BadInput, summary).because(reason)
     };
-    let text = fs::read_to_string(file).map_err(|error| unusable(error.to_string()))?;
+    let bytes = fs::read(file).map_err(|error| unusable(error.to_string()))?;
+    let text = actors::wire::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
     let keyring = Keyring::parse(&text).map_err(unusable)?;
     let absent: BTreeSet<RootId> = roots.iter().copied().filter(|root| !keyring.has(*root)).collect();
     if absent.is_empty() {

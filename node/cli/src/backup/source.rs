@@ -2,11 +2,9 @@
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use node_auth::keys::Keyring;
 use node_backup::current_name;
 use node_backup::restore::{BackupRestoreProgress as Read, BackupRestoreRequest, RestoreError};
 use node_base::clock;
@@ -57,23 +55,10 @@ fn to(text: &str) -> Result<ToArgument, String> {
 }
 
 impl RestoreSourceArgs {
-    /// Resolves the arguments to a restore request and the configuration's root keys.
+    /// Resolves the arguments to a restore request and the node configuration, if any.
     ///
     /// # Errors
     /// The store cannot be read, or the backup is ambiguous.
-    pub async fn restore_request(
-        &self,
-        target: &ClusterTarget,
-        (nodes, check): (u16, bool),
-    ) -> Result<(BackupRestoreRequest, Option<Arc<Keyring>>), CliError> {
-        let (request, node) = self.resolve(target, (nodes, check)).await?;
-        Ok((request, node.and_then(|config| config.security.keyring)))
-    }
-
-    /// Like [`Self::restore_request`], but returns the full node configuration, if any.
-    ///
-    /// # Errors
-    /// As [`Self::restore_request`].
     pub async fn resolve(
         &self,
         target: &ClusterTarget,
@@ -85,7 +70,7 @@ impl RestoreSourceArgs {
     /// Like [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
     ///
     /// # Errors
-    /// As [`Self::restore_request`].
+    /// As [`Self::resolve`].
     pub async fn resolve_for(
         &self,
         target: &ClusterTarget,
@@ -115,6 +100,7 @@ impl RestoreSourceArgs {
         };
         let history = selection.select(&opened.store).await?;
         let request = BackupRestoreRequest {
+            encryption: Default::default(),
             store: opened.store,
             history,
             to: restore_point,

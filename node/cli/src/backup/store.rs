@@ -78,7 +78,7 @@ impl BackupStoreArgs {
         (!is_overridden && location.is_none_or(|location| location == own)).then_some(config)
     }
 
-    fn configured(&self, dir: Option<&Path>) -> Result<Option<node_config::NodeConfig>, CliError> {
+    pub(super) fn configured(&self, dir: Option<&Path>) -> Result<Option<node_config::NodeConfig>, CliError> {
         let cluster_config = || {
             let directory = ClusterDirectory::open(dir?).ok()?;
             directory.file.nodes.first().map(|node| node.config.clone())
@@ -149,6 +149,7 @@ impl BackupStoreArgs {
                 ca_file: self.store_ca.clone().or(known.ca_file),
                 allow_http: known.allow_http,
                 virtual_hosted: false,
+                access: known.access,
             },
         })
     }
@@ -161,6 +162,7 @@ pub fn store_failure(error: BlobStoreError) -> CliError {
             Exit::BadInput,
             "see `holdfast backup verify --help` for the format of backup locations",
         ),
+        BlobStoreError::KeyMissing { .. } => (Exit::BadInput, super::keys::ADVICE),
         BlobStoreError::NoBucket => (Exit::BadInput, "create the bucket, or use another one"),
         BlobStoreError::Credentials(_) => (
             Exit::BadInput,

@@ -23,7 +23,7 @@ use super::restore_target::{clear_marker, remove};
 use crate::failure::{CliError, Exit};
 
 /// Entries that a restore writes. They are deleted when an interrupted restore is repeated.
-const RESTORED: [&str; 3] = ["identity", "log", "state"];
+const RESTORED: [&str; 5] = ["keys", "keys.tmp", "identity", "log", "state"];
 const LOCKS: [&str; 2] = [lock::NAME, "lock"];
 
 pub struct NodeRestore {

@@ -16,11 +16,12 @@ use super::store::{store_failure, BackupStoreArgs};
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
+use crate::root_key::{read_keyring, unlock};
 use crate::value_parsers;
 
 /// Data that backups do not include.
 const NOT_INCLUDED: &[&str] = &[
-    "the root key, which is required to decrypt device keys",
+    "the root key, which is required to decrypt device keys and encrypted backups",
     "configuration files of the nodes, their certificates and the cluster's CA",
     "open connections: devices reconnect and resume their sessions",
     "firmware images: upload them again with `holdfast artifact create`",
@@ -57,6 +58,10 @@ pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliEr
         Some(file) => Some(Arc::new(read_keyring(file)?)),
         None => opened.keyring.clone(),
     };
+    if let Some(keyring) = &keyring {
+        unlock(keyring, opened.node.as_ref()).await?;
+    }
+    let store = opened.store.clone().with_root_keys(keyring.clone());
     let all = histories(&opened.store, None).await.map_err(store_failure)?;
     let chosen: Vec<BackupHistory> = all
         .into_iter()
@@ -79,10 +84,11 @@ pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliEr
             let percent = read.bytes * 10 / read.bytes_total.max(1) * 10;
             progress.set_status(&format!("{}: {percent} % of {}", history.folder, mib(read.bytes_total)));
         };
-        let checked = verify(&opened.store, &history, &mut on_progress)
+        let checked = verify(&store, &history, &mut on_progress)
             .await
             .map_err(store_failure)?;
-        let problems = problems(&checked, keyring.as_deref());
+        let mut problems = problems(&checked, keyring.as_deref());
+        problems.extend(checked.undecrypted.iter().map(|(root, objects)| format!("{objects} objects are encrypted with the root key {root}, which is missing: pass it with --root-key-file")));
         verified.push(BackupVerifyResult {
             name: history.folder,
             checked,
@@ -105,6 +111,15 @@ pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliEr
         .collect();
     if failing.is_empty() {
         return Ok(());
+    }
+    if verified.iter().all(|it| it.checked.damaged.is_empty())
+        && verified.iter().any(|it| !it.checked.undecrypted.is_empty())
+    {
+        return Err(CliError::new(
+            Exit::BadInput,
+            "the backup was not verified, because a root key is missing",
+        )
+        .advise(super::keys::ADVICE));
     }
     Err(CliError::new(
         Exit::Violation,
@@ -172,7 +187,7 @@ fn show(verified: &BackupVerifyResult, has_keyring: bool) {
         checked.rows,
         checked.entries
     ));
-    for window in &checked.windows {
+    for window in checked.windows.iter().filter(|_| checked.undecrypted.is_empty()) {
         let (from, to) = (rfc3339::text(window.from), rfc3339::text(window.to));
         output::line(&format!("  any point in time from {from} to {to} can be restored"));
     }
@@ -192,12 +207,4 @@ fn show(verified: &BackupVerifyResult, has_keyring: bool) {
     NOT_INCLUDED
         .iter()
         .for_each(|item| output::line(&format!("    {item}")));
-}
-
-fn read_keyring(file: &std::path::Path) -> Result<Keyring, CliError> {
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| CliError::disk(format!("failed to read {}", file.display()), &error))?;
-    Keyring::parse(&text).map_err(|reason| {
-        CliError::new(Exit::BadInput, format!("{} contains no valid root key", file.display())).because(reason)
-    })
 }

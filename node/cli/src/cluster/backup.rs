@@ -55,7 +55,7 @@ pub fn health_issues(view: &BackupView) -> Vec<HealthIssue> {
     let cause = view.trouble.as_ref().map(|trouble| trouble.error.clone());
     let is_old = view.age_seconds.is_some_and(|age| age > AGE_THRESHOLD_SECS);
     if is_old || cause.is_some() {
-        let newest = view.restorable.as_deref().unwrap_or("never");
+        let newest = view.restorable.as_deref().unwrap_or("the cluster was created");
         health_issues.push(HealthIssue {
             serious: false,
             what: format!("data written since {newest} is not in any backup"),
@@ -123,7 +123,7 @@ mod tests {
         for (text, count, part) in [
             (fresh, 0, ""),
             (old.as_str(), 1, "since 2026-12-23T12:00:00.000Z is not in any backup"),
-            (stuck, 1, "since never"),
+            (stuck, 1, "since the cluster was created"),
             (
                 r#"{"depot":"/b","restorable":"noon","age_seconds":11.0,"trouble":{"since":"x","error":"down"},
                     "problems":[{"kind":"store","message":"down","advice":""}]}"#,

@@ -25,7 +25,7 @@ use crate::{environment, value_parsers};
 /// Validity of the join token.
 pub(super) const TOKEN_TTL: Duration = Duration::from_secs(3_600);
 /// Files shared by all nodes. They are copied so that the directory is self-contained.
-const SHARED_FILES: [(&str, &str); 8] = [
+const SHARED_FILES: [(&str, &str); 12] = [
     ("cluster", "secret_file"),
     ("cluster", "join_ca_file"),
     ("tls", "peer_ca_file"),
@@ -34,6 +34,10 @@ const SHARED_FILES: [(&str, &str); 8] = [
     ("security", "root_key_file"),
     ("archive", "secret_access_key_file"),
     ("archive", "ca_file"),
+    ("uploads", "secret_access_key_file"),
+    ("uploads", "ca_file"),
+    ("oidc", "client_secret_file"),
+    ("oidc", "ca_file"),
 ];
 /// Keys that are specific to the template node and are not copied.
 const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
@@ -162,6 +166,10 @@ fn configure(template: &NodeEntry, node: &NodeEntry, join: &[SeedNode]) -> Resul
     for (section, key) in SHARED_FILES {
         if let Some(file) = string_value(&document, section, key).map(|file| template.dir.join(file)) {
             let name = key.trim_end_matches("_file");
+            let name = &match section {
+                "uploads" | "oidc" => format!("{section}_{name}"),
+                _ => name.to_owned(),
+            };
             write_private(&node.dir.join(name), &fs::read(&file).map_err(unreadable(&file))?)?;
             document[section][key] = value(name);
         }

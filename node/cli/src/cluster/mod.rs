@@ -6,6 +6,7 @@ mod archive;
 mod backup;
 mod directory;
 mod drain;
+mod encryption;
 mod init;
 mod invite;
 mod invite_production;
@@ -200,9 +201,16 @@ pub enum ClusterCommand {
     Rejoin(rejoin::RejoinArgs),
     /// Re-encrypt all stored keys with the current root key
     #[command(after_help = "Example:\n  holdfast cluster rewrap --dir /tmp/hf\n\n\
-             Step 3 of a root key rotation (docs/security.md): once it succeeds, the old root key can be\n\
+             Step 3 of a root key rotation (docs/encryption.md): once it succeeds, the old root key can be\n\
              removed. Sessions are not affected. If interrupted, the command can be run again.")]
     Rewrap(rewrap::RewrapArgs),
+    /// Show the encryption at rest of each node
+    #[command(after_help = "Example:\n  holdfast cluster encryption --dir /tmp/hf")]
+    Encryption(crate::device::ClusterTarget),
+    /// Rewrite all data with new data keys, while the nodes serve
+    #[command(after_help = "Example:\n  holdfast cluster reencrypt --dir /tmp/hf\n\n\
+             Run it after enabling storage.encryption (docs/encryption.md). It can be interrupted and run again.")]
+    Reencrypt(encryption::ReencryptArgs),
     /// Distribute replicas and leaders evenly, and show the progress
     #[command(after_help = "Example:\n  holdfast cluster rebalance --dir /tmp/hf\n\n\
              Ctrl-C stops the progress display, not the rebalancing.")]
@@ -252,6 +260,8 @@ pub async fn run(command: ClusterCommand, output: OutputMode) -> Result<(), CliE
         ClusterCommand::Remove(args) => remove::remove(args, output).await,
         ClusterCommand::Repair(args) => repair::repair(args, output).await,
         ClusterCommand::Rejoin(args) => rejoin::rejoin(&args, output),
+        ClusterCommand::Encryption(target) => encryption::status(&target, output).await,
+        ClusterCommand::Reencrypt(args) => encryption::reencrypt(args, output).await,
         ClusterCommand::Rewrap(args) => rewrap::rewrap(args, output).await,
         ClusterCommand::Rebalance(args) => rebalance::rebalance(args, output).await,
         ClusterCommand::Token(command) => token::run(command, output).await,

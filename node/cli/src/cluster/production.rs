@@ -168,7 +168,14 @@ fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
         issue_node_certificate(&authority, (id, host), plan.names, &dir)?;
         let file = dir.join("node.toml");
         write_private(&file, render_config(plan, (id, host), &cluster, ports).as_bytes())?;
-        environment::load_generated(&file).map_err(bad_config)?;
+        if Keyring::parse(&root_key).is_ok_and(|it| it.kms_wrapped_count() > 0) {
+            output::warn(&format!(
+                "note: a KMS has wrapped the root key; add [security.kms] to {}",
+                file.display()
+            ));
+        } else {
+            environment::load_generated(&file).map_err(bad_config)?;
+        }
         nodes.push(GeneratedNode {
             host: host.clone(),
             https: NodeAddress::new(host, ports.https),
@@ -270,7 +277,7 @@ fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &s
          mqtt = \"{}\"      # plaintext, local connections only\nhttp = \"{}\"\npeer = \"{}\"\nmqtts = \"{}\"\n\
          https = \"{}\"\nremote = \"tls\"\n\n[tls]\ncert_file = \"node-{id}.pem\"\nkey_file = \"node-{id}.key\"\n\
          peer_mode = \"require\"\npeer_ca_file = \"ca.pem\"\n\n[security]\nmode = \"production\"\n\
-         operator_token_file = \"token\"\nroot_key_file = \"root_key\"\n",
+         operator_token_file = \"token\"\nroot_key_file = \"root_key\"\n\n[storage]\nencryption = true\n",
         plan.shards,
         replication(plan.hosts.len() as u16),
         members.join("\n"),

@@ -39,7 +39,8 @@ pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError
         rewrap_tenant(&client, &tenant, &mut totals, &mut progress).await?;
     }
     drop(progress);
-    let backup = renew_backup(&args.target, totals.wrapped > 0).await;
+    let has_encrypted_backups = check_nodes(&args.target, &totals.root).await?;
+    let backup = renew_backup(&args.target, totals.wrapped > 0 || has_encrypted_backups).await;
     let RewrapTotals {
         root,
         checked,
@@ -69,6 +70,34 @@ pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError
     )
     .because(examples.join("\n"))
     .advise("add that root key back to security.root_key_file on every node, or assign new keys to the listed entries"))
+}
+
+/// Checks that no node needs another root key for its data keys, and returns whether backups are encrypted.
+async fn check_nodes(target: &ClusterTarget, root: &str) -> Result<bool, CliError> {
+    let view = match client(target)?.for_tenant(None).cluster_security().await {
+        // A tenant's token, or a cluster of an earlier version.
+        Err(error) if matches!(error.status(), Some(403 | 404 | 409)) => return Ok(false),
+        view => view?.body,
+    };
+    let is_encrypted = view.nodes.iter().any(|it| it.storage.root_key.is_some());
+    let outdated = view
+        .nodes
+        .iter()
+        .filter(|it| it.storage.root_key.as_ref().is_some_and(|it| it != root))
+        .map(|it| it.node);
+    match outdated
+        .chain(view.unavailable.into_iter().filter(|_| is_encrypted))
+        .next()
+    {
+        Some(node) => Err(CliError::new(
+            Exit::Violation,
+            format!("node {node} may still need the old root key for its data"),
+        )
+        .advise(format!(
+            "start it with the root key {root} on the first line of its file, and run this command again"
+        ))),
+        None => Ok(view.nodes.iter().any(|it| it.settings.backup_encryption == Some(true))),
+    }
 }
 
 /// Requests a new full backup if keys have changed, and returns a note on how long the old root key is needed. Returns

@@ -502,13 +502,14 @@ async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode
     output::table(&["node", "pid", "mqtt", "http", "postgres"], rows.collect());
     match crate::environment::load_generated(&file.nodes[0].config)
         .ok()
-        .and_then(|config| config.edge)
+        .map(|config| (config.edge, config.security.mode))
     {
-        Some(edge) => output::line(&format!(
+        Some((Some(edge), _)) => output::line(&format!(
             "this is the edge {}; `holdfast edge status` shows its uplink",
             edge.name
         )),
-        None => output::line("devices connect without credentials (development mode, loopback only)"),
+        Some((None, node_auth::identity::SecurityMode::Production)) => {}
+        _ => output::line("devices connect without credentials (development mode, loopback only)"),
     }
     if let Some(link) = console::local_link(directory).await {
         output::line(&format!("console: {link} (single-use sign-in link)"));

@@ -28,6 +28,9 @@ pub struct InvokeArgs {
     /// Payload of the call
     #[arg(long, value_name = "JSON", value_parser = any_json)]
     payload: Option<Value>,
+    /// Accept values that contradict the device's model
+    #[arg(long)]
+    force: bool,
     /// How long to wait for the response, 1ms to 300s
     #[arg(long, default_value = "30s", value_parser = timeout)]
     timeout: Duration,
@@ -42,7 +45,9 @@ impl InvokeArgs {
             payload: self.payload.as_ref().map(raw_json),
             timeout_ms: Some(timeout_ms),
         };
-        let client = client(&self.one.target)?.with_deadline(self.timeout + GRACE);
+        let client = client(&self.one.target)?
+            .with_deadline(self.timeout + GRACE)
+            .forced(self.force);
         let response = client.invoke_method(&self.one.id, &self.name, &body).await?;
         match output {
             OutputMode::Json => output::json(&response.raw),

@@ -95,6 +95,20 @@ impl SeriesArgs {
                     &COLUMNS.map(str::to_uppercase).each_ref().map(String::as_str),
                     rows.collect(),
                 );
+                let labels = response.body.series.iter().filter_map(|series| {
+                    Some(
+                        format!(
+                            "{}: {} in {}",
+                            series.value,
+                            series.display_name.as_deref().unwrap_or("values"),
+                            series.unit.as_ref()?
+                        )
+                        .replace(char::is_control, " "),
+                    )
+                });
+                std::collections::BTreeSet::from_iter(labels)
+                    .iter()
+                    .for_each(|label| output::line(label));
             }
         }
         for series in &response.body.series {

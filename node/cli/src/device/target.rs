@@ -68,10 +68,14 @@ impl FromArgMatches for ClusterTarget {
         };
         // A token in the environment belongs to the URL in the environment, if there is one.
         let is_for_url = dir && !token && raw.url.is_some();
+        let url = raw.url.filter(|_| !dir);
         Ok(Self {
             dir: raw.dir,
-            url: raw.url.filter(|_| !dir),
-            token: raw.token.filter(|_| !is_for_url),
+            token: raw
+                .token
+                .filter(|_| !is_for_url)
+                .or_else(|| crate::login::saved_token(url.as_ref()?)),
+            url,
             ca: raw.ca,
             tenant: raw.tenant,
             is_ambiguous,
@@ -114,7 +118,7 @@ pub fn client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
         }
         let Some(token) = &target.token else {
             return Err(CliError::new(Exit::Usage, format!("no token was provided for {url}"))
-                .advise("pass --token, or set HOLDFAST_TOKEN"));
+                .advise("pass --token, or set HOLDFAST_TOKEN; with single sign-on, run `holdfast login`"));
         };
         let client = crate::http_client::api_client(vec![url.clone()], token, target.ca.as_deref())?;
         return Ok(client.for_tenant(target.tenant.clone()));

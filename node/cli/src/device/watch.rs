@@ -175,6 +175,7 @@ pub fn format_event(event: &Value) -> String {
             ("cause", event.cause),
             ("body", event.body.as_ref().map(display_value)),
             ("body_base64", event.body_base64),
+            ("decoded", event.decoded.as_ref().map(display_value)),
         ],
         false => vec![
             ("shard", number(event.shard.map(u64::from))),

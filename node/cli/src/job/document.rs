@@ -19,6 +19,18 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// # Errors
 /// Fails if the file is unreadable or invalid; the error gives the line and key.
 pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError> {
+    read_as(path, schema, Ok)
+}
+
+/// Like [`read`]. `convert` checks the values, and returns the key and the reason of an error.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_as<T>(
+    path: &Path,
+    schema: &Value,
+    convert: impl FnOnce(Map<String, Value>) -> Result<T, (String, String)>,
+) -> Result<T, CliError> {
     let is_stdin = path.as_os_str() == "-";
     let source = if is_stdin { Path::new("/dev/stdin") } else { path };
     let name = if is_stdin {
@@ -28,10 +40,20 @@ pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError>
     };
     let text = text::read(source, FILE_BYTES_MAX)
         .map_err(|error| CliError::new(Exit::BadInput, format!("{name} cannot be read")).because(error))?;
-    parse(&text, schema).map_err(|problems| {
-        let lines = problems.iter().map(|problem| format!("{name}:{problem}"));
-        CliError::new(Exit::BadInput, format!("{name} is invalid")).because(lines.collect::<Vec<_>>().join("\n"))
-    })
+    let locate = |(key, reason): (String, String)| match text.trim_start().starts_with('{') {
+        true => vec![FileValidationError {
+            line: line_of_key(&text, &key),
+            key,
+            reason,
+        }],
+        false => TomlLocator::new(&text).problems(vec![(key, reason)]),
+    };
+    parse(&text, schema)
+        .and_then(|fields| convert(fields).map_err(locate))
+        .map_err(|problems| {
+            let lines = problems.iter().map(|problem| format!("{name}:{problem}"));
+            CliError::new(Exit::BadInput, format!("{name} is invalid")).because(lines.collect::<Vec<_>>().join("\n"))
+        })
 }
 
 fn parse(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<FileValidationError>> {
@@ -161,6 +183,7 @@ pub fn job() -> Value {
             "start": {},
             "done_when": text,
             "silence": text,
+            "slo": text,
             "waves": waves(),
             "next": table(json!({ "done": {}, "soak": text })),
             "stop": table(json!({ "bad": {}, "at_least": { "type": "integer" } })),
@@ -241,11 +264,11 @@ pub fn rule() -> Value {
     table(json!({
         "name": text, "about": text,
         // Accepted because `holdfast rule show` prints them.
-        "updated_at": {}, "by": {}, "watch": {},
+        "updated_at": {}, "by": {}, "watch": {}, "default_severity": {},
         "on": { "enum": ["telemetry", "twin", "session", "message"] },
         "where": text, "per": text,
         "window": table(json!({ "tumbling": text, "hopping": {}, "session": text, "last": { "type": "integer" } })),
-        "let": object, "raise": text, "clear": text, "silent": text, "hold": text,
+        "let": object, "raise": text, "clear": text, "silent": text, "hold": text, "history": { "type": "integer" },
         "severity": { "enum": ["info", "warning", "critical"] },
         "latch": { "type": "boolean" },
         "run_at": text,

@@ -49,6 +49,9 @@ pub struct JobRunArgs {
     /// Show how many devices are targeted and how many are offline, with examples, without starting the job
     #[arg(long, conflicts_with = "watch")]
     dry_run: bool,
+    /// Accept values that contradict a device's model
+    #[arg(long)]
+    force: bool,
     /// Follow the job until it has ended
     #[arg(long)]
     watch: bool,
@@ -174,7 +177,7 @@ impl JobRunArgs {
     /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
-        let client = client(&self.target)?.with_deadline(DEADLINE);
+        let client = client(&self.target)?.with_deadline(DEADLINE).forced(self.force);
         if self.dry_run {
             // The node reads every device that the job targets.
             let client = client.with_deadline(std::time::Duration::from_secs(65));

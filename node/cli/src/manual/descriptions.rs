@@ -533,7 +533,14 @@ pub const PROSE: &[(&str, &str)] = &[
         "Also clears the rule's alarms. Destinations that were notified of an alarm are notified that it \
          has cleared.",
     ),
-    (
+    ("model put", "Validates DTDL v2 and v3 interfaces, then uploads them with their dependencies first. If one is \
+         invalid, none is uploaded. A version is immutable, and uploading it again changes nothing."),
+("model check", "Needs no cluster, unless the files refer to models that only the cluster has."),
+("model assign", "Applies to the devices that satisfy the condition now, and replaces an earlier assignment. A model \
+         that a device announces takes precedence."),
+("decoder put", "Rules, series, routes, SQL and the console then see the fields of the selected messages. Stored bytes do \
+         not change. CBOR and SenML with a content type need no decoder."),
+(
         "table put",
         "Accepts JSON or a CSV file as saved by a spreadsheet. A column named after a device field, such as \
          id or tags.model, selects the devices that a row applies to. Rules refer to the other columns as \

@@ -16,6 +16,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::plan::load_error;
 use super::failure::CliError;
 use super::output::OutputMode;
 

@@ -41,6 +41,9 @@ pub struct SimInitArgs {
     /// Template: fleet (a mixed fleet under load) or firmware (an update job in which some devices fail)
     #[arg(long, value_name = "NAME", default_value = "fleet", value_parser = builtin_scenario)]
     scenario: &'static str,
+    /// Simulate a fleet of the DTDL model in this file; may be repeated for its dependencies
+    #[arg(long, value_name = "FILE", conflicts_with = "scenario", value_parser = crate::value_parsers::path())]
+    model: Vec<PathBuf>,
 }
 
 /// Returns the text of a built-in scenario.
@@ -78,7 +81,7 @@ fn read(file: &Path, overrides: &scenario::ScenarioOverrides) -> Result<LoadedSc
     scenario::reload_with_text(loaded, text)
 }
 
-fn load_error(error: &ScenarioLoadError) -> CliError {
+pub fn load_error(error: &ScenarioLoadError) -> CliError {
     match error {
         ScenarioLoadError::Unreadable { path, source } => {
             CliError::new(Exit::Disk, format!("cannot read {}", path.display()))
@@ -228,13 +231,19 @@ fn fleets(plan: &LoadPlan) -> Vec<(String, String, u32, f64)> {
 }
 
 pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
+    let text = match args.model.is_empty() {
+        true => args.scenario.to_owned(),
+        false => scenario::scenario_from_model(&*crate::model::files::local_model(&args.model)?).map_err(|reason| {
+            CliError::new(Exit::BadInput, "failed to derive a scenario from the model").because(reason)
+        })?,
+    };
     if args.file.as_os_str() == "-" {
-        output::text(args.scenario);
+        output::text(&text);
         return Ok(Exit::Success as u8);
     }
     let shown = args.file.display();
     let created = File::options().write(true).create_new(true).open(&args.file);
-    let written = created.and_then(|mut file| file.write_all(args.scenario.as_bytes()));
+    let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{shown} already exists"))
             .advise("choose another name; nothing was overwritten"),

@@ -15,7 +15,7 @@ use super::super::devices::remaining_device_quota;
 use super::super::problem::HttpProblem;
 use super::devices::{create, remove, update, AzureDeviceBody};
 use super::twins::{change, AzureTwinBody};
-use super::{code, invalid_body, reject_module, tag, AzureIfMatch};
+use super::{code, invalid_body, tag, AzureIfMatch};
 
 const DEVICES_MAX: usize = 100;
 
@@ -120,9 +120,9 @@ async fn apply_in_order(context: &HttpRequestContext, entries: Vec<(usize, BulkE
 }
 
 async fn apply_entry(context: &HttpRequestContext, entry: BulkEntry) -> Result<(), HttpProblem> {
-    let device = context.device(&entry.id)?;
-    // An operation meant for a module must not be applied to its device.
-    reject_module(entry.module_id.as_deref())?;
+    let module = entry.module_id.as_ref().filter(|id| !id.is_empty());
+    let device =
+        context.device(&module.map_or_else(|| entry.id.clone(), |module| format!("{}/modules/{module}", entry.id)))?;
     let matching = |etag: Option<String>| match etag {
         Some(etag) => Ok(tag(&etag)),
         None => Err(invalid_body("this importMode needs an etag")),

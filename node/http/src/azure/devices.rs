@@ -22,7 +22,7 @@ use super::super::credentials::{key, new_key, read_unaudited, thumbprint};
 use super::super::devices::find_page;
 use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::super::respond::{receipt, LIMIT_MAX};
-use super::{etag_mismatch, if_match, invalid_body, reject_module, AzureIfMatch};
+use super::{check_module, etag_mismatch, if_match, invalid_body, with_ids, AzureIfMatch};
 
 /// Azure's timestamp for "never".
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -111,14 +111,18 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let top = top.filter(|top| (1..=LIMIT_MAX).contains(top));
     context.reserve_page().await?;
     let page = find_page(&context, None, None, top.unwrap_or(LIMIT_MAX)).await?;
+    list_response(&context, &page.devices).await
+}
+
+async fn list_response(context: &HttpRequestContext, views: &[DeviceView]) -> Result<HttpResponse, HttpProblem> {
     let shows_keys = context.principal.permissions.has(Permission::CredentialsManage);
-    if shows_keys && !page.devices.is_empty() {
+    if shows_keys && !views.is_empty() {
         context.audit_read("credentials of devices");
     }
-    let items = page.devices.iter().map(|view| async {
+    let items = views.iter().map(|view| async {
         let device = DeviceKey::new(context.tenant, view.id.clone());
         let credentials = match shows_keys && view.credentials != CredentialsKind::None {
-            true => read_unaudited(&context, &device).await?,
+            true => read_unaudited(context, &device).await?,
             false => None,
         };
         Ok::<_, HttpProblem>(device_json(view, credentials.as_ref()))
@@ -130,11 +134,10 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     Ok(HttpResponse::Ok().json(devices))
 }
 
-/// Returns an empty list, because modules are not supported.
 pub async fn modules(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     read(&context, &device).await?;
-    Ok(HttpResponse::Ok().json(Vec::<Value>::new()))
+    list_response(&context, &crate::devices::modules(&context, &device).await?.registered).await
 }
 
 /// Creates a device or, with `If-Match`, updates it.
@@ -145,7 +148,11 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let body: AzureDeviceBody = body.object(&[JSON])?;
-    if body.device_id.as_ref().is_some_and(|named| *named != *id) {
+    if body
+        .device_id
+        .as_ref()
+        .is_some_and(|named| named != device.device.owner())
+    {
         return Err(invalid_body(
             "the device id in the body differs from the one in the path",
         ));
@@ -208,7 +215,7 @@ pub(super) async fn create(
     body: AzureDeviceBody,
 ) -> Result<DeviceWithCredentials, HttpProblem> {
     auth::require_permission(&context.principal, Permission::CredentialsManage)?;
-    body.check()?;
+    body.check(device)?;
     let credentials = body.credentials(None)?;
     let command = Command::PutDevice {
         status: body.status.map(RegistrationStatus::from).unwrap_or_default(),
@@ -251,7 +258,7 @@ pub(super) async fn update(
         if matches!(condition, AzureIfMatch::Tag(tag) if *tag != etag.to_string()) {
             return Err(etag_mismatch());
         }
-        body.check()?;
+        body.check(device)?;
         // A device without credentials gets none unless the request asks for them.
         let credentials = match current.is_none() && !body.wants_credentials() {
             true => None,
@@ -305,8 +312,8 @@ impl Authentication {
 }
 
 impl AzureDeviceBody {
-    fn check(&self) -> Result<(), HttpProblem> {
-        reject_module(self.module_id.as_deref())?;
+    fn check(&self, device: &DeviceKey) -> Result<(), HttpProblem> {
+        check_module(device, self.module_id.as_deref())?;
         match self.capabilities.as_ref().is_some_and(|can| can.iot_edge == Some(true)) {
             true => Err(invalid_body(
                 "IoT Edge devices are not supported; omit capabilities.iotEdge",
@@ -337,6 +344,13 @@ impl AzureDeviceBody {
                     let text = requested.symmetric_key.as_ref().and_then(|pair| which(pair).clone());
                     text.filter(|text| !text.is_empty())
                 };
+                // The SDK for Node.js sends empty keys with every update.
+                let has_keys = provided(|pair| &pair.primary)
+                    .or(provided(|pair| &pair.secondary))
+                    .is_some();
+                if let (Some(issued @ DeviceCredentials::Issued(_)), false) = (current, has_keys) {
+                    return Ok(issued.clone());
+                }
                 let one = |text: Option<String>, old: Option<&SecretKey>, field| match (text, old) {
                     (None, Some(old)) => Ok(old.clone()),
                     (None, None) => new_key(),
@@ -362,6 +376,7 @@ impl AzureDeviceBody {
                     secondary: thumbprint(text(|pair| &pair.secondary), "secondaryThumbprint")?,
                 })
             }
+            (Some("certificateAuthority"), Some(issued @ DeviceCredentials::Issued(_))) => Ok(issued.clone()),
             (Some("certificateAuthority"), _) => Ok(DeviceCredentials::Authority),
             (Some(other), _) => Err(invalid_body(format!(
                 "authentication.type {other:?} is not supported; use sas, selfSigned or certificateAuthority"
@@ -378,8 +393,7 @@ fn to_response(current: &DeviceWithCredentials) -> HttpResponse {
 }
 
 fn device_json(view: &DeviceView, credentials: Option<&DeviceCredentials>) -> Value {
-    json!({
-        "deviceId": view.id,
+    let document = json!({
         "generationId": view.created_at.0.to_string(),
         "etag": view.etag.to_string(),
         "status": view.status,
@@ -391,7 +405,8 @@ fn device_json(view: &DeviceView, credentials: Option<&DeviceCredentials>) -> Va
         "cloudToDeviceMessageCount": view.messages,
         "authentication": authentication_json(view, credentials),
         "capabilities": { "iotEdge": false },
-    })
+    });
+    with_ids(&view.id, document)
 }
 
 pub(super) fn connection_state(view: &DeviceView) -> &'static str {
@@ -412,7 +427,7 @@ pub(super) fn authentication_type(view: &DeviceView) -> &'static str {
         CredentialsKind::None => "none",
         CredentialsKind::Keys => "sas",
         CredentialsKind::Thumbprints => "selfSigned",
-        CredentialsKind::Authority => "certificateAuthority",
+        CredentialsKind::Issued(_) | CredentialsKind::Authority => "certificateAuthority",
     }
 }
 
@@ -427,7 +442,7 @@ fn authentication_json(view: &DeviceView, credentials: Option<&DeviceCredentials
         Some(DeviceCredentials::Thumbprints { primary, secondary }) => {
             ([None, None], [print(primary), print(secondary)])
         }
-        Some(DeviceCredentials::Authority) | None => ([None, None], [None, None]),
+        Some(DeviceCredentials::Authority | DeviceCredentials::Issued(_)) | None => ([None, None], [None, None]),
     };
     json!({
         "type": authentication_type(view),

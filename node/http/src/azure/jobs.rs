@@ -186,7 +186,7 @@ fn status(job: &JobRecord, now: Timestamp) -> &'static str {
         JobStage::Stopping(_) | JobStage::Stopped(_) => "cancelled",
         _ if job.plan.start.is_some_and(|start| now < start) => "scheduled",
         JobStage::Addressing => "queued",
-        JobStage::Running | JobStage::Paused => "running",
+        JobStage::Running | JobStage::Paused | JobStage::PausedBySlo => "running",
     }
 }
 

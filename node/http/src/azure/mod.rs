@@ -8,6 +8,7 @@ pub mod configurations;
 pub mod devices;
 pub mod jobs;
 pub mod methods;
+pub mod provisioning;
 pub mod query;
 mod select;
 pub mod twins;
@@ -34,7 +35,24 @@ pub async fn convert_errors(
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let response = next.call(request).await?.map_into_boxed_body();
     let problem = response.response().extensions().get::<HttpProblem>().cloned();
+    let is_module = response.request().path().contains("/modules/");
     Ok(match problem {
+        Some(HttpProblem {
+            kind: ProblemKind::DeviceNotFound,
+            ..
+        }) if is_module => response.into_response(error(
+            StatusCode::NOT_FOUND,
+            "ModuleNotFound",
+            "the module or its device does not exist",
+        )),
+        Some(HttpProblem {
+            kind: ProblemKind::Conflict,
+            ..
+        }) if is_module => response.into_response(error(
+            StatusCode::CONFLICT,
+            "ModuleAlreadyExistsOnDevice",
+            "the module already exists",
+        )),
         Some(problem) => response.into_response(problem_response(&problem)),
         None => response,
     })
@@ -92,6 +110,7 @@ fn error(status: StatusCode, code: &'static str, text: &str) -> HttpResponse {
 fn code(kind: ProblemKind) -> (u16, &'static str) {
     match kind {
         ProblemKind::Unauthenticated | ProblemKind::Forbidden => (401, "IotHubUnauthorizedAccess"),
+        ProblemKind::EnrollmentNotFound => (404, "NotFound"),
         ProblemKind::DeviceNotFound => (404, "DeviceNotFound"),
         ProblemKind::NotConnected | ProblemKind::NotSubscribed | ProblemKind::DeviceDisabled => {
             (404, "DeviceNotOnline")
@@ -144,14 +163,23 @@ fn etag_mismatch() -> HttpProblem {
 }
 
 /// # Errors
-/// Fails if a module is specified.
-fn reject_module(module_id: Option<&str>) -> Result<(), HttpProblem> {
-    match module_id {
-        None | Some("") => Ok(()),
+/// Fails if the body names another module than the path.
+fn check_module(device: &actors::id::DeviceKey, named: Option<&str>) -> Result<(), HttpProblem> {
+    match named.filter(|named| !named.is_empty() && Some(*named) != device.device.module()) {
+        None => Ok(()),
         Some(module) => Err(invalid_body(format!(
-            "module {module:?} was specified, but modules are not supported; the device was not changed"
+            "the body names the module {module:?}, but the path does not; nothing was changed"
         ))),
     }
+}
+
+/// Splits the id of a module into `deviceId` and `moduleId`.
+fn with_ids(id: &actors::id::DeviceId, mut document: serde_json::Value) -> serde_json::Value {
+    document["deviceId"] = id.owner().into();
+    if let Some(module) = id.module() {
+        document["moduleId"] = module.into();
+    }
+    document
 }
 
 fn invalid_body(detail: impl Into<String>) -> HttpProblem {

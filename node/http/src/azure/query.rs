@@ -47,8 +47,13 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         of_modules,
         filter,
     } = select::read(&query.query).map_err(invalid_body)?;
+    let is_empty = of_modules && crate::security::require_level(&context.app).is_err();
+    let filter = filter
+        .into_iter()
+        .chain(of_modules.then(|| Expr::of_kind(actors::id::IdentityKind::Module)))
+        .reduce(Expr::and);
     if let Select::Groups { by, columns } = select {
-        let tally = match of_modules {
+        let tally = match is_empty {
             true => DeviceCount::default(),
             false => query::count(&context, filter, by.clone()).await?,
         };
@@ -69,7 +74,7 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
     };
     let mut response = HttpResponse::Ok();
     response.insert_header((ITEM_TYPE, if matches!(select, Select::All) { "Twin" } else { "Raw" }));
-    if of_modules {
+    if is_empty {
         return Ok(response.json(json!([])));
     }
     context.reserve_page().await?;

@@ -12,7 +12,7 @@ pub struct AzureDeviceQuery {
     pub select: Select,
     /// Maximum number of devices to return.
     pub top: Option<u32>,
-    /// The query is about modules, which no device has.
+    /// The query is about modules.
     pub of_modules: bool,
     /// `None` matches all devices.
     pub filter: Option<Expr>,
@@ -87,9 +87,10 @@ pub fn read(query: &str) -> Result<AzureDeviceQuery, String> {
         Some((at, text)) => FieldPath::parse_list(text, ExprDialect::Azure).map_err(|error| parse_error(at, error))?,
     };
     let select = selected(parts.select, by, parts.group.is_some())?;
-    // Skip the condition of a module query, which may use module-only fields.
-    let filter = parts.condition.filter(|_| !of_modules);
-    let filter = filter.map(|(at, text)| Expr::parse(text, ExprDialect::Azure).map_err(|error| parse_error(at, error)));
+
+    let filter = parts
+        .condition
+        .map(|(at, text)| Expr::parse(text, ExprDialect::Azure).map_err(|error| parse_error(at, error)));
     Ok(AzureDeviceQuery {
         select,
         top,
@@ -360,7 +361,10 @@ mod tests {
         assert_eq!(query.select.project(json!({"deviceId": "a"})), json!({"deviceId": "a"}));
         let query =
             read("select * from devices.modules where devices.deviceId = 'a' and moduleId = '$edgeAgent'").unwrap();
-        assert_eq!((query.of_modules, query.filter), (true, None));
+        assert_eq!(
+            (query.of_modules, query.filter.unwrap().to_string().contains("module")),
+            (true, true)
+        );
     }
 
     /// No unsupported syntax is silently ignored.

@@ -17,7 +17,7 @@ use super::super::body::{HttpRequestBody, JSON};
 use super::super::context::{unexpected_reply, HttpRequestContext};
 use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::devices::{authentication_type, connection_state, last_activity, read};
-use super::{etag_mismatch, if_match, is_patch, reject_module, AzureIfMatch};
+use super::{check_module, etag_mismatch, if_match, is_patch, with_ids, AzureIfMatch};
 
 /// The writable fields of a twin. Other fields are ignored, because clients send back what they have read.
 #[derive(Debug, Default, Deserialize)]
@@ -101,7 +101,7 @@ pub(super) async fn change(
     mode: WriteMode,
     condition: &AzureIfMatch,
 ) -> Result<(), HttpProblem> {
-    reject_module(body.module_id.as_deref())?;
+    check_module(device, body.module_id.as_deref())?;
     let condition = match condition {
         AzureIfMatch::Absent | AzureIfMatch::Any => None,
         AzureIfMatch::Tag(tag) => Some(read_tag(tag).ok_or_else(etag_mismatch)?),
@@ -126,9 +126,11 @@ pub(super) async fn change(
             json: Value::Object(given).to_string(),
         })
     });
+    let writes: Vec<_> = section_writes.collect();
+    crate::models::validation::check_twin(context, device, &writes).await?;
     let command = Command::UpdateTwin {
         origin: WriteOrigin::Operator,
-        writes: section_writes.collect(),
+        writes,
         condition,
     };
     context.call(device, command, AccessKind::Write).await.map(drop)
@@ -167,8 +169,7 @@ fn read_tag(text: &str) -> Option<TwinMatch> {
 /// Renders a twin in Azure's format, including the device's registry fields.
 pub(super) fn twin_json(view: &DeviceView, twin: &TwinView) -> Result<Value, HttpProblem> {
     let [tags, desired, reported] = &twin.sections;
-    Ok(json!({
-        "deviceId": view.id,
+    let document = json!({
         "etag": tag(twin),
         "deviceEtag": view.etag.to_string(),
         "status": view.status,
@@ -185,7 +186,8 @@ pub(super) fn twin_json(view: &DeviceView, twin: &TwinView) -> Result<Value, Htt
             "reported": properties(reported, view.created_at)?,
         },
         "capabilities": { "iotEdge": false },
-    }))
+    });
+    Ok(with_ids(&view.id, document))
 }
 
 /// Renders a section with its `$version` and `$metadata`.

@@ -10,7 +10,18 @@ use crate::context::{HttpAppState, HttpRequestContext};
 use crate::problem::{HttpProblem, ProblemKind};
 
 /// Routes that change what upstream owns, or that need more than one node or tenant. Device actors reject the others.
-const UPSTREAM_ROUTES: [&str; 13] = [
+const UPSTREAM_ROUTES: [&str; 24] = [
+    "/api/v1/models/{id}",
+    "/api/v1/models/{id}/assign",
+    "/api/v1/decoders/{name}",
+    "/api/v1/ca",
+    "/api/v1/individual-enrollments/{id}",
+    "/enrollments",
+    "/enrollments/",
+    "/enrollments/{id}",
+    "/enrollmentGroups",
+    "/enrollmentGroups/",
+    "/enrollmentGroups/{id}",
     "/api/v1/rules/{name}",
     "/api/v1/tables/{name}",
     "/api/v1/jobs",

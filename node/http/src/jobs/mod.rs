@@ -33,6 +33,7 @@ use super::artifacts;
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
 use super::membership::admin;
+use super::models::validation::{check_devices, check_fleet, DeviceWrite};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::query::bad_filter;
 use super::respond::{bad_param, limit};
@@ -56,6 +57,11 @@ pub async fn create(context: HttpRequestContext, payload: web::Payload) -> Resul
     let body = super::large_body::job(&context, payload).await?;
     let params: JobCreateParams = params(&context.request)?;
     let input: JobSpec = body.exact_object(&[JSON])?;
+    if let Some(slo) = &input.slo {
+        let unknown =
+            |problem: HttpProblem| HttpProblem::new(ProblemKind::InvalidBody, format!("slo: {}", problem.detail));
+        crate::definitions::find(&context, cluster::catalog::DefinitionKind::Slo, slo).map_err(unknown)?;
+    }
     let link = |id, until| match artifacts::link(&context, id, until) {
         Ok(LinkView { url, size, .. }) => Ok(ImageLinkInfo { url, size }),
         Err(problem) => Err(InvalidJob::Image(problem.detail)),
@@ -63,6 +69,7 @@ pub async fn create(context: HttpRequestContext, payload: web::Payload) -> Resul
     let job = plan_job(input, context.tenant, clock::now(), &link)?;
     authorize_work(&context, &job.plan.work)?;
     if params.dry_run {
+        check_models(&context, &job).await?;
         return Ok(HttpResponse::Ok().json(run_dry_run(&context, &job).await?));
     }
     created_response(&context, job).await
@@ -90,8 +97,17 @@ pub(super) fn authorize_work(context: &HttpRequestContext, work: &JobAction) -> 
     Err(HttpProblem::new(ProblemKind::Forbidden, detail))
 }
 
+async fn check_models(context: &HttpRequestContext, job: &CreateJob) -> Result<(), HttpProblem> {
+    match (DeviceWrite::of_job(&job.plan.work), &job.plan.target) {
+        (Some(write), JobTarget::Where(condition)) => check_fleet(context, condition, &write).await,
+        (Some(write), JobTarget::Devices(_)) => check_devices(context, &job.devices, &write).await,
+        _ => Ok(()),
+    }
+}
+
 /// Creates the job and returns its initial state.
 pub(super) async fn create_job(context: &HttpRequestContext, job: CreateJob) -> Result<JobView, HttpProblem> {
+    check_models(context, &job).await?;
     let JobCreated(id) = admin(context, Box::new(job)).await?;
     job_view(context, id).await
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use actors::event_time::TimeError;
-use actors::expr::{self, lookup};
+use actors::payload::{
+    component_of, is_field_path, lookup_in_component, telemetry_field, MessageFields, PayloadError, PayloadItem,
+};
 use actors::time::Timestamp;
 use cluster::api::TelemetryRow;
 use node_api::series::SeriesView;
@@ -23,6 +25,9 @@ struct ValueSeries {
     present: u64,
     not_numbers: u64,
     unreadable_times: u64,
+    /// From the latest SenML record.
+    unit: Option<String>,
+    has_mixed_units: bool,
 }
 
 pub(super) struct SeriesBuilder<'a> {
@@ -33,15 +38,20 @@ pub(super) struct SeriesBuilder<'a> {
     /// Names of the numeric fields in the sampled messages.
     suggestions: BTreeSet<String>,
     time_error: Option<TimeError>,
+    device: &'a str,
+    undecodable: u64,
+    decode_error: Option<PayloadError>,
 }
 
 impl<'a> SeriesBuilder<'a> {
-    pub fn new(query: &'a SeriesQuery) -> Self {
+    pub fn new(query: &'a SeriesQuery, device: &'a str) -> Self {
         let values = query.values.iter().map(|_| ValueSeries {
             series: SeriesAggregator::new(query.plan),
             present: 0,
             not_numbers: 0,
             unreadable_times: 0,
+            unit: None,
+            has_mixed_units: false,
         });
         Self {
             query,
@@ -49,6 +59,9 @@ impl<'a> SeriesBuilder<'a> {
             messages: 0,
             suggestions: BTreeSet::new(),
             time_error: None,
+            device,
+            undecodable: 0,
+            decode_error: None,
         }
     }
 
@@ -60,49 +73,71 @@ impl<'a> SeriesBuilder<'a> {
         };
         for row in rows.iter().filter(is_selected) {
             self.messages += 1;
-            let Ok(body) = serde_json::from_slice::<Value>(&row.telemetry.body) else {
-                continue;
-            };
-            if self.messages <= SAMPLED_MESSAGES_MAX {
-                collect_numbers("body", &body, &mut self.suggestions);
-            }
-            let time = self.time_of(row, &body);
-            for (value, name) in self.values.iter_mut().zip(&query.values) {
-                let number = match lookup(&body, &name.steps[1..]) {
-                    None | Some(Value::Null) => continue,
-                    Some(Value::Number(number)) => number.as_f64(),
-                    // Booleans are plotted as 0 and 1.
-                    Some(Value::Bool(is)) => Some(f64::from(u8::from(*is))),
-                    Some(_) => None,
-                };
-                value.present += 1;
-                match (time, number) {
-                    (Err(error), _) => {
-                        value.unreadable_times += 1;
-                        self.time_error = Some(error);
+            let format = query.decoders.format_of(self.device, &row.telemetry);
+            match format.decode(&row.telemetry, row.enqueued_at) {
+                Ok(payload) => {
+                    let is_pack = !payload.readings.is_empty();
+                    self.add_item(row, PayloadItem::Body(&payload.body), |path| {
+                        !(is_pack && is_field_path(path))
+                    });
+                    for reading in &payload.readings {
+                        self.add_item(row, PayloadItem::Reading(reading, &payload.body), is_field_path);
                     }
-                    (Ok(at), Some(number)) => value.series.add(at, number),
-                    (Ok(at), None) => value.not_numbers += u64::from((query.plan.from..query.plan.to).contains(&at)),
                 }
+                Err(_) if format.is_json() => {}
+                Err(error) => (self.undecodable, self.decode_error) = (self.undecodable + 1, Some(error)),
             }
         }
     }
 
-    fn time_of(&self, row: &TelemetryRow, body: &Value) -> Result<Timestamp, TimeError> {
-        let Some(source) = &self.query.time else {
-            return Ok(row.enqueued_at);
+    fn add_item(&mut self, row: &TelemetryRow, item: PayloadItem<'_>, includes: impl Fn(&[String]) -> bool) {
+        let query = self.query;
+        if self.messages <= SAMPLED_MESSAGES_MAX {
+            collect_numbers("body", item.body(), &mut self.suggestions);
+        }
+        let time = self.time_of(row, item);
+        let paths = query.values.iter().map(|name| &name.steps[1..]);
+        for (value, path) in self.values.iter_mut().zip(paths).filter(|(_, path)| includes(path)) {
+            if let (PayloadItem::Reading(reading, _), [name]) = (item, path) {
+                let unit = reading.units.get(reading.field_name(name));
+                value.has_mixed_units |= unit.zip(value.unit.as_ref()).is_some_and(|(new, old)| new != old);
+                value.unit = unit.cloned().or(value.unit.take());
+            }
+            let number = match lookup_in_component(component_of(&row.telemetry), path, |path| item.get(path)) {
+                None | Some(Value::Null) => continue,
+                Some(Value::Number(number)) => number.as_f64(),
+                // Booleans are plotted as 0 and 1.
+                Some(Value::Bool(is)) => Some(f64::from(u8::from(*is))),
+                Some(_) => None,
+            };
+            value.present += 1;
+            match (time, number) {
+                (Err(error), _) => {
+                    value.unreadable_times += 1;
+                    self.time_error = Some(error);
+                }
+                (Ok(at), Some(number)) => value.series.add(at, number),
+                (Ok(at), None) => value.not_numbers += u64::from((query.plan.from..query.plan.to).contains(&at)),
+            }
+        }
+    }
+
+    fn time_of(&self, row: &TelemetryRow, item: PayloadItem<'_>) -> Result<Timestamp, TimeError> {
+        let event_time = match &self.query.time {
+            Some(source) => MessageFields::new(self.device, &row.telemetry, Some(item)).time_from(source)?,
+            None => item.time().filter(|_| self.query.is_time_implicit),
         };
-        let event_time = source.read(&row.telemetry, |name| {
-            expr::ExprValue::of_json(lookup(body, &name.steps[1..]))
-        })?;
         Ok(event_time.unwrap_or(row.enqueued_at))
     }
 
-    pub fn finish(mut self, device: &str) -> Vec<SeriesView> {
+    pub fn finish(mut self, model: Option<&dtdl::DeviceModel>) -> Vec<SeriesView> {
+        let field = |steps: &[String]| telemetry_field(model?, &steps[1..]);
         let query = self.query;
         let values = std::mem::take(&mut self.values).into_iter().zip(&query.values);
         let views = values.map(|(value, name)| SeriesView {
-            device: device.to_owned(),
+            device: self.device.to_owned(),
+            unit: value.unit.clone().or_else(|| field(&name.steps)?.unit_symbol.clone()),
+            display_name: field(&name.steps).and_then(|field| field.display_name.clone()),
             value: name.to_string(),
             hint: self.hint(&name.to_string(), &value),
             not_numbers: value.not_numbers,
@@ -120,6 +155,12 @@ impl<'a> SeriesBuilder<'a> {
                 ""
             };
             return Some(format!("no messages{of_stream} were stored in this period"));
+        }
+        if let Some(error) = &self.decode_error {
+            return Some(format!("{} messages could not be decoded: {error}", self.undecodable));
+        }
+        if value.has_mixed_units {
+            return Some(format!("{name} has values in different units, which are not converted"));
         }
         if value.present == 0 {
             let known: Vec<&str> = self.suggestions.iter().map(String::as_str).collect();

@@ -405,12 +405,9 @@ async fn bulk_permissions_are_checked_up_front() {
 async fn unsupported_operations_use_azure_error_format() {
     let hub = owner().await;
     for (method, path) in [
-        ("PUT", "/devices/pump/modules/m"),
-        ("GET", "/twins/pump/modules/m"),
         ("POST", "/jobs/create"),
         ("POST", "/devices/pump/applyConfigurationContent"),
         ("GET", "/digitaltwins/pump"),
-        ("POST", "/devices/pump/files"),
     ] {
         hub.call(method, path, &json!({}))
             .await
@@ -480,13 +477,17 @@ async fn module_operations_do_not_affect_device() {
     let hub = owner().await;
     hub.call("PUT", "/devices/edge", &json!({})).await.expect(200);
     let before = hub.call("GET", "/twins/edge", &Value::Null).await.text;
-    for mode in ["create", "update", "delete", "updateTwin", "deleteIfMatchETag"] {
+    for mode in [
+        "create",
+        "update",
+        "updateTwin",
+        "delete",
+        "create",
+        "deleteIfMatchETag",
+    ] {
         let one = json!([{"id": "edge", "moduleId": "camera", "importMode": mode, "eTag": "*", "twinETag": "*",
             "status": "disabled", "tags": {"t": 1}}]);
-        let answer = hub.call("POST", "/devices", &one).await.expect(400);
-        assert_eq!(answer.header("iothub-errorcode"), Some("BulkRegistryOperationFailure"));
-        let response = answer.json();
-        assert_eq!(response["errors"][0]["deviceId"], "edge", "{mode}");
+        hub.call("POST", "/devices", &one).await.expect(200);
         assert_eq!(
             hub.call("GET", "/twins/edge", &Value::Null).await.text,
             before,

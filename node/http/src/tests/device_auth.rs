@@ -189,7 +189,12 @@ async fn device_token_only_authorizes_own_telemetry() {
         }
     }
     for (method, path, _) in API.iter().chain(AZURE) {
-        let path = path.replace("{id}", "lamp").replace("{section}", "reported");
+        let path = path
+            .replace("{id}", "lamp")
+            .replace("{section}", "reported")
+            .replace("{id:[^/]+/modules/[^/]+}", "lamp/modules/m");
+        // A device uploads only its own files.
+        let path = path.replace("/lamp/files", "/desk/files");
         if method.as_str() == "POST" && [TELEMETRY, BATCH].contains(&path.as_str()) {
             continue;
         }

@@ -91,14 +91,18 @@ async fn metrics_and_description_need_a_token_from_other_machines() {
         connections: crate::connection_share::ConnectionShares::new(16, tenants),
         events: crate::events::LiveEdge::start(std::sync::Arc::new(super::fake::FakeBackend::default()), 1),
         links: SignInLinks::default(),
+        rate_limiter: Default::default(),
+        enrollment_counts: Default::default(),
         import_near_quota: tokio::sync::Mutex::default(),
         since: HealthIssueTracker::default(),
         stopping: false.into(),
         shard_count: tokio::sync::OnceCell::new(),
     };
     let service = init_service(WebApp::new().app_data(web::Data::new(app)).configure(router::register)).await;
-    // Download links carry their own signature.
-    let routes = OPEN.iter().filter(|(_, path, _)| !path.starts_with("/artifacts/"));
+    // Download links carry their own signature, and sign-ins need a provider.
+    let routes = OPEN
+        .iter()
+        .filter(|(_, path, _)| !path.starts_with("/artifacts/") && !path.contains("/oidc/"));
     for (method, path, needs) in routes {
         let anonymous_status = if *needs == AuthRequirement::Nothing { 200 } else { 401 };
         for (peer, token, status) in [

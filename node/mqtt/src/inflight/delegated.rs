@@ -12,6 +12,7 @@ impl InFlightQueue {
     pub fn push_delegated(&mut self, after: CompletionAction, digest: u64, bytes: usize, now: Instant) -> u64 {
         let number = self.next_number();
         self.append(InFlightEntry {
+            held_ms: 0,
             command: None,
             ordinal: 0,
             state: InFlightState::Waiting,

@@ -52,7 +52,7 @@ impl SubscriptionFilter {
         filter_matches(&self.text, topic)
     }
 
-    /// Returns the partitions that can hold matching records. Only topics of the form `devices/ID/FEED/…` have any.
+    /// Returns the partitions that can hold matching records. Only topics of the form `devices/ID[/modules/ID]/FEED/…` have any.
     pub fn partitions(&self, shards: u16, shard_of: impl Fn(DeviceId) -> ShardId) -> BTreeSet<FeedPartition> {
         let mut levels = self.text.split('/');
         let is_root = match levels.next() {
@@ -63,7 +63,7 @@ impl SubscriptionFilter {
         let device = if is_root { levels.next() } else { None };
         let topics: Vec<FeedTopic> = match (device, levels.next()) {
             (None, _) | (Some(_), None) if device != Some("#") => Vec::new(),
-            (Some("#"), _) | (_, Some("+" | "#")) => FeedTopic::ALL.into(),
+            (Some("#"), _) | (_, Some("+" | "#" | "modules")) => FeedTopic::ALL.into(),
             (_, name) => name.and_then(FeedTopic::from_name).into_iter().collect(),
         };
         match device {

@@ -20,7 +20,7 @@ pub fn record_to_message(shard: ShardId, tenant: TenantId, record: &DecodedFeedR
             record::headers(sent),
         ),
         DecodedFeedRecord::Change(changed) => {
-            let (kind, text) = record::to_json(shard, tenant, record);
+            let (kind, text) = record::change_to_json(shard, tenant, record);
             let topic = format!("devices/{}/{}/{kind}", changed.device, FeedTopic::Changes.name());
             (topic, text.as_bytes().to_vec(), record::json_headers(kind))
         }

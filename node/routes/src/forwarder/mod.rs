@@ -137,6 +137,7 @@ impl ShardForwarder {
                 shard: self.shard,
             },
             condition: self.route.condition.as_ref(),
+            decoders: self.route.backend.rules().schemas(self.route.tenant).decoders.clone(),
             as_json: self.route.sink_factory.wants_json(),
         }
     }

@@ -35,7 +35,10 @@ impl RuleHistory {
         }
         let previous = std::mem::replace(&mut self.current, rule_set);
         for (tenant, rules) in previous.tenants() {
-            for rule in rules.all.iter().filter(|rule| rule.notifications().next().is_some()) {
+            for rule in rules
+                .alarm_sources()
+                .filter(|rule| rule.notifications().next().is_some())
+            {
                 if self.rule(tenant, &rule.name).map(|known| known.revision) != Some(rule.revision) {
                     self.former.push_front((tenant, rule.clone()));
                 }

@@ -8,6 +8,7 @@ mod alertmanager;
 mod delivery;
 mod history;
 mod jobs;
+mod labels;
 mod mail;
 mod mail_retries;
 mod methods;

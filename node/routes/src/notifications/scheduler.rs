@@ -96,7 +96,7 @@ impl NotificationScheduler {
     /// Whether any rule has a notification action.
     fn has_notification_rules(&self) -> bool {
         let rules = self.backend.rules();
-        let mut all = rules.tenants().flat_map(|(_, rules)| &rules.all);
+        let mut all = rules.tenants().flat_map(|(_, rules)| rules.alarm_sources());
         all.any(|rule| rule.notifications().next().is_some())
     }
 
@@ -179,7 +179,7 @@ impl NotificationScheduler {
             }
             let way = NotificationTarget::Webhook(name.clone());
             for (tenant, rules) in rule_set.enabled_tenants() {
-                for rule in &rules.all {
+                for rule in rules.alarm_sources() {
                     let mut then = rule.notifications().filter(|(index, _)| *index < rule.then.len());
                     if then.any(|(_, notice)| notice.target == way && notice.body.is_none()) {
                         found.entry((tenant, way.address())).or_default().push(rule.clone());

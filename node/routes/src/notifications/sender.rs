@@ -16,10 +16,11 @@ use node_base::rfc3339;
 use node_config::destinations::{Destination, DestinationTarget, WebhookFormat};
 use node_kafka::records::RecordOrigin;
 use node_live::alarm::AlarmNotification;
-use node_live::record::to_json;
+use node_live::record::change_to_json;
 use serde_json::{json, Value};
 
 use super::delivery::{tenant_name, DueNotification, NotificationBatch, CONCURRENCY_MAX, DEADLINE};
+use super::labels::value_labels;
 use super::mail::{Mailer, PartialDelivery};
 use super::presets;
 use crate::batch::{RouteBatch, RouteRecord};
@@ -108,7 +109,7 @@ async fn webhook_body(
     }
     let tenant = &tenant_name(backend, dues[0].device.tenant);
     let body = match format {
-        None => standard_body(notifications),
+        None => standard_body(backend, notifications).await,
         Some(WebhookFormat::Slack) => presets::slack(&render_text(backend, notifications, dues).await),
         Some(WebhookFormat::Teams) => presets::teams(&render_text(backend, notifications, dues).await),
         // The scheduler puts one alarm into each batch.
@@ -158,13 +159,22 @@ fn record(due: &DueNotification) -> DecodedFeedRecord {
 }
 
 /// The body with `type`, `timestamp` and `data`, as in the Standard Webhooks specification.
-fn standard_body(notifications: &NotificationBatch) -> Value {
+async fn standard_body(backend: &dyn Backend, notifications: &NotificationBatch) -> Value {
     let first = &notifications.notifications[0].notification;
-    let notice = |due: &DueNotification| json!(AlarmNotification::new(&due.device, &due.notification));
+    let notice = async |due: &DueNotification| {
+        let labels = value_labels(backend, due).await;
+        let notification = AlarmNotification::new(&due.device, &due.notification);
+        json!(AlarmNotification { labels, ..notification })
+    };
     let data = match notifications.notifications.as_slice() {
-        [one] => notice(one),
+        [one] => notice(one).await,
         many => {
-            let alarms: Vec<Value> = many.iter().take(ALARMS_MAX).map(notice).collect();
+            let alarms: Vec<Value> = stream::iter(many)
+                .take(ALARMS_MAX)
+                .map(&notice)
+                .buffered(CONCURRENCY_MAX)
+                .collect()
+                .await;
             json!({ "rule": first.rule, "count": many.len(), "alarms": alarms })
         }
     };
@@ -186,7 +196,7 @@ async fn send_as_records(
         let tenant = dues[0].device.tenant;
         let items = (0..).zip(dues).map(|(number, due)| {
             let record = record(due);
-            let (kind, text) = to_json(shard, tenant, &record);
+            let (kind, text) = change_to_json(shard, tenant, &record);
             RouteRecord {
                 number,
                 record,
@@ -238,6 +248,7 @@ async fn template_context(
     let needs_twins = templates.any(|text| text.contains("tags") || text.contains("reported"));
     let alarms = stream::iter(dues.iter().take(LISTED_ALARMS_MAX)).map(|due| async move {
         let mut about = AlarmTemplateData::new(&due.device.device, &due.notification);
+        about.labels = value_labels(backend, due).await.unwrap_or_default();
         if !needs_twins {
             return about;
         }

@@ -239,7 +239,8 @@ fn packet(batch: &RouteBatch, item: &RouteRecord, topic: &TopicTemplate, packet_
         ),
         DecodedFeedRecord::Change(_) => {
             let text = item.text.clone();
-            let text = text.unwrap_or_else(|| record::to_json(batch.source.shard, batch.source.tenant, record).1);
+            let text =
+                text.unwrap_or_else(|| record::change_to_json(batch.source.shard, batch.source.tenant, record).1);
             let payload = Bytes::copy_from_slice(text.as_bytes());
             (payload, "", record::json_headers(item.kind))
         }

@@ -31,6 +31,8 @@ pub(crate) struct MessageView<'a> {
     pub message_id: Option<&'a str>,
     pub properties: &'a [u8],
     pub payload: &'a [u8],
+    pub item: i32,
+    pub decoded: Option<&'a str>,
 }
 
 /// Messages whose JSON fields have been extracted.
@@ -45,6 +47,7 @@ pub struct RowBuffer {
 struct BufferedRow {
     partition: u32,
     seq: i64,
+    item: i32,
     time: i64,
     enqueued_at: i64,
     device_time: Option<i64>,
@@ -69,6 +72,7 @@ enum RecordPart {
     MessageId,
     Properties,
     Payload,
+    Decoded,
     UnescapedText,
 }
 
@@ -143,12 +147,14 @@ impl RowBuffer {
             message_id: row.message_id,
             properties: if json.is_empty() { b"{}" } else { &json },
             payload: row.payload,
+            item: row.item.cast_signed(),
+            decoded: row.decoded,
         };
         self.push_view(partition, &view);
     }
 
     pub(crate) fn push_view(&mut self, partition: u32, row: &MessageView<'_>) {
-        self.extractor.extract(row.payload);
+        self.extractor.extract_row(row.payload, row.decoded);
         let parts = [
             Some(row.device.as_bytes()),
             Some(row.stream.as_bytes()),
@@ -156,6 +162,7 @@ impl RowBuffer {
             row.message_id.map(str::as_bytes),
             Some(row.properties),
             Some(row.payload),
+            row.decoded.map(str::as_bytes),
             Some(self.extractor.unescaped.as_bytes()),
         ];
         let (start, record) = (self.records.len(), &mut self.records);
@@ -169,7 +176,8 @@ impl RowBuffer {
             record.extend_from_slice(part.unwrap_or_default());
             (record.len() - start) as u32
         });
-        let payload_start = ends[RecordPart::Payload as usize - 1];
+        let source = row.decoded.map_or(RecordPart::Payload, |_| RecordPart::Decoded);
+        let payload_start = ends[source as usize - 1];
         for (slot, value) in &self.extractor.values {
             record.extend_from_slice(&slot.to_le_bytes());
             match value {
@@ -184,6 +192,7 @@ impl RowBuffer {
         self.rows.push(BufferedRow {
             partition,
             seq: row.seq,
+            item: row.item,
             time: row.time,
             enqueued_at: row.enqueued_at,
             device_time: row.device_time,
@@ -340,7 +349,7 @@ fn fixed_array(name: &str, rows: &[RowView<'_>]) -> Result<ArrayRef, ArrowError>
     Ok(match name {
         "device" => text_array(parts(RecordPart::Device))?,
         "seq" => Arc::new(Int64Array::from_iter_values(rows.iter().map(|view| view.row.seq))),
-        "item" => Arc::new(Int32Array::from_value(0, rows.len())),
+        "item" => Arc::new(Int32Array::from_iter_values(rows.iter().map(|view| view.row.item))),
         "time" => timestamps(rows.iter().map(|view| Some(view.row.time))),
         "enqueued_at" => timestamps(rows.iter().map(|view| Some(view.row.enqueued_at))),
         "device_time" => timestamps(rows.iter().map(|view| view.row.device_time)),

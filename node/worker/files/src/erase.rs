@@ -80,6 +80,8 @@ fn to_row(message: &MessageView<'_>) -> TaskResult<MessageRow> {
         message_id: message.message_id.map(str::to_owned),
         properties: serde_json::Deserializer::from_slice(message.properties).deserialize_map(PropertiesVisitor)?,
         payload: message.payload.to_vec(),
+        item: message.item.cast_unsigned(),
+        decoded: message.decoded.map(str::to_owned),
     })
 }
 

@@ -18,6 +18,9 @@ const PATHS_MAX: usize = 16_384;
 const TYPES: [FieldType; 3] = [FieldType::Number, FieldType::Boolean, FieldType::Text];
 const _: () = assert!(PATHS_MAX * TYPES.len() <= FieldSlot::MAX as usize);
 
+/// The path of [`FieldKey::decoded`] in [`FieldExtractor::paths`].
+const DECODED_PATH: usize = 1;
+
 /// Returns a payload as text without a byte order mark. As in the node's expressions, JSON must be UTF-8.
 pub fn parse_payload(payload: &[u8]) -> Option<&str> {
     str::from_utf8(payload.strip_prefix(b"\xef\xbb\xbf").unwrap_or(payload)).ok()
@@ -92,12 +95,23 @@ impl FieldExtractor {
             unescaped: String::new(),
             payload: 0..0,
         };
+        extractor.child(0, &FieldKey::decoded().path[0]);
         for FieldKey { path, kind } in schema.columns.iter().map(|column| &column.field) {
             if let Some(node) = path.iter().try_fold(0, |node, key| extractor.child(node, key)) {
                 extractor.usage[slot_index(node, *kind)].has_column = true;
             }
         }
         extractor
+    }
+
+    /// Like [`Self::extract`], but prefers the decoded payload, and adds it as a field.
+    pub fn extract_row(&mut self, payload: &[u8], decoded: Option<&str>) {
+        self.extract(decoded.map_or(payload, str::as_bytes));
+        if let Some(json) = decoded {
+            let slot = slot_index(DECODED_PATH, FieldType::Text);
+            self.usage[slot].payloads += 1;
+            self.values.push((slot as FieldSlot, FieldValue::Text(0..json.len())));
+        }
     }
 
     /// Replaces `values` with the fields of a payload.
@@ -130,7 +144,7 @@ impl FieldExtractor {
         let mut slots: Vec<_> = slots
             .filter(|(_, usage)| !usage.has_column && usage.payloads > 0)
             .collect();
-        slots.sort_by_key(|(_, usage)| Reverse(usage.payloads));
+        slots.sort_by_key(|(slot, usage)| (slot / TYPES.len() != DECODED_PATH, Reverse(usage.payloads)));
         slots
             .iter()
             .take(COLUMNS_MAX + 1)
@@ -307,7 +321,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
         } = self;
         while let Some(ObjectKey(key)) = entries.next_key()? {
             let (paths, values) = (extractor.paths.len(), extractor.values.len());
-            match extractor.child(parent, &key) {
+            match extractor.child(parent, &key).filter(|node| *node != DECODED_PATH) {
                 Some(node) => entries.next_value_seed(ValueVisitor {
                     extractor,
                     node,

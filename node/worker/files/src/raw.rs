@@ -1,8 +1,10 @@
 //! Encodes and merges files of raw telemetry.
 
-use arrow::array::{Array as _, BinaryArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::array::{
+    Array as _, BinaryArray, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
 use worker_protocol::file::DataFile;
-use worker_protocol::schema::TableSchema;
+use worker_protocol::schema::{FieldKey, TableSchema, DECODED_COLUMN};
 use worker_protocol::task::TaskRequest;
 
 use crate::buffer::{MessageView, RowBuffer};
@@ -24,7 +26,7 @@ pub fn encode(node: NodeConnection<'_>, mut schema: TableSchema) -> TaskResult<(
         rows.iter().for_each(|(partition, row)| buffer.push_to(*partition, row));
     }
     let fields = buffer.new_fields();
-    if !fields.is_empty() && !schema.has_overflowed {
+    if !fields.is_empty() && !schema.has_overflowed || fields.contains(&FieldKey::decoded()) {
         schema = node.call(&TaskRequest::AddFields(fields))?;
     }
     for (partition, rows) in buffer.partitions() {
@@ -79,6 +81,8 @@ pub struct RawColumns {
     message_id: StringArray,
     properties: StringArray,
     payload: BinaryArray,
+    item: Int32Array,
+    decoded: Option<StringArray>,
 }
 
 impl RawColumns {
@@ -97,6 +101,12 @@ impl RawColumns {
             message_id: self.message_id.is_valid(row).then(|| self.message_id.value(row)),
             properties: self.properties.value(row).as_bytes(),
             payload: self.payload.value(row),
+            item: self.item.value(row),
+            decoded: self
+                .decoded
+                .as_ref()
+                .filter(|all| all.is_valid(row))
+                .map(|all| all.value(row)),
         }
     }
 
@@ -118,6 +128,8 @@ impl SortedColumns for RawColumns {
             message_id: column(batch, "message_id")?,
             properties: column(batch, "properties")?,
             payload: column(batch, "payload")?,
+            item: column(batch, "item")?,
+            decoded: column(batch, DECODED_COLUMN).ok(),
         })
     }
 

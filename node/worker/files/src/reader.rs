@@ -13,7 +13,7 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaDataReader;
 use parquet::file::reader::{ChunkReader, Length};
 use worker_protocol::file::DataFile;
-use worker_protocol::schema::FIXED_COLUMNS;
+use worker_protocol::schema::{DECODED_COLUMN, FIXED_COLUMNS};
 
 use crate::node::NodeConnection;
 use crate::writer::{BATCH_BYTES, BATCH_ROWS, ROW_BYTES_KEY};
@@ -105,10 +105,19 @@ impl<'a> FileReader<'a> {
         })
     }
 
-    /// Reads the leading columns, which are adjacent in the file.
+    /// Reads the leading columns, which are adjacent in the file, and the decoded payloads.
     fn read_group(&self, group: usize, columns: usize) -> TaskResult<ParquetRecordBatchReader> {
         let chunks = self.metadata.metadata().row_group(group).columns();
-        let (last_start, last_bytes) = chunks.get(columns - 1).ok_or("a column is missing")?.byte_range();
+        let decoded = self
+            .metadata
+            .schema()
+            .index_of(DECODED_COLUMN)
+            .ok()
+            .filter(|index| *index >= columns);
+        let (last_start, last_bytes) = chunks
+            .get(decoded.unwrap_or(columns - 1))
+            .ok_or("a column is missing")?
+            .byte_range();
         let (start, _) = chunks[0].byte_range();
         let chunk = match group == 0 && start >= self.tail.start {
             true => self.tail.clone(),
@@ -123,7 +132,10 @@ impl<'a> FileReader<'a> {
             .and_then(|bytes| BATCH_BYTES.checked_div(*bytes));
         let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(chunk, self.metadata.clone())
             .with_row_groups(vec![group])
-            .with_projection(ProjectionMask::leaves(self.metadata.parquet_schema(), 0..columns))
+            .with_projection(ProjectionMask::leaves(
+                self.metadata.parquet_schema(),
+                (0..columns).chain(decoded),
+            ))
             .with_batch_size(rows.unwrap_or(1).clamp(1, BATCH_ROWS));
         Ok(builder.build()?)
     }

@@ -92,7 +92,7 @@ impl<'a> DeviceAggregator<'a> {
     }
 
     fn add(&mut self, message: &MessageView<'_>) -> TaskResult<()> {
-        self.extractor.extract(message.payload);
+        self.extractor.extract_row(message.payload, message.decoded);
         for (slot, value) in &self.extractor.values {
             let field = self.slot_fields[usize::from(*slot)].filter(|field| self.active.contains(field));
             let (Some(field), FieldValue::Number(value)) = (field, value) else {

@@ -10,7 +10,7 @@ use parquet::file::metadata::KeyValue;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::schema::types::ColumnPath;
 use worker_protocol::file::FileStats;
-use worker_protocol::schema::FIXED_COLUMNS;
+use worker_protocol::schema::{DECODED_COLUMN, FIXED_COLUMNS};
 use worker_protocol::task::TaskRequest;
 
 use crate::columns::time_column;
@@ -86,6 +86,12 @@ impl<'a> FileWriter<'a> {
         self.row_bytes_max.resize(group + 1, 0);
         self.row_bytes_max[group] = self.row_bytes_max[group].max(row_bytes_max(batch));
         parquet.write(batch)?;
+        if let Some(decoded) = batch
+            .column_by_name(DECODED_COLUMN)
+            .and_then(|column| column.as_string_opt::<i32>())
+        {
+            self.group_payload_bytes += decoded.value_data().len();
+        }
         if let Some(payloads) = batch.column_by_name("payload") {
             self.group_payload_bytes += payloads.as_binary::<i32>().value_data().len();
         }
@@ -136,7 +142,11 @@ fn numeric_values(batch: &RecordBatch) -> u64 {
 
 /// An upper bound. The JSON columns are not counted: together they are about as large as the payload.
 fn row_bytes_max(batch: &RecordBatch) -> usize {
-    let columns = batch.columns().iter().take(FIXED_COLUMNS.len());
+    let columns = batch
+        .columns()
+        .iter()
+        .take(FIXED_COLUMNS.len())
+        .chain(batch.column_by_name(DECODED_COLUMN));
     let sizes = columns.filter_map(|column| match column.data_type() {
         DataType::Utf8 => column.as_string::<i32>().offsets().lengths().max(),
         DataType::Binary => column.as_binary::<i32>().offsets().lengths().max(),

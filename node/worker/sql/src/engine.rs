@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use datafusion::catalog::MemoryCatalogProviderList;
 use datafusion::common::Result;
+use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
@@ -30,10 +31,13 @@ pub struct QueryEngine {
 
 impl QueryEngine {
     pub fn new(settings: SqlWorkerSettings, memory_bytes: usize, threads: usize) -> Result<Self> {
+        let mode = settings
+            .spill_dir
+            .map_or(DiskManagerMode::Disabled, |dir| DiskManagerMode::Directories(vec![dir]));
         // The pool counts only the state of sorts, joins and aggregations. The process limit bounds the rest.
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes / 5 * 2)))
-            .with_temp_file_path(settings.spill_dir)
+            .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(mode))
             .with_max_temp_directory_size(SPILL_BYTES_MAX)
             .with_max_spill_merge_fan_in((memory_bytes / threads / MEMORY_BYTES_PER_MERGED_FILE).max(2))
             .build_arc()?;

@@ -67,19 +67,21 @@ async fn plan(
     parameters::bind(&mut ast, &query.parameters, untyped, &mut state)?;
     replace_synonyms(&mut ast)?;
     while statement.needs_all_columns && tables.discover_columns().await? {}
-    let plan = loop {
+    let (plan, comments) = loop {
+        let comments = tables.comments(statement).await?;
         catalog::register(
-            &state,
+            &mut state,
             &engine.database,
             tables.providers(statement)?,
             statement.reads_catalog.then_some(&query.settings[..]),
+            &comments,
         )
         .await?;
         match state
             .statement_to_plan(EngineStatement::Statement(Box::new(ast.clone())))
             .await
         {
-            Ok(plan) => break plan,
+            Ok(plan) => break (plan, comments),
             Err(error) if !tables.discover_columns().await? => return Err(error),
             Err(_) => {}
         }
@@ -90,7 +92,7 @@ async fn plan(
         .with_allow_statements(false);
     options.verify_plan(&plan).map_err(|_| read_only_error())?;
     let plan = match statement.is_describe {
-        true => catalog::describe(plan.schema().as_arrow())?,
+        true => catalog::describe(plan.schema().as_arrow(), &comments)?,
         false => gapfill::fill_gaps(plan)?,
     };
     Ok((state, plan))

@@ -10,6 +10,9 @@ use crate::scenario::limits::{CHILDREN_MAX, OFFLINE_QUEUE_MAX, PAYLOAD_BYTES_MAX
 /// Returns a profile's validation errors, with keys relative to the profile.
 pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
     let mut validator = ScenarioValidator::default();
+    if profile.model.as_deref().is_some_and(|id| !dtdl::is_model_id(id)) {
+        validator.reject("model", "is not a valid model ID: use the form dtmi:acme:Pump;1");
+    }
     if profile.qos > 1 {
         validator.reject("qos", "must be 0 or 1");
     }

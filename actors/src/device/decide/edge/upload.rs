@@ -4,7 +4,7 @@ use crate::device::decide::working_state::WorkingState;
 use crate::device::decide::DecisionContext;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{leaves, value_at};
-use crate::device::twin::{apply_write, split_model, with_model};
+use crate::device::twin::{apply_write, with_model_of};
 use crate::device::{
     check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, RegistrationStatus,
     SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
@@ -173,8 +173,7 @@ impl DecisionContext<'_> {
                 let stored = self.state.twin.section(write.section).json.as_deref();
                 let json = apply_write(stored, write, self.policy)?;
                 // A replacement keeps the model id, which only a new connection reports.
-                let model = stored.and_then(|stored| split_model(stored).1);
-                let json = model.and_then(|model| with_model(Some(&json), &model)).unwrap_or(json);
+                let json = stored.and_then(|stored| with_model_of(stored, &json)).unwrap_or(json);
                 command = Command::UpdateTwin {
                     origin: WriteOrigin::Operator,
                     writes: vec![write.clone()],

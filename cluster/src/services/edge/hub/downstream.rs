@@ -155,6 +155,7 @@ impl EdgeHub {
             .collect();
         let tables: Vec<u64> = definitions
             .for_tenant(tenant, DefinitionKind::Table)
+            .chain(definitions.for_tenant(tenant, DefinitionKind::Decoder))
             .map(|(_, table)| table.revision)
             .collect();
         if rules.is_empty() {
@@ -206,6 +207,15 @@ impl EdgeHub {
                 name,
             })
         });
+        let has_rules = !scope.rules.is_empty();
+        let decoders = stored
+            .for_tenant(edge.tenant, DefinitionKind::Decoder)
+            .filter(|_| has_rules);
+        let decoders = decoders.map(|(name, decoder)| EdgeDefinition {
+            kind: DefinitionKind::Decoder,
+            text: decoder.text.clone(),
+            name: name.to_owned(),
+        });
         let kind = DefinitionKind::Rule;
         let rules = scope.rules.into_iter().filter_map(|name| {
             Some(EdgeDefinition {
@@ -214,7 +224,7 @@ impl EdgeHub {
                 name,
             })
         });
-        let all: Vec<_> = tables.chain(rules).collect();
+        let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
         Ok((digest_of(&all) != known).then_some(all))
     }
 

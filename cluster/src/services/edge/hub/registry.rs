@@ -4,9 +4,7 @@
 use std::collections::BTreeSet;
 
 use actors::audit::AuditOrigin;
-use actors::device::{
-    Command, CredentialsKind, DeviceCredentials, DeviceState, KeyOwner, Precondition, Refusal, SecretKey,
-};
+use actors::device::{Command, DeviceCredentials, DeviceState, KeyOwner, Precondition, Refusal, SecretKey};
 use actors::edge::{EdgeCommand, EdgeOptions, EDGE_OFFLINE};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
@@ -160,7 +158,7 @@ impl EdgeHub {
             .devices(edge)
             .await?
             .into_iter()
-            .filter(|it| it.credentials == CredentialsKind::Keys && it.entry.device != edge.device);
+            .filter(|it| it.has_keys && it.entry.device != edge.device);
         let requests: Vec<_> = self
             .cluster
             .shard_map()

@@ -1,4 +1,4 @@
-//! Installs the rules and tables from upstream in the edge's catalog.
+//! Installs the rules, tables and decoders from upstream in the edge's catalog.
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
@@ -28,7 +28,8 @@ impl EdgeUplink {
         let (installed, mut failure) = (self.cluster.definitions().borrow().clone(), Ok(()));
         let obsolete = installed
             .all(DefinitionKind::Rule)
-            .chain(installed.all(DefinitionKind::Table));
+            .chain(installed.all(DefinitionKind::Table))
+            .chain(installed.all(DefinitionKind::Decoder));
         for (at, _) in
             obsolete.filter(|((_, kind, name), _)| !known.iter().any(|it| (it.kind, &it.name) == (*kind, name)))
         {

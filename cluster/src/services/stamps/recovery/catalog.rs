@@ -34,8 +34,7 @@ fn resolve(
         _ if own_hash == their_hash => Resolution::Skip,
         (DocumentKey::Definition(DefinitionKind::Conflict, _), ..) => Resolution::Skip,
         (_, Some(TenantDocument::Job(own, _)), Some(TenantDocument::Job(theirs, _)))
-            if matches!(theirs.stage, JobStage::Stopping(_) | JobStage::Stopped(_))
-                && matches!(own.stage, JobStage::Paused | JobStage::Running | JobStage::Addressing) =>
+            if matches!(theirs.stage, JobStage::Stopping(_) | JobStage::Stopped(_)) && own.stage.is_active() =>
         {
             Resolution::Conflict("the job was stopped on the other stamp, but not on this one")
         }

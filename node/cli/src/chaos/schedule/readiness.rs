@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use actors::level::Level;
 use chaos::agent::{cluster_conflict, remote, state_dir, FaultOwner};
 use chaos::run::observe_each;
 use node_api::cluster::{ClusterView, FeatureLevelView};
 use node_api::health::NodeRow;
+use node_api::slos::SloList;
 
 use super::super::{agents, environment, kubernetes, DrillTargetArgs};
 use crate::agent::status::AgentStatusReport;
@@ -51,12 +53,39 @@ pub fn skip_reason(target: &DrillTargetArgs) -> Result<Option<String>, CliError>
     if !issues.is_empty() || view.healthy == Some(false) {
         return Ok(Some(format!("the cluster is unhealthy: {}", issues.join("; "))));
     }
+    if view.feature_level.is_some_and(|level| level.used >= Level::METERING.0) {
+        let slos = site
+            .nodes
+            .iter()
+            .find_map(|node| http.get::<SloList>(&node.http, "/api/v1/slos?all_tenants=true").ok());
+        let unreadable = || {
+            CliError::new(Exit::Unavailable, "failed to read the error budgets")
+                .advise("check that the token has devices:read")
+        };
+        if let Some(reason) = budget_reason(&slos.ok_or_else(unreadable)?) {
+            return Ok(Some(reason));
+        }
+    }
     kubernetes::attach(target, Some(&mut site), &[])?;
     agents::check(&target.agents, Some(&site), &[])?;
     if !AgentStatusReport::query(&target.agents)?.is_free_of_faults() {
         return Ok(Some("an agent has an active drill or fault".into()));
     }
     Ok((!view.moves.is_empty()).then(|| "the cluster is moving replicas".into()))
+}
+
+fn budget_reason(slos: &SloList) -> Option<String> {
+    slos.items.iter().find_map(|slo| {
+        let problem = match slo.budget_remaining {
+            Some(..=0.0) => "is spent",
+            _ if slo.state == "fast_burn" => "burns fast",
+            _ => return None,
+        };
+        Some(format!(
+            "the error budget of the SLO {} of tenant {} {problem}",
+            slo.name, slo.tenant
+        ))
+    })
 }
 
 fn upgrade_reason(mut versions: BTreeSet<String>, level: Option<&FeatureLevelView>) -> Option<String> {

@@ -131,6 +131,14 @@ impl DeviceApi for FakeBackend {
         let answer = calls.results.pop_front().unwrap_or(Err(MethodError::NotConnected));
         async move { answer }.boxed_local()
     }
+
+    fn modules<'a>(
+        &'a self,
+        _: &'a DeviceKey,
+        _: Duration,
+    ) -> LocalBoxFuture<'a, Result<cluster::requests::devices::ModuleList, CallError>> {
+        Box::pin(async { Ok(Default::default()) })
+    }
 }
 
 /// Feeds are disabled, so no consumer group exists and none can be created.

@@ -7,9 +7,10 @@ use datafusion::common::{Result, ScalarValue};
 use datafusion::datasource::ViewTable;
 use datafusion::logical_expr::{col, lit, Expr, LogicalPlan, LogicalPlanBuilder};
 
+use super::comments::{ColumnComment, TABLE};
 use super::TableMap;
 
-pub fn tables(database: &str, public: &TableMap) -> Result<TableMap> {
+pub fn tables(database: &str, public: &TableMap, comments: &[ColumnComment]) -> Result<TableMap> {
     let (mut tables, mut columns) = (Vec::new(), Vec::new());
     for (name, table) in public {
         let prefix = [
@@ -23,6 +24,10 @@ pub fn tables(database: &str, public: &TableMap) -> Result<TableMap> {
                 ("ordinal_position", lit(position)),
                 ("udt_name", lit(type_names(field).1)),
                 ("column_default", lit(ScalarValue::Utf8(None))),
+                (
+                    "column_comment",
+                    comment(field, if name == TABLE { comments } else { &[] }),
+                ),
             ];
             columns.push([&prefix[..], &column_row(field), &details].concat());
         }
@@ -46,8 +51,17 @@ pub fn pg_settings(settings: &[(String, String)]) -> Result<ViewTable> {
     Ok(ViewTable::new(values(rows.collect())?, None))
 }
 
-pub fn describe(schema: &Schema) -> Result<LogicalPlan> {
-    values(schema.fields().iter().map(|field| column_row(field)).collect())
+pub fn describe(schema: &Schema, comments: &[ColumnComment]) -> Result<LogicalPlan> {
+    let rows = schema.fields().iter().map(|field| {
+        let comment = (!comments.is_empty()).then(|| ("comment", comment(field, comments)));
+        column_row(field).into_iter().chain(comment).collect()
+    });
+    values(rows.collect())
+}
+
+fn comment(field: &Field, comments: &[ColumnComment]) -> Expr {
+    let found = comments.iter().find(|comment| comment.column == *field.name());
+    lit(ScalarValue::Utf8(found.map(|comment| comment.text.clone())))
 }
 
 fn column_row(field: &Field) -> Vec<(&'static str, Expr)> {

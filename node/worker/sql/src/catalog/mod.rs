@@ -1,5 +1,6 @@
 //! The tables that a statement can see: the tenant's, `pg_catalog` and `information_schema`.
 
+mod comments;
 mod information_schema;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,7 @@ use datafusion::catalog::{
     TableProvider,
 };
 use datafusion::common::Result;
+use datafusion::execution::FunctionRegistry;
 use datafusion::execution::SessionState;
 use datafusion::physical_plan::collect;
 use datafusion_postgres::datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
@@ -22,6 +24,7 @@ use crate::engine::QueryEngine;
 use crate::node::NodeClient;
 use crate::statement::ParsedStatement;
 use crate::tables::{rollup_view, RollupSources, StateTable, TelemetryTable};
+pub use comments::ColumnComment;
 pub use information_schema::describe;
 
 /// `telemetry_1h` and `telemetry_1d` exist without a policy.
@@ -78,6 +81,14 @@ impl TenantTables {
         }
     }
 
+    /// Empty unless the statement can show comments.
+    pub async fn comments(&self, statement: &ParsedStatement) -> Result<Vec<ColumnComment>> {
+        match &self.telemetry {
+            Some(table) if statement.reads_catalog || statement.is_describe => table.comments().await,
+            _ => Ok(Vec::new()),
+        }
+    }
+
     pub fn providers(&self, statement: &ParsedStatement) -> Result<TableMap> {
         let mut tables = TableMap::new();
         for table in &self.state {
@@ -121,19 +132,20 @@ fn widths(table: &TelemetryTable) -> impl Iterator<Item = u64> + '_ {
 
 /// Replaces the session's catalog. It has the system tables only if `system_settings` is given.
 pub async fn register(
-    state: &SessionState,
+    state: &mut SessionState,
     database: &str,
     tables: TableMap,
     system_settings: Option<&[(String, String)]>,
+    comments: &[ColumnComment],
 ) -> Result<()> {
     let catalog = MemoryCatalogProvider::new();
     let public = Arc::new(SortedSchema(tables));
     if let Some(settings) = system_settings {
-        let information_schema = SortedSchema(information_schema::tables(database, &public.0)?);
+        let information_schema = SortedSchema(information_schema::tables(database, &public.0, comments)?);
         catalog.register_schema("information_schema", Arc::new(information_schema))?;
         catalog.register_schema(
             "pg_catalog",
-            pg_catalog(state, database, public.clone(), settings).await?,
+            pg_catalog(state, database, public.clone(), settings, comments).await?,
         )?;
     }
     catalog.register_schema("public", public)?;
@@ -144,10 +156,11 @@ pub async fn register(
 }
 
 async fn pg_catalog(
-    state: &SessionState,
+    state: &mut SessionState,
     database: &str,
     public: Arc<SortedSchema>,
     settings: &[(String, String)],
+    comments: &[ColumnComment],
 ) -> Result<Arc<dyn SchemaProvider>> {
     let described = MemoryCatalogProvider::new();
     described.register_schema("public", public)?;
@@ -155,14 +168,23 @@ async fn pg_catalog(
     let list: Arc<dyn CatalogProviderList> = Arc::new(MemoryCatalogProviderList::new());
     list.register_catalog(database.into(), Arc::new(described));
     let schema = PgCatalogSchemaProvider::try_new(list, STATIC_TABLES.clone(), EmptyContextProvider)?;
+    let mut oid = 0;
     // Object ids are assigned on first use. Clients pass them from one query to the next, so the order must be fixed.
     if let Some(classes) = schema.table("pg_class").await? {
-        collect(classes.scan(state, None, &[], None).await?, state.task_ctx()).await?;
+        let classes = collect(classes.scan(state, None, &[], None).await?, state.task_ctx()).await?;
+        oid = classes.iter().find_map(comments::table_oid).unwrap_or_default();
     }
     let mut tables = TableMap::new();
     for name in schema.table_names() {
         tables.extend(schema.table(&name).await?.map(|table| (name, table)));
     }
+    if !comments.is_empty() {
+        tables.insert(
+            "pg_description".into(),
+            Arc::new(comments::pg_description(oid, comments)?),
+        );
+    }
+    state.register_udf(Arc::new(comments::col_description(oid, comments.to_vec())))?;
     tables.insert(
         "pg_settings".into(),
         Arc::new(information_schema::pg_settings(settings)?),

@@ -37,10 +37,14 @@ pub fn column_references(ast: &Statement) -> HashSet<String> {
     columns
 }
 
-/// Grafana lists the schemas of the search path in a subquery that DataFusion cannot plan. Returns whether it was found.
-pub fn inline_search_path(ast: &mut Statement) -> bool {
+/// Replaces subqueries that DataFusion cannot plan: Grafana's search path, and the storage options of `\d+` in psql.
+/// Returns whether one was found.
+pub fn inline_subqueries(ast: &mut Statement) -> bool {
     let mut is_found = false;
     let _ = visit_expressions_mut(ast, |outer| {
+        if matches!(outer, Expr::Function(call) if call.to_string().contains("array_to_string(c.reloptions ||")) {
+            (*outer, is_found) = (string(""), true);
+        }
         if let Expr::InSubquery {
             expr,
             subquery,

@@ -60,7 +60,7 @@ impl ParsedStatement {
         // is acceptable for the catalog queries of clients, but never for the tenant's data.
         if usage.reads_catalog && !usage.tables.iter().any(|name| is_tenant_table(name)) {
             let rewritten =
-                empty_index_listing(&ast).or_else(|| dialect::inline_search_path(&mut ast).then(|| ast.to_string()));
+                empty_index_listing(&ast).or_else(|| dialect::inline_subqueries(&mut ast).then(|| ast.to_string()));
             ast = single(PostgresCompatibilityParser::new().parse(rewritten.as_deref().unwrap_or(text))?)?;
         }
         let mut ast = dialect::rewrite(ast);
@@ -70,7 +70,8 @@ impl ParsedStatement {
             reads_catalog,
             has_wildcard,
         } = TableUsage::of(&ast);
-        let lists_columns = reads_catalog && (tables.contains("pg_attribute") || tables.contains("columns"));
+        let lists_columns = reads_catalog
+            && (tables.contains("pg_attribute") || tables.contains("pg_description") || tables.contains("columns"));
         let needs_all_columns = lists_columns || (has_wildcard && tables.iter().any(|name| is_tenant_table(name)));
         Ok(Self {
             ast,
@@ -193,6 +194,15 @@ impl TableUsage {
 
 impl Visitor for TableUsage {
     type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        if matches!(expr, Expr::Function(call) if name_parts(&call.name).pop().is_some_and(|name| name == "col_description"))
+        {
+            self.reads_catalog = true;
+            self.tables.insert("pg_description".to_owned());
+        }
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<()> {
         let mut parts = name_parts(name);

@@ -1,4 +1,4 @@
-//! The tables of current state: `devices`, `alarms` and `job_executions`. Twin properties become columns of `devices`
+//! The tables `devices`, `alarms`, `usage` and `job_executions`. Twin properties become columns of `devices`
 //! by the same rules as the fields of a message.
 
 use std::cmp::Reverse;
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, StringViewArray};
+use datafusion::arrow::array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringViewArray};
 use datafusion::arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result;
@@ -130,6 +130,7 @@ impl TableProvider for StateTable {
             let kind = match kind {
                 RecordType::Text => DataType::Utf8,
                 RecordType::Integer => DataType::Int64,
+                RecordType::Double => DataType::Float64,
                 RecordType::Boolean => DataType::Boolean,
                 RecordType::Time => timestamp_type(),
             };
@@ -225,6 +226,14 @@ fn array<'a>(kind: RecordType, values: impl Iterator<Item = &'a RecordValue>) ->
     match kind {
         RecordType::Text => Arc::new(values.map(text).collect::<StringViewArray>()),
         RecordType::Integer => Arc::new(values.map(integer).collect::<Int64Array>()),
+        RecordType::Double => Arc::new(
+            values
+                .map(|value| match value {
+                    RecordValue::Double(number) => Some(*number),
+                    _ => None,
+                })
+                .collect::<Float64Array>(),
+        ),
         RecordType::Time => Arc::new(
             values
                 .map(|value| integer(value)?.checked_mul(1000))

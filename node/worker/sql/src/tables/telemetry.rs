@@ -23,6 +23,7 @@ use super::cache::FileCache;
 use super::parquet::ArchiveFiles;
 use super::stream::StreamSource;
 use super::{bounds, projection_or_all, query_schema};
+use crate::catalog::ColumnComment;
 use crate::node::{unexpected_reply, NodeClient};
 
 /// Deliberately high, so that joins do not hold unarchived messages in memory.
@@ -83,6 +84,29 @@ impl TelemetryTable {
         };
         (self.columns, self.has_all_columns) = (Arc::new(schema), true);
         Ok(true)
+    }
+
+    /// The units and display names from the tenant's device models.
+    pub async fn comments(&self) -> Result<Vec<ColumnComment>> {
+        let paths = self.columns.columns.iter().map(|column| column.field.path.clone());
+        let DataReply::Comments(texts) = self.files.node.request(DataRequest::Comments(paths.collect())).await? else {
+            return Err(unexpected_reply());
+        };
+        let columns = self
+            .columns
+            .columns
+            .iter()
+            .zip(worker_protocol::schema::FIXED_COLUMNS.len() as i32 + 1..)
+            .zip(texts);
+        Ok(columns
+            .filter_map(|((column, position), text)| {
+                Some(ColumnComment {
+                    column: column.name.clone(),
+                    position,
+                    text: text?,
+                })
+            })
+            .collect())
     }
 
     /// Scans the unarchived messages and the raw files that `includes` selects.

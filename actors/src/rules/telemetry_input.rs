@@ -1,0 +1,128 @@
+//! A telemetry message as rules see it. Its payload is decoded at most once, and only as far as needed.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+
+use dtdl::DeviceModel;
+
+use super::TenantRules;
+use crate::device::TelemetryRecorded;
+use crate::event_time::{TimeError, TimeSource};
+use crate::expr::{ExprNumber, ExprValue, ParsedBody, CONFORMS};
+use crate::id::DeviceId;
+use crate::payload::{component_of, lookup_in_component, PayloadFormat, PayloadItem};
+use crate::time::Timestamp;
+
+pub(super) struct TelemetryInput<'a> {
+    pub recorded: &'a TelemetryRecorded,
+    stored_at: Timestamp,
+    format: PayloadFormat<'a>,
+    model: Option<Arc<DeviceModel>>,
+    members: Option<&'a [String]>,
+    body: OnceCell<ParsedBody>,
+    /// Replaces the body.
+    reading: Option<PayloadItem<'a>>,
+}
+
+/// Where and when the events of a commit happened.
+pub(super) struct InputOrigin<'a> {
+    pub device: &'a DeviceId,
+    pub model: Option<Arc<DeviceModel>>,
+    pub at: Timestamp,
+}
+
+impl<'a> TelemetryInput<'a> {
+    pub fn new(recorded: &'a TelemetryRecorded, rules: &'a TenantRules, origin: InputOrigin<'_>) -> Self {
+        Self {
+            recorded,
+            stored_at: origin.at,
+            format: rules
+                .schemas
+                .decoders
+                .format_of(origin.device.as_str(), &recorded.telemetry),
+            members: rules
+                .body
+                .as_deref()
+                .filter(|_| origin.model.is_none() && component_of(&recorded.telemetry).is_none()),
+            model: origin.model,
+            body: OnceCell::new(),
+            reading: None,
+        }
+    }
+
+    /// One input for each reading of a SenML pack; empty for other messages.
+    pub fn readings(&self) -> Vec<TelemetryInput<'_>> {
+        let Some(ParsedBody::Whole(pack)) = matches!(self.format, PayloadFormat::Senml).then(|| self.body()) else {
+            return Vec::new();
+        };
+        let input = |reading| TelemetryInput {
+            model: self.model.clone(),
+            body: OnceCell::new(),
+            reading: Some(reading),
+            ..*self
+        };
+        pack.items().take(pack.readings.len()).map(input).collect()
+    }
+
+    /// Counts the message if it cannot be decoded or contradicts its device's model.
+    pub fn count_problems<'t>(&self, tenant: impl Fn() -> &'t str) {
+        if !self.format.is_json() && matches!(self.body(), ParsedBody::Invalid) {
+            metrics::counter!("holdfast_decode_errors_total", "tenant" => tenant().to_owned(), "format" => self.format.name()).increment(1);
+        }
+        if let Some(model) = self.model.as_ref().filter(|_| self.conforms() == Some(false)) {
+            metrics::counter!("holdfast_model_mismatches_total", "tenant" => tenant().to_owned(), "model" => model.id.clone()).increment(1);
+        }
+    }
+
+    pub fn event_time(&self, source: &TimeSource) -> Result<Option<Timestamp>, TimeError> {
+        match (source, self.reading.and_then(PayloadItem::time)) {
+            (TimeSource::Device, Some(at)) => Ok(Some(at)),
+            _ => source.read(&self.recorded.telemetry, |name| self.value(&name.steps)),
+        }
+    }
+
+    pub fn value(&self, steps: &[String]) -> ExprValue<'_> {
+        let telemetry = &self.recorded.telemetry;
+        match steps {
+            [first, rest @ ..] if first == "body" => {
+                ExprValue::of_json(lookup_in_component(component_of(telemetry), rest, |rest| {
+                    match self.reading {
+                        Some(reading) => reading.get(rest),
+                        None => self.body().get(self.members, rest),
+                    }
+                }))
+            }
+            [first] => match first.as_str() {
+                "kind" => ExprValue::of_text(Some("telemetry")),
+                "stream" => ExprValue::of_text(Some(&telemetry.stream)),
+                "content_type" => ExprValue::of_text(telemetry.content_type.as_deref()),
+                "message_id" => ExprValue::of_text(telemetry.message_id.as_deref()),
+                "seq" => ExprValue::Number(ExprNumber::Integer(i128::from(self.recorded.seq))),
+                CONFORMS => self.conforms().map_or(ExprValue::Null, ExprValue::Bool),
+                _ => ExprValue::Null,
+            },
+            [first, name] if first == "properties" => {
+                let property = telemetry.properties.iter().find(|(known, _)| known == name);
+                ExprValue::of_text(property.map(|(_, value)| value.as_str()))
+            }
+            _ => ExprValue::Null,
+        }
+    }
+
+    fn body(&self) -> &ParsedBody {
+        self.body
+            .get_or_init(|| ParsedBody::read(self.members, self.format, &self.recorded.telemetry, self.stored_at))
+    }
+
+    /// `None` without a model, and for a will message.
+    fn conforms(&self) -> Option<bool> {
+        let model = self.model.as_ref().filter(|_| !self.recorded.will)?;
+        let conforms = |body| model.conforms(component_of(&self.recorded.telemetry), body);
+        Some(match self.reading {
+            Some(reading) => conforms(reading.body()),
+            None => {
+                matches!(self.body(), ParsedBody::Whole(payload) if payload.items().all(|item| conforms(item.body())))
+            }
+        })
+    }
+}

@@ -1,0 +1,74 @@
+//! Builds each tenant's decoders and model library from the catalog, and reuses those that have not changed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actors::id::TenantId;
+use actors::payload::{PayloadDecoder, TenantSchemas};
+use dtdl::ModelLibrary;
+
+use super::definition_cache::{refresh, ParsedDefinitions};
+use crate::catalog::{DefinitionKind, Definitions};
+
+#[derive(Clone, Default)]
+pub struct SchemaCache {
+    decoders: ParsedDefinitions<PayloadDecoder>,
+    documents: ParsedDefinitions<Arc<str>>,
+    /// With the revisions of their documents.
+    libraries: BTreeMap<TenantId, (Vec<u64>, Arc<ModelLibrary>)>,
+}
+
+impl SchemaCache {
+    /// Whether [`Self::read`] would compile descriptor sets.
+    pub fn lacks_decoder(&self, all: &Definitions) -> bool {
+        all.all(DefinitionKind::Decoder)
+            .any(|(at, decoder)| self.decoders.get(at).map(|known| known.0) != Some(decoder.revision))
+    }
+
+    pub fn read(&mut self, all: &Definitions) -> BTreeMap<TenantId, TenantSchemas> {
+        refresh(
+            &mut self.decoders,
+            all,
+            DefinitionKind::Decoder,
+            |name, definition, _| PayloadDecoder::parse(name, &definition.text).map(Some),
+        );
+        refresh(&mut self.documents, all, DefinitionKind::Model, |_, definition, _| {
+            Ok(Some(definition.text.as_str().into()))
+        });
+
+        let mut schemas = BTreeMap::<_, TenantSchemas>::new();
+        for (tenant, decoders) in by_tenant(&self.decoders) {
+            schemas.entry(tenant).or_default().decoders = decoders.into_iter().map(|(_, _, decoder)| decoder).collect();
+        }
+        let mut previous = std::mem::take(&mut self.libraries);
+        for (tenant, documents) in by_tenant(&self.documents) {
+            let revisions: Vec<u64> = documents.iter().map(|(_, revision, _)| *revision).collect();
+            let documents = documents
+                .into_iter()
+                .map(|(id, _, text)| (id.to_owned(), Arc::unwrap_or_clone(text)));
+            let unchanged = previous.remove(&tenant).filter(|(known, _)| *known == revisions);
+            let library = unchanged.map_or_else(|| Arc::new(ModelLibrary::new(documents)), |(_, library)| library);
+            schemas.entry(tenant).or_default().models = library.clone();
+            self.libraries.insert(tenant, (revisions, library));
+        }
+        schemas
+    }
+
+    pub fn model_revisions(&self) -> impl Iterator<Item = u64> + '_ {
+        self.documents.values().map(|(revision, _)| *revision)
+    }
+}
+
+/// A name, a revision and the parsed content.
+type NamedDefinition<'a, T> = (&'a str, u64, Arc<T>);
+
+fn by_tenant<T>(all: &ParsedDefinitions<T>) -> BTreeMap<TenantId, Vec<NamedDefinition<'_, T>>> {
+    let mut tenants = BTreeMap::<_, Vec<_>>::new();
+    for ((tenant, _, name), (revision, parsed)) in all {
+        tenants
+            .entry(*tenant)
+            .or_default()
+            .extend(parsed.clone().map(|parsed| (name.as_str(), *revision, parsed)));
+    }
+    tenants
+}

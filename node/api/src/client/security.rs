@@ -1,0 +1,61 @@
+//! Client methods for encryption, the device CA and single sign-on.
+
+use reqwest::Method;
+
+use super::{ApiClient, ApiResponse, ClientError};
+use crate::ca::{DeviceCaBody, DeviceCaView};
+use crate::oidc::{DeviceLoginPollBody, DeviceLoginPollView, DeviceLoginView};
+use crate::security::{ClusterSecurityView, StorageEncryptionView};
+
+type Response<T> = Result<ApiResponse<T>, ClientError>;
+
+const CA: &str = "/api/v1/ca";
+
+impl ApiClient {
+    pub async fn cluster_security(&self) -> Response<ClusterSecurityView> {
+        self.get_as("/api/v1/cluster/security").await
+    }
+
+    pub async fn reencrypt_node(&self, node: u64) -> Response<StorageEncryptionView> {
+        self.send_as(
+            Method::POST,
+            &format!("/api/v1/cluster/nodes/{node}/reencrypt"),
+            None::<&()>,
+        )
+        .await
+    }
+
+    pub async fn device_ca(&self) -> Response<DeviceCaView> {
+        self.get_as(CA).await
+    }
+
+    pub async fn create_device_ca(&self, body: &DeviceCaBody) -> Response<DeviceCaView> {
+        self.send_as(Method::POST, CA, Some(body)).await
+    }
+
+    pub async fn update_device_ca(&self, body: &DeviceCaBody) -> Response<DeviceCaView> {
+        self.send_as(Method::PATCH, CA, Some(body)).await
+    }
+
+    pub async fn rotate_device_ca(&self, body: &DeviceCaBody) -> Response<DeviceCaView> {
+        self.send_as(Method::POST, "/api/v1/ca/rotate", Some(body)).await
+    }
+
+    pub async fn delete_device_ca(&self) -> Response<()> {
+        self.send_as(Method::DELETE, CA, None::<&()>).await
+    }
+
+    pub async fn start_device_login(&self) -> Response<DeviceLoginView> {
+        self.send_as(Method::POST, "/api/v1/oidc/device", None::<&()>).await
+    }
+
+    pub async fn poll_device_login(&self, body: &DeviceLoginPollBody) -> Response<DeviceLoginPollView> {
+        self.send_as(Method::POST, "/api/v1/oidc/device/token", Some(body))
+            .await
+    }
+
+    /// Revokes the client's token if single sign-on issued it.
+    pub async fn sign_out(&self) -> Response<()> {
+        self.send_as(Method::DELETE, "/api/v1/session", None::<&()>).await
+    }
+}

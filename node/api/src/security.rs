@@ -1,0 +1,75 @@
+//! The security settings of each node, and the encryption of its data.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ClusterSecurityView {
+    pub nodes: Vec<NodeSecurityView>,
+    /// Members that are unreachable, starting or quarantined.
+    pub unavailable: Vec<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct NodeSecurityView {
+    pub node: u64,
+    pub storage: StorageEncryptionView,
+    pub settings: SecuritySettingsView,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct StorageEncryptionView {
+    /// Whether new data is encrypted.
+    pub enabled: bool,
+    /// Whether all data is encrypted.
+    pub complete: bool,
+    pub data_keys: u32,
+    pub data_key_created_at: Option<String>,
+    /// Check value of the root key that wraps the data keys.
+    pub root_key: Option<String>,
+    /// When this node began to use that root key.
+    pub root_key_since: Option<String>,
+    /// `running`, `completed` or `failed`; null if none has run since the node started.
+    pub reencryption: Option<String>,
+    /// The current activity, or the error.
+    pub reencryption_detail: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct SecuritySettingsView {
+    pub cluster_id: String,
+    pub production: bool,
+    /// Client listeners with TLS.
+    pub tls_listeners: Vec<String>,
+    /// Client listeners without TLS that other hosts can reach.
+    pub remote_plaintext_listeners: Vec<String>,
+    /// Whether other nodes must use TLS.
+    pub peer_tls: bool,
+    pub certificates: Vec<NodeCertificateView>,
+    /// The provider, if a KMS wraps all root keys.
+    pub kms: Option<String>,
+    /// Whether new backup data is encrypted; null without backups.
+    pub backup_encryption: Option<bool>,
+    /// The archive and the upload location, if they are configured.
+    pub object_stores: Vec<StoreEncryptionView>,
+    pub oidc_issuer: Option<String>,
+    /// Whether the configuration contains a token, which never expires.
+    pub operator_token: bool,
+    pub audit_retention_secs: u64,
+    pub telemetry_retention_secs: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct NodeCertificateView {
+    /// The configuration key that names the file.
+    pub key: String,
+    pub sha256: String,
+    pub expires_at: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StoreEncryptionView {
+    /// `archive` or `uploads`.
+    pub name: String,
+    pub server_side_encryption: Option<String>,
+}
