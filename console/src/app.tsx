@@ -13,6 +13,10 @@ import { Archive } from './pages/archive';
 import { Audit } from './pages/audit';
 import { Backups } from './pages/backups';
 import { Edges } from './pages/edges';
+import { Models } from './pages/models';
+import { Slos } from './pages/slos';
+import { Usage } from './pages/usage';
+import { Security } from './pages/security';
 import { Regions } from './pages/regions';
 import { Cluster } from './pages/cluster';
 import { Device } from './pages/device';
@@ -34,13 +38,17 @@ import { Select } from './ui/basics';
 const VIEWS = [
   { path: '', label: 'Home', needs: 'devices:read' },
   { path: 'devices', label: 'Devices', needs: 'devices:read' },
+  { path: 'models', label: 'Models', needs: 'devices:read' },
   { path: 'jobs', label: 'Jobs', needs: 'devices:read' },
   { path: 'alarms', label: 'Alarms', needs: 'devices:read' },
   { path: 'rules', label: 'Rules', needs: 'devices:read' },
+  { path: 'usage', label: 'Usage', needs: 'devices:read' },
+  { path: 'slos', label: 'SLOs', needs: 'devices:read' },
   { path: 'routes', label: 'Routes', needs: 'devices:read' },
   { path: 'sql', label: 'SQL', needs: 'devices:read' },
   { path: 'archive', label: 'Archive', needs: 'devices:read' },
   { path: 'edges', label: 'Edges', needs: 'devices:read' },
+  { path: 'security', label: 'Security', needs: 'devices:read' },
   { path: 'cluster', label: 'Cluster', needs: 'cluster:read' },
   { path: 'regions', label: 'Regions', needs: 'cluster:read' },
   { path: 'drills', label: 'Drills', needs: 'cluster:read' },
@@ -179,8 +187,16 @@ function View({ parts: [view = '', id] }: { parts: string[] }) {
       return <Access />;
     case 'audit':
       return <Audit />;
+    case 'security':
+      return <Security />;
     case 'edges':
       return <Edges />;
+    case 'models':
+      return <Models />;
+    case 'usage':
+      return <Usage />;
+    case 'slos':
+      return <Slos />;
     case 'regions':
       return <Regions />;
     case 'backups':

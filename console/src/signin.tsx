@@ -2,7 +2,8 @@
 
 import type { ApiRequest } from './api/client';
 import { request } from './api/client';
-import { useAction } from './api/hooks';
+import { useAction, useQuery } from './api/hooks';
+import type { OidcStatus } from './api/types';
 import { ErrorMessage, Field, formValue } from './ui/basics';
 
 export const signIn = (token: string) =>
@@ -10,10 +11,16 @@ export const signIn = (token: string) =>
 
 export function SignIn({ reason, done }: { reason: string; done: () => void }) {
   const { isBusy, problem, run } = useAction(signIn);
+  const hasSso = useQuery<OidcStatus>({ path: '/api/v1/oidc' }).body?.enabled;
   return (
     <main className="sign-in">
       <h1>Holdfast</h1>
       {reason && <p role="alert">{reason}</p>}
+      {hasSso && (
+        <button type="button" className="main" onClick={() => location.assign(`/api/v1/oidc/login${location.search}`)}>
+          Sign in with SSO
+        </button>
+      )}
       <form
         onSubmit={(event) => {
           event.preventDefault();
@@ -25,7 +32,7 @@ export function SignIn({ reason, done }: { reason: string; done: () => void }) {
           <input name="token" type="password" autoComplete="current-password" required />
         </Field>
         <ErrorMessage problem={problem} />
-        <button className="main" disabled={isBusy}>
+        <button className={hasSso ? undefined : 'main'} disabled={isBusy}>
           Sign in
         </button>
       </form>

@@ -11,7 +11,7 @@ declare global {
 }
 
 /** Members of API responses that hold documents written by users or devices. */
-const DOCUMENTS = new Set(['tags', 'desired', 'reported', 'body', 'payload', 'do', 'values', 'event', 'groups', 'before', 'after', 'then', 'let']);
+const DOCUMENTS = new Set(['tags', 'desired', 'reported', 'body', 'decoded', 'payload', 'do', 'values', 'event', 'groups', 'before', 'after', 'then', 'let']);
 
 export const isObject = (value: unknown): value is JsonObject =>
   typeof value === 'object' && value !== null && !Array.isArray(value) && !JSON.isRawJSON(value);

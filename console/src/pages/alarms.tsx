@@ -23,7 +23,7 @@ export const severityTone = (severity: string): Tone =>
 export const alarmState = ({ state, shadow }: Alarm) => (shadow ? `${state}, shadow mode` : state);
 
 /** `rules/new` by itself is the form for a new rule. */
-export const ruleLink = (name: string) => to(['rules', name], { existing: name === 'new' });
+export const ruleLink = (name: string) => (name.startsWith('slo@') ? to(['slos']) : to(['rules', name], { existing: name === 'new' }));
 
 const needsAttention = ({ state, shadow }: Alarm) => !shadow && (state === 'active' || state === 'latched');
 

@@ -54,7 +54,7 @@ export function Rules() {
             { title: 'Rule', cell: ({ name }) => <a href={ruleLink(name)}>{name}</a> },
             {
               title: 'Severity',
-              cell: ({ severity = 'warning' }) => <Badge tone={severityTone(severity)}>{severity}</Badge>,
+              cell: ({ default_severity, severity = default_severity ?? 'warning' }) => <Badge tone={severityTone(severity)}>{severity}</Badge>,
             },
             { title: 'Mode', cell: ({ mode = 'live' }) => mode },
             { title: 'Description', cell: ({ about, raise, silent }) => about ?? raise ?? `no messages for ${silent ?? ''}` },
@@ -67,7 +67,7 @@ export function Rules() {
 }
 
 /** Fields added by the server, which are not part of the rule definition. */
-const SERVER_FIELDS = new Set(['name', 'updated_at', 'by', 'watch']);
+const SERVER_FIELDS = new Set(['name', 'updated_at', 'by', 'watch', 'default_severity']);
 /** The conventional key order. Other keys follow these. */
 const KEY_ORDER = ['about', 'on', 'where', 'per', 'raise', 'clear', 'silent', 'hold', 'severity'];
 
@@ -275,6 +275,7 @@ function RulePreview({ rule, name }: { rule: Record<string, unknown> | undefined
           <p role="status">
             <strong>{plural(preview.alarms, 'alarm')}</strong> on {plural(preview.devices, 'device')}, from{' '}
             {plural(preview.messages, 'message')}; {preview.cost_us.toFixed(1)} µs per message.
+            {preview.alarms_per_day != null && ` That is ${preview.alarms_per_day.toFixed(1)} alarms per day.`}
             {!preview.is_complete && ' The result is partial: the range has more messages than a preview can read.'}
           </p>
           <NotEvaluated counts={preview.unevaluated} />

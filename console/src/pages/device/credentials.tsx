@@ -10,6 +10,8 @@ const KINDS: Record<string, string> = {
   keys: 'symmetric keys',
   thumbprints: 'certificate thumbprint',
   authority: 'CA-signed certificate',
+  issued: 'a certificate that the device CA has issued',
+  revoked: 'none, because its credentials were revoked',
   none: 'none (any client that knows the device ID can connect, if the cluster allows it)',
 };
 
@@ -21,8 +23,11 @@ export function Credentials({ device: { id, credentials } }: { device: Device })
   const show = async () => setLoaded((await request<DeviceCredentials>({ path })).body);
   const rotate = async (key: string) =>
     setLoaded((await request<DeviceCredentials>({ method: 'POST', path: `${path}/rotate`, body: { key } })).body);
-  const type = loaded?.type ?? credentials;
-  const secrets = Object.entries<string | null>(loaded ?? {}).filter(([name]) => name !== 'type');
+  const type = loaded && loaded.type !== 'issued' ? loaded.type : credentials;
+  const secrets =
+    loaded?.type === 'issued'
+      ? loaded.certificates.map((it, at) => [`certificate ${String(at + 1)}, until ${it.expires_at}`, it.thumbprint] as const)
+      : Object.entries<string | null>(loaded ?? {}).filter(([name]) => name !== 'type');
   return (
     <Panel title="Credentials">
       <p>Authentication: {KINDS[type] ?? type}.</p>

@@ -8,12 +8,20 @@ import { useAction } from '../../api/hooks';
 import { parseField, parseOrText } from '../../api/json';
 import type { Device, MethodResponse } from '../../api/types';
 import { Badge, Empty, ErrorMessage, Field, Panel, RequestCommands } from '../../ui/basics';
+import { ModelCommands } from './model';
 
 interface MethodResult extends MethodResponse {
   name: string;
 }
 
-export function Methods({ device: { id, connection } }: { device: Device }) {
+export const Methods = ({ device }: { device: Device }) => (
+  <>
+    <ModelCommands id={device.id} />
+    <MethodCall device={device} />
+  </>
+);
+
+function MethodCall({ device: { id, connection } }: { device: Device }) {
   const [result, setResult] = useState<MethodResult>();
   const [name, setName] = useState('reboot');
   const [text, setText] = useState('');
@@ -22,11 +30,11 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
     path: `/api/v1/devices/${encodeSegment(id)}/methods/${encodeSegment(name)}`,
     body: text.trim() ? { payload: parseOrText(text) } : {},
   };
-  const call = useAction(async () => {
+  const call = useAction(async (force?: boolean) => {
     setResult(undefined);
     // A typo must not reach the device as a string.
     if (text.trim()) parseField('The payload', text);
-    const { body } = await request<MethodResponse>(apiRequest);
+    const { body } = await request<MethodResponse>({ ...apiRequest, query: { force } });
     setResult({ name, ...body });
   });
   return (
@@ -46,6 +54,11 @@ export function Methods({ device: { id, connection } }: { device: Device }) {
           <textarea rows={3} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} />
         </Field>
         <footer>
+          {call.problem?.kind === 'model-mismatch' && (
+            <button type="button" onClick={() => void call.run(true)}>
+              Call anyway
+            </button>
+          )}
           <button className="main" disabled={call.isBusy}>
             {call.isBusy ? 'Waiting for the device …' : 'Call'}
           </button>

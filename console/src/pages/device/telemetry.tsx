@@ -5,11 +5,11 @@ import { useDeferredValue, useEffect, useMemo, useState } from 'react';
 import { encodeSegment, shellQuote } from '../../api/client';
 import { follow } from '../../api/events';
 import { useQuery } from '../../api/hooks';
-import { isNumber } from '../../api/json';
+import { isNumber, isObject } from '../../api/json';
 import type { Device, Json, LiveEvent, Page, SeriesList, Telemetry as Message } from '../../api/types';
 import { dateTime, short } from '../../format';
 import { useQueryParam } from '../../route';
-import { Empty, ErrorMessage, Panel, RequestCommands, Select } from '../../ui/basics';
+import { Badge, Empty, ErrorMessage, Panel, RequestCommands, Select } from '../../ui/basics';
 import { Chart } from '../../ui/chart';
 import { emptyText, Table } from '../../ui/table';
 import { leaves, pick } from '../../ui/device-filter';
@@ -40,8 +40,8 @@ export function Telemetry({ device }: { device: Device }) {
   const { id } = device;
   const [span, setSpan] = useQueryParam('span', '-2h');
   const [value, setValue] = useQueryParam('value');
-  const [time, setTime] = useQueryParam('time', 'stored');
   const { rows, isLoading, problem } = useLatest(device);
+  const [time, setTime] = useQueryParam('time', rows.some(({ readings }) => readings) ? 'device' : 'stored');
   // Deferring the table lets the series request start first.
   const drawn = useDeferredValue(rows);
   const known = useMemo(() => numbers(rows), [rows]);
@@ -66,8 +66,8 @@ export function Telemetry({ device }: { device: Device }) {
         {series.body?.series.map((line) => (
           <Chart
             key={line.value}
-            title={line.value}
-            unit=""
+            title={line.display_name ? `${line.display_name} (${line.value})` : line.value}
+            unit={line.unit ?? ''}
             fitToData
             at={line.points.map(({ at }) => Date.parse(at))}
             lines={[
@@ -92,7 +92,7 @@ export function Telemetry({ device }: { device: Device }) {
             { title: 'Sequence', cell: ({ seq }) => seq, isNumeric: true },
             { title: 'Stored', cell: ({ enqueued_at }) => dateTime(enqueued_at) },
             { title: 'Stream', cell: ({ stream }) => stream || 'default' },
-            { title: 'Body', cell: ({ body, body_base64 }) => <code>{short(body ?? body_base64)}</code> },
+            { title: 'Body', cell: (message) => <Payload {...message} /> },
           ]}
         />
       </Panel>
@@ -100,10 +100,21 @@ export function Telemetry({ device }: { device: Device }) {
   );
 }
 
+const Payload = ({ body, body_base64, decoded, decode_error }: Message) => (
+  <>
+    {decode_error && <Badge tone="warn">{decode_error}</Badge>} <code>{short(decoded ?? body ?? body_base64)}</code>
+  </>
+);
+
 /** The paths of numeric and boolean values in the latest messages. */
 export function numbers(messages: Message[]): string[] {
   const isNumeric = (value: Json | undefined) => isNumber(value) || typeof value === 'boolean';
-  const paths = messages.slice(0, 20).flatMap(({ body }) => {
+  const bodies = messages.slice(0, 20).flatMap(({ body, decoded, readings, properties }) => {
+    const all = readings?.map((reading) => reading.body) ?? [decoded ?? body];
+    const component = properties['$.sub'] ?? properties['dt-subject'];
+    return all.map((values) => (typeof component === 'string' && isObject(values) ? { [component]: values } : values));
+  });
+  const paths = bodies.flatMap((body) => {
     if (body === undefined) return [];
     return leaves(body, 'body').filter((path) => isNumeric(pick({ body }, path)));
   });

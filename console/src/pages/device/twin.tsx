@@ -10,6 +10,7 @@ import type { Device, Json, JsonObject, LiveEvent, Section, Twin } from '../../a
 import { to } from '../../route';
 import { usePermissions } from '../../session';
 import { Empty, ErrorMessage, Panel, RelativeTime, RequestCommands } from '../../ui/basics';
+import { ModelProperties } from './model';
 
 const POLL_MS = 3_000;
 
@@ -27,6 +28,7 @@ export function TwinSections({ device }: { device: Device }) {
   return (
     <>
       <ErrorMessage problem={problem} />
+      {twin && <ModelProperties twin={twin} refresh={refresh} />}
       <div className="columns">
         {twin &&
           SECTIONS.map(({ section, title, about }) => (
@@ -107,6 +109,8 @@ function SectionPanel({ id, section, title, about, values, version, at, other, i
 export function differingPaths(desired: JsonObject, reported: JsonObject, before = ''): string[] {
   return Object.entries(desired).flatMap(([name, value]) => {
     const [path, is] = [before + name, reported[name]];
+    // An acknowledgement of IoT Plug and Play.
+    if (isObject(is) && is.ac === 200 && isEqual(value, is.value)) return [];
     if (isObject(value) && isObject(is)) return differingPaths(value, is, `${path}.`);
     return isEqual(value, is) ? [] : [path];
   });
@@ -125,10 +129,10 @@ function Editor({ id, section, values, version, close }: EditorProps) {
   // The snapshot that the edit is based on; `values` continues to be polled.
   const [base, setBase] = useState({ values, version });
   const [text, setText] = useState(pretty(values));
-  const save = useAction(async () => {
+  const save = useAction(async (force?: boolean) => {
     const body = parseField('The document', text);
     const path = `/api/v1/devices/${encodeSegment(id)}/twin/${section}`;
-    await request({ method: 'PUT', path, body, headers: { 'If-Match': `"${base.version}"` } });
+    await request({ method: 'PUT', path, query: { force }, body, headers: { 'If-Match': `"${base.version}"` } });
     close();
   });
   const isStale = base.version !== version;
@@ -169,6 +173,11 @@ function Editor({ id, section, values, version, close }: EditorProps) {
         <button type="button" onClick={close}>
           Cancel
         </button>
+        {save.problem?.kind === 'model-mismatch' && (
+          <button type="button" onClick={() => void save.run(true)}>
+            Save anyway
+          </button>
+        )}
         <button className="main" disabled={save.isBusy || isStale}>
           Save
         </button>
