@@ -149,6 +149,11 @@ const scenarios = {
       ['audit', 'Audit'],
       ['backups', 'Backups'],
       ['regions', 'Regions'],
+      ['edges', 'Edges'],
+      ['models', 'Models'],
+      ['usage', 'Usage'],
+      ['slos', 'SLOs'],
+      ['security', 'Security'],
     ];
     for (const [width, colorScheme] of DISPLAYS) {
       const page = await signIn({ viewport: { width, height: 900 }, colorScheme });

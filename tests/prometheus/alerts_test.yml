@@ -881,3 +881,63 @@ tests:
             exp_annotations:
               summary: Edge plant-7 has a problem or an unhealthy module
               runbook: docs/operations.md#holdfastedgeunhealthy
+
+  - name: invalid payloads alert only if they keep arriving
+    interval: 1m
+    input_series:
+      - series: 'holdfast_decode_errors_total{job="eu", tenant="acme", format="cbor"}'
+        values: '0+1x40'
+      - series: 'holdfast_model_mismatches_total{job="eu", tenant="acme", model="pump"}'
+        values: '0+1x40'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastDecodeErrors
+        exp_alerts: []
+      - eval_time: 35m
+        alertname: HoldfastDecodeErrors
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, format: cbor }
+            exp_annotations:
+              summary: Messages of tenant acme keep failing to decode as cbor
+              runbook: docs/operations.md#holdfastdecodeerrors
+      - eval_time: 20m
+        alertname: HoldfastModelMismatches
+        exp_alerts: []
+      - eval_time: 35m
+        alertname: HoldfastModelMismatches
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, model: pump }
+            exp_annotations:
+              summary: Messages of tenant acme keep contradicting pump
+              runbook: docs/operations.md#holdfastmodelmismatches
+
+  - name: quotas and error budgets
+    interval: 1m
+    input_series:
+      - series: 'holdfast_tenant_used{job="eu", tenant="acme", quota="devices"}'
+        values: '79x10 80x10'
+      - series: 'holdfast_tenant_quota{job="eu", tenant="acme", quota="devices"}'
+        values: '100x21'
+      - series: 'holdfast_slo_budget_remaining{job="eu", tenant="acme", slo="ingest"}'
+        values: '0.1x10 0x10'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastQuotaNearlyReached
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: HoldfastQuotaNearlyReached
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, quota: devices }
+            exp_annotations:
+              summary: Tenant acme has nearly reached its quota for devices
+              runbook: docs/operations.md#holdfastquotanearlyreached
+      - eval_time: 10m
+        alertname: HoldfastErrorBudgetSpent
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: HoldfastErrorBudgetSpent
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, slo: ingest }
+            exp_annotations:
+              summary: The SLO ingest of tenant acme has spent its error budget
+              runbook: docs/operations.md#holdfasterrorbudgetspent

@@ -24,16 +24,16 @@ class Device:
     def __init__(self, node: Stamp, name: str, key: str, tenant: str = "default") -> None:
         self.prefix = f"devices/{name}/"
         self.received: list[tuple[str, Any]] = []
-        codes: list[bool] = []
+        codes: list[int] = []
         self.client = mqtt.Client(CallbackAPIVersion.VERSION2, name, protocol=mqtt.MQTTv5, reconnect_on_failure=False)
         self.client.username_pw_set(f"{name}@{tenant}", key)
-        self.client.on_connect = lambda _c, _u, _f, code, _p: codes.append(not code.is_failure)
-        self.client.on_subscribe = lambda *_: codes.append(True)
+        self.client.on_connect = lambda _c, _u, _f, code, _p: codes.append(code.value)
+        self.client.on_subscribe = lambda *_: codes.append(0)
         self.client.on_message = lambda _c, _u, message: self.receive(message)
         self.client.connect("127.0.0.1", node.port)
         self.client.loop_start()
         eventually("a CONNACK", lambda: codes)
-        self.is_accepted = codes[0]
+        self.code, self.is_accepted = codes[0], codes[0] == 0
         if self.is_accepted:
             self.client.subscribe([(self.prefix + topic, 1) for topic in ("twin/desired", "messages/#", "methods/#")])
             eventually("a SUBACK", lambda: len(codes) == 2)
@@ -134,7 +134,8 @@ def rules(cloud: Stamp, edge: Stamp) -> None:
     )
     site.api("PUT", "rules/locked", {"run_at": "edge", "where": "tags.locked = true", "raise": "true"})
     site.api("PUT", "rules/gone", {"on": "session", "raise": "change = 'disconnected'", "where": "id = 'pump'"})
-    pump = Device(edge, "pump", site.add("pump", desired={"valve": "open", "fan": 1}))
+    key = site.add("pump", desired={"valve": "open", "fan": 1})
+    pump = Device(edge, "pump", key)
     assert edge.send("GET", "/api/v1/rules/locked").status == 200
     assert "elsewhere" not in json.dumps(edge.request("GET", "/api/v1/tables/limits"))
     assert edge.send("PUT", "/api/v1/rules/own", {"raise": "true"}).status == 409
@@ -172,9 +173,12 @@ def rules(cloud: Stamp, edge: Stamp) -> None:
 
     pump.publish("telemetry", {"t": 91})
     eventually("the alarm is raised again", lambda: len(pager) == 3)
+    site.unplug()
     edge.down()
     shutil.rmtree(edge.directory / "node-1" / "data")
     edge.up()
+    assert Device(edge, "pump", key).code == 0x88, "before the first synchronization, a device must retry"
+    site.plug()
     site.run("edge", "status", "--wait", "30s")
     site.store("pump", [{"t": 92}])
     eventually("an alarm from a new disk replaces the old one", lambda: len(pager) == 5)

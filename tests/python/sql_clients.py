@@ -11,7 +11,7 @@ from typing import Any
 from sql_cluster import START, SqlCluster, failure, fetch
 from sql_queries import GRAFANA_COLUMNS, GRAFANA_PANELS, GRAFANA_TABLES
 
-TABLES = ["alarms", "devices", "job_executions", "telemetry", "telemetry_1d", "telemetry_1h", "telemetry_6h"]
+TABLES = ["alarms", "devices", "job_executions", "telemetry", "telemetry_1d", "telemetry_1h", "telemetry_6h", "usage"]
 
 
 def run(cluster: SqlCluster, *command: str) -> str:

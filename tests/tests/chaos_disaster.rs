@@ -75,7 +75,11 @@ impl DisasterFixture {
 #[test]
 fn lost_cluster_is_restored_and_fleet_continues() {
     let fixture = DisasterFixture::new();
-    let ran = fixture.drill("1s").output().unwrap();
+    let ran = fixture
+        .drill("1s")
+        .env("HOLDFAST_STORAGE_ENCRYPTION", "true")
+        .output()
+        .unwrap();
     let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
     assert_eq!(ran.status.code(), Some(0), "{output}");
     let result: Value = serde_json::from_slice(&fs::read(fixture.out().join("result.json")).unwrap()).unwrap();

@@ -267,7 +267,8 @@ fn every_openapi_operation_is_routed() {
                 response.status
             );
             // The resource may not exist, but the route must.
-            let is_unrouted = response.status == 404 && response.json()["type"] == "urn:holdfast:problem:not-found";
+            let is_unrouted = response.status == 404
+                && String::from_utf8_lossy(&response.body).contains("\"urn:holdfast:problem:not-found\"");
             assert!(!is_unrouted, "{method} {real} is not routed");
             if method == "delete" {
                 http.send("PUT", &real, &[], "{}");

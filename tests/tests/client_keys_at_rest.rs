@@ -24,8 +24,13 @@ fn root_key() -> String {
     String::from_utf8(created.stdout).unwrap().trim().to_owned()
 }
 
+/// Storage encryption would hide whether the keys themselves are encrypted.
 fn founders(nodes: u16, extra_config: &str) -> ProductionCluster {
-    ProductionCluster::configure(nodes, &format!("operator_token = \"{TOKEN}\"\n{extra_config}"), "")
+    ProductionCluster::configure(
+        nodes,
+        &format!("operator_token = \"{TOKEN}\"\n{extra_config}\n[storage]\nencryption = false\n"),
+        "",
+    )
 }
 
 fn write_root(founders: &ProductionCluster, name: &str, roots: &[&str]) {

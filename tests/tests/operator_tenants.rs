@@ -530,10 +530,8 @@ fn no_path_topic_or_id_leads_to_another_tenant() {
     }
     assert!(succeeded > 20, "only {succeeded} requests succeeded");
     acme.device("the-last-one");
+    // The random requests can create a `zeta-own` in acme, but not the device that is named after the secret.
     let received = feed.read_until("the-last-one");
-    assert!(
-        received.contains("prober") && !received.contains("zeta-own"),
-        "{received}"
-    );
+    assert!(received.contains("prober") && !received.contains(SECRET), "{received}");
     cluster.assert_no_panic();
 }

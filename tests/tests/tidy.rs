@@ -68,6 +68,7 @@ fn crate_dependencies_follow_the_layering() {
         (
             "node/backup",
             &[
+                "node-auth",
                 "actors",
                 "cluster",
                 "node-base",
@@ -153,6 +154,9 @@ fn crate_dependencies_follow_the_layering() {
                 "node-archive",
                 "node-sql",
                 "node-erasure",
+                "node-est",
+                "node-oidc",
+                "node-objectstore",
                 "node-link",
             ],
         ),
@@ -187,9 +191,15 @@ fn crate_dependencies_follow_the_layering() {
                 "node-backup",
             ],
         ),
+        (
+            "node/est",
+            &["actors", "cluster", "node-base", "node-backend", "node-auth"],
+        ),
+        ("node/oidc", &["node-base", "node-auth", "node-config"]),
         ("node/link", &["actors", "cluster", "node-auth"]),
         ("node/modules", &["actors", "node-api", "node-config"]),
-        ("node/bench", &["actors", "node-api", "simulator", "chaos"]),
+        ("node/cost", &["actors", "node-api", "simulator"]),
+        ("node/bench", &["actors", "node-cost", "node-api", "simulator", "chaos"]),
         (
             "node/cli",
             &[
@@ -204,6 +214,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-archive",
                 "node-bench",
                 "node-link",
+                "node-cost",
                 "node-modules",
                 "simulator",
                 "chaos",
@@ -228,6 +239,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-archive",
                 "node-sql",
                 "node-erasure",
+                "node-est",
                 "node-link",
                 "node-mqtt",
                 "node-http",
@@ -390,7 +402,9 @@ fn libraries_are_used_only_where_allowed() {
     let allowed: [(&str, PathFilter); 4] = [
         ("openraft", |path| path.starts_with("cluster/")),
         ("rocksdb", |path| {
-            path.starts_with("cluster/src/storage/") || path.starts_with("cluster/tests/storage/")
+            path.starts_with("cluster/src/storage/")
+                || path.starts_with("cluster/tests/storage/")
+                || path.starts_with("cluster/rocksdb-encryption/")
         }),
         ("chaos", |path| {
             ["chaos/", "node/bench/", "node/cli/", "tests/"]
@@ -398,9 +412,16 @@ fn libraries_are_used_only_where_allowed() {
                 .any(|location| path.starts_with(location))
         }),
         ("simulator", |path| {
-            ["chaos/", "simulator/", "node/bench/", "node/cli/", "tests/"]
-                .iter()
-                .any(|location| path.starts_with(location))
+            [
+                "chaos/",
+                "simulator/",
+                "node/bench/",
+                "node/cli/",
+                "node/cost/",
+                "tests/",
+            ]
+            .iter()
+            .any(|location| path.starts_with(location))
         }),
     ];
     for name in CRATES {
@@ -503,13 +524,16 @@ fn lookup_rule_recognizes_string_keys() {
 #[test]
 fn cli_reads_responses_as_types() {
     // These files read documents that are not API responses.
-    const ALLOWED: [&str; 6] = [
+    const ALLOWED: [&str; 9] = [
         "chaos/run.rs",                 // the workload of a drill file
         "cluster/directory.rs",         // node.toml
         "cluster/invite_production.rs", // node.toml
         "cluster/rejoin.rs",            // node.toml
+        "compliance/operations.rs",     // drill results and the SBOM
         "job/ids.rs",                   // the user's file of device ids
         "job/run.rs",                   // the user's job document
+        "model/files.rs",               // the user's DTDL documents
+        "slo/mod.rs",                   // the user's SLO document
     ];
     let src = root().join("node/cli/src");
     let (mut wrong, mut unused) = (Vec::new(), BTreeSet::from(ALLOWED));

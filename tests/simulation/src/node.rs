@@ -119,6 +119,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         shard_queue_max: 10_000,
         passivate_after: Duration::from_millis(settings.passivate_after_ms),
         active_devices_max: 100_000,
+        encryption: Default::default(),
         block_cache_bytes: 0,
         flush_interval: Duration::from_millis(settings.flush_interval_ms),
         log_entries_retained: settings.log_entries_retained,

@@ -6,6 +6,8 @@ pub const AZURE_SERVICE: &str = "azure-service";
 pub const KUBERNETES: &str = "kubernetes";
 pub const NODE: &str = "node";
 pub const SEAWEEDFS: &str = "seaweedfs";
+pub const VAULT: &str = "vault";
+pub const CARGO_AUDIT: &str = "cargo-audit";
 
 /// Where `.ci/setup.sh` installs tools.
 pub fn cache() -> PathBuf {

@@ -81,6 +81,7 @@ impl Schedule {
             read_interval_ms: one_of(rng, [300, 300, 1_000, message_interval_ms]),
             write_interval_ms: one_of(rng, [500, 1_000, message_interval_ms]),
             writers: one_of(rng, [1, 1, nodes as usize]),
+            anomaly_rule: true,
         };
         let mut faults = draw_faults(rng, &cluster);
         if load.write_interval_ms >= QUIET_INTERVAL_MS {

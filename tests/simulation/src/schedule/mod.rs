@@ -67,6 +67,9 @@ pub struct LoadSettings {
     pub write_interval_ms: u64,
     /// The number of nodes that have a writer. A pending write would hold back the stale reads of a former leader.
     pub writers: usize,
+    /// Optional, because one more rule changes the timing that a saved schedule reproduces.
+    #[serde(default)]
+    pub anomaly_rule: bool,
 }
 
 /// Identifies a node when its fault starts: 0 is the leader of the fault's group, and the other nodes follow in the

@@ -136,6 +136,9 @@ pub(super) async fn collect(
         findings.add(found);
     }
     findings.add(jobs::audit(world, &created.jobs).await?);
+    if findings.is_clean() {
+        super::usage::audit(world).await?;
+    }
     let mut evidence = DrillEvidence {
         facts: HistoryStats::from_records(&history),
         findings: Some(findings),

@@ -15,6 +15,7 @@ mod rival;
 mod rules;
 pub mod stamps;
 mod twins;
+mod usage;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use actors::id::{DeviceKey, TenantId};
+use actors::rules::{DetectorInput, DeviceRuleState};
 use actors::time::Timestamp;
 use chaos::check::AlarmEvidence;
 use cluster::api::{AlarmEntry, AlarmQuery, TelemetryRow};
@@ -20,6 +21,7 @@ use crate::machine::time::sleep_ms;
 use crate::world::{Violation, World, REQUEST_DEADLINE};
 
 const THRESHOLD_RULE: &str = "overheated";
+const ANOMALY_RULE: &str = "unusual";
 const HOT: u64 = 90;
 const WARM: u64 = 60;
 const COLD: u64 = 20;
@@ -46,6 +48,15 @@ async fn put(world: &World, name: String, rule: Value) -> Result<(), Violation> 
 pub async fn create_threshold_rule(world: &World) -> Result<(), Violation> {
     let rule = json!({ "raise": "body.temperature > 85", "clear": "body.temperature < 40" });
     put(world, THRESHOLD_RULE.into(), rule).await?;
+    if world.schedule.load.anomaly_rule {
+        // It learns from every message, but raises no alarm.
+        put(
+            world,
+            ANOMALY_RULE.into(),
+            json!({ "raise": "change_point(body.temperature) < 0" }),
+        )
+        .await?;
+    }
     await_installation().await;
     Ok(())
 }
@@ -88,6 +99,9 @@ pub async fn audit(
         }
         is_raised = temperature == Some(HOT) || is_raised && temperature != Some(COLD);
     }
+    if world.schedule.load.anomaly_rule {
+        audit_detector(world, key, stored).await?;
+    }
     let mut missing = BTreeSet::from_iter(permanent);
     for is_ended in [false, true] {
         for AlarmEntry { rule, alarm, .. } in read_alarms(world, key, is_ended).await? {
@@ -112,6 +126,42 @@ pub async fn audit(
         );
         Err(Violation::new("no_stale_catalog", detail))
     })
+}
+
+/// The detector has learned from each stored message exactly once, in order.
+async fn audit_detector(world: &World, key: &DeviceKey, stored: &[TelemetryRow]) -> Result<(), Violation> {
+    let (device, last_seq) = (key.clone(), stored.last().map_or(0, |row| row.seq));
+    let state = world
+        .retry("read a detector", async move |node: Cluster| {
+            node.replica_state(&device)
+                .filter(|state| state.telemetry.last_seq >= last_seq)
+                .ok_or(actors::ports::CallError::Unknown)
+        })
+        .await?;
+    let detectors = |state: &DeviceRuleState| state.get(ANOMALY_RULE)?.detectors.clone();
+    let actual = state.rules.as_deref().and_then(detectors);
+    let settings = actual.as_ref().map(|it| it.settings).unwrap_or_default();
+    let mut expected = DeviceRuleState::default();
+    for value in stored
+        .iter()
+        .filter_map(|row| serde_json::from_slice::<Value>(&row.telemetry.body).ok()?["temperature"].as_f64())
+    {
+        expected.update_detectors(&DetectorInput {
+            rule: ANOMALY_RULE.into(),
+            settings,
+            values: [Some(value), None, None, None],
+        });
+    }
+    match actual == detectors(&expected) {
+        true => Ok(()),
+        false => Err(Violation::new(
+            "detectors_exact",
+            format!(
+                "{}: the detector's state does not follow from the stored messages",
+                key.device
+            ),
+        )),
+    }
 }
 
 async fn read_alarms(world: &World, key: &DeviceKey, ended: bool) -> Result<Vec<AlarmEntry>, Violation> {

@@ -1,0 +1,27 @@
+// The pages for usage and SLOs. tests/python/slos.py sets up the cluster.
+'use strict';
+
+const assert = require('node:assert/strict');
+
+const { api, assertAccessibleAtBothWidths, click, go, run, signIn } = require('./console_support');
+
+run({
+  async pages() {
+    const page = await signIn();
+    await go(page, 'usage', 'Usage');
+    await page.getByRole('cell', { name: '1,234' }).waitFor();
+    await click(page, 'Analyze');
+    await page.getByRole('cell', { name: 'body.<b>' }).waitFor();
+    await assertAccessibleAtBothWidths(page);
+
+    await go(page, 'slos', 'SLOs');
+    await click(page, 'New SLO');
+    await page.getByLabel('Name').fill('requests');
+    await page.getByLabel('Indicator').selectOption('api');
+    await click(page, 'Save');
+    await page.getByRole('cell', { name: 'api: 99.9 % over 30d' }).waitFor();
+    assert.equal((await api('GET', 'slos/requests')).target, 0.999);
+    await assertAccessibleAtBothWidths(page);
+    assert.deepEqual(page.errors, []);
+  },
+});

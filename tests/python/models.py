@@ -1,0 +1,148 @@
+"""Device models validate operators' writes, label values, and never reject telemetry."""
+
+import json
+import sys
+
+from edges import webhook
+from secure_cluster import ROOT, execute, run_node
+from stamp_cluster import Stamp, eventually, run_scenario
+from telemetry_steps import alarms, api, series, sql, store
+
+FILE = ROOT / "examples/pump.json"
+PUMP = "dtmi:acme:Pump;1"
+
+
+def start(cluster: Stamp) -> None:
+    cluster.create()
+    cluster.run("model", "put", str(FILE))
+    for device in ("pump", "plain"):
+        store(cluster, device, [{"t": 20.5, "vibration": 1}])
+    assert cluster.result("model", "assign", PUMP, "--where", "id = 'pump'")["changed"] == 1
+
+
+def versions(cluster: Stamp, _: Stamp) -> None:
+    start(cluster)
+    edited = FILE.read_text().replace('"t"', '"temperature"')
+    assert "immutable" in cluster.run("model", "put", cluster.scratch("edited.json", edited), code=65)
+    assert cluster.result("model", "put", cluster.scratch("same.json", FILE.read_text(), "utf-16"))["unchanged"] == 1
+    second = cluster.scratch("second.json", edited.replace("Pump;1", "Pump;2"))
+    invalid = cluster.scratch("invalid.json", edited.replace("Pump;1", "Pump;3").replace("double", "real"))
+    assert "invalid.json" in cluster.run("model", "put", second, invalid, code=65)
+    assert cluster.result("model", "diff", PUMP, second)["breaking"] == 1
+    derived = {"@context": "dtmi:dtdl:context;3", "@id": "dtmi:acme:Big;1", "@type": "Interface", "extends": PUMP}
+    assert cluster.result("model", "put", second, cluster.scratch("big.json", json.dumps(derived)))["created"] == 2
+    assert "Big" in cluster.run("model", "delete", PUMP, code=65)
+    assert cluster.result("model", "assign", "dtmi:acme:Pump;2", "--where", f"model = '{PUMP}'")["changed"] == 1
+    assert series(cluster, "pump", "body.t")["points"][0]["avg"] == 20.5
+    assert api(cluster, "GET", "devices/pump/twin")["reported"] == {}
+
+    cluster.run("model", "put", cluster.scratch("draft.json", cluster.run("model", "infer")))
+    cluster.run("model", "assign", "dtmi:example:Device;1", "--where", "true")
+    report = cluster.result("model", "report", "dtmi:example:Device;1")
+    assert (report["messages"], report["fields"]) == (2, [])
+    cluster.run("tenant", "create", "other")
+    assert cluster.result("model", "list", "--tenant", "other")["items"] == []
+    assert f"model {PUMP}" in json.dumps(api(cluster, "GET", "audit"))
+
+
+def writes(cluster: Stamp, _: Stamp) -> None:
+    start(cluster)
+    patch, call = {"desired": {"interval": "5"}}, {"name": "flush", "payload": {"seconds": 1.5}}
+    many = ["pump", *(f"d{n}" for n in range(1_500))]
+    for method, route, body, path in [
+        ("PATCH", "devices/pump/twin", patch, "desired.interval"),
+        ("PUT", "devices/pump/twin/desired", {"serial": "x"}, "desired.serial"),
+        ("POST", "devices/pump/methods/flush", {"payload": call["payload"]}, "flush.seconds"),
+        ("POST", "jobs", {"name": "a", "where": True, "do": {"method": call}}, "flush.seconds"),
+        ("POST", "jobs", {"name": "b", "devices": ["pump"], "do": {"twin": patch}}, "desired.interval"),
+        ("POST", "jobs", {"name": "c", "devices": many, "do": {"twin": patch}}, "desired.interval"),
+        ("PUT", "configurations/c", {"where": True, "desired": {"intervall": 5}}, "desired.intervall"),
+    ]:
+        response = cluster.send(method, f"/api/v1/{route}", body)
+        assert (response.status, response.body.get("path")) == (422, path), response
+        forced = cluster.send(method, f"/api/v1/{route}?force=true", body)
+        assert forced.status < 300 or forced.body["type"].endswith("not-connected"), forced
+    assert "--force" in cluster.run("device", "twin", "pump", "--desired", '{"mode": "turbo"}', code=65)
+    cluster.run("device", "twin", "pump", "--desired", '{"mode": "turbo"}', "--force")
+    cluster.run("device", "twin", "pump", "--desired", '{"mode": "turbo", "interval": 5, "serial": null}')
+    cluster.run("device", "twin", "plain", "--desired", '{"mode": "turbo"}')
+    api(cluster, "POST", "jobs", {"name": "d", "where": "id = 'plain'", "do": {"twin": patch}})
+
+
+def telemetry(cluster: Stamp, _: Stamp) -> None:
+    start(cluster)
+    received = webhook(cluster, "pager")
+    api(cluster, "PUT", "rules/hot", {"raise": "body.t > 80", "then": [{"webhook": "pager"}]})
+    api(cluster, "PUT", "rules/odd", {"raise": "NOT conforms()"})
+    bodies = [{"t": 90}, {"t": "hot", "vibration": 1}, {"t": "hot", "rpm": 5}]
+    store(cluster, "pump", bodies)
+    store(cluster, "plain", bodies[1:])
+    assert cluster.telemetry("pump")[1:] == bodies and list(alarms(cluster, "odd")) == ["pump"]
+    assert cluster.result("rule", "test", "odd")["alarms"] == 1
+    report = cluster.result("model", "report", PUMP)
+    counts = {(it["field"], it["kind"]): it["count"] for it in report["fields"]}
+    assert counts == {("t", "mistyped"): 2, ("vibration", "missing"): 2, ("rpm", "unknown"): 1}, report
+    assert report["mismatched"] == cluster.metric("holdfast_model_mismatches_total") == 2
+
+    assert series(cluster, "pump", "body.t")["unit"] == "°C"
+    eventually("the notification arrives", lambda: received)
+    assert json.loads(received[0])["data"]["units"] == {"body.t": "°C"}
+    comment = "Bearing temperature (°C)"
+    for query in (
+        "DESCRIBE telemetry",
+        "SELECT col_description('telemetry'::regclass, 13)",
+        "SELECT description FROM pg_description JOIN pg_class ON objoid = oid WHERE relname = 'telemetry'",
+    ):
+        assert comment in [row[-1] for row in sql(cluster, query)], query
+    file = cluster.file()
+    address = f"postgresql://me@{file['nodes'][0]['postgres']}/default"
+    assert comment in execute("psql", "-X", address, "-c", r"\d+ telemetry", PGPASSWORD=file["token"])
+
+
+def components(cluster: Stamp, _: Stamp) -> None:
+    cluster.create()
+    contents = [
+        {"@type": "Telemetry", "name": "co2", "schema": "double", "displayUnit": {"en": "ppm"}},
+        {"@type": "Command", "name": "reset", "durable": False},
+    ]
+    sensor = {"@id": "dtmi:acme:Sensor;1", "@type": "Interface", "contents": contents}
+    parts = [{"@type": "Component", "name": name, "schema": it} for name, it in (("a", sensor), ("b", sensor["@id"]))]
+    template = {
+        "@context": ["dtmi:iotcentral:context;2", "dtmi:dtdl:context;2"],
+        "capabilityModel": {"@id": "dtmi:acme:Room;1", "@type": "Interface", "contents": parts},
+    }
+    cluster.run("model", "put", cluster.scratch("templates.json", json.dumps({"value": [template]})))
+    api(cluster, "PUT", "rules/stale", {"raise": "body.a.co2 > 800"})
+    for component, value in (("a", 900), ("b", 400)):
+        store(cluster, "room", [{"co2": value}], properties={"$.sub": component})
+    cluster.run("model", "assign", "dtmi:acme:Room;1", "--where", "true")
+    line = series(cluster, "room", "body.b.co2")
+    assert ([point["avg"] for point in line["points"]], line["unit"]) == ([400], "ppm")
+    assert alarms(cluster, "stale") == {"room": {"body.a.co2": 900}}
+    assert (
+        cluster.send("POST", "/api/v1/devices/room/methods/a*reset", {"payload": ""})
+        .body["type"]
+        .endswith("not-connected")
+    )
+
+
+def simulated_fleet(cluster: Stamp, _: Stamp) -> None:
+    start(cluster)
+    directory = cluster.directory.parent
+    execute(cluster.binary, "sim", "init", "--model", FILE, cwd=directory)
+    scenario = cluster.scratch("short.toml", (directory / "scenario.toml").read_text().replace("60s", "8s"))
+    cluster.run("sim", "run", scenario, "--out", str(directory / "run"))
+    report = cluster.result("model", "report", PUMP)
+    assert (report["devices"], report["fields"]) == (21, []) and report["messages"] > 1, report
+    removed = cluster.result("model", "assign", PUMP, "--where", "true", "--remove")
+    assert (removed["changed"], removed["announced"]) == (1, 20)
+
+
+def console(cluster: Stamp, _: Stamp) -> None:
+    start(cluster)
+    store(cluster, "pump", [b"\xa2\x61t\x15\x63<b>\x01", b"\xa1"], content_type="application/cbor")
+    run_node("console_models.js", "forms", cluster)
+
+
+if __name__ == "__main__":
+    run_scenario([versions, writes, telemetry, components, simulated_fleet, console], sys.argv[1:])

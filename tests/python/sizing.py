@@ -1,0 +1,60 @@
+"""Forecasts scenarios, runs them, and prints the errors. Usage: sizing.py BINARY BENCH_JSON BASE_PORT"""
+
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from stamp_cluster import Stamp
+
+# Profile, devices and interval. None equals a load of the benchmark.
+FLEETS = [("thermostat", 3000, "10s"), ("vehicle", 6000, "2s"), ("vibration-sensor", 400, "400ms")]
+WARM_UP_SECS, MEASURED_SECS = 20, 40
+
+
+def resources(cluster: Stamp) -> tuple[float, float]:
+    """CPU seconds of all nodes, and resident bytes per node."""
+    stats = [Path(f"/proc/{node['pid']}/stat").read_text().split() for node in cluster.file()["nodes"]]
+    seconds = sum(int(it[13]) + int(it[14]) for it in stats) / os.sysconf("SC_CLK_TCK")
+    return seconds, sum(int(it[23]) for it in stats) * os.sysconf("SC_PAGE_SIZE") / len(stats)
+
+
+def validate(cluster: Stamp, bench: str, profile: str, devices: int, interval: str) -> None:
+    cluster.up("--base-port", str(cluster.port), "--no-archive")
+    scenario = cluster.scratch(
+        "scenario.toml",
+        f"""name = "sizing"
+        target.cluster = "{cluster.directory}/cluster.json"
+        audit.enabled = false
+        fleet = [{{ name = "f", profile = "{profile}", count = {devices}, interval = "{interval}" }}]
+        phase = [{{ kind = "steady", duration = "{WARM_UP_SECS + MEASURED_SECS}s" }}]""",
+    )
+    month = cluster.result("cost", "--scenario", scenario, "--bench", bench)["months"][0]
+    command = [cluster.binary, "sim", "run", scenario]
+    with subprocess.Popen(command, cwd=cluster.directory.parent, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
+        time.sleep(WARM_UP_SECS)
+        before, _ = resources(cluster)
+        time.sleep(MEASURED_SECS)
+        after, memory = resources(cluster)
+    cluster.down()
+    disk = sum(file.stat().st_size for file in cluster.directory.glob("node-*/data/state/*.sst"))
+    measured = {
+        "cpu_cores": (after - before) / MEASURED_SECS,
+        "memory_bytes_per_node": memory,
+        "data_growth_bytes_per_sec": disk / (WARM_UP_SECS + MEASURED_SECS),
+    }
+    print(f"{devices} x {profile}, {month['messages_per_sec']:.0f} messages/s")
+    for name, value in measured.items():
+        print(f"  {name}: forecast {month[name]:.3g}, measured {value:.3g}, error {month[name] / value - 1:+.0%}")
+
+
+if __name__ == "__main__":
+    for fleet in FLEETS:
+        with tempfile.TemporaryDirectory() as directory:
+            stamp = Stamp(os.path.abspath(sys.argv[1]), Path(directory, "cluster"), int(sys.argv[3]))
+            try:
+                validate(stamp, sys.argv[2], *fleet)
+            finally:
+                stamp.down()

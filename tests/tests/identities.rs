@@ -1,0 +1,42 @@
+//! Single sign-on, issued certificates, enrollments, modules and uploads. The scenarios are in `tests/python/`.
+
+use holdfast_tests::clients::lab;
+use holdfast_tests::scenarios::run_script;
+
+#[test]
+fn sign_in_needs_a_valid_token_and_a_mapped_group() {
+    if lab::has(lab::NODE) {
+        run_script("HOLDFAST_PYTHON", "sso.py", "sign_in");
+    }
+}
+
+#[test]
+fn certificates_overlap_expire_and_are_revoked() {
+    run_script("HOLDFAST_PYTHON", "certificates.py", "lifecycle");
+}
+
+#[test]
+fn no_device_is_locked_out_while_leaders_are_killed() {
+    run_script("HOLDFAST_PYTHON", "certificates.py", "leader_kills");
+}
+
+#[test]
+fn modules_lose_access_with_their_device() {
+    if lab::has(lab::AZURE_SERVICE) {
+        run_script("HOLDFAST_PYTHON_AZURE", "azure_identities.py", "modules");
+    }
+}
+
+#[test]
+fn an_enrolled_device_uploads_only_its_own_file() {
+    if lab::has(lab::AZURE_SERVICE) {
+        run_script("HOLDFAST_PYTHON_AZURE", "azure_identities.py", "enrollment_and_upload");
+    }
+}
+
+#[test]
+fn azures_node_sdks_work_unmodified() {
+    if lab::has(lab::AZURE_SERVICE) && lab::has(lab::NODE) {
+        run_script("HOLDFAST_PYTHON_AZURE", "azure_identities.py", "node_sdks");
+    }
+}

@@ -1,0 +1,66 @@
+//! Decoders, device models and anomaly detection. The scenarios are in `tests/python/`.
+
+use holdfast_tests::clients::lab;
+use holdfast_tests::scenarios::run_script;
+
+#[test]
+fn decoded_values_agree_everywhere() {
+    run_script("HOLDFAST_PYTHON", "payloads.py", "formats");
+}
+
+#[test]
+fn senml_readings_keep_their_times() {
+    run_script("HOLDFAST_PYTHON", "payloads.py", "packs");
+}
+
+#[test]
+fn an_offline_edge_decodes_for_its_rules() {
+    run_script("HOLDFAST_PYTHON", "payloads.py", "edge_rules");
+}
+
+#[test]
+fn model_versions_are_immutable_and_hide_no_data() {
+    run_script("HOLDFAST_PYTHON", "models.py", "versions");
+}
+
+#[test]
+fn writes_that_contradict_a_model_need_force() {
+    run_script("HOLDFAST_PYTHON", "models.py", "writes");
+}
+
+#[test]
+fn mismatches_are_counted_and_units_are_shown() {
+    run_script("HOLDFAST_PYTHON", "models.py", "telemetry");
+}
+
+#[test]
+fn a_simulated_fleet_conforms_to_its_model() {
+    run_script("HOLDFAST_PYTHON", "models.py", "simulated_fleet");
+}
+
+#[test]
+fn the_console_generates_forms() {
+    if lab::has(lab::NODE) {
+        run_script("HOLDFAST_PYTHON", "models.py", "console");
+    }
+}
+
+#[test]
+fn detectors_survive_failovers_and_a_restore() {
+    run_script("HOLDFAST_PYTHON", "anomalies.py", "failover");
+}
+
+#[test]
+fn predict_linear_agrees_with_prometheus() {
+    run_script("HOLDFAST_PYTHON", "anomalies.py", "prediction");
+}
+
+#[test]
+fn scores_of_a_trained_model_raise_alarms() {
+    run_script("HOLDFAST_PYTHON", "anomalies.py", "recipe");
+}
+
+#[test]
+fn components_of_a_template_are_kept_apart() {
+    run_script("HOLDFAST_PYTHON", "models.py", "components");
+}
