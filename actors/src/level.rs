@@ -101,6 +101,8 @@ impl Level {
     pub const INSIGHT: Self = Self(2);
     /// Shards count usage and store the history of SLOs, which can pause jobs.
     pub const METERING: Self = Self(2);
+    /// Saved dashboards, the long metrics history, and audit searches in descending order.
+    pub const DASHBOARDS: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

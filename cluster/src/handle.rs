@@ -427,7 +427,12 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`Self::find_devices`].
-    pub async fn audit_search(&self, search: AuditSearch, deadline: Duration) -> Result<AuditSearchResult, CallError> {
+    pub async fn audit_search(
+        &self,
+        search: AuditSearch,
+        order: audit::AuditOrder,
+        deadline: Duration,
+    ) -> Result<AuditSearchResult, CallError> {
         let end = Instant::now() + deadline;
         let groups: Vec<ShardId> = self.groups().collect();
         let mut found = AuditSearchResult::default();
@@ -435,10 +440,10 @@ impl Cluster {
             let remaining = end.saturating_duration_since(Instant::now());
             let parts = chunk
                 .iter()
-                .map(|shard| self.audit_search_in(*shard, &search, remaining));
+                .map(|shard| self.audit_search_in(*shard, &search, order, remaining));
             let mut parts = futures::future::try_join_all(parts).await?;
             parts.push(found);
-            found = audit::merge(parts, search.limit);
+            found = audit::merge(parts, search.limit, order);
         }
         Ok(found)
     }
@@ -447,13 +452,15 @@ impl Cluster {
         &self,
         shard: ShardId,
         search: &AuditSearch,
+        order: audit::AuditOrder,
         deadline: Duration,
     ) -> Result<AuditSearchResult, CallError> {
         let search = Box::new(search.clone());
-        match self
-            .audit(AuditReadRequest::Find { shard, search }, None, deadline)
-            .await?
-        {
+        let request = match order {
+            audit::AuditOrder::OldestFirst => AuditReadRequest::Find { shard, search },
+            audit::AuditOrder::NewestFirst => AuditReadRequest::FindNewest { shard, search },
+        };
+        match self.audit(request, None, deadline).await? {
             AuditReadResponse::Found(found) => Ok(found),
             _ => Err(CallError::Unknown),
         }

@@ -138,6 +138,8 @@ fn crate_dependencies_follow_the_layering() {
         (
             "node/http",
             &[
+                "node-cost",
+                "node-runs",
                 "node-api",
                 "actors",
                 "cluster",
@@ -198,6 +200,7 @@ fn crate_dependencies_follow_the_layering() {
         ("node/oidc", &["node-base", "node-auth", "node-config"]),
         ("node/link", &["actors", "cluster", "node-auth"]),
         ("node/modules", &["actors", "node-api", "node-config"]),
+        ("node/runs", &["actors", "node-api", "node-base", "simulator"]),
         ("node/cost", &["actors", "node-api", "simulator"]),
         ("node/bench", &["actors", "node-cost", "node-api", "simulator", "chaos"]),
         (
@@ -215,6 +218,7 @@ fn crate_dependencies_follow_the_layering() {
                 "node-bench",
                 "node-link",
                 "node-cost",
+                "node-runs",
                 "node-modules",
                 "simulator",
                 "chaos",
@@ -418,6 +422,7 @@ fn libraries_are_used_only_where_allowed() {
                 "node/bench/",
                 "node/cli/",
                 "node/cost/",
+                "node/runs/",
                 "tests/",
             ]
             .iter()

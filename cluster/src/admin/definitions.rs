@@ -26,6 +26,7 @@ impl AdminRequest for Box<DefinitionChange> {
             DefinitionKind::DeviceCa => Level::SECURITY,
             DefinitionKind::Model | DefinitionKind::Decoder => Level::INSIGHT,
             DefinitionKind::Slo => Level::METERING,
+            DefinitionKind::Dashboard => Level::DASHBOARDS,
             _ => Level::FEEDS,
         };
         if *admin.level.borrow() < required {

@@ -143,12 +143,14 @@ pub enum AuditReadRequest {
     Page { chain: ChainId, after: u64, limit: u32 },
     /// The records that match a search.
     Find { shard: ShardId, search: Box<AuditSearch> },
+    /// Like `Find`, newest first. Requires [`actors::level::Level::DASHBOARDS`].
+    FindNewest { shard: ShardId, search: Box<AuditSearch> },
 }
 
 impl AuditReadRequest {
     pub fn shard(&self) -> ShardId {
         match self {
-            Self::Heads { shard, .. } | Self::Find { shard, .. } => *shard,
+            Self::Heads { shard, .. } | Self::Find { shard, .. } | Self::FindNewest { shard, .. } => *shard,
             Self::Page { chain, .. } => chain.shard,
         }
     }
@@ -195,6 +197,22 @@ pub struct AuditCursor {
     pub at: Timestamp,
     pub chain: ChainId,
     pub seq: u64,
+}
+
+/// The order of search results, and the direction in which a cursor continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditOrder {
+    OldestFirst,
+    NewestFirst,
+}
+
+impl AuditOrder {
+    fn compare(self, a: &AuditCursor, b: &AuditCursor) -> std::cmp::Ordering {
+        match self {
+            Self::OldestFirst => a.cmp(b),
+            Self::NewestFirst => b.cmp(a),
+        }
+    }
 }
 
 /// Matching records, in cursor order.

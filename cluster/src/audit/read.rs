@@ -8,7 +8,8 @@ use actors::wire::codec;
 
 use super::chains::{invalid, AuditChainState, AuditRow};
 use super::{
-    AuditChainHead, AuditChainKind, AuditChainPage, AuditCursor, AuditRecord, AuditSearch, AuditSearchResult, ChainId,
+    AuditChainHead, AuditChainKind, AuditChainPage, AuditCursor, AuditOrder, AuditRecord, AuditSearch,
+    AuditSearchResult, ChainId,
 };
 use crate::raft::machine::GroupShared;
 use crate::storage::keys::{self, KeyRange, KeySpace};
@@ -94,13 +95,13 @@ pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io:
 ///
 /// # Errors
 /// Same as [`heads`].
-pub fn find(shared: &GroupShared, search: &AuditSearch) -> io::Result<AuditSearchResult> {
+pub fn find(shared: &GroupShared, search: &AuditSearch, order: AuditOrder) -> io::Result<AuditSearchResult> {
     let (space, view) = shared.pinned()?;
     let mut found = AuditSearchResult::default();
     // Merge incrementally: any number of tenants may have chains, and only two pages are held at a time.
     for (chain, head) in heads_in(&*view, space, &search.tenants)? {
-        let more = find_in(&*view, space, (chain, head), search)?;
-        found = merge(vec![found, more], search.limit);
+        let more = find_in(&*view, space, (chain, head), search, order)?;
+        found = merge(vec![found, more], search.limit, order);
     }
     Ok(found)
 }
@@ -110,21 +111,19 @@ fn find_in(
     space: KeySpace,
     (chain, head): (ChainId, AuditChainHead),
     search: &AuditSearch,
+    order: AuditOrder,
 ) -> io::Result<AuditSearchResult> {
-    let from = start_seq(view, space, (chain, head), search)?;
+    let seqs = seq_range(view, space, (chain, head), search, order)?;
     let limit = search.limit.clamp(1, 1000) as usize;
     let mut found = AuditSearchResult::default();
     let (mut scanned, mut bytes) = (0, 0);
-    scan_rows(view, space, chain, (from, head.last), &mut |row, size| {
+    let mut visit = |row: AuditRow, size: usize| {
         let AuditRow { record, hash } = row;
         let cursor = AuditCursor {
             at: record.at,
             chain,
             seq: record.seq,
         };
-        if search.until.is_some_and(|until| record.at >= until) {
-            return false;
-        }
         (scanned, bytes) = (scanned + 1, bytes + size);
         if matches_search(search, &record) {
             found.records.push((chain, record, hash));
@@ -134,7 +133,20 @@ fn find_in(
             return false;
         }
         true
-    })?;
+    };
+    if order == AuditOrder::NewestFirst {
+        // The store scans only forwards.
+        for seq in seqs.rev() {
+            let Some(bytes) = view.get(&space.audit(chain.tenant, chain.lane.number(), seq))? else {
+                continue;
+            };
+            if !visit(codec::decode(&bytes).map_err(invalid)?, bytes.len()) {
+                break;
+            }
+        }
+    } else if !seqs.is_empty() {
+        scan_rows(view, space, chain, (seqs.start, seqs.end - 1), &mut visit)?;
+    }
     Ok(found)
 }
 
@@ -146,24 +158,31 @@ fn matches_search(search: &AuditSearch, record: &AuditRecord) -> bool {
         && record.what.contains(&search.what)
 }
 
-/// Seq of the first record that the search covers. A cursor identifies a record, not only a time, because many records
+/// The seqs that the search covers. A cursor identifies a record, not only a time, because many records
 /// may share one timestamp.
-fn start_seq(
+fn seq_range(
     view: &dyn StateView,
     space: KeySpace,
     (chain, head): (ChainId, AuditChainHead),
     search: &AuditSearch,
-) -> io::Result<u64> {
+    order: AuditOrder,
+) -> io::Result<std::ops::Range<u64>> {
     let since = |at| first_since(view, space, (chain, head), at);
-    let first_in_range = search.since.map_or(Ok(head.first), since)?;
-    let after = match search.after {
-        None => head.first,
-        Some(after) if after.chain == chain => after.seq.saturating_add(1),
+    let (start, end) = (
+        search.since.map_or(Ok(head.first), since)?,
+        search.until.map_or(Ok(head.last + 1), since)?,
+    );
+    let boundary = match search.after {
+        None => return Ok(start..end),
+        Some(after) if after.chain == chain => after.seq.saturating_add(u64::from(order == AuditOrder::OldestFirst)),
         // At equal times, records of earlier chains sort before the cursor.
         Some(after) if chain < after.chain => since(after.at.plus_millis(1))?,
         Some(after) => since(after.at)?,
     };
-    Ok(first_in_range.max(after))
+    Ok(match order {
+        AuditOrder::OldestFirst => start.max(boundary)..end,
+        AuditOrder::NewestFirst => start..end.min(boundary),
+    })
 }
 
 /// Seq of the first record at or after `since`. Times within a chain never decrease.
@@ -211,18 +230,21 @@ fn scan_rows(
     corruption.map_or(Ok(()), Err)
 }
 
-/// Merges pages into one. The result ends at the earliest cursor at which any of them stopped.
-pub fn merge(parts: Vec<AuditSearchResult>, limit: u32) -> AuditSearchResult {
-    let stop_at = parts.iter().filter_map(|part| part.next).min();
+/// Merges pages into one. The result ends at the first cursor at which any of them stopped.
+pub fn merge(parts: Vec<AuditSearchResult>, limit: u32, order: AuditOrder) -> AuditSearchResult {
+    let stop_at = parts
+        .iter()
+        .filter_map(|part| part.next)
+        .min_by(|a, b| order.compare(a, b));
     let mut records: Vec<_> = parts.into_iter().flat_map(|part| part.records).collect();
     let cursor = |(chain, record, _): &(ChainId, AuditRecord, super::AuditHash)| AuditCursor {
         at: record.at,
         chain: *chain,
         seq: record.seq,
     };
-    records.sort_by_key(cursor);
+    records.sort_by(|a, b| order.compare(&cursor(a), &cursor(b)));
     if let Some(stop_at) = stop_at {
-        records.retain(|record| cursor(record) <= stop_at);
+        records.retain(|record| order.compare(&cursor(record), &stop_at).is_le());
     }
     let limit = limit.clamp(1, 1000) as usize;
     let next = if records.len() > limit {

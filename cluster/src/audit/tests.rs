@@ -208,8 +208,9 @@ proptest! {
             AuditSearchResult { records, next }
         });
         let pages: Vec<AuditSearchResult> = pages.collect();
-        let merged_together = merge(pages.clone(), limit);
-        let found = pages.into_iter().fold(AuditSearchResult::default(), |found, page| merge(vec![found, page], limit));
+        let merge = |parts| merge(parts, limit, AuditOrder::OldestFirst);
+        let merged_together = merge(pages.clone());
+        let found = pages.into_iter().fold(AuditSearchResult::default(), |found, page| merge(vec![found, page]));
         prop_assert_eq!(found, merged_together);
     }
 
@@ -401,18 +402,23 @@ mod stored {
             limit: 4,
             ..AuditSearch::default()
         };
-        let mut seqs = Vec::new();
-        loop {
-            let found = find(&fixture.shared, &search).unwrap();
-            assert!(found.records.len() <= 4);
-            seqs.extend(found.records.iter().map(|(_, record, _)| record.seq));
-            match found.next {
-                Some(next) => search.after = Some(next),
-                None => break,
+        for (order, expected) in [
+            (AuditOrder::OldestFirst, Vec::from_iter(5..=18)),
+            (AuditOrder::NewestFirst, (5..=18).rev().collect()),
+        ] {
+            let mut seqs = Vec::new();
+            loop {
+                let found = find(&fixture.shared, &search, order).unwrap();
+                assert!(found.records.len() <= 4);
+                seqs.extend(found.records.iter().map(|(_, record, _)| record.seq));
+                match found.next {
+                    Some(next) => search.after = Some(next),
+                    None => break,
+                }
             }
+            assert_eq!(seqs, expected);
+            search.after = None;
         }
-        assert_eq!(seqs, (5..=18).collect::<Vec<_>>());
-        search.after = None;
         for other in [
             AuditSearch {
                 who: "config".into(),
@@ -435,7 +441,10 @@ mod stored {
                 ..search.clone()
             },
         ] {
-            assert_eq!(find(&fixture.shared, &other).unwrap(), AuditSearchResult::default());
+            assert_eq!(
+                find(&fixture.shared, &other, AuditOrder::OldestFirst).unwrap(),
+                AuditSearchResult::default()
+            );
         }
     }
 
@@ -457,7 +466,7 @@ mod stored {
         };
         let mut seqs = Vec::new();
         for _ in 0..RECORDS / 100 {
-            let found = find(&fixture.shared, &search).unwrap();
+            let found = find(&fixture.shared, &search, AuditOrder::OldestFirst).unwrap();
             seqs.extend(found.records.iter().map(|(_, record, _)| record.seq));
             let Some(next) = found.next else { break };
             search.after = Some(next);

@@ -48,11 +48,14 @@ pub enum DefinitionKind {
     Decoder,
     /// A [`crate::slo::Objective`]. Requires [`actors::level::Level::METERING`].
     Slo,
+    /// Panels of the console. Requires [`actors::level::Level::DASHBOARDS`].
+    Dashboard,
 }
 
 impl DefinitionKind {
     /// The kinds that belong to a tenant instead of the cluster.
-    pub const OF_TENANTS: [Self; 11] = [
+    pub const OF_TENANTS: [Self; 12] = [
+        Self::Dashboard,
         Self::Slo,
         Self::Model,
         Self::Decoder,
@@ -78,6 +81,7 @@ impl DefinitionKind {
             Self::Edge => "edge",
             Self::Model => "model",
             Self::Slo => "slo",
+            Self::Dashboard => "dashboard",
             Self::Decoder => "decoder",
             Self::DeviceCa => "issuing",
         }
@@ -86,7 +90,7 @@ impl DefinitionKind {
     /// Maximum number of definitions of this kind per tenant.
     pub fn count_max(self) -> usize {
         match self {
-            Self::Route => 100,
+            Self::Route | Self::Dashboard => 100,
             Self::Rule => 500,
             Self::Slo => 20,
             Self::Table | Self::Decoder => 32,
@@ -104,7 +108,7 @@ impl DefinitionKind {
             }
             Self::Table => actors::rules::LookupTable::BYTES_MAX,
             Self::Restore | Self::Edge => 1 << 10,
-            Self::DeviceCa => 64 << 10,
+            Self::DeviceCa | Self::Dashboard => 64 << 10,
             Self::Model | Self::Decoder => 256 << 10,
         }
     }

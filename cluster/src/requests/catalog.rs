@@ -154,7 +154,12 @@ impl NodeRequest for ReadAudit {
             AuditReadRequest::Page { chain, after, limit } => {
                 audit::page(&shared, chain, after, limit).map(AuditReadResponse::Page)
             }
-            AuditReadRequest::Find { search, .. } => audit::find(&shared, &search).map(AuditReadResponse::Found),
+            AuditReadRequest::Find { search, .. } => {
+                audit::find(&shared, &search, audit::AuditOrder::OldestFirst).map(AuditReadResponse::Found)
+            }
+            AuditReadRequest::FindNewest { search, .. } => {
+                audit::find(&shared, &search, audit::AuditOrder::NewestFirst).map(AuditReadResponse::Found)
+            }
         });
         rows.await
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{NodeRequest, RequestService};
 use crate::api::{ListenerAddresses, ScrubReport, ShardGroupStatus};
-use crate::metrics_history::MetricsSample;
+use crate::metrics_history::{HistoryTier, MetricsSample, ResourceSample};
 use crate::quota::NodeUsage;
 use crate::raft::group::RaftGroup;
 
@@ -150,7 +150,29 @@ impl NodeRequest for GetMetricsHistory {
     type Response = Vec<MetricsSample>;
 
     async fn handle(self, service: &RequestService) -> Result<Vec<MetricsSample>, CallError> {
-        Ok(service.metrics_history.samples_of(service.router.node))
+        let samples = service
+            .metrics_history
+            .tier(HistoryTier::Detail)
+            .after(service.router.node, None);
+        Ok(samples.iter().map(|sample| sample.load).collect())
+    }
+}
+
+/// Returns this node's own samples. Requires [`actors::level::Level::DASHBOARDS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetResourceSamples {
+    pub tier: HistoryTier,
+    pub after: Option<actors::time::Timestamp>,
+}
+
+impl NodeRequest for GetResourceSamples {
+    type Response = Vec<ResourceSample>;
+
+    async fn handle(self, service: &RequestService) -> Result<Vec<ResourceSample>, CallError> {
+        Ok(service
+            .metrics_history
+            .tier(self.tier)
+            .after(service.router.node, self.after))
     }
 }
 

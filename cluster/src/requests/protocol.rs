@@ -40,8 +40,8 @@ use super::jobs::{
     DriverReport, ListJobExecutions, LowestRolloutPositions, RolloutPositions, TallyForDriver, TallyJobs,
 };
 use super::node::{
-    GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetTenantUsage, NodeReport, ReachableLeaders, StartFlush,
-    StartScrub,
+    GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetResourceSamples, GetTenantUsage, NodeReport,
+    ReachableLeaders, StartFlush, StartScrub,
 };
 use super::replicas::{
     AckedEntry, ApplyMembershipStep, GetDigest, ListAckedEntries, ListMemberships, MarkDigest, SendState,
@@ -64,7 +64,7 @@ use crate::api::{ErasureRecord, ErasureSearchPage, PurgeStatus};
 use crate::audit::AuditReadResponse;
 use crate::catalog::jobs::JobTotals;
 use crate::freshness::FreshnessReport;
-use crate::metrics_history::MetricsSample;
+use crate::metrics_history::{MetricsSample, ResourceSample};
 use crate::one_of::one_of;
 use crate::quota::NodeUsage;
 use crate::raft::membership::GroupMembership;
@@ -173,6 +173,7 @@ requests! {
     SampleSlis,
     ReadSloStatus,
     ReadDeviceUsage,
+    GetResourceSamples,
 }
 
 one_of! {
@@ -238,6 +239,7 @@ one_of! {
         Slis(NodeSliSample),
         UsageByDevice(BTreeMap<actors::id::DeviceId, actors::usage::DeviceUsage>),
         SloStatuses(BTreeMap<SloKey, SloStatus>),
+        ResourceSamples(Vec<ResourceSample>),
     }
 }
 

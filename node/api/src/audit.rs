@@ -80,7 +80,7 @@ pub struct RecordView {
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct AuditList {
-    /// In chronological order.
+    /// Ordered by time.
     pub items: Vec<RecordView>,
     /// Cursor for the next page; null on the last page.
     pub next: Option<String>,
@@ -116,6 +116,8 @@ pub struct AuditListParams {
     pub object: Option<String>,
     /// `changed`, `read` or `refused`.
     pub kind: Option<String>,
+    /// `asc` (the default), or `desc` for the newest records first.
+    pub order: Option<String>,
     /// 1 to 1000; default 100.
     pub limit: Option<String>,
     pub cursor: Option<String>,

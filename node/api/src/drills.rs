@@ -65,6 +65,13 @@ pub enum RunState {
 #[schema(as = Run)]
 pub struct DrillRun {
     pub id: u64,
+    #[serde(default)]
+    #[schema(required = true)]
+    pub kind: RunKind,
+    /// Whether the run was started on the command line. The API cannot stop it, and does not have its output.
+    #[serde(default)]
+    pub external: bool,
+    /// Name of the drill or the scenario.
     pub drill: String,
     pub on: DrillTarget,
     pub brief: bool,
@@ -82,13 +89,63 @@ pub struct RunDetail {
     pub run: DrillRun,
     /// The last lines of the drill's output.
     pub lines: Vec<String>,
-    /// `result.json`; null without a verdict.
+    /// `result.json`, or `report.json` of a load test; null without a verdict.
     #[schema(value_type = Option<Object>)]
     pub result: Option<Value>,
+    /// Null until the load starts.
+    pub timeline: Option<RunTimeline>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RunList {
     /// The last ten runs, newest first.
     pub items: Vec<DrillRun>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RunKind {
+    #[default]
+    Drill,
+    LoadTest,
+}
+
+/// A constant load on the node's local cluster, in the default tenant.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LoadTestRequest {
+    /// 1 to 5,000.
+    pub devices: u32,
+    /// Messages per second of all devices together, 1 to 20,000.
+    pub rate: u32,
+    /// 5 to 600.
+    pub duration_secs: u32,
+}
+
+/// What the simulated devices have measured so far. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RunTimeline {
+    /// Oldest first. Of a long run, only the latest.
+    pub points: Vec<RunPoint>,
+    pub faults: Vec<RunFault>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RunPoint {
+    pub at_ms: u64,
+    pub sent_per_sec: f64,
+    pub acknowledged_per_sec: f64,
+    pub connected: u32,
+    /// Null if no message was acknowledged.
+    pub p50_ms: Option<f64>,
+    pub p99_ms: Option<f64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct RunFault {
+    pub kind: String,
+    pub nodes: Vec<u64>,
+    pub from_ms: u64,
+    /// Null until the fault is healed.
+    pub to_ms: Option<u64>,
 }

@@ -1,11 +1,20 @@
-//! The last hour of metrics of all nodes.
+//! The metrics history of all nodes.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
+
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct HistoryParams {
+    /// Start time: RFC 3339, milliseconds since the Unix epoch, or relative, such as `-7d`. Default: `-1h`.
+    pub from: Option<String>,
+    /// End time, in the same formats.
+    pub to: Option<String>,
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct HistoryView {
-    /// Interval between samples.
+    /// Interval between samples: 10 if all are from the last hour, otherwise 300.
     pub step_secs: u64,
     /// All members, and removed nodes that still have samples.
     pub nodes: Vec<NodeHistoryView>,
@@ -28,4 +37,12 @@ pub struct NodeHistoryView {
     /// CPU usage in cores.
     pub cpu: Vec<f64>,
     pub memory_bytes: Vec<u64>,
+    /// Free space on the data directory's disk; null during an upgrade.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub disk_free_bytes: Vec<Option<u64>>,
+    /// p99 latency of a write and sync of the log; null if there was none.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub fsync_p99_ms: Vec<Option<f64>>,
 }

@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod configurations;
 pub mod consumer_groups;
 pub mod credentials;
+pub mod dashboards;
 pub mod dead_letters;
 pub mod decoders;
 pub mod deliveries;

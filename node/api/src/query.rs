@@ -22,6 +22,12 @@ pub struct DeviceListParams {
     pub filter: Option<String>,
     /// Comma-separated field names, such as `id,connected,tags.site`. Items contain only these fields.
     pub select: Option<String>,
+    /// With `select`: adds `last_seen`, the time of the device's latest telemetry message, or null.
+    #[serde(default)]
+    pub last_seen: bool,
+    /// With `select`: a field or `last_seen`, with the prefix `-` for descending order. Reads all matching devices and
+    /// returns the first `limit`, without a cursor. Missing values come last.
+    pub sort: Option<String>,
     /// A receipt. The response will reflect that write.
     pub after: Option<String>,
     /// 1 to 1000, default 100.

@@ -16,6 +16,11 @@ pub struct SessionView {
     pub tenant: Option<String>,
     /// Version of the responding node.
     pub version: String,
+    /// `console.cluster_name`, or else `cluster.id`.
+    pub cluster: Option<String>,
+    /// `console.tile_url` and `console.tile_attribution`.
+    pub tile_url: Option<String>,
+    pub tile_attribution: Option<String>,
     /// Session expiry time; null without a session.
     pub until: Option<String>,
 }

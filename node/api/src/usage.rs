@@ -137,3 +137,30 @@ pub struct SteadyField {
     /// If the group sent it only when it changes.
     pub bytes_saved: u64,
 }
+
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ForecastParams {
+    /// Scales the fleet to this many devices in the first month, at most 100 million.
+    pub devices: Option<String>,
+    /// Growth of the fleet in percent per month, 0 to 40. Default 0.
+    pub growth: Option<String>,
+}
+
+/// The capacity and cost of the next twelve months, formatted as `holdfast cost` prints them.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ForecastView {
+    pub summary: String,
+    /// Empty if the last seven days have no messages.
+    pub tables: Vec<ForecastTableView>,
+    /// What the forecast covers, and why it may be inaccurate.
+    pub notes: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct ForecastTableView {
+    pub title: String,
+    pub header: Vec<String>,
+    pub rows: Vec<Vec<String>>,
+}

@@ -8,7 +8,7 @@ use actors::level::Level;
 use actors::ports::CallError;
 use cluster::admin::{AdminRejection, AnyAdminRequest, AnyAdminResponse};
 use cluster::api::{ClusterStatus, ReplicaStateDigest};
-use cluster::metrics_history::NodeHistory;
+use cluster::metrics_history::{HistoryTier, NodeHistory};
 use cluster::requests::protocol::{AnyRequest, RpcResult};
 use futures::future::LocalBoxFuture;
 
@@ -18,8 +18,12 @@ use crate::keys;
 /// Changes and inspects the cluster as a whole.
 pub trait AdminApi: Send + Sync + 'static {
     fn status(&self) -> LocalBoxFuture<'_, ClusterStatus>;
-    /// Metrics history of every node for the last hour.
-    fn history(&self) -> LocalBoxFuture<'_, Vec<NodeHistory>>;
+    /// Metrics history of every node.
+    fn history(
+        &self,
+        tier: HistoryTier,
+        after: Option<actors::time::Timestamp>,
+    ) -> LocalBoxFuture<'_, Vec<NodeHistory>>;
     fn digest(
         &self,
         shard: ShardId,
@@ -49,8 +53,12 @@ impl AdminApi for KeyWrapping {
         Box::pin(self.0.status())
     }
 
-    fn history(&self) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
-        Box::pin(self.0.history())
+    fn history(
+        &self,
+        tier: HistoryTier,
+        after: Option<actors::time::Timestamp>,
+    ) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
+        Box::pin(self.0.history(tier, after))
     }
 
     fn digest(

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use actors::id::{NodeId, TenantId};
 use actors::ports::CallError;
-use cluster::audit::{AuditChainHead, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId};
+use cluster::audit::{
+    AuditChainHead, AuditOrder, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId,
+};
 use futures::future::LocalBoxFuture;
 
 use super::KeyWrapping;
@@ -26,6 +28,7 @@ pub trait AuditApi: Send + Sync + 'static {
     fn audit_search(
         &self,
         search: AuditSearch,
+        order: AuditOrder,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>>;
 }
@@ -52,8 +55,9 @@ impl AuditApi for KeyWrapping {
     fn audit_search(
         &self,
         search: AuditSearch,
+        order: AuditOrder,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>> {
-        Box::pin(self.0.audit_search(search, deadline))
+        Box::pin(self.0.audit_search(search, order, deadline))
     }
 }

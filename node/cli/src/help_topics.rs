@@ -22,7 +22,10 @@ pub const TOPICS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Feeds and routing", &["feed", "group", "route", "destination"]),
-    ("SQL, archive and erasure", &["sql", "archive", "retention", "erase"]),
+    (
+        "SQL, archive and erasure",
+        &["sql", "dashboard", "archive", "retention", "erase"],
+    ),
     ("Rules and alarms", &["rule", "table", "alarm", "delivery"]),
     (
         "Security and access control",

@@ -22,6 +22,7 @@ mod configuration;
 pub mod console;
 mod cost;
 mod csv;
+mod dashboard;
 mod dead_letters;
 mod decoder;
 mod delivery;
@@ -211,6 +212,9 @@ enum CliCommand {
     /// Manage service level objectives
     #[command(subcommand, after_help = "Example:\n  holdfast slo put ingest.toml")]
     Slo(slo::SloCommand),
+    /// Manage the console's saved dashboards
+    #[command(subcommand, after_help = "Example:\n  holdfast dashboard list")]
+    Dashboard(dashboard::DashboardCommand),
     /// List, acknowledge, snooze and clear alarms
     #[command(
         subcommand,
@@ -405,6 +409,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Model(command) => block_on(model::run(command, output)),
         CliCommand::Usage(args) => block_on(usage::run(args, format)),
         CliCommand::Cost(args) => block_on(cost::run(*args, output)),
+        CliCommand::Dashboard(command) => block_on(dashboard::run(command, output)),
         CliCommand::Slo(command) => block_on(slo::run(command, output)),
         CliCommand::Decoder(command) => block_on(decoder::run(command, output)),
         CliCommand::Table(command) => block_on(table::run(command, output)),

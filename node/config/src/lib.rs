@@ -12,6 +12,7 @@ pub mod backup;
 pub mod backup_location;
 pub mod bytes;
 mod check;
+pub mod console;
 pub mod control;
 pub mod destinations;
 pub mod edge;
@@ -94,6 +95,7 @@ pub struct NodeConfig {
     pub security: Security,
     pub oidc: Option<oidc::OidcSection>,
     pub uploads: uploads::UploadSection,
+    pub console: console::ConsoleSection,
     pub azure: Azure,
     pub tls: TlsSection,
     pub log: LogSection,

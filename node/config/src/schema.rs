@@ -73,6 +73,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         destinations: Destinations::new(),
         security: security::read(reader, &directory),
         oidc: super::oidc::read(reader, &directory),
+        console: super::console::read(reader),
         uploads: super::uploads::read(reader, &directory, &data_dir),
         azure: security::azure(reader),
         tls: tls::read(reader, &directory),

@@ -7,7 +7,7 @@ use actors::wire::codec;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
 use cluster::audit::{
-    AuditChainHead, AuditCursor, AuditHash, AuditReadRequest, AuditReadResponse, AuditRecord,
+    AuditChainHead, AuditCursor, AuditHash, AuditOrder, AuditReadRequest, AuditReadResponse, AuditRecord,
     AuditRecordKind as RecordKind, AuditSearch, ChainId, CLUSTER,
 };
 use cluster::catalog::token::hex;
@@ -28,12 +28,17 @@ const LIMIT: u32 = 100;
 const CURSOR_BYTES_MAX: usize = 128;
 
 #[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "listAudit", params(AuditListParams),
-    responses((status = 200, description = "Records of all chains in chronological order", body = AuditList)))]
+    responses((status = 200, description = "Records of all chains, ordered by time", body = AuditList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: AuditListParams = params(&context.request)?;
     let search = search(&context, &params)?;
+    let order = match params.order.as_deref() {
+        None | Some("asc") => AuditOrder::OldestFirst,
+        Some("desc") => crate::security::require_level(&context.app).map(|()| AuditOrder::NewestFirst)?,
+        Some(other) => return Err(bad_param("order", other, "asc or desc")),
+    };
     context.reserve_page().await?;
-    let call = context.app.backend.audit_search(search, context.remaining());
+    let call = context.app.backend.audit_search(search, order, context.remaining());
     let found = context.finish(call, AccessKind::Read).await?;
     let items = found.records.into_iter();
     Ok(HttpResponse::Ok().json(AuditList {

@@ -7,7 +7,7 @@ use actix_web::http::header::{
     ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH,
     REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
 };
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{web, HttpRequest, HttpResponse};
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use bytes::Bytes;
@@ -15,12 +15,15 @@ use flate2::write::GzEncoder;
 use flate2::Compression;
 use ring::digest::{digest, SHA256};
 
+use crate::context::HttpAppState;
+
 /// Built from `console/`; rebuild it with `make console`.
 const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../console/dist/index.html"));
 
 struct ConsolePage {
     compressed: Bytes,
     etag: String,
+    /// Ends with `img-src`, to which the tile server is appended.
     policy: String,
 }
 
@@ -47,7 +50,7 @@ fn page() -> &'static ConsolePage {
             // Allow only the embedded script and style, and no external resources.
             policy: format!(
                 "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; connect-src 'self'; \
-                 img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+                 base-uri 'none'; form-action 'none'; frame-ancestors 'none'; img-src data:"
             ),
         }
     })
@@ -68,7 +71,14 @@ pub async fn get(request: HttpRequest) -> HttpResponse {
         true => HttpResponse::NotModified(),
         false => HttpResponse::Ok(),
     };
+    let control = request
+        .app_data::<web::Data<HttpAppState>>()
+        .and_then(|app| app.control.get());
+    let tiles = control.and_then(|control| control.start().console.tile_origin());
+    let policy = tiles.map_or_else(|| page.policy.clone(), |origin| format!("{} {origin}", page.policy));
     response
+        // Also in a 304, which updates the headers of the cached page.
+        .insert_header((CONTENT_SECURITY_POLICY, policy))
         .insert_header((ETAG, page.etag.as_str()))
         .insert_header((CACHE_CONTROL, "no-cache"))
         .insert_header((VARY, "Accept-Encoding"));
@@ -77,7 +87,6 @@ pub async fn get(request: HttpRequest) -> HttpResponse {
     }
     response
         .insert_header((CONTENT_TYPE, "text/html; charset=utf-8"))
-        .insert_header((CONTENT_SECURITY_POLICY, page.policy.as_str()))
         .insert_header((REFERRER_POLICY, "no-referrer"))
         .insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff"));
     match has(ACCEPT_ENCODING, "gzip") {
@@ -99,7 +108,7 @@ mod tests {
     use super::*;
 
     /// Limit on the compressed size of the page.
-    const COMPRESSED_BYTES_MAX: usize = 250_000;
+    const COMPRESSED_BYTES_MAX: usize = 350_000;
 
     #[test]
     fn the_page_is_small_and_loads_nothing() {

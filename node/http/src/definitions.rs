@@ -1,4 +1,4 @@
-//! Stores and removes the definitions that device actors use: rules, tables, models, decoders and SLOs.
+//! Stores and removes definitions: rules, tables, models, decoders, SLOs and dashboards.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use cluster::requests::alarms::AwaitRules;
 use node_routes::definition::{is_valid_name, NAME_CHARS_MAX};
 
 use crate::context::HttpRequestContext;
+use crate::etag::{self, IfMatchHeader};
 use crate::membership::admin;
 use crate::problem::{HttpProblem, ProblemKind};
 
@@ -28,6 +29,7 @@ pub fn not_found((_, kind, name): &DefinitionKey) -> HttpProblem {
         DefinitionKind::Model => ProblemKind::ModelNotFound,
         DefinitionKind::Decoder => ProblemKind::DecoderNotFound,
         DefinitionKind::Slo => ProblemKind::SloNotFound,
+        DefinitionKind::Dashboard => ProblemKind::DashboardNotFound,
         _ => ProblemKind::RuleNotFound,
     };
     let (kind, known) = (kind.name(), format!("`holdfast {} list` shows them", kind.name()));
@@ -78,4 +80,30 @@ pub async fn remove(context: &HttpRequestContext, at: DefinitionKey) -> Result<H
     }
     admin(context, Box::new(DefinitionChange::Remove { at })).await?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Returns the revision that a conditional request expects; 0 means that the definition must not exist.
+pub fn expected_revision(
+    context: &HttpRequestContext,
+    kind: DefinitionKind,
+    name: &str,
+) -> Result<Option<u64>, HttpProblem> {
+    if etag::must_be_absent(context.headers())? {
+        return Ok(Some(0));
+    }
+    match etag::if_match(context.headers())? {
+        IfMatchHeader::Absent => Ok(None),
+        IfMatchHeader::Version(revision) => Ok(Some(revision)),
+        IfMatchHeader::Any => {
+            let definitions = context.app.backend.definitions();
+            let known = definitions.get(&(context.tenant, kind, name.to_owned()));
+            let absent = || {
+                HttpProblem::new(
+                    ProblemKind::PreconditionFailed,
+                    format!("there is no {} {name:?}", kind.name()),
+                )
+            };
+            known.map(|known| Some(known.revision)).ok_or_else(absent)
+        }
+    }
 }

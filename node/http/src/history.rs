@@ -1,43 +1,61 @@
-//! Serves the last hour of metrics of all nodes, including nodes that are down.
+//! Serves the metrics history of all nodes, including nodes that are down.
 
 use actix_web::HttpResponse;
-use cluster::metrics_history::{MetricsSample, NodeHistory, SAMPLE_INTERVAL};
-use node_api::history::{HistoryView, NodeHistoryView};
+use actors::time::Timestamp;
+use cluster::metrics_history::{HistoryTier, NodeHistory};
+use node_api::history::{HistoryParams, HistoryView, NodeHistoryView};
 use node_base::rfc3339;
 
-use super::context::HttpRequestContext;
+use crate::context::{params, HttpRequestContext};
+use crate::problem::HttpProblem;
+use crate::series::parse_time;
 
-/// Rounds to three decimals, which is enough for a chart.
-fn rounded(value: f64) -> f64 {
-    (value * 1_000.0).round() / 1_000.0
+#[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", operation_id = "getHistory", params(HistoryParams),
+    responses((status = 200, description = "Metrics of up to eight days", body = HistoryView)))]
+pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let query: HistoryParams = params(&context.request)?;
+    let (backend, now) = (&context.app.backend, node_base::clock::now());
+    let from = parse_time("from", query.from.as_deref().unwrap_or("-1h"), now)?;
+    let to = query
+        .to
+        .map_or(Ok(Timestamp(u64::MAX)), |to| parse_time("to", &to, now))?;
+    let is_expired = |at: Timestamp| at.plus_millis(HistoryTier::Detail.retention_ms()) < now;
+    let read = |tier: HistoryTier| backend.history(tier, Some(Timestamp(from.0.saturating_sub(tier.step_ms()))));
+    let rollups = if is_expired(from) {
+        read(HistoryTier::Rollup).await
+    } else {
+        Vec::new()
+    };
+    let (tier, nodes) = match rollups
+        .iter()
+        .filter_map(|node| node.samples.first())
+        .any(|sample| is_expired(sample.load.at))
+    {
+        true => (HistoryTier::Rollup, rollups),
+        false => (HistoryTier::Detail, read(HistoryTier::Detail).await),
+    };
+    Ok(HttpResponse::Ok().json(HistoryView {
+        step_secs: tier.step_ms() / 1_000,
+        nodes: nodes.iter().map(|node| view(node, to)).collect(),
+    }))
 }
 
-fn node_history_view(history: &NodeHistory) -> NodeHistoryView {
-    fn each<T>(samples: &[MetricsSample], field: impl Fn(&MetricsSample) -> T) -> Vec<T> {
-        samples.iter().map(field).collect()
-    }
-    let samples = history.samples.as_slice();
+fn view(history: &NodeHistory, to: Timestamp) -> NodeHistoryView {
+    let samples = || history.samples.iter().filter(|sample| sample.load.at <= to);
+    // Three decimals are enough for a chart.
+    let rounded = |value: f64| (value * 1_000.0).round() / 1_000.0;
+    let millis = |secs: f64| rounded(secs * 1_000.0);
     NodeHistoryView {
         id: history.node,
         reachable: history.is_reachable,
-        at: each(samples, |samples| rfc3339::text(samples.at)),
-        connections: each(samples, |samples| samples.connections),
-        messages_per_sec: each(samples, |samples| rounded(samples.messages)),
-        refused_per_sec: each(samples, |samples| rounded(samples.refused)),
-        commit_p99_ms: each(samples, |samples| {
-            samples.slowest_secs.map(|secs| rounded(secs * 1_000.0))
-        }),
-        cpu: each(samples, |samples| rounded(samples.cpu)),
-        memory_bytes: each(samples, |samples| samples.memory_bytes),
+        at: samples().map(|it| rfc3339::text(it.load.at)).collect(),
+        connections: samples().map(|it| it.load.connections).collect(),
+        messages_per_sec: samples().map(|it| rounded(it.load.messages)).collect(),
+        refused_per_sec: samples().map(|it| rounded(it.load.refused)).collect(),
+        commit_p99_ms: samples().map(|it| it.load.slowest_secs.map(millis)).collect(),
+        cpu: samples().map(|it| rounded(it.load.cpu)).collect(),
+        memory_bytes: samples().map(|it| it.load.memory_bytes).collect(),
+        disk_free_bytes: samples().map(|it| it.disk_free_bytes).collect(),
+        fsync_p99_ms: samples().map(|it| it.fsync_p99_secs.map(millis)).collect(),
     }
-}
-
-#[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", operation_id = "getHistory",
-    responses((status = 200, description = "The last hour of metrics, sampled every ten seconds", body = HistoryView)))]
-pub async fn get(context: HttpRequestContext) -> HttpResponse {
-    let history = context.app.backend.history().await;
-    HttpResponse::Ok().json(HistoryView {
-        step_secs: SAMPLE_INTERVAL.as_secs(),
-        nodes: history.iter().map(node_history_view).collect(),
-    })
 }

@@ -16,6 +16,7 @@ use serde_json::value::RawValue;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
+use super::device_order::DeviceOrder;
 use super::devices;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, LIMIT_MAX};
@@ -77,10 +78,18 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
     let filter = filter.as_ref();
     let selection = params.select.as_deref().map(FieldSelection::parse).transpose();
     let selection = selection.map_err(|error| bad_name("select", &error))?;
+    let selection = selection.map(|selection| selection.with_last_seen(params.last_seen));
     let after = devices::after(context, filter, params.cursor.as_deref())?;
     let limit = devices::limit_of(params.limit.as_deref())?;
     wait_for_receipt(context, params.after.as_deref()).await?;
     context.reserve_page().await?;
+    if let Some(sort) = &params.sort {
+        let selection = selection
+            .filter(|_| after.is_none())
+            .ok_or_else(|| bad_param("sort", sort, "used with `select` and without `cursor`"))?;
+        let order = DeviceOrder::parse(sort)?;
+        return Ok(HttpResponse::Ok().json(order.list(context, filter, &selection, limit).await?));
+    }
     let needs_twin = selection.as_ref().is_some_and(FieldSelection::needs_twin);
     let page = devices::search(context, filter, after, limit, needs_twin).await?;
     let (next, as_of) = (page.next, page.as_of);

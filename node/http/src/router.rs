@@ -20,10 +20,10 @@ use super::destinations;
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
     alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
-    credentials, decoders, deliveries, device_exports, device_imports, devices, dps, drills, edges, enrollments,
-    erasures, events, feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages, methods,
-    models, node, policies, probes, query, rejections, restore, retention, rewrap, rules, series, session, slos, sql,
-    telemetry, tenants, tokens, twin, usage,
+    credentials, dashboards, decoders, deliveries, device_exports, device_imports, devices, dps, drills, edges,
+    enrollments, erasures, events, feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages,
+    methods, models, node, policies, probes, query, rejections, restore, retention, rewrap, rules, series, session,
+    slos, sql, telemetry, tenants, tokens, twin, usage,
 };
 
 macro_rules! resources {
@@ -224,6 +224,14 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/decoders/{name}/test" { get Token(DevicesRead) => decoders::test }
     "/v1/usage" { get Token(DevicesRead) => usage::get }
     "/v1/usage/chatty" { get Token(DevicesRead) => usage::chatty::get }
+    "/v1/usage/forecast" { get Token(DevicesRead) => usage::forecast::get }
+    "/v1/dashboards" { get Token(DevicesRead) => dashboards::list }
+    "/v1/dashboards/{name}" {
+        get Token(DevicesRead) => dashboards::get,
+        put Token(TwinsWrite) => dashboards::put,
+        delete Token(TwinsWrite) => dashboards::delete
+    }
+    "/v1/dashboards/{name}/grafana" { get Token(DevicesRead) => dashboards::export }
     "/v1/slos" { get Token(DevicesRead) => slos::list }
     "/v1/slos/{name}" {
         get Token(DevicesRead) => slos::get,
@@ -282,6 +290,8 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/chaos/drills" { get Token(ClusterRead) => drills::list }
     "/v1/chaos/runs" { get Token(ClusterRead) => drills::runs, post Token(ChaosWrite) => drills::start }
     "/v1/chaos/runs/{id}" { get Token(ClusterRead) => drills::get }
+    "/v1/chaos/load-tests" { post Token(ChaosWrite) => drills::start_load_test }
+    "/v1/chaos/runs/{id}/report" { get Token(ClusterRead) => drills::report }
     "/v1/chaos/runs/{id}/stop" { post Token(ChaosWrite) => drills::stop }
     "/v1/node" { get Token(NodeRead) => node::get }
     "/v1/node/config" { get Token(NodeRead) => node::config }

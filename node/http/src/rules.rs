@@ -18,7 +18,7 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::definitions::{check_name, define, not_found, remove};
 use super::destinations;
-use super::etag::{self, IfMatchHeader};
+use super::etag;
 use super::problem::{HttpProblem, ProblemKind};
 use super::unevaluated;
 
@@ -123,7 +123,7 @@ pub async fn put(
     check(&context, &name, &text)?;
     let warnings = read(&name, &text)?
         .map(|rule| [missing_tables(&context, &rule), edge_only_destinations(&context, &rule)].concat());
-    let if_revision = expected_revision(&context, &name)?;
+    let if_revision = crate::definitions::expected_revision(&context, DefinitionKind::Rule, &name)?;
     let definition = define(&context, (DefinitionKind::Rule, name.clone()), text, if_revision).await?;
     let tag = (ETAG, etag::text(definition.revision));
     Ok(HttpResponse::Ok().insert_header(tag).json(RuleView {
@@ -164,23 +164,6 @@ fn edge_only_destinations(context: &HttpRequestContext, rule: &Rule) -> Vec<Stri
             format!("this cluster has no {kind} destination {name:?}, so each edge must have it in its node.toml")
         })
         .collect()
-}
-
-/// Returns the revision that a conditional request expects; 0 means that the rule must not exist.
-fn expected_revision(context: &HttpRequestContext, name: &str) -> Result<Option<u64>, HttpProblem> {
-    if etag::must_be_absent(context.headers())? {
-        return Ok(Some(0));
-    }
-    match etag::if_match(context.headers())? {
-        IfMatchHeader::Absent => Ok(None),
-        IfMatchHeader::Version(revision) => Ok(Some(revision)),
-        IfMatchHeader::Any => {
-            let definitions = context.app.backend.definitions();
-            let known = definitions.get(&(context.tenant, DefinitionKind::Rule, name.to_owned()));
-            let absent = || HttpProblem::new(ProblemKind::PreconditionFailed, format!("there is no rule {name:?}"));
-            known.map(|known| Some(known.revision)).ok_or_else(absent)
-        }
-    }
 }
 
 #[utoipa::path(delete, path = "/api/v1/rules/{name}", tag = "alarms", operation_id = "deleteRule",

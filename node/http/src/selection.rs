@@ -13,8 +13,11 @@ use serde_json::Value;
 /// Maximum number of selected fields.
 const FIELDS_MAX: usize = 64;
 
-#[derive(Debug)]
-pub struct FieldSelection(Vec<FieldPath>);
+#[derive(Clone, Debug)]
+pub struct FieldSelection {
+    names: Vec<FieldPath>,
+    has_last_seen: bool,
+}
 
 impl FieldSelection {
     /// Parses a field list. The id is always included, so that items can be identified.
@@ -28,7 +31,10 @@ impl FieldSelection {
             steps: Vec::new(),
         });
         match names.len() <= FIELDS_MAX {
-            true => Ok(Self(names)),
+            true => Ok(Self {
+                names,
+                has_last_seen: false,
+            }),
             false => Err(ExprParseError {
                 position: 1,
                 reason: format!("more than {} fields cannot be selected", FIELDS_MAX - 1),
@@ -36,12 +42,21 @@ impl FieldSelection {
         }
     }
 
+    pub fn with_last_seen(self, has_last_seen: bool) -> Self {
+        Self { has_last_seen, ..self }
+    }
+
+    pub fn with_field(mut self, field: Option<FieldPath>) -> Self {
+        self.names.extend(field);
+        self
+    }
+
     pub fn needs_twin(&self) -> bool {
-        self.0.iter().any(|name| name.section().is_some())
+        self.names.iter().any(|name| name.section().is_some())
     }
 
     pub fn needs_usage(&self) -> bool {
-        self.0.iter().any(|name| {
+        self.names.iter().any(|name| {
             matches!(
                 name.root,
                 NameRoot::UsageMessages | NameRoot::UsageBytes | NameRoot::UsageConnects
@@ -52,15 +67,25 @@ impl FieldSelection {
     /// Projects a device. Missing fields are null.
     pub fn project(&self, view: &DeviceView, twin: Option<&TwinView>, usage: DeviceUsage) -> SelectedFields {
         let mut selected = BTreeMap::new();
-        for name in &self.0 {
+        for name in &self.names {
             let value = value(name, view, twin, usage);
             insert(&mut selected, name.root.text(), &name.steps, value);
+        }
+        if self.has_last_seen {
+            let time = serde_json::value::to_raw_value(&view.last_telemetry_at.map(node_base::rfc3339::text));
+            insert(&mut selected, "last_seen", &[], time.ok());
         }
         SelectedFields::Object(selected)
     }
 }
 
-fn value(name: &FieldPath, view: &DeviceView, twin: Option<&TwinView>, usage: DeviceUsage) -> Option<Box<RawValue>> {
+/// The JSON of one field of a device.
+pub fn value(
+    name: &FieldPath,
+    view: &DeviceView,
+    twin: Option<&TwinView>,
+    usage: DeviceUsage,
+) -> Option<Box<RawValue>> {
     let json = match (name.root, name.section()) {
         (NameRoot::Model, _) => Value::from(twin?.model.clone()).to_string(),
         (_, Some(section)) => return member(&twin?.sections[section as usize].json, &name.steps),

@@ -120,7 +120,18 @@ fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
         .caller
         .of()
         .and_then(|own| Some(tenants.borrow().get(own)?.name.clone()));
+    let config = context.app.control.get().map(|control| control.start());
     SessionView {
+        cluster: config.map(|config| {
+            config
+                .console
+                .cluster_name
+                .as_ref()
+                .unwrap_or(&config.cluster.id)
+                .clone()
+        }),
+        tile_url: config.and_then(|config| config.console.tile_url.clone()),
+        tile_attribution: config.and_then(|config| config.console.tile_attribution.clone()),
         who: by.who,
         name: by.name,
         role,

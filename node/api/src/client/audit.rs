@@ -6,7 +6,7 @@ use crate::audit::{AuditList, AuditListParams, ChainList, ChainPage, ChainParams
 const PATH: &str = "/api/v1/audit";
 
 impl ApiClient {
-    /// Returns one page of matching records, oldest first.
+    /// Returns one page of matching records.
     pub async fn search_audit_log(&self, params: &AuditListParams) -> Result<ApiResponse<AuditList>, ClientError> {
         let query = query(&[
             ("since", params.since.clone()),
@@ -16,6 +16,7 @@ impl ApiClient {
             ("device", params.device.clone()),
             ("object", params.object.clone()),
             ("kind", params.kind.clone()),
+            ("order", params.order.clone()),
             ("limit", params.limit.clone()),
             ("cursor", params.cursor.clone()),
             ("timeout_ms", params.timeout_ms.clone()),

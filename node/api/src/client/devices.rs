@@ -83,6 +83,8 @@ impl ApiClient {
             ("where", params.condition),
             ("filter", params.filter),
             ("select", params.select),
+            ("sort", params.sort),
+            ("last_seen", params.last_seen.then(|| "true".to_owned())),
             ("after", params.after),
             ("timeout_ms", params.timeout_ms),
         ];

@@ -11,6 +11,7 @@ mod backups;
 mod cluster;
 mod configurations;
 mod consumer_groups;
+mod dashboards;
 mod deliveries;
 mod destinations;
 mod device_imports;

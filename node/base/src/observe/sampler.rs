@@ -1,7 +1,7 @@
 //! Samples the node's metrics every ten seconds for the metrics history.
 
 use actors::time::Timestamp;
-use cluster::metrics_history::MetricsSample;
+use cluster::metrics_history::{MetricsSample, ResourceSample};
 
 use super::metrics::names;
 
@@ -18,6 +18,7 @@ struct CounterSnapshot {
     cpu_secs: f64,
     /// Cumulative write latency histogram, as (upper bound in seconds, count).
     latency_buckets: Vec<(f64, f64)>,
+    fsync_buckets: Vec<(f64, f64)>,
 }
 
 /// Outcomes that count as rejected, including throttling.
@@ -29,7 +30,8 @@ const P99_QUANTILE: f64 = 0.99;
 
 impl MetricsSampler {
     /// Takes a sample from `text` in the Prometheus format. Returns `None` on the first call, which has no baseline.
-    pub fn take_sample(&mut self, text: &str, now: Timestamp) -> Option<MetricsSample> {
+    pub fn take_sample(&mut self, text: &str, now: Timestamp) -> Option<ResourceSample> {
+        let mut disk_free_bytes = None;
         let (mut counts, mut point) = (CounterSnapshot::default(), MetricsSample::default());
         for (name, labels, value) in text.lines().filter_map(parse_line) {
             match name {
@@ -45,19 +47,30 @@ impl MetricsSampler {
                         .latency_buckets
                         .extend(bucket_bound(labels).map(|upper_bound| (upper_bound, value)));
                 }
+                names::DISK_FREE => disk_free_bytes = Some(value as u64),
+                _ if name.strip_suffix("_bucket") == Some(names::LOG_SYNC_SECONDS) => {
+                    counts
+                        .fsync_buckets
+                        .extend(bucket_bound(labels).map(|upper_bound| (upper_bound, value)));
+                }
                 _ => {}
             }
         }
         let (since, before) = self.before.replace((now, counts.clone()))?;
         let secs = now.0.saturating_sub(since.0).max(1) as f64 / 1_000.0;
         let rate = |now: f64, before: f64| ((now - before) / secs).max(0.0);
-        Some(MetricsSample {
+        let load = MetricsSample {
             at: now,
             messages: rate(counts.messages, before.messages),
             refused: rate(counts.refused, before.refused),
             cpu: rate(counts.cpu_secs, before.cpu_secs),
             slowest_secs: p99(&counts.latency_buckets, &before.latency_buckets),
             ..point
+        };
+        Some(ResourceSample {
+            load,
+            disk_free_bytes,
+            fsync_p99_secs: p99(&counts.fsync_buckets, &before.fsync_buckets),
         })
     }
 }
@@ -127,7 +140,10 @@ mod tests {
     fn counters_become_rates() {
         let mut sampler = MetricsSampler::default();
         assert_eq!(sampler.take_sample(&text(100, 50, 50), Timestamp(1_000)), None);
-        let point = sampler.take_sample(&text(400, 50, 150), Timestamp(11_000)).unwrap();
+        let point = sampler
+            .take_sample(&text(400, 50, 150), Timestamp(11_000))
+            .unwrap()
+            .load;
         assert_eq!(
             (point.connections, point.messages, point.refused, point.cpu),
             (12, 30.0, 0.0, 0.0)
@@ -135,7 +151,10 @@ mod tests {
         // All 100 new writes took between 10 and 100 ms.
         let p99 = point.slowest_secs.unwrap();
         assert!((0.098..0.1).contains(&p99), "{p99}");
-        let quiet = sampler.take_sample(&text(400, 50, 150), Timestamp(21_000)).unwrap();
+        let quiet = sampler
+            .take_sample(&text(400, 50, 150), Timestamp(21_000))
+            .unwrap()
+            .load;
         assert_eq!((quiet.messages, quiet.slowest_secs), (0.0, None));
     }
 }

@@ -103,6 +103,7 @@ async fn page(
         limit: Some(args.last.clamp(100, 1000).to_string()),
         cursor,
         timeout_ms: None,
+        order: None,
     };
     let response = client.search_audit_log(&params).await?;
     let raw_items = response.raw_items().to_vec();

@@ -14,6 +14,8 @@ use chaos::run::{
 use chaos::site::TargetCluster;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use node_api::drills::RunKind;
+use node_runs::DrillRunStore;
 use simulator::drive::clock::unix_us;
 
 use super::{agents, environment, network, permissions, plan, verdict, DrillTargetArgs};
@@ -150,6 +152,11 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     };
     environment.notes.extend(network_note);
     environment.hosts = hosts;
+    let _registration = args
+        .reach
+        .dir
+        .as_ref()
+        .and_then(|cluster| DrillRunStore::register(cluster, RunKind::Drill, &loaded.drill.name, &out));
     let outcome = drill(args, &loaded, seed, &out, soak, &mut environment, &screen);
 
     screen.clear();

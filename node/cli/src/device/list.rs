@@ -31,6 +31,9 @@ pub struct DeviceListArgs {
     /// Comma-separated fields to show instead of the defaults: id,connected,tags.site
     #[arg(long, value_name = "NAMES")]
     select: Option<String>,
+    /// Order by a field or last_seen, descending with the prefix -, and print only the first --limit devices
+    #[arg(long, value_name = "NAME", requires_all = ["select", "limit"], conflicts_with = "cursor", allow_hyphen_values = true)]
+    sort: Option<String>,
     /// Print only the number of matching devices
     #[arg(long, conflicts_with_all = ["select", "limit", "cursor"])]
     count: bool,
@@ -99,6 +102,7 @@ impl DeviceListArgs {
             select: select.map(str::to_owned),
             after: self.after.clone(),
             cursor,
+            sort: self.sort.clone(),
             ..DeviceListParams::default()
         };
         Ok(client(&self.target)?.list_devices(params, limit).await?)

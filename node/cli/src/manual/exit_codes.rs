@@ -123,14 +123,16 @@ const EXIT_CODES: &[(&str, &str)] = &[
     ),
     ("model", "0 success; 64 invalid command line; 65 rejected: invalid model, no such model, or permission \
          denied; 69 no node is reachable, or the outcome is unknown (the message says which)"),
-("usage", "0 success; 1 the result is incomplete; 64 invalid command line; 65 rejected; 69 no node is reachable"),
-("cost", "0 success; 1 the usage is incomplete; 64 invalid command line; 65 invalid file, or no usage; 69 no node is \
+    ("usage", "0 success; 1 the result is incomplete; 64 invalid command line; 65 rejected; 69 no node is reachable"),
+    ("cost", "0 success; 1 the usage is incomplete; 64 invalid command line; 65 invalid file, or no usage; 69 no node is \
          reachable; 74 a file cannot be read or written"),
-("slo", "0 success; 64 invalid command line; 65 rejected: invalid SLO, no such SLO, or permission denied; 69 no \
-         node is reachable, or the outcome is unknown (the message says which)"),
-("decoder", "0 success; 64 invalid command line; 65 rejected: invalid decoder, no such decoder, or permission \
+    ("dashboard", "0 success; 64 invalid command line; 65 rejected: invalid file, no such dashboard, or permission \
          denied; 69 no node is reachable, or the outcome is unknown (the message says which)"),
-(
+    ("slo", "0 success; 64 invalid command line; 65 rejected: invalid SLO, no such SLO, or permission denied; 69 no \
+         node is reachable, or the outcome is unknown (the message says which)"),
+    ("decoder", "0 success; 64 invalid command line; 65 rejected: invalid decoder, no such decoder, or permission \
+         denied; 69 no node is reachable, or the outcome is unknown (the message says which)"),
+    (
         "table",
         "0 success; 64 invalid command line; 65 rejected: invalid table file, no such table, or permission \
          denied; 69 no node is reachable, or the outcome is unknown (the message says which)",

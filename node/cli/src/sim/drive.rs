@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
 use clap::Args;
+use node_api::drills::RunKind;
+use node_runs::DrillRunStore;
 use simulator::drive::clock::unix_us;
 use simulator::drive::endpoints::EndpointsError;
 use simulator::report::conclude::{conclude, AuditMode};
@@ -53,6 +55,9 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
         resume: args.resume,
         keep: args.keep_devices || args.changes.no_audit,
     };
+    let _registration = loaded.scenario.target.cluster.as_ref().and_then(|cluster| {
+        DrillRunStore::register(Path::new(cluster), RunKind::LoadTest, &loaded.scenario.name, &out)
+    });
     let report = runner.run(loaded, &out)?;
     verdict::print(&report, &out, output);
     let is_disk_error = report

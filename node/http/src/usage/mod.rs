@@ -2,6 +2,7 @@
 
 pub mod chatty;
 mod fields;
+pub mod forecast;
 mod outliers;
 mod periods;
 
@@ -31,15 +32,18 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
     responses((status = 200, description = "The usage of the selected tenant, or of all tenants if a cluster token selects none. Check `complete`", body = UsageView),
         (status = 400, description = "A parameter is invalid, or tenants times periods exceeds 100,000")))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    Ok(HttpResponse::Ok().json(read(&context, &params(&context.request)?).await?))
+}
+
+async fn read(context: &HttpRequestContext, query: &UsageParams) -> Result<UsageView, HttpProblem> {
     crate::security::require_level(&context.app)?;
-    let query: UsageParams = params(&context.request)?;
     let cluster = &context.data_services()?.cluster;
-    let (now, tenants) = (cluster.clock().now(), visible_tenants(&context));
+    let (now, tenants) = (cluster.clock().now(), visible_tenants(context));
     let length = periods::PeriodLength::parse(query.by.as_deref().unwrap_or("tenant"))?;
-    let boundaries = periods::boundaries(&query, length, now, ROWS_MAX / tenants.len().max(1))?;
+    let boundaries = periods::boundaries(query, length, now, ROWS_MAX / tenants.len().max(1))?;
     context.reserve_page().await?;
     let ids: Vec<TenantId> = tenants.iter().map(|tenant| tenant.id).collect();
-    let report = within_deadline(&context, cluster.usage(&ids, &boundaries, shard_timeout(&context))).await?;
+    let report = within_deadline(context, cluster.usage(&ids, &boundaries, shard_timeout(context))).await?;
     let current = cluster.quotas().usage().await;
 
     let times: Vec<String> = boundaries.iter().copied().map(rfc3339::text).collect();
@@ -54,11 +58,11 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
             );
         }
     }
-    let problems = problems(&context, &report, &tenants, boundaries[0], now);
+    let problems = problems(context, &report, &tenants, boundaries[0], now);
     let used = tenants
         .iter()
         .filter_map(|tenant| Some((tenant, current.get(&tenant.id)?)));
-    Ok(HttpResponse::Ok().json(UsageView {
+    Ok(UsageView {
         from: times[0].clone(),
         to: times[times.len() - 1].clone(),
         as_of: rfc3339::text(now),
@@ -68,7 +72,7 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
         devices: used.clone().map(|(_, used)| used.devices).sum(),
         warnings: used.flat_map(|(tenant, used)| used.quota_warnings(tenant)).collect(),
         items,
-    }))
+    })
 }
 
 pub async fn of_devices(

@@ -15,7 +15,7 @@ pub const TEXT_FIELDS: [(&str, &[&str]); 8] = [
     ("secondary_thumbprint", &["secondarythumbprint"]),
 ];
 /// Columns of `holdfast device list` that cannot be written.
-const READ_ONLY: [&str; 4] = ["connected", "enrolled", "model", "reported"];
+const READ_ONLY: [&str; 5] = ["connected", "lastseen", "enrolled", "model", "reported"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeviceColumn {

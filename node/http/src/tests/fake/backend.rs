@@ -256,7 +256,11 @@ impl AdminApi for FakeBackend {
         async { self.state.lock().unwrap().status() }.boxed_local()
     }
 
-    fn history(&self) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
+    fn history(
+        &self,
+        _: cluster::metrics_history::HistoryTier,
+        _: Option<actors::time::Timestamp>,
+    ) -> LocalBoxFuture<'_, Vec<NodeHistory>> {
         async { Vec::new() }.boxed_local()
     }
 
@@ -424,7 +428,12 @@ impl AuditApi for FakeBackend {
         async { Ok(Vec::new()) }.boxed_local()
     }
 
-    fn audit_search(&self, _: AuditSearch, _: Duration) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>> {
+    fn audit_search(
+        &self,
+        _: AuditSearch,
+        _: cluster::audit::AuditOrder,
+        _: Duration,
+    ) -> LocalBoxFuture<'_, Result<AuditSearchResult, CallError>> {
         async { Ok(AuditSearchResult::default()) }.boxed_local()
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Takes about a minute and cleans up afterwards, even if it is interrupted or fails.
 
+mod console;
+
 use std::fmt;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -36,12 +38,12 @@ const SCENARIO: &str = include_str!("demo.toml");
 /// Run a local cluster under load, kill a node, and check that nothing acknowledged is lost
 #[derive(Args, Clone, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast demo\n  holdfast demo --regions\n  holdfast demo --duration 2m --devices 500\n\n\
+    after_help = "Example:\n  holdfast demo\n  holdfast demo --console\n  holdfast demo --regions\n  holdfast demo --duration 2m --devices 500\n\n\
          Exit codes: 0 if no acknowledged data was lost, 1 if some was lost, 75 if the demo itself failed."
 )]
 pub struct DemoArgs {
     /// How long the fleet publishes; the node is killed halfway through (10s..1h)
-    #[arg(long, default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, default_value = "30s", default_value_if("console", "true", "1h"), value_parser = parse_duration)]
     pub duration: Duration,
     /// Number of simulated devices, each with its own connection
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -55,6 +57,9 @@ pub struct DemoArgs {
     /// Run two linked clusters, lose one of them entirely, fail over, and fail back
     #[arg(long)]
     pub regions: bool,
+    /// Instead, run a sample fleet with a day of history and print a link to the console; stops after --duration (1h)
+    #[arg(long, conflicts_with = "regions")]
+    pub console: bool,
 }
 
 /// Runs the demo and returns the exit code: 0 if nothing was lost, 1 for a violated guarantee, 75 for a harness
@@ -67,6 +72,7 @@ pub async fn run(args: DemoArgs) -> u8 {
         Ok(interrupt) => interrupt,
         Err(error) => return failed(&error),
     };
+    let demo = if args.console { console::run } else { demo };
     match tokio::task::spawn_blocking(move || demo(&args, &interrupt)).await {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => failed(&error),

@@ -1,5 +1,6 @@
-//! Runs this binary as `holdfast chaos` to list, start and stop drills.
+//! Runs this binary as `holdfast chaos` or `holdfast sim`, and stops it.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -10,13 +11,14 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
-use node_api::drills::{DrillRequest, DrillRun, ShippedDrill};
-use node_base::clock::now;
-use node_base::{program, rfc3339};
+use node_api::drills::{DrillRun, RunKind, ShippedDrill};
+use node_base::program;
 use serde::Deserialize;
 
 use super::folder::{RunDirectory, RunMetadata};
 
+/// The scenario of a load test, in the run's directory.
+pub const SCENARIO_FILE: &str = "scenario.toml";
 /// A drill normally finishes within minutes. It is stopped after this timeout.
 const RUN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time allowed for cleanup after a stop. The drill is then killed, and its fault agent cleans up.
@@ -46,12 +48,19 @@ pub fn builtin_drills() -> io::Result<&'static [ShippedDrill]> {
 }
 
 /// Spawns the drill. `cluster` is the directory of the target cluster; if `None`, the drill starts its own.
-pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: Option<&Path>) -> io::Result<DrillRun> {
-    let (running, log_file) = folder.create()?;
+pub fn start(
+    folder: &RunDirectory,
+    (running, log_file): (File, File),
+    mut metadata: RunMetadata,
+    cluster: Option<&Path>,
+) -> io::Result<DrillRun> {
     let mut command = Command::new(program::current_binary());
-    command.args(["chaos", "run", request.drill.as_str(), "--out"]);
-    command.arg(std::path::absolute(&folder.path)?);
-    if request.brief {
+    command.args(match metadata.kind {
+        RunKind::Drill => ["chaos", "run", &metadata.wish.drill],
+        RunKind::LoadTest => ["sim", "run", SCENARIO_FILE],
+    });
+    command.arg("--out").arg(std::path::absolute(folder.out(&metadata))?);
+    if metadata.wish.brief {
         command.arg("--brief");
     }
     if let Some(dir) = cluster {
@@ -65,12 +74,7 @@ pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: 
     // Run in the drill's directory, where no file can shadow the built-in drill of the same name.
     command.current_dir(&folder.path).process_group(0);
     let mut child = command.stdin(running).stdout(Stdio::null()).stderr(log_file).spawn()?;
-    let metadata = RunMetadata {
-        wish: request,
-        by,
-        at: rfc3339::text(now()),
-        pid: child.id(),
-    };
+    metadata.pid = child.id();
     if let Err(error) = folder.write_metadata(&metadata) {
         // Without metadata, the process could not be stopped later.
         let _ = child.kill();
@@ -85,10 +89,13 @@ pub fn start(folder: &RunDirectory, request: DrillRequest, by: String, cluster: 
         .ok_or_else(|| io::Error::other("the run directory no longer exists"))
 }
 
-/// Sends SIGTERM to the drill. Does nothing if the run has finished.
+/// Sends SIGTERM to the drill. Does nothing if the run has finished or was started on the command line.
 pub fn stop(folder: &RunDirectory) -> io::Result<()> {
     // While the lock is held, the PID still belongs to the drill.
-    let Some(metadata) = folder.run_metadata().filter(|_| folder.is_running()) else {
+    let Some(metadata) = folder
+        .run_metadata()
+        .filter(|metadata| metadata.external_out.is_none() && folder.is_running())
+    else {
         return Ok(());
     };
     let pid = i32::try_from(metadata.pid).map_err(io::Error::other)?;

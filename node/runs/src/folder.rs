@@ -1,4 +1,4 @@
-//! The directory that holds the state of one drill run.
+//! The directory that holds the state of one drill or load test.
 //!
 //! The drill process holds the locked `running` file as its standard input. The kernel releases the lock when the
 //! process exits for any reason, so any node can check whether the run is in progress.
@@ -7,7 +7,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use node_api::drills::{DrillRequest, DrillRun, RunDetail, RunState};
+use node_api::drills::{DrillRequest, DrillRun, RunDetail, RunKind, RunState};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -19,6 +19,7 @@ const LOG_FILE: &str = "drill.log";
 const LOG_TAIL_BYTES_MAX: u64 = 32 * 1024;
 /// Larger result files are ignored.
 const RESULT_BYTES_MAX: u64 = 4 << 20;
+const REPORT_BYTES_MAX: u64 = 16 << 20;
 
 /// Run metadata, written once after the process is spawned.
 #[derive(Serialize, Deserialize)]
@@ -27,6 +28,25 @@ pub struct RunMetadata {
     pub by: String,
     pub at: String,
     pub pid: u32,
+    #[serde(default)]
+    pub kind: RunKind,
+    /// The output directory of a run that was started on the command line.
+    #[serde(default)]
+    pub external_out: Option<PathBuf>,
+}
+
+impl RunMetadata {
+    pub fn new(kind: RunKind, wish: DrillRequest, by: String) -> Self {
+        let at = node_base::rfc3339::text(node_base::clock::now());
+        Self {
+            wish,
+            by,
+            at,
+            pid: std::process::id(),
+            kind,
+            external_out: None,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -76,17 +96,47 @@ impl RunDirectory {
 
     pub fn detail(&self) -> Option<RunDetail> {
         let (run, result) = self.read()?;
-        let lines = self.log_tail().unwrap_or_default();
-        Some(RunDetail { run, lines, result })
+        let lines = tail(&self.path.join(LOG_FILE), LOG_TAIL_BYTES_MAX).unwrap_or_default();
+        let timeline = crate::timeline::read(&self.out(&self.run_metadata()?), run.kind);
+        Some(RunDetail {
+            run,
+            lines,
+            result,
+            timeline,
+        })
+    }
+
+    pub fn report(&self) -> Option<String> {
+        let file = self.out(&self.run_metadata()?).join("report.html");
+        (file.metadata().ok()?.len() <= REPORT_BYTES_MAX).then(|| fs::read_to_string(file).ok())?
+    }
+
+    /// Where the process writes its results.
+    pub fn out(&self, metadata: &RunMetadata) -> PathBuf {
+        match (&metadata.external_out, metadata.kind) {
+            (Some(out), _) => out.clone(),
+            (None, RunKind::Drill) => self.path.clone(),
+            (None, RunKind::LoadTest) => self.path.join("run"),
+        }
     }
 
     fn read(&self) -> Option<(DrillRun, Option<Value>)> {
-        let RunMetadata { wish, by, at, .. } = self.run_metadata()?;
+        let metadata = self.run_metadata()?;
         let is_running = self.is_running();
-        let result = if is_running { None } else { self.result() };
+        let result = if is_running { None } else { self.result(&metadata) };
+        let RunMetadata {
+            wish,
+            by,
+            at,
+            kind,
+            external_out,
+            ..
+        } = metadata;
         let verdict = result.as_ref().and_then(|result| result["verdict"].as_str());
         let run = DrillRun {
             id: self.id,
+            kind,
+            external: external_out.is_some(),
             drill: wish.drill,
             on: wish.on,
             brief: wish.brief,
@@ -103,19 +153,25 @@ impl RunDirectory {
         Some((run, result))
     }
 
-    fn result(&self) -> Option<Value> {
-        let file = File::open(self.path.join("result.json")).ok()?;
+    fn result(&self, metadata: &RunMetadata) -> Option<Value> {
+        let name = if metadata.kind == RunKind::Drill {
+            "result.json"
+        } else {
+            "report.json"
+        };
+        let file = File::open(self.out(metadata).join(name)).ok()?;
         serde_json::from_reader(io::BufReader::new(file.take(RESULT_BYTES_MAX))).ok()
     }
+}
 
-    fn log_tail(&self) -> io::Result<Vec<String>> {
-        let mut file = File::open(self.path.join(LOG_FILE))?;
-        let from = file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES_MAX);
-        file.seek(SeekFrom::Start(from))?;
-        let mut bytes = Vec::new();
-        file.take(LOG_TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
-        let text = String::from_utf8_lossy(&bytes);
-        // The first line may be truncated.
-        Ok(text.lines().skip(usize::from(from > 0)).map(str::to_owned).collect())
-    }
+/// The lines within the last `bytes_max` bytes of a file.
+pub fn tail(path: &Path, bytes_max: u64) -> io::Result<Vec<String>> {
+    let mut file = File::open(path)?;
+    let from = file.metadata()?.len().saturating_sub(bytes_max);
+    file.seek(SeekFrom::Start(from))?;
+    let mut bytes = Vec::new();
+    file.take(bytes_max).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    // The first line may be truncated.
+    Ok(text.lines().skip(usize::from(from > 0)).map(str::to_owned).collect())
 }
