@@ -1,19 +1,24 @@
-import { readFileSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 
 import react from '@vitejs/plugin-react';
 import type { Plugin } from 'vite';
 import { defineConfig } from 'vite';
 
-/** Whose work the page contains, in the words that they ask for. */
-function licences(): string {
-  const texts = ['react', 'react-dom', 'scheduler', 'uplot', 'smol-toml'].map((name) => {
-    const text = readFileSync(`node_modules/${name}/LICENSE`, 'utf8');
-    return `${name}\n\n${text.trim()}`;
-  });
+/** The licence notices of the packages that these modules belong to. */
+function licences(modules: string[]): string {
+  const packages = new Set(modules.flatMap((id) => /node_modules\/((?:@[^/]+\/)?[^/]+)/.exec(id)?.[1] ?? []));
+  const notice = (name: string) => {
+    const read = (file: string) => readFileSync(`node_modules/${name}/${file}`, 'utf8').replaceAll('\r', '').trim();
+    const file = readdirSync(`node_modules/${name}`).find((file) => /^licen[sc]e/i.test(file));
+    return file ? read(file) : (JSON.parse(read('package.json')) as { license: string }).license;
+  };
+  const byText = new Map<string, string[]>();
+  for (const name of [...packages].sort()) byText.set(notice(name), [...(byText.get(notice(name)) ?? []), name]);
+  const texts = [...byText].map(([text, names]) => `${names.join(', ')}\n\n${text}`);
   return `<!--\nThis page contains\n\n${texts.join('\n\n').replaceAll('--', '- -')}\n-->\n`;
 }
 
-/** Puts script and style into the page: whatever node sends it, it never asks another one for a part of it. */
+/** Inlines script and style, so that the page never requests an asset from a node of another version. */
 function oneFile(): Plugin {
   return {
     name: 'one-file',
@@ -21,6 +26,7 @@ function oneFile(): Plugin {
     generateBundle(_, bundle) {
       const page = bundle['index.html'];
       if (page?.type !== 'asset') throw new Error('there is no page');
+      const modules = Object.values(bundle).flatMap((part) => (part.type === 'chunk' ? part.moduleIds : []));
       let html = String(page.source);
       for (const [name, part] of Object.entries(bundle)) {
         if (part === page) continue;
@@ -37,7 +43,7 @@ function oneFile(): Plugin {
         html = html.replace(end, () => inlined + end);
         Reflect.deleteProperty(bundle, name);
       }
-      page.source = html + licences();
+      page.source = html + licences(modules);
     },
   };
 }

@@ -1,4 +1,6 @@
-import './style.css';
+import './styles/base.css';
+import './styles/shell.css';
+import './styles/visuals.css';
 
 import { createRoot } from 'react-dom/client';
 

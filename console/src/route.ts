@@ -30,13 +30,20 @@ export const splitList = (text: string) => text.split(',').filter(Boolean).map(d
 /** The tenant selected with a cluster-wide token. Empty means the token's own tenant, or `default`. */
 export const tenant = () => parse(location.hash).query.get('tenant') ?? '';
 
-/** The URL of a view. It keeps the current tenant unless `query` sets one. */
+/** The URL of a view. It keeps the current tenant and time range unless `query` sets them. */
 export function to(parts: string[], query: Query = {}): string {
   const params = new URLSearchParams();
-  const all: Query = { tenant: tenant(), ...query };
+  const current = parse(location.hash).query;
+  const all: Query = { tenant: tenant(), from: current.get('from'), to: current.get('to'), ...query };
   for (const [name, value] of Object.entries(all)) if (value) params.set(name, String(value));
   const text = params.toString();
   return `#/${parts.map(encodeURIComponent).join('/')}${text ? `?${text}` : ''}`;
+}
+
+/** The URL of the current view with some parameters changed. */
+export function withParams(changes: Query): string {
+  const { parts, query } = parse(location.hash);
+  return to(parts, { ...Object.fromEntries(query), ...changes });
 }
 
 const subscribe = (listener: () => void) => {
@@ -54,10 +61,7 @@ export function replace(hash: string): void {
 
 /** A query parameter of the current view, such as a filter or the selected tab. */
 export function useQueryParam(name: string, fallback = ''): [string, (value: string) => void] {
-  const { parts, query } = useRoute();
-  const set = (value: string) => {
-    const params = Object.fromEntries(query);
-    replace(to(parts, { ...params, [name]: value === fallback ? '' : value }));
-  };
+  const { query } = useRoute();
+  const set = (value: string) => replace(withParams({ [name]: value === fallback ? '' : value }));
   return [query.get(name) ?? fallback, set];
 }

@@ -4,6 +4,7 @@ import type { ApiRequest } from './api/client';
 import { request } from './api/client';
 import { useAction, useQuery } from './api/hooks';
 import type { OidcStatus } from './api/types';
+import { Logo } from './shell/logo';
 import { ErrorMessage, Field, formValue } from './ui/basics';
 
 export const signIn = (token: string) =>
@@ -14,7 +15,9 @@ export function SignIn({ reason, done }: { reason: string; done: () => void }) {
   const hasSso = useQuery<OidcStatus>({ path: '/api/v1/oidc' }).body?.enabled;
   return (
     <main className="sign-in">
-      <h1>Holdfast</h1>
+      <h1>
+        <Logo />
+      </h1>
       {reason && <p role="alert">{reason}</p>}
       {hasSso && (
         <button type="button" className="main" onClick={() => location.assign(`/api/v1/oidc/login${location.search}`)}>

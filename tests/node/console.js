@@ -153,6 +153,10 @@ const scenarios = {
       ['models', 'Models'],
       ['usage', 'Usage'],
       ['slos', 'SLOs'],
+      ['dashboards', 'Dashboards'],
+      ['firmware', 'Firmware'],
+      ['configurations', 'Configurations'],
+      ['groups', 'Consumer groups'],
       ['security', 'Security'],
     ];
     for (const [width, colorScheme] of DISPLAYS) {
@@ -331,11 +335,13 @@ const scenarios = {
     await report.waitFor({ timeout: DRILL_TIMEOUT_MS });
     assert.notEqual(pids()[0], before[0], 'the serving node was restarted');
     // The overall verdict is not asserted, because it depends on the machine's load.
-    await report.getByRole('row', { name: /holds every acknowledged write/ }).waitFor();
+    await page.frameLocator('iframe').getByRole('row', { name: /holds.*every acknowledged write|every acknowledged write.*holds/ }).waitFor();
     await assertAccessibleAtBothWidths(page);
 
     await start('lone-leader', 'this');
     await page.getByRole('log').getByText('partition.isolate').waitFor({ timeout: DRILL_TIMEOUT_MS });
+    await page.getByRole('list', { name: 'Fault bands' }).getByText('partition.isolate').first().waitFor();
+    await page.getByRole('slider', { name: 'Throughput' }).waitFor();
     await click(page, 'Stop and heal');
     await page.getByRole('status').getByText('stopped').waitFor({ timeout: DRILL_TIMEOUT_MS });
     for (const { http } of cluster.nodes) {

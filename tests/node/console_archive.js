@@ -33,8 +33,7 @@ run({
     await go(page, 'sql', 'SQL');
     await click(page, 'Run');
     await cell(page, 'car-7');
-    await click(page, 'Show tables and columns');
-    await cell(page, 'enqueued_at');
+    await page.getByRole('region', { name: 'Schema' }).getByRole('button', { name: 'enqueued_at' }).waitFor();
     await query(page, 'SELECT driver, 8944500102198304826 AS iccid FROM telemetry');
     await cell(page, MARKUP);
     await cell(page, '8944500102198304826');

@@ -1,9 +1,10 @@
 // Benchmarks the console in a real browser against a temporary three-node cluster. Prints results without thresholds.
 //
-// Usage: node console_benchmark.js PROGRAM [memory] [day] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
+// Usage: node console_benchmark.js PROGRAM [memory] [day] [week] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
 //
 // memory  Home and a device's live telemetry stay open for --minutes; their timers run --speed times as fast
 // day     time until a device's chart shows --messages messages
+// week    load time of the fleet dashboard of 1,000 devices with a week of readings, one every five minutes
 // fleet   load time of Home and Devices, with --devices registered
 'use strict';
 /* global document, requestAnimationFrame, window */ // within the page
@@ -183,6 +184,27 @@ const sections = {
     await report(`${what}, from the address to the chart`, () => opening('devices/day?show=telemetry&span=-24h', chart));
   },
 
+  async week() {
+    const model = require('../../examples/pump.json');
+    const now = Date.now();
+    await must('PUT', `/api/v1/models/${model['@id']}`, model);
+    const upload = async (lane) => {
+      for (let n = lane; n < 1_000; n += 8) {
+        await must('POST', '/api/v1/device-imports', { devices: [{ id: `week-${n}`, tags: { site: `site-${n % 5}` } }] });
+        for (let day = 7; day > 0; day -= 1) {
+          const reading = (_, step) => ({ body: { t: (n * step) % 97, vibration: step / 10 }, device_time: new Date(now - (day * 288 - step) * 300_000).toISOString() });
+          await must('POST', `/api/v1/devices/week-${n}/telemetry/batch`, Array.from({ length: 288 }, reading));
+        }
+      }
+    };
+    await Promise.all(Array.from({ length: 8 }, (_, lane) => upload(lane)));
+    for (let cursor; cursor !== null; ) cursor = (await must('POST', `/api/v1/models/${model['@id']}/assign`, { where: "id LIKE 'week-%'", cursor })).next ?? null;
+    for (const step of ['flush', 'compact']) {
+      await must('POST', `/api/v1/archive/${step}`);
+      await report(`A week of 1,000 devices after ${step}, charts and extremes`, () => opening(`dashboards/model/${model['@id']}?from=-7d`, [['.extremes a', 'week-']]));
+    }
+  },
+
   async fleet() {
     let next = 0;
     const register = async (lane) => {
@@ -195,9 +217,10 @@ const sections = {
     await Promise.all(Array.from({ length: 300 }, (_, lane) => register(lane)));
     const what = `${option('devices')} devices`;
     const rows = ['tbody a', 'pump-000000'];
-    await report(`${what}, Home with verdict and alarms`, () => opening('', [['.verdict', 'shards available'], ['h2', 'Open alarms: ']]));
+    await report(`${what}, Home with status, alarms and device counts`, () => opening('', [['.verdict', 'shards available'], ['h2', 'Open alarms: '], ['.tile', 'of the fleet']]));
     await report(`${what}, Devices with rows and their number`, () => opening('devices', [rows, ['strong', ' devices']]));
     await report(`${what}, Devices with rows`, () => opening('devices', [rows]));
+    await report(`${what}, Devices sorted by last seen`, () => opening('devices?sort=-last_seen', [rows]));
   },
 };
 

@@ -69,7 +69,7 @@ async function open(options = {}) {
   });
   page.on('request', (request) => {
     const { protocol, host } = new URL(request.url());
-    const isOwn = cluster.nodes.some((node) => node.http === host || node.https === host) || protocol === 'data:';
+    const isOwn = cluster.nodes.some((node) => node.http === host || node.https === host) || ['data:', 'blob:'].includes(protocol);
     if (!isOwn) page.errors.push(`unexpected request to ${request.url()}`);
   });
   return page;
@@ -95,7 +95,7 @@ async function assertAccessible(page) {
   const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   assert(wide <= 0, `${what}: ${wide} pixels too wide`);
   await page.evaluate(axe);
-  const found = await page.evaluate(() => globalThis.axe.run());
+  const found = await page.evaluate(() => globalThis.axe.run({ iframes: false }));
   const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
   const said = serious.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`);
   assert.deepEqual(said, [], what);

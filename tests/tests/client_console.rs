@@ -60,6 +60,25 @@ fn telemetry_is_archived_queried_and_erased() {
     cluster.assert_no_panic();
 }
 
+#[test]
+fn dashboards_aggregate_correctly_and_are_saved_and_shared() {
+    let cluster = DevCluster::up(1);
+    node::run(&cluster, "console_fleet.js", "dashboards");
+    cluster.assert_no_panic();
+}
+
+#[test]
+fn an_owner_does_the_main_tasks_and_a_viewer_only_reads() {
+    let cluster = DevCluster::up_with(3, &[("HOLDFAST_CHAOS_ALLOW_DRILLS", "true")]);
+    node::run(&cluster, "console_fleet.js", "tasks");
+    cluster.assert_no_panic();
+}
+
+#[test]
+fn the_demo_has_a_fleet_with_history_alarms_and_dashboards() {
+    node::run(&DevCluster::shared(3), "console_demo.js", "demo");
+}
+
 /// The scenarios of `tests/node/console_safety.js` expect a cluster of their own.
 #[track_caller]
 fn check_safety(nodes: u16, scenario: &str) {

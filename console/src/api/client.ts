@@ -56,7 +56,7 @@ export async function send(apiRequest: ApiRequest, signal?: AbortSignal): Promis
     response = await fetch(requestUrl(apiRequest), {
       method: apiRequest.method ?? 'GET',
       headers,
-      body: apiRequest.body === undefined ? undefined : JSON.stringify(apiRequest.body),
+      body: apiRequest.body === undefined || apiRequest.body instanceof Blob ? apiRequest.body : JSON.stringify(apiRequest.body),
       signal: signal ?? AbortSignal.timeout(DEADLINE_MS),
       cache: 'no-store',
     });
@@ -98,7 +98,7 @@ export async function request<T>(apiRequest: ApiRequest, signal?: AbortSignal): 
 export async function requestWithTimeout<T>(apiRequest: ApiRequest, signal: AbortSignal): Promise<ApiResponse<T>> {
   const controller = new AbortController();
   const end = () => controller.abort();
-  const timer = setTimeout(end, DEADLINE_MS);
+  const timer = setTimeout(end, Math.max(DEADLINE_MS, Number(apiRequest.query?.timeout_ms ?? 0) + 1_000));
   if (signal.aborted) end();
   signal.addEventListener('abort', end);
   try {

@@ -21,6 +21,18 @@ export interface QueryResult<T> extends State<T> {
 }
 
 const DEBOUNCE_MS = 400;
+const REFRESH_EVENT = 'holdfast-refresh';
+
+/** Runs every polling query of the page now. */
+export const refreshAll = () => dispatchEvent(new Event(REFRESH_EVENT));
+
+export function useRefreshEvent(isEnabled: boolean, refresh: () => void): void {
+  useEffect(() => {
+    if (!isEnabled) return;
+    addEventListener(REFRESH_EVENT, refresh);
+    return () => removeEventListener(REFRESH_EVENT, refresh);
+  }, [isEnabled, refresh]);
+}
 
 export const asProblem = (error: unknown): Problem =>
   error instanceof Problem ? error : new Problem(0, 'fault', error instanceof Error ? error.message : String(error));
@@ -68,6 +80,7 @@ export function usePoll<T>(key: string | null, load: (signal: AbortSignal, key: 
     };
   }, [key, load, every, generation]);
   const refresh = useCallback(() => setGeneration((generation) => generation + 1), []);
+  useRefreshEvent(every !== undefined, refresh);
   return { ...(state?.key === key ? state : { isLoading: key !== null, at: 0 }), refresh };
 }
 

@@ -4,7 +4,7 @@ import { useCallback, useEffect, useRef, useState } from 'react';
 
 import type { ApiRequest } from './client';
 import { Problem, requestWithTimeout } from './client';
-import { asProblem } from './hooks';
+import { asProblem, useRefreshEvent } from './hooks';
 import type { Page } from './types';
 
 /** A page can be empty although more follow. Up to this many pages are fetched automatically to find rows. */
@@ -81,6 +81,8 @@ export function usePages<T>(apiRequest: ApiRequest, every?: number): Pages<T> {
     return () => clearInterval(timer);
   }, [load, every, state.hasSeveralPages]);
 
+  const refresh = useCallback(() => setGeneration((generation) => generation + 1), []);
+  useRefreshEvent(every !== undefined, refresh);
   const isFull = state.next !== null && state.rows.length >= ROWS_MAX;
   const more = () => {
     if (!isFetching.current) void load(state.rows, state.next);
@@ -90,6 +92,6 @@ export function usePages<T>(apiRequest: ApiRequest, every?: number): Pages<T> {
     problem: state.problem ?? (isFull ? FULL : undefined),
     isLoading: state.isLoading,
     more: state.next !== null && !isFull ? more : undefined,
-    refresh: useCallback(() => setGeneration((generation) => generation + 1), []),
+    refresh,
   };
 }

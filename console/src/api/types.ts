@@ -17,6 +17,16 @@ type Schemas = WithJson<components['schemas']>;
 export type Alarm = Schemas['AlarmView'];
 export type ApiToken = Schemas['ApiTokenView'];
 export type ArchiveStatus = Schemas['ArchiveStatus'];
+export type Artifact = Schemas['ArtifactView'];
+export type Configuration = Schemas['ConfigurationView'];
+export type ConsumerGroup = Schemas['GroupView'];
+export type Dashboard = Schemas['DashboardView'];
+export type DashboardSpec = Schemas['DashboardSpec'];
+export type DashboardPanel = Schemas['DashboardPanel'];
+export type PanelForm = Schemas['PanelForm'];
+export type DeviceImport = Schemas['DeviceImportView'];
+export type Forecast = Schemas['ForecastView'];
+export type RunTimeline = Schemas['RunTimeline'];
 export type AuditRecord = Schemas['RecordView'];
 export type Backups = Schemas['BackupView'];
 export type Cluster = Schemas['ClusterView'];
@@ -95,7 +105,7 @@ export interface Page<T> {
 export type DeviceCount = Omit<Schemas['Count'], 'groups'> & { groups?: (JsonObject & { count: number })[] | null };
 export type DrillRunDetail = Omit<Schemas['RunDetail'], 'result'> & { result?: Report | null };
 export type FeedRecords = Omit<Schemas['FeedRecords'], 'items'> & { items: (Schemas['FeedRecord'] & { event: LiveEvent })[] };
-export type Rule = Schemas['RuleView'] & { severity?: string; about?: string; raise?: string; silent?: string; mode?: string };
+export type Rule = Schemas['RuleView'] & { severity?: string; about?: string; raise?: string; silent?: string; mode?: string; per?: string; let?: Json };
 
 interface DrillFault {
   id: string;

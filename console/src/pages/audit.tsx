@@ -2,40 +2,35 @@
 
 import type { Query } from '../api/client';
 import { shellQuote } from '../api/client';
-import { useQuery } from '../api/hooks';
-import type { AuditRecord, Page } from '../api/types';
+import { usePages } from '../api/pages';
+import type { AuditRecord } from '../api/types';
 import { dateTime } from '../format';
 import { useQueryParam } from '../route';
-import { Empty, ErrorMessage, Select, TextFilter, View } from '../ui/basics';
-import { Table } from '../ui/table';
+import { bounds, useTimeRange } from '../time-range';
+import { Badge, ErrorMessage, PropertyList, Select, TextFilter, View } from '../ui/basics';
+import { emptyText, Table } from '../ui/table';
+import { TimePicker } from '../ui/time-picker';
+import { actor, differences, predicate } from './audit-text';
 
-const TIME_RANGES = [
-  ['-5m', 'last 5 minutes'],
-  ['-1h', 'last hour'],
-  ['-24h', 'last 24 hours'],
-  ['-7d', 'last 7 days'],
-  ['-30d', 'last 30 days'],
-] as const;
 const KINDS = [
   ['', 'all'],
   ['changed', 'changes'],
   ['read', 'secret reads and method calls'],
   ['refused', 'denied requests'],
 ] as const;
-const RECORDS_MAX = 500;
-
-const who = ({ who, name }: AuditRecord) => (name ? `${name} (${who})` : who);
+const PAGE = 50;
+const POLL_MS = 30_000;
 
 export function Audit() {
-  const [since, setSince] = useQueryParam('since', '-24h');
+  const range = useTimeRange('-24h');
+  const [since, until] = bounds(range).map((time) => new Date(time).toISOString());
   const [kind, setKind] = useQueryParam('kind');
   const [device, setDevice] = useQueryParam('device');
-  const query = { since, kind, device };
-  const command = ['holdfast audit list', `--since ${since.slice(1)}`, kind && `--kind ${kind}`, device && `--device ${shellQuote(device)}`];
+  const query = { since: range.from, until: range.to, kind, device };
+  const command = ['holdfast audit list', `--since ${since ?? ''}`, range.to && `--until ${until ?? ''}`, kind && `--kind ${kind}`, device && `--device ${shellQuote(device)}`];
   return (
-    <View title="Audit" apiRequest={{ path: '/api/v1/audit', query }} command={command.filter(Boolean).join(' ')}>
+    <View title="Audit" tools={<TimePicker range={range} />} apiRequest={{ path: '/api/v1/audit', query }} command={command.filter(Boolean).join(' ')}>
       <p className="bar">
-        <Select label="Time range" value={since} options={TIME_RANGES} set={setSince} />
         <Select label="Type" value={kind} options={KINDS} set={setKind} />
         <TextFilter label="Device" value={device} set={setDevice} />
       </p>
@@ -44,31 +39,37 @@ export function Audit() {
   );
 }
 
-/** Shows one page of records, newest first. The API returns them oldest first. */
 export function AuditTable({ query }: { query: Query }) {
-  const apiRequest = { path: '/api/v1/audit', query: { since: '-30d', limit: RECORDS_MAX, ...query } };
-  const { body, problem } = useQuery<Page<AuditRecord>>(apiRequest);
-  const rows = (body?.items ?? []).toReversed();
+  const records = usePages<AuditRecord>({ path: '/api/v1/audit', query: { order: 'desc', limit: PAGE, ...query } }, POLL_MS);
   return (
     <>
-      <ErrorMessage problem={problem} />
-      {body?.next && <Empty>Showing only the oldest {RECORDS_MAX} records. Select a shorter time range to see newer ones.</Empty>}
-      {body && (
-        <Table
-          label="Audit records"
-          rows={rows}
-          id={({ chain, seq }) => `${chain} ${seq}`}
-          empty="No audit records."
-          columns={[
-            { title: 'Time', cell: ({ at }) => dateTime(at) },
-            { title: 'Actor', cell: who },
-            { title: 'Operation', cell: ({ kind, what, count }) => `${kind}: ${what}${count > 1 ? ` (${count} times)` : ''}` },
-            { title: 'Target', cell: ({ object }) => object },
-            { title: 'Change', cell: ({ after }) => after && <code>{JSON.stringify(after)}</code> },
-            { title: 'Source', cell: ({ from }) => from },
-          ]}
-        />
-      )}
+      <ErrorMessage problem={records.problem} />
+      <Table
+        label="Audit records"
+        isProse
+        rows={records.rows}
+        id={({ chain, seq }) => `${chain} ${seq}`}
+        more={records.more}
+        empty={emptyText(records, 'No audit records.')}
+        columns={[
+          { title: 'Time', cell: ({ at }) => <time dateTime={at}>{dateTime(at)}</time> },
+          { title: 'Event', cell: (record) => <AuditEvent record={record} /> },
+        ]}
+      />
     </>
+  );
+}
+
+function AuditEvent({ record }: { record: AuditRecord }) {
+  const changes = differences(record.before, record.after);
+  return (
+    <details className="audit-event">
+      <summary>
+        <b>{actor(record)}</b> {predicate(record)} {record.kind === 'refused' && <Badge tone="warn">denied</Badge>}
+        <small>{changes.join(', ').slice(0, 200)}</small>
+      </summary>
+      <PropertyList properties={[['Actor', record.who], ['Request', record.what], ['Address', record.from || '–'], ['Node', record.node]]} />
+      {changes.map((change) => <div key={change}><code>{change}</code></div>)}
+    </details>
   );
 }

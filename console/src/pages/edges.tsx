@@ -10,6 +10,7 @@ import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
 import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
+import { Topology } from './cluster/topology';
 
 const PATH = '/api/v1/edges';
 const TONES: Record<string, Tone> = { connected: 'good', running: 'good', pending: 'busy', starting: 'busy', revoked: 'plain', unknown: 'warn' };
@@ -37,6 +38,7 @@ export function Edges() {
     backlog ? `${backlog.messages} (${bytes(backlog.bytes)} of ${bytes(backlog.limit_bytes)})${isUpstream && !connected ? ' at last contact' : ''}` : '–';
   return (
     <View title="Edges" apiRequest={{ path: PATH }} command="holdfast edge list" problem={edges.problem}>
+      <Topology />
       <Panel title={edges.body?.is_edge ? 'This edge' : 'Edges of the tenant'} headerActions={canManage && (<button type="button" onClick={() => setCreating(true)}>New edge</button>)}>
         {created && (
           <p role="status">

@@ -9,6 +9,7 @@ import { to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
 import { Action, Badge, ErrorMessage, Panel, PropertyList, RelativeTime, View } from '../ui/basics';
+import type { Column } from '../ui/table';
 import { emptyText, Table } from '../ui/table';
 
 const STATES = ['done', 'working', 'sent', 'waiting', 'refused', 'failed', 'missed', 'cancelled'];
@@ -24,6 +25,14 @@ function stateBadge({ state, counts: { done = 0 }, addressed, partial, unknown }
   return <Badge tone={done === 0 ? 'bad' : 'warn'}>ended, {count(addressed - done)} not done</Badge>;
 }
 
+export const JOB_COLUMNS: Column<Job>[] = [
+  { title: 'Job', cell: ({ id, name }) => <a href={to(['jobs', id])}>{name}</a> },
+  { title: 'State', cell: stateBadge },
+  { title: 'Devices', cell: (job) => <JobProgress job={job} /> },
+  { title: 'Done', cell: ({ counts, addressed }) => `${count(counts.done ?? 0)} of ${count(addressed)}`, isNumeric: true },
+  { title: 'Started', cell: ({ created_at }) => <RelativeTime at={created_at} /> },
+];
+
 export function Jobs() {
   const apiRequest = { path: '/api/v1/jobs', query: { limit: 100, partial: true } };
   const can = usePermissions();
@@ -31,9 +40,9 @@ export function Jobs() {
   return (
     <View
       title="Jobs"
-      headerActions={
+      tools={
         can('twins:write') && (
-          <a className="button" href={to(['jobs', 'new'])}>
+          <a className="button main" href={to(['jobs', 'new'])}>
             New job
           </a>
         )
@@ -42,11 +51,6 @@ export function Jobs() {
       command="holdfast job list"
       problem={jobs.problem}
     >
-      <p className="bar">
-        <button type="button" onClick={jobs.refresh}>
-          Refresh
-        </button>
-      </p>
       {(jobs.rows.length > 0 || !jobs.isLoading) && (
         <Table
           label="Jobs"
@@ -54,13 +58,7 @@ export function Jobs() {
           id={({ id }) => id}
           more={jobs.more}
           empty={emptyText(jobs, 'No jobs yet.')}
-          columns={[
-            { title: 'Job', cell: ({ id, name }) => <a href={to(['jobs', id])}>{name}</a> },
-            { title: 'State', cell: stateBadge },
-            { title: 'Devices', cell: (job) => <States job={job} /> },
-            { title: 'Done', cell: ({ counts, addressed }) => `${count(counts.done ?? 0)} of ${count(addressed)}`, isNumeric: true },
-            { title: 'Started', cell: ({ created_at }) => <RelativeTime at={created_at} /> },
-          ]}
+          columns={JOB_COLUMNS}
         />
       )}
     </View>
@@ -68,7 +66,7 @@ export function Jobs() {
 }
 
 /** A stacked bar of execution states, with a text alternative for screen readers. */
-const States = ({ job: { counts, addressed } }: { job: Job }) => {
+export const JobProgress = ({ job: { counts, addressed } }: { job: Job }) => {
   const present = STATES.filter((state) => counts[state]);
   const summary = present.map((state) => `${counts[state] ?? 0} ${state}`).join(', ');
   return (
@@ -109,7 +107,7 @@ export function JobView({ id }: { id: string }) {
         <>
           {job.why && <p role="status">{job.why}</p>}
           <div className="big">
-            <States job={job} />
+            <JobProgress job={job} />
           </div>
           <ul className="legend" aria-label="Devices by state">
             {STATES.filter((each) => job.counts[each]).map((each) => (

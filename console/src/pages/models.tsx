@@ -44,6 +44,7 @@ export function Models() {
           empty={emptyText(models, search ? 'No model matches.' : 'The tenant has no models. A DTDL model adds units, forms and validation.')}
           columns={[
             { title: 'Model', cell: ({ id }) => <a href={to(['models'], { model: id })}>{id}</a> },
+            { title: 'Fleet', cell: ({ id }) => <a href={to(['dashboards', 'model', id])}>Dashboard</a> },
             { title: 'Name', cell: ({ display_name }) => display_name ?? '–' },
             { title: 'Telemetry', cell: ({ telemetry }) => telemetry, isNumeric: true },
             { title: 'Properties', cell: ({ properties }) => properties, isNumeric: true },

@@ -6,7 +6,7 @@ import type { ApiRequest } from '../api/client';
 import { request, shellQuote } from '../api/client';
 import { useAction, useDebounced, useDraft, useQuery } from '../api/hooks';
 import { parseOrText, rejectRounded } from '../api/json';
-import type { Job, JobDryRun } from '../api/types';
+import type { Artifact, Job, JobDryRun, Page } from '../api/types';
 import { count, plural } from '../format';
 import { replace, splitList, to, useQueryParam } from '../route';
 import type { Confirmation } from '../ui/basics';
@@ -18,6 +18,7 @@ const OPERATIONS = {
   tags: { label: 'set tags', field: 'Tags', example: '{"site": "north"}' },
   method: { label: 'call a method', field: 'Method', example: 'reboot' },
   message: { label: 'queue a message', field: 'Message', example: '{"text": "hello"}' },
+  firmware: { label: 'install firmware', field: 'Version', example: '2.4.1, exactly as devices report it after the update' },
   enabled: { label: 'enable', field: '', example: '' },
   disabled: { label: 'disable', field: '', example: '' },
 };
@@ -37,7 +38,7 @@ const DRY_RUN = { method: 'POST', path: PATH, query: { dry_run: true, timeout_ms
 const PREVIEW = { name: 'preview', do: { tags: { preview: true } } };
 const IDS_SHOWN = 10;
 
-function operationBody(operation: Operation, text: string): Record<string, unknown> {
+function operationBody(operation: Operation, text: string, artifact: string): Record<string, unknown> {
   switch (operation) {
     case 'desired':
     case 'tags':
@@ -46,6 +47,8 @@ function operationBody(operation: Operation, text: string): Record<string, unkno
       return { method: { name: text.trim() } };
     case 'message':
       return { message: { body: parseOrText(text) } };
+    case 'firmware':
+      return { firmware: { artifact, version: text.trim() } };
     default:
       return { status: operation };
   }
@@ -65,7 +68,10 @@ export function NewJob() {
   const [linkedFilter, setLinkedFilter] = useQueryParam('where');
   const draft = useDraft(linkedFilter);
   const devices = splitList(useQueryParam('devices')[0]);
-  const [operation, setOperation] = useState<Operation>('desired');
+  const [artifact, setArtifact] = useQueryParam('artifact');
+  const [operation, setOperation] = useState<Operation>(artifact ? 'firmware' : 'desired');
+  const isFirmware = operation === 'firmware';
+  const images = useQuery<Page<Artifact>>(isFirmware ? { path: '/api/v1/artifacts' } : null).body?.items ?? [];
   const [text, setText] = useState('');
   const [name, setName] = useState('');
   const [hasCanary, setCanary] = useState(true);
@@ -75,9 +81,9 @@ export function NewJob() {
   const where = draft[0].trim();
   // An empty filter selects nothing; all devices are `TRUE`.
   const hasTarget = devices.length > 0 || where !== '';
-  const isComplete = hasTarget && (!field || text.trim() !== '');
+  const isComplete = hasTarget && (!field || text.trim() !== '') && (!isFirmware || artifact !== '');
   const target = devices.length > 0 ? { devices } : where ? { where } : {};
-  const body = { name: name.trim() || label, ...target, do: operationBody(operation, text), ...(hasCanary && CANARY) };
+  const body = { name: name.trim() || label, ...target, do: operationBody(operation, text, artifact), ...(hasCanary && CANARY) };
   const apiRequest: ApiRequest = { method: 'POST', path: PATH, body };
 
   const isSettled = useDebounced(where) === where;
@@ -93,6 +99,7 @@ export function NewJob() {
       text: (
         <>
           This job will <strong>{label}</strong> {field && <code>{text.trim()}</code>}
+          {isFirmware && ` from ${images.find((image) => image.artifact === artifact)?.name ?? artifact}`}
           {devices.length === 0 && (
             <>
               {' '}
@@ -134,9 +141,10 @@ export function NewJob() {
           options={Object.entries(OPERATIONS).map(([value, { label }]) => [value, label] as const)}
           set={(value) => setOperation(value as Operation)}
         />
+        {isFirmware && <p><Select label="Image" value={artifact} options={[['', 'Select …'], ...images.map((image) => [image.artifact, image.name] as const)]} set={setArtifact} /></p>}
         {field && (
           <Field label={field} hint={`For example ${example}`}>
-            <textarea rows={operation === 'method' ? 1 : 4} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} required />
+            <textarea rows={operation === 'method' || isFirmware ? 1 : 4} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} required />
           </Field>
         )}
         <Field label="Name" hint="Shown in the list of jobs">

@@ -8,6 +8,7 @@ import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
 import { Action, Badge, Panel, RelativeTime, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
+import { Topology } from './cluster/topology';
 
 const TONES: Record<string, Tone> = { up: 'good', down: 'bad', active: 'good', standby: 'plain', fenced: 'warn', moved: 'warn' };
 
@@ -24,6 +25,7 @@ export function Regions() {
   const tenants = stamps.body?.tenants ?? [];
   return (
     <View title="Regions" apiRequest={apiRequest} command="holdfast stamp status" problem={stamps.problem}>
+      <Topology />
       <Panel title={stamps.body?.name ? `Links of stamp ${stamps.body.name}` : 'Links'}>
         <Table
           label="Linked stamps"

@@ -14,7 +14,7 @@ import { replace, to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
 import type { Confirmation } from '../ui/basics';
 import { Action, Badge, ConfirmDialog, Empty, ErrorMessage, Field, Panel, RelativeTime, Select, View } from '../ui/basics';
-import { ruleLink, severityTone } from './alarms';
+import { ruleLink, severityTone } from './alarms/model';
 import { Table } from '../ui/table';
 
 const EXAMPLE = `about    = "A pump is too hot for ten minutes"
@@ -262,7 +262,7 @@ const RuleStatus = ({ watch, name }: { watch: NonNullable<Rule['watch']>; name: 
 
 /** Previews the alarms that the rule would have raised, without sending notifications or running actions. */
 function RulePreview({ rule, name }: { rule: Record<string, unknown> | undefined; name: string }) {
-  const [from, setFrom] = useQueryParam('from', '-1h');
+  const [from, setFrom] = useQueryParam('preview', '-1h');
   const path = `/api/v1/rules/${encodeURIComponent(name)}/test`;
   const apiRequest: ApiRequest | null = rule ? { method: 'POST', path, query: { from }, body: rule } : null;
   const { body: preview, problem, isLoading } = useQuery<RuleTestResult>(apiRequest);

@@ -6,28 +6,29 @@ import { requestWithoutTimeout } from '../api/client';
 import { useQuery } from '../api/hooks';
 import type { ChattyReport, Usage as UsageView } from '../api/types';
 import { bytes, count } from '../format';
-import { to, useQueryParam } from '../route';
-import { Action, Badge, Panel, Select, View } from '../ui/basics';
+import { to } from '../route';
+import { bounds, durationOf, useTimeRange } from '../time-range';
+import { Action, Badge, Panel, View } from '../ui/basics';
 import { Chart } from '../ui/chart';
 import { emptyText, Table } from '../ui/table';
+import { TimePicker } from '../ui/time-picker';
+import { CostForecast } from './cost';
 
 const PATH = '/api/v1/usage';
 const REFRESH_MS = 30_000;
 const HOUR_MS = 3_600_000;
 
 export function Usage() {
-  const [range, setRange] = useQueryParam('from');
-  const from = range || '-30d';
-  const [by, stepMs] = from === '-24h' || from === '-7d' ? ['hour', HOUR_MS] : ['day', 24 * HOUR_MS];
-  const apiRequest = { path: PATH, query: { from } };
+  const range = useTimeRange('-7d');
+  const [by, stepMs] = durationOf(range) <= 7 * 24 * HOUR_MS ? ['hour', HOUR_MS] : ['day', 24 * HOUR_MS];
+  // Usage is metered in whole hours, and the API rounds the end down.
+  const period = { from: range.from, to: range.to && Math.ceil(bounds(range)[1] / HOUR_MS) * HOUR_MS };
+  const apiRequest = { path: PATH, query: period };
   const totals = useQuery<UsageView>(apiRequest, REFRESH_MS);
-  const periods = useQuery<UsageView>({ path: PATH, query: { from, by } }, REFRESH_MS);
+  const periods = useQuery<UsageView>({ path: PATH, query: { ...period, by } }, REFRESH_MS);
   const messages = periods.body && messagesPerStep(periods.body, stepMs);
   return (
-    <View title="Usage" apiRequest={apiRequest} command="holdfast usage --output csv" problem={totals.problem ?? periods.problem}>
-      <p className="bar">
-        <Select label="Period" value={from} set={setRange} options={[['-24h', 'Last 24 hours'], ['-7d', 'Last 7 days'], ['-30d', 'Last 30 days'], ['-365d', 'Last year']]} />
-      </p>
+    <View title="Usage and cost" tools={<TimePicker range={range} />} apiRequest={apiRequest} command="holdfast usage --output csv" problem={totals.problem ?? periods.problem}>
       <Notices label="Incomplete" texts={totals.body?.problems} />
       <Notices label="Quota" texts={totals.body?.warnings} />
       <Panel title="Totals">
@@ -48,9 +49,10 @@ export function Usage() {
             { title: 'Archive', cell: (it) => bytes(it.archive_bytes), isNumeric: true },
           ]}
         />
-        {messages && <Chart title={`Messages per ${by}`} unit="" at={[...messages.keys()]} lines={[{ label: 'Messages', values: [...messages.values()] }]} />}
+        {messages && <Chart title={`Messages per ${by}`} unit="" range={range} at={[...messages.keys()]} lines={[{ label: 'Messages', values: [...messages.values()] }]} />}
       </Panel>
       <ChattyDevices />
+      <CostForecast />
     </View>
   );
 }

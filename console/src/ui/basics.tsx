@@ -1,5 +1,7 @@
 /** Shared UI components. */
 
+import type { LucideIcon } from 'lucide-react';
+import { CircleAlert, Inbox, LoaderCircle } from 'lucide-react';
 import type { ReactNode, SyntheticEvent } from 'react';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'react';
 
@@ -82,13 +84,15 @@ interface ViewProps {
   title: ReactNode;
   /** Rendered next to the title. */
   headerActions?: ReactNode;
+  /** Rendered at the end of the header. */
+  tools?: ReactNode;
   apiRequest: ApiRequest;
   command?: string;
   problem?: Problem | undefined;
   children: ReactNode;
 }
 
-export function View({ title, headerActions, apiRequest, command, problem, children }: ViewProps) {
+export function View({ title, headerActions, tools, apiRequest, command, problem, children }: ViewProps) {
   const heading = useRef<HTMLHeadingElement>(null);
   // Moving the focus announces the new view to screen reader and keyboard users.
   useEffect(() => heading.current?.focus({ preventScroll: true }), []);
@@ -100,6 +104,7 @@ export function View({ title, headerActions, apiRequest, command, problem, child
         </h1>
         {headerActions}
         <RequestCommands apiRequest={apiRequest} command={command} />
+        {tools && <div className="tools">{tools}</div>}
       </header>
       <ErrorMessage problem={problem} />
       {children}
@@ -121,6 +126,36 @@ export function Panel({ title, headerActions, children }: { title: string; heade
 }
 
 export const Empty = ({ children }: { children: ReactNode }) => <p className="empty">{children}</p>;
+
+export const LOADING = 'Loading …';
+export const UNKNOWN = 'Unknown: the request failed.';
+
+/** Takes the place of a table or a chart that is empty, loading or has failed. */
+export const Placeholder = ({ children }: { children: ReactNode }) => (
+  <div className="placeholder" aria-busy={children === LOADING}>
+    {children === LOADING ? <LoaderCircle className="spinner" /> : children === UNKNOWN ? <CircleAlert /> : <Inbox />}
+    <Empty>{typeof children === 'string' ? <Code text={children} /> : children}</Empty>
+  </div>
+);
+
+export const IconButton = ({ icon: Icon, label, action }: { icon: LucideIcon; label: string; action: () => unknown }) => (
+  <button type="button" className="icon" aria-label={label} title={label} onClick={() => action()}>
+    <Icon />
+  </button>
+);
+
+/** A button that opens the dialog that `children` renders. */
+export function DialogButton({ label, className, children }: { label: ReactNode; className?: string; children: (close: () => void) => ReactNode }) {
+  const [isOpen, setOpen] = useState(false);
+  return (
+    <>
+      <button type="button" className={className} onClick={() => setOpen(true)}>
+        {label}
+      </button>
+      {isOpen && children(() => setOpen(false))}
+    </>
+  );
+}
 
 /** A list of name-value pairs. */
 export const PropertyList = ({ properties }: { properties: [name: string, value: ReactNode][] }) => (

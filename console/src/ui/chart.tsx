@@ -2,35 +2,26 @@
 
 import 'uplot/dist/uPlot.min.css';
 
-import type { KeyboardEvent } from 'react';
-import { useEffect, useId, useMemo, useRef, useState, useSyncExternalStore } from 'react';
-import type { AlignedData, Band, Options } from 'uplot';
+import { ChartLine, Table2 } from 'lucide-react';
+import type { KeyboardEvent, ReactNode } from 'react';
+import { useEffect, useId, useRef, useState, useSyncExternalStore } from 'react';
 import UPlot from 'uplot';
 
-import { clock, dateTime, number, precise, ticks } from '../format';
-import { Empty } from './basics';
+import { clock, dateTime, number, precise } from '../format';
+import { IconButton, Placeholder } from './basics';
+import type { Line, PlotData } from './plot';
+import { alignedData, HEIGHT, lineColour, plotOptions } from './plot';
 
-export interface Line {
-  label: string;
-  values: (number | null)[];
-  /** Minimum and maximum at each point, drawn as a band. */
-  low?: (number | null)[];
-  high?: (number | null)[];
-}
-
-interface Props {
+interface Props extends PlotData {
   title: string;
   unit: string;
-  /** Unix time in milliseconds. */
-  at: number[];
-  lines: Line[];
-  /** Fit the y axis to the data instead of starting it at 0. */
-  fitToData?: boolean;
+  /** Shown if there are no values. */
+  empty?: string;
+  /** Rendered below the chart. */
+  children?: ReactNode;
 }
 
-const HEIGHT = 170;
-const SINGLE_POINT_SECS = 60;
-const COLOURS = ['--line-1', '--line-2', '--line-3', '--line-4', '--line-5', '--line-6'];
+export const NO_DATA = 'No data in this time range.';
 
 const dark = matchMedia('(prefers-color-scheme: dark)');
 const subscribe = (listener: () => void) => {
@@ -38,88 +29,51 @@ const subscribe = (listener: () => void) => {
   return () => dark.removeEventListener('change', listener);
 };
 
-function buildSeries(lines: Line[]): { data: (number | null)[][]; series: Options['series']; bands: Band[] } {
-  const style = getComputedStyle(document.documentElement);
-  const [data, series, bands]: [(number | null)[][], Options['series'], Band[]] = [[], [{}], []];
-  lines.forEach(({ label, values, low, high }, at) => {
-    const stroke = style.getPropertyValue(COLOURS[at % COLOURS.length] ?? '');
-    if (low && high) {
-      data.push(high, low);
-      series.push({ stroke: 'transparent', points: { show: false } }, { stroke: 'transparent', points: { show: false } });
-      bands.push({ series: [series.length - 2, series.length - 1], fill: `color-mix(in srgb, ${stroke} 18%, transparent)` });
-    }
-    data.push(values);
-    series.push({ label, stroke, width: 1.5, points: { show: values.length < 3 } });
-  });
-  return { data, series, bands };
-}
-
-/** Formats a time axis label with a precision that suits the displayed range. */
-function label(secs: number, from: number, to: number): string {
-  const text = new Date(secs * 1000).toLocaleString('sv-SE');
-  if (to - from > 2 * 86_400) return text.slice(5, 10);
-  return to - from > 600 ? text.slice(11, 16) : text.slice(11);
-}
-
-/** The library passes no labels before the first layout. */
-const axisWidth = (labels: string[] | null) => Math.max(48, ...(labels ?? []).map(({ length }) => 12 + 6.5 * length));
-
 /** Includes the date unless it is today. */
 const formatTime = (ms: number) => (new Date(ms).toDateString() === new Date().toDateString() ? clock(ms) : dateTime(ms));
 
+const isValue = (value: unknown) => typeof value === 'number';
+
 export const Chart = (props: Props) =>
-  props.at.length === 0 ? (
+  props.lines.some(({ values }) => values.some(isValue)) ? (
+    <Plot {...props} />
+  ) : (
     <figure className="chart">
       <figcaption>
         <strong>{props.title}</strong>
       </figcaption>
-      <Empty>No data yet.</Empty>
+      <Placeholder>{props.empty ?? NO_DATA}</Placeholder>
     </figure>
-  ) : (
-    <Plot {...props} />
   );
 
-function Plot({ title, unit, at, lines, fitToData = false }: Props) {
+/** Uses more digits for values that differ little, such as a latitude. */
+function legendFormat(lines: Line[]): (value: number) => string {
+  const values = lines.flatMap(({ values }) => values.filter(isValue));
+  const [min, max] = [values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b))];
+  const digits = min === max ? 7 : Math.ceil(Math.log10(Math.max(-min, max) / (max - min))) + 2;
+  return digits <= 4 ? number : (value) => precise(Number(value.toPrecision(digits)));
+}
+
+function Plot(props: Props) {
+  const { title, unit, at, lines, fitToData, threshold, children } = props;
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<UPlot | null>(null);
   const id = useId();
   const isDark = useSyncExternalStore(subscribe, () => dark.matches);
   const [selected, setSelected] = useState<number | null>(null);
+  const [isolated, setIsolated] = useState<string>();
   const [isTable, setTable] = useState(false);
+  const only = lines.find(({ label }) => label === isolated)?.label;
   const shape = lines.map((line) => `${line.label}${line.low ? '~' : ''}`).join('\n');
-  const data = useMemo(() => [at.map((ms) => ms / 1000), ...buildSeries(lines).data] as AlignedData, [at, lines]);
-  const latest = useRef({ data, lines });
+  const latest = useRef(props);
   useEffect(() => {
-    latest.current = { data, lines };
-    plot.current?.setData(data);
-  }, [data, lines]);
+    latest.current = props;
+    plot.current?.setData(alignedData(props));
+  }, [props]);
   useEffect(() => {
     const { current } = container;
-    if (!current) return;
-    const style = getComputedStyle(document.documentElement);
-    const axis = {
-      stroke: style.getPropertyValue('--dim'),
-      grid: { stroke: style.getPropertyValue('--edge'), width: 1 },
-      ticks: { show: false },
-      font: '11px system-ui, sans-serif',
-    };
-    const { series, bands } = buildSeries(latest.current.lines);
-    const options: Options = {
-      width: current.clientWidth,
-      height: HEIGHT,
-      series,
-      bands,
-      legend: { show: false },
-      cursor: { y: false, drag: { x: false, y: false } },
-      scales: {
-        // For a single point, uPlot would choose a range of several years.
-        x: { range: (_, min, max) => (latest.current.data[0].length > 1 ? [min, max] : [min - SINGLE_POINT_SECS, min + SINGLE_POINT_SECS]) },
-        y: fitToData ? {} : { range: (_, min, max) => [Math.min(0, min), max > 0 ? max * 1.1 : 1] },
-      },
-      axes: [{ ...axis, size: 26, values: (_, splits) => splits.map((secs) => label(secs, splits[0] ?? 0, splits.at(-1) ?? 0)) }, { ...axis, size: (_, labels) => axisWidth(labels), values: (_, splits) => ticks(splits) }],
-      hooks: { setCursor: [({ cursor }) => setSelected(cursor.idx ?? null)] },
-    };
-    const created = new UPlot(options, latest.current.data, current);
+    if (!current || isTable) return;
+    const created = new UPlot({ ...plotOptions(() => latest.current, only, setSelected), width: current.clientWidth }, alignedData(latest.current), current);
     plot.current = created;
     const fit = new ResizeObserver(() => created.setSize({ width: current.clientWidth, height: HEIGHT }));
     fit.observe(current);
@@ -128,13 +82,15 @@ function Plot({ title, unit, at, lines, fitToData = false }: Props) {
       created.destroy();
       plot.current = null;
     };
-  }, [shape, fitToData, isDark]);
+  }, [shape, fitToData, threshold, isDark, only, isTable]);
 
   const last = at.length - 1;
   const shown = selected !== null && selected <= last ? selected : last;
-  const describePoint = (line: Line, at: number) => {
-    const value = line.values[at];
-    return `${line.label}: ${value === null || value === undefined ? '–' : `${(fitToData ? precise : number)(value)} ${unit}`}`;
+  const format = fitToData ? legendFormat(lines) : number;
+  const valueOf = ({ values, low, high }: Line) => {
+    const [value, min, max] = [values[shown], low?.[shown], high?.[shown]];
+    const band = (only ?? lines.length === 1) && isValue(min) && isValue(max) && min < max ? ` (${format(min)} to ${format(max)})` : '';
+    return isValue(value) ? `${format(value)} ${unit}${band}` : '–';
   };
   const move = (event: KeyboardEvent) => {
     const steps: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, Home: -last, End: last };
@@ -145,19 +101,10 @@ function Plot({ title, unit, at, lines, fitToData = false }: Props) {
   };
   return (
     <figure className="chart" aria-labelledby={id}>
-      <figcaption id={id}>
-        <strong>{title}</strong>
-        <span className="values">
-          {lines.map((line, at) => (
-            <span key={line.label}>
-              <i style={{ background: `var(${COLOURS[at % COLOURS.length] ?? ''})` }} /> {describePoint(line, shown)}
-            </span>
-          ))}
-          <span className="dim">{formatTime(at[shown] ?? 0)}</span>
-        </span>
-        <button type="button" className="quiet" onClick={() => setTable(!isTable)} aria-expanded={isTable}>
-          {isTable ? 'Show chart' : 'Show table'}
-        </button>
+      <figcaption>
+        <strong id={id}>{title}</strong>
+        <small>{formatTime(at[shown] ?? 0)}</small>
+        <IconButton icon={isTable ? ChartLine : Table2} label={isTable ? 'Show chart' : 'Show table'} action={() => setTable(!isTable)} />
       </figcaption>
       <div
         ref={container}
@@ -168,10 +115,18 @@ function Plot({ title, unit, at, lines, fitToData = false }: Props) {
         aria-valuemin={0}
         aria-valuemax={last}
         aria-valuenow={shown}
-        aria-valuetext={`${formatTime(at[shown] ?? 0)}, ${lines.map((line) => describePoint(line, shown)).join(', ')}`}
+        aria-valuetext={`${formatTime(at[shown] ?? 0)}, ${lines.map((line) => `${line.label}: ${valueOf(line)}`).join(', ')}`}
         onKeyDown={move}
       />
-      {isTable && <DataTable title={title} unit={unit} at={at} lines={lines} fitToData={fitToData} />}
+      {isTable && <DataTable {...props} />}
+      <div className="values">
+        {lines.map((line, index) => (
+          <button key={index} type="button" title="Show only this line" aria-pressed={only === line.label} onClick={() => setIsolated(only === line.label ? undefined : line.label)}>
+            <i style={{ background: lineColour(index) }} /> {line.label} <b>{valueOf(line)}</b>
+          </button>
+        ))}
+      </div>
+      {children}
     </figure>
   );
 }
@@ -194,9 +149,10 @@ const DataTable = ({ title, unit, at, lines, fitToData }: Props) => (
           .map((ms, row) => (
             <tr key={ms}>
               <td>{formatTime(ms)}</td>
-              {lines.map(({ label, values }) => (
+              {lines.map(({ label, values, low, high }) => (
                 <td key={label} className="figure">
                   {values[row] === null || values[row] === undefined ? '–' : (fitToData ? precise : number)(values[row])}
+                  {isValue(low?.[row]) && isValue(high?.[row]) && low[row] < high[row] && <small> ({precise(low[row])} to {precise(high[row])})</small>}
                 </td>
               ))}
             </tr>

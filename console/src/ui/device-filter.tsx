@@ -98,6 +98,13 @@ async function countedBy(path: string): Promise<Suggestion[]> {
 export const literal = (value: Json) =>
   typeof value === 'string' ? `'${value.replaceAll("'", "''")}'` : JSON.stringify(value);
 
+export const idContains = (text: string) => `contains(lower(id), ${literal(text.toLowerCase())})`;
+
+const EXPRESSION = /[=<>(]|\s(and|or|like|in|is|between)\s|^not\s|^(connected|true|false)$|^(tags|desired|reported)[.[]/i;
+
+/** Plain text searches device ids. Jobs accept only expressions, so that a typing error selects nothing. */
+export const searchCondition = (text: string) => (text === '' || EXPRESSION.test(text) ? text : idContains(text));
+
 /** The incomplete token at the end of the input: a property name, or a value after a comparison operator. */
 export function currentToken(text: string): { path?: string; part: string } {
   const value = /([\w."[\]'-]+)\s*(?:=|!=|<>)\s*('[^']*|[\w.-]*)$/.exec(text);
@@ -172,7 +179,7 @@ export function DeviceFilter({ value, set, draft, isLive = false }: Props) {
           id={`${id}-text`}
           ref={input}
           value={text}
-          placeholder="tags.site = 'north' AND NOT connected"
+          placeholder={isLive ? "tags.site = 'north' AND NOT connected" : "Part of an id, or an expression: tags.site = 'north'"}
           spellCheck={false}
           autoComplete="off"
           autoCapitalize="off"

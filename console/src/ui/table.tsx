@@ -1,15 +1,20 @@
 /** A virtualized HTML table: long lists render only the visible rows. */
 
+import { ArrowDown, ArrowUp, ChevronsUpDown } from 'lucide-react';
 import type { ReactNode, UIEvent } from 'react';
 import { useState } from 'react';
 
-import { Empty } from './basics';
+import { LOADING, Placeholder, UNKNOWN } from './basics';
+
+const SORT_ICONS = { ascending: <ArrowUp />, descending: <ArrowDown />, none: <ChevronsUpDown /> };
 
 export interface Column<T> {
   title: string;
   cell: (row: T) => ReactNode;
   /** Right-align the column. */
   isNumeric?: boolean;
+  /** Makes the header a button. The caller sorts the rows. */
+  sort?: { direction: keyof typeof SORT_ICONS; toggle: () => void };
 }
 
 interface Props<T> {
@@ -28,9 +33,9 @@ interface Props<T> {
 
 /** The text for a list without rows: `none` only if the last request succeeded. */
 export const emptyText = ({ problem, isLoading }: { problem?: unknown; isLoading: boolean }, none: string) =>
-  problem ? 'Unknown: the request failed.' : isLoading ? 'Loading …' : none;
+  problem ? UNKNOWN : isLoading ? LOADING : none;
 
-/** Must match the row height in `style.css`. */
+/** Must match the row height in `styles/base.css`. */
 const ROW_PX = 38;
 /** Extra rows rendered above and below the viewport. */
 const OVERSCAN_ROWS = 12;
@@ -46,7 +51,7 @@ export function Table<T>({ label, columns, rows, id, empty, more, isProse = fals
     if (scrollHeight - scrollTop < 2 * clientHeight) more?.();
   };
   // An empty page with a cursor does not mean that there are no rows.
-  if (rows.length === 0 && !more) return <Empty>{empty}</Empty>;
+  if (rows.length === 0 && !more) return <Placeholder>{empty}</Placeholder>;
   const isAll = isProse || rows.length <= ALL_MAX;
   const first = isAll ? 0 : Math.max(0, viewport.top / ROW_PX - OVERSCAN_ROWS);
   const last = isAll ? rows.length : Math.min(rows.length, (viewport.top + viewport.height) / ROW_PX + OVERSCAN_ROWS);
@@ -55,9 +60,15 @@ export function Table<T>({ label, columns, rows, id, empty, more, isProse = fals
       <table aria-rowcount={rows.length + 1}>
         <thead>
           <tr>
-            {columns.map(({ title, isNumeric }, column) => (
-              <th key={column} scope="col" className={isNumeric ? 'figure' : undefined}>
-                {title}
+            {columns.map(({ title, isNumeric, sort }, column) => (
+              <th key={column} scope="col" aria-sort={sort?.direction} className={isNumeric ? 'figure' : undefined}>
+                {sort ? (
+                  <button type="button" className="quiet" onClick={sort.toggle}>
+                    {title} {SORT_ICONS[sort.direction]}
+                  </button>
+                ) : (
+                  title
+                )}
               </th>
             ))}
           </tr>

@@ -10,7 +10,7 @@ import { replace, to, useQueryParam } from '../../route';
 import { usePermissions } from '../../session';
 import { Action, Badge, ErrorMessage, PropertyList, RelativeTime, View } from '../../ui/basics';
 import { emptyText } from '../../ui/table';
-import { AlarmTable } from '../alarms';
+import { AlarmTable } from '../alarms/table';
 import { AuditTable } from '../audit';
 import { Credentials } from './credentials';
 import { Messages } from './messages';

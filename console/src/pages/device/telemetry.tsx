@@ -9,18 +9,13 @@ import { isNumber, isObject } from '../../api/json';
 import type { Device, Json, LiveEvent, Page, SeriesList, Telemetry as Message } from '../../api/types';
 import { dateTime, short } from '../../format';
 import { useQueryParam } from '../../route';
+import { pollInterval, useTimeRange } from '../../time-range';
 import { Badge, Empty, ErrorMessage, Panel, RequestCommands, Select } from '../../ui/basics';
 import { Chart } from '../../ui/chart';
+import { seriesPoints, toLines } from '../../ui/lines';
+import { TimePicker } from '../../ui/time-picker';
 import { emptyText, Table } from '../../ui/table';
 import { leaves, pick } from '../../ui/device-filter';
-
-const TIME_RANGES = [
-  ['-15m', 'last 15 minutes'],
-  ['-2h', 'last 2 hours'],
-  ['-24h', 'last 24 hours'],
-  ['-7d', 'last 7 days'],
-  ['-30d', 'last 30 days'],
-] as const;
 
 const TIMES = [
   ['stored', 'ingestion time'],
@@ -30,54 +25,45 @@ const TIMES = [
 const POINTS = 300;
 const LINES_MAX = 6;
 const POLL_MS = 5_000;
-/** For ranges of a day or more: each query reads every message, and one point covers several minutes. */
-const SLOW_POLL_MS = 60_000;
 const MESSAGES = 100;
 /** Live messages are batched, so that a burst causes one render. */
 const BATCH_MS = 500;
 
 export function Telemetry({ device }: { device: Device }) {
   const { id } = device;
-  const [span, setSpan] = useQueryParam('span', '-2h');
+  const range = useTimeRange('-2h');
   const [value, setValue] = useQueryParam('value');
   const { rows, isLoading, problem } = useLatest(device);
-  const [time, setTime] = useQueryParam('time', rows.some(({ readings }) => readings) ? 'device' : 'stored');
+  const [time, setTime] = useQueryParam('time', rows.some(hasUsableDeviceTime) ? 'device' : 'stored');
   // Deferring the table lets the series request start first.
   const drawn = useDeferredValue(rows);
   const known = useMemo(() => numbers(rows), [rows]);
   const values = (value ? value.split(',') : known).slice(0, LINES_MAX);
-  const query = { device: id, value: values, from: span, points: POINTS, time };
+  const query = { device: id, value: values, ...range, points: POINTS, time };
   const apiRequest = { path: '/api/v1/telemetry-series', query };
-  const series = useQuery<SeriesList>(values.length > 0 ? apiRequest : null, span.endsWith('d') || span === '-24h' ? SLOW_POLL_MS : POLL_MS);
-  const command = `holdfast device series ${shellQuote(id)} --value ${shellQuote(values.join(','))} --from ${span}${time === 'stored' ? '' : ` --time ${shellQuote(time)}`}`;
+  const series = useQuery<SeriesList>(values.length > 0 ? apiRequest : null, pollInterval(range, POLL_MS));
+  const command = `holdfast device series ${shellQuote(id)} --value ${shellQuote(values.join(','))} --from ${range.from}${range.to && ` --to ${range.to}`}${time === 'stored' ? '' : ` --time ${shellQuote(time)}`}`;
   return (
     <>
-      <p className="bar">
-        <Select label="Time range" value={span} options={TIME_RANGES} set={setSpan} />
+      <div className="bar">
+        <TimePicker range={range} />
         <Select label="Timestamp" value={time} options={TIMES} set={setTime} />
         {known.length > 1 && (
           <Select label="Value" value={value} options={[['', 'all'], ...known.map((path) => [path, path] as const)]} set={setValue} />
         )}
-      </p>
+      </div>
       <ErrorMessage problem={problem ?? series.problem} />
       {!isLoading && !problem && values.length === 0 && <Empty>The latest messages contain no numeric values.</Empty>}
       {values.length > 0 && !series.body && !series.problem && <Empty>Loading …</Empty>}
-      <div className="charts">
+      <div className="charts wide">
         {series.body?.series.map((line) => (
           <Chart
             key={line.value}
             title={line.display_name ? `${line.display_name} (${line.value})` : line.value}
             unit={line.unit ?? ''}
             fitToData
-            at={line.points.map(({ at }) => Date.parse(at))}
-            lines={[
-              {
-                label: 'average',
-                values: line.points.map(({ avg }) => avg),
-                low: line.points.map(({ min }) => min),
-                high: line.points.map(({ max }) => max),
-              },
-            ]}
+            range={range}
+            {...toLines(seriesPoints(line, 'average'))}
           />
         ))}
       </div>
@@ -99,6 +85,9 @@ export function Telemetry({ device }: { device: Device }) {
     </>
   );
 }
+
+/** A device whose clock is wrong would have empty charts. */
+const hasUsableDeviceTime = ({ readings, device_time, enqueued_at }: Message) => Boolean(readings) || Math.abs(Date.parse(device_time ?? '') - Date.parse(enqueued_at)) < 3_600_000;
 
 const Payload = ({ body, body_base64, decoded, decode_error }: Message) => (
   <>

@@ -8,6 +8,7 @@ import { usePermissions } from '../../session';
 import { Action, Empty, ErrorMessage, Panel, RelativeTime, RequestCommands, Select, View } from '../../ui/basics';
 import { Table } from '../../ui/table';
 import { Faults } from './faults';
+import { NewLoadTest } from './load-test';
 import { ReportFileViewer } from './report';
 import { commandOf, isRunning, RUNS, State, TARGETS } from './run';
 
@@ -23,7 +24,7 @@ export function Drills() {
   const runs = useQuery<Page<DrillRun>>({ path: RUNS }, 3_000);
   const rows = runs.body?.items ?? [];
   return (
-    <View title="Drills" apiRequest={apiRequest} command="holdfast chaos list drills" problem={problem}>
+    <View title="Drills and load tests" tools={drills?.this_cluster && ['chaos:write', 'cluster:write', 'devices:write'].every(can) && <NewLoadTest />} apiRequest={apiRequest} command="holdfast chaos list drills" problem={problem}>
       <p>A drill injects faults under simulated load, removes them, and verifies the cluster&apos;s guarantees.</p>
       {drills && !drills.allowed && (
         <Empty>
@@ -43,6 +44,7 @@ export function Drills() {
             empty="No drills have been run yet."
             columns={[
               { title: 'Run', cell: ({ id, drill }) => <a href={to(['drills', String(id)])}>{`${id}: ${drill}`}</a> },
+              { title: 'Type', cell: ({ kind }) => kind.replace('_', ' ') },
               { title: 'Verdict', cell: (run) => <State run={run} /> },
               { title: 'Target', cell: ({ on }) => TARGETS[on] },
               { title: 'Started', cell: ({ started_at }) => <RelativeTime at={started_at} /> },

@@ -52,14 +52,15 @@ export function ReportFileViewer() {
   );
 }
 
-export function ReportView({ report }: { report: Report }) {
+/** A summary omits the tables that the full report has, except for violations. */
+export function ReportView({ report, isSummary = false }: { report: Report; isSummary?: boolean }) {
   const { run, rulings, faults = [], latency_ms: latency } = report;
   const sent = report.sent ?? report.counts?.sent ?? 0;
   const acked = report.acknowledged ?? report.counts?.acked ?? 0;
   return (
     <article aria-label="Report">
       <h3>
-        {report.title ?? run?.description ?? run?.name}{' '}
+        {report.title ?? (run?.description || run?.name)}{' '}
         <Verdict verdict={report.verdict} />
       </h3>
       <p>{report.teaches}</p>
@@ -75,7 +76,7 @@ export function ReportView({ report }: { report: Report }) {
           <li key={reason}>{reason}</li>
         ))}
       </ul>
-      {faults.length > 0 && (
+      {!isSummary && faults.length > 0 && (
         <Table
           label="Injected faults"
           isProse
@@ -91,11 +92,11 @@ export function ReportView({ report }: { report: Report }) {
           ]}
         />
       )}
-      {rulings && (
+      {rulings?.some(({ holds }) => !isSummary || holds === 'no') && (
         <Table
           isProse
           label="Invariant results"
-          rows={rulings.toSorted((a, b) => weight(a.holds) - weight(b.holds))}
+          rows={rulings.filter(({ holds }) => !isSummary || holds === 'no').toSorted((a, b) => weight(a.holds) - weight(b.holds))}
           id={({ invariant }) => invariant}
           empty=""
           columns={[

@@ -1,4 +1,4 @@
-/** A drill run: live output and verdict. */
+/** A drill or load test: live charts and output, then its verdict and report. */
 
 import { useEffect, useRef, useState } from 'react';
 
@@ -6,8 +6,12 @@ import { encodeSegment, request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
 import type { DrillRun, DrillRunDetail } from '../../api/types';
 import { usePermissions } from '../../session';
+import { useTimeRange } from '../../time-range';
 import { Action, Badge, Empty, Panel, PropertyList, RelativeTime, View } from '../../ui/basics';
+import { TimePicker } from '../../ui/time-picker';
+import { FullReport } from './full-report';
 import { ReportView, Verdict } from './report';
+import { RunCharts } from './timeline';
 
 export const RUNS = '/api/v1/chaos/runs';
 export const TARGETS = { own: 'a temporary cluster', this: 'this cluster' };
@@ -28,6 +32,7 @@ export function State({ run }: { run: DrillRun }) {
 
 export function RunView({ id }: { id: string }) {
   const can = usePermissions();
+  const range = useTimeRange('-24h');
   const [isFinished, setFinished] = useState(false);
   const apiRequest = { path: `${RUNS}/${encodeSegment(id)}` };
   const { body: run, problem, refresh } = useQuery<DrillRunDetail>(apiRequest, isFinished ? undefined : POLL_MS);
@@ -37,7 +42,8 @@ export function RunView({ id }: { id: string }) {
       title={run ? `Run ${id}: ${run.drill}` : `Run ${id}`}
       headerActions={<span role="status">{run && <State run={run} />}</span>}
       apiRequest={apiRequest}
-      command={run && commandOf(run)}
+      command={run?.kind === 'drill' && !run.external ? commandOf(run) : undefined}
+      tools={<TimePicker range={range} />}
       problem={problem}
     >
       {run && (
@@ -49,20 +55,24 @@ export function RunView({ id }: { id: string }) {
               ['Started by', run.by],
             ]}
           />
-          {run.state === 'running' && can('chaos:write') && (
+          {run.state === 'running' && !run.external && can('chaos:write') && (
             <p className="bar">
-              <Action action={() => request({ method: 'POST', path: `${apiRequest.path}/stop` }).then(refresh)}>Stop and heal</Action>
-              {run.on === 'this' && <span className="dim">The drill continues if it kills this node. You can follow it on any other node.</span>}
+              <Action action={() => request({ method: 'POST', path: `${apiRequest.path}/stop` }).then(refresh)}>{run.kind === 'drill' ? 'Stop and heal' : 'Stop'}</Action>
+              {run.on === 'this' && run.kind === 'drill' && <span className="dim">The drill continues if it kills this node. You can follow it on any other node.</span>}
             </p>
           )}
+          <RunCharts timeline={run.timeline} range={range} isRunning={isRunning(run)} />
           {run.result && (
             <Panel title="Verdict">
-              <ReportView report={run.result} />
+              <ReportView report={run.result} isSummary />
             </Panel>
           )}
-          <Panel title="Output">
-            <DrillOutput lines={run.lines} />
-          </Panel>
+          {run.result && <FullReport path={apiRequest.path} />}
+          {!run.external && (
+            <Panel title="Output">
+              <DrillOutput lines={run.lines} />
+            </Panel>
+          )}
         </>
       )}
     </View>

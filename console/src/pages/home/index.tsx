@@ -1,18 +1,22 @@
-/** The home page: cluster problems, failing destinations, open alarms by severity, and jobs that need attention. */
+/** The home page: headline figures, cluster problems, failing destinations, open alarms by severity, and jobs that need attention. */
 
-import type { OpenAlarms } from '../api/counts';
-import { openAlarms } from '../api/counts';
-import type { QueryResult } from '../api/hooks';
-import { usePoll, useQuery } from '../api/hooks';
-import type { Backups, Cluster, Job, Page } from '../api/types';
-import { count, dateTime, plural, span } from '../format';
-import { tenant, to } from '../route';
-import { usePermissions, useSession } from '../session';
-import { Badge, Code, Empty, ErrorMessage, Panel, RelativeTime, View } from '../ui/basics';
-import { alarmState, byUrgency, severityTone } from './alarms';
-import type { DestinationHealth } from './destinations';
-import { useDestinationHealth } from './destinations';
-import { History } from './history';
+import type { OpenAlarms } from '../../api/counts';
+import { openAlarms } from '../../api/counts';
+import type { QueryResult } from '../../api/hooks';
+import { usePoll, useQuery } from '../../api/hooks';
+import type { Cluster, Job, Page } from '../../api/types';
+import { count, dateTime, plural, span } from '../../format';
+import { tenant, to } from '../../route';
+import { usePermissions, useSession } from '../../session';
+import { useTimeRange } from '../../time-range';
+import { TimePicker } from '../../ui/time-picker';
+import { Badge, Code, Empty, ErrorMessage, Panel, RelativeTime, View } from '../../ui/basics';
+import { alarmState, byUrgency, severityTone } from '../alarms/model';
+import type { DestinationHealth } from '../destinations';
+import { useDestinationHealth } from '../destinations';
+import { ClusterCharts } from '../history';
+import { JobProgress } from '../jobs';
+import { Tiles } from './tiles';
 
 const POLL_MS = 5_000;
 const SLOW_POLL_MS = 15_000;
@@ -29,15 +33,16 @@ export function Home() {
   const apiRequest = { path: canReadCluster ? '/api/v1/cluster' : '/api/v1/alarms' };
   const cluster = useQuery<Cluster>(canReadCluster ? apiRequest : null, POLL_MS);
   const alarms = usePoll('alarms', loadAlarms, POLL_MS);
+  const range = useTimeRange('-1h');
   return (
-    <View title="Home" apiRequest={apiRequest} command={canReadCluster ? 'holdfast status' : 'holdfast alarm list'} problem={cluster.problem}>
+    <View title="Home" headerActions={<span className="dim">Fleet overview</span>} tools={canReadCluster && <TimePicker range={range} />} apiRequest={apiRequest} command={canReadCluster ? 'holdfast status' : 'holdfast alarm list'} problem={cluster.problem}>
       <Status cluster={cluster} alarms={alarms} />
+      <Tiles alarms={alarms} cluster={cluster} />
+      {canReadCluster && <ClusterCharts range={range} />}
       <div className="columns">
         <AlarmPanel alarms={alarms} />
         <WaitingJobs />
-        {canReadCluster && can('backup:read') && <Backup />}
       </div>
-      {canReadCluster && <History />}
     </View>
   );
 }
@@ -133,11 +138,13 @@ function AlarmPanel({ alarms: { body, problem } }: { alarms: QueryResult<OpenAla
     <Panel title={title} headerActions={<a href={to(['alarms'])}>View all</a>}>
       <ErrorMessage problem={problem} />
       {isComplete && !problem && open.length === 0 && <Empty>There are no open alarms.</Empty>}
-      <ul className="plain">
+      <ul className="rows">
         {open.slice(0, ALARMS_SHOWN).map((alarm) => (
           <li key={alarm.id}>
             <Badge tone={severityTone(alarm.severity)}>{alarm.severity}</Badge>{' '}
-            <a href={to(['alarms', alarm.id])}>{alarm.rule}</a> on {alarm.group ?? alarm.device}, {alarmState(alarm)}{' '}
+            <span>
+              <a href={to(['alarms', alarm.id])}>{alarm.rule}</a> on {alarm.group ?? alarm.device}, {alarmState(alarm)}
+            </span>{' '}
             <RelativeTime at={alarm.since} />
           </li>
         ))}
@@ -167,45 +174,19 @@ function WaitingJobs() {
   const waiting = open.filter(needsOperator);
   const runs = open.length - waiting.length;
   return (
-    <Panel title={body && !problem ? `Paused or held jobs: ${waiting.length}` : 'Paused or held jobs'} headerActions={<a href={to(['jobs'])}>View all</a>}>
+    <Panel title={waiting.length > 0 && !problem ? `Paused or held jobs: ${waiting.length}` : 'Active jobs'} headerActions={<a href={to(['jobs'])}>View all</a>}>
       <ErrorMessage problem={problem} />
-      <ul className="plain">
-        {waiting.map((job) => (
+      <ul className="rows">
+        {[...waiting, ...open.filter((job) => !needsOperator(job)).slice(0, ALARMS_SHOWN)].map((job) => (
           <li key={job.id}>
-            <a href={to(['jobs', job.id])}>{job.name}</a>: {job.why || job.state}
+            <span>
+              <a href={to(['jobs', job.id])}>{job.name}</a>: {job.why || job.state}
+            </span>
+            <JobProgress job={job} />
           </li>
         ))}
       </ul>
       {body && !problem && <Empty>{runs > 0 ? `${plural(runs, 'job')} running.` : 'No jobs are running.'}</Empty>}
-    </Panel>
-  );
-}
-
-function Backup() {
-  const { body, problem } = useQuery<Backups>({ path: '/api/v1/backups' }, SLOW_POLL_MS);
-  return (
-    <Panel title="Backup" headerActions={<a href={to(['backups'])}>Details</a>}>
-      {problem && <Empty>{problem.kind === 'no-depot' ? 'No backup location is configured.' : problem.message}</Empty>}
-      {body && !body.depot && <Empty>No backup location is configured.</Empty>}
-      {body?.depot && (
-        <p>
-          {body.last_passed ? (
-            <>
-              Last successful restore drill <RelativeTime at={body.last_passed.at} />.
-            </>
-          ) : (
-            <Badge tone="warn">No successful restore drill</Badge>
-          )}{' '}
-          {body.restorable ? (
-            <>
-              Latest restore point: <RelativeTime at={body.restorable} />.
-            </>
-          ) : (
-            <Badge tone="bad">No restore point</Badge>
-          )}{' '}
-          {(body.trouble || body.problems.length > 0) && <Badge tone="bad">Backup problem</Badge>}
-        </p>
-      )}
     </Panel>
   );
 }

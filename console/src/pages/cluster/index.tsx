@@ -1,28 +1,31 @@
-/** Cluster status: nodes by zone, shard leaders and replica moves. */
+/** Cluster status: nodes and their metrics, shard placement and replica moves. */
 
-import { request } from '../api/client';
-import { useQuery } from '../api/hooks';
-import type { Cluster as ClusterStatus, ClusterHistory, Node, Shard } from '../api/types';
-import { consoles } from '../consoles';
-import { count, plural, span } from '../format';
-import { usePermissions } from '../session';
-import type { Tone } from '../ui/basics';
-import { Action, Badge, Code, Empty, Panel, View } from '../ui/basics';
-import { Table } from '../ui/table';
+import { request } from '../../api/client';
+import { useQuery } from '../../api/hooks';
+import type { Cluster as ClusterStatus, Node, NodeHistory, Shard } from '../../api/types';
+import { consoles } from '../../consoles';
+import { bytes, count, number, plural, span } from '../../format';
+import { usePermissions } from '../../session';
+import { useTimeRange } from '../../time-range';
+import type { Tone } from '../../ui/basics';
+import { Action, Badge, Code, Empty, Panel, PropertyList, View } from '../../ui/basics';
+import { Table } from '../../ui/table';
+import { TimePicker } from '../../ui/time-picker';
+import { NodeCharts, useRecentHistory } from '../history';
+import { ShardPlacement } from './placement';
+import { Topology } from './topology';
 
 const POLL_MS = 2_000;
-const HISTORY_MS = 10_000;
 
 const TONES: Record<string, Tone> = { up: 'good', draining: 'warn', drained: 'warn', joining: 'busy', leaving: 'busy', rebuilding: 'busy' };
 
 export function Cluster() {
   const apiRequest = { path: '/api/v1/cluster' };
   const { body, problem, refresh } = useQuery<ClusterStatus>(apiRequest, POLL_MS);
-  const history = useQuery<ClusterHistory>({ path: '/api/v1/cluster/history' }, HISTORY_MS);
-  const connections = (id: number) => history.body?.nodes.find((node) => node.id === id)?.connections.at(-1);
-  const zones = Map.groupBy(body?.nodes ?? [], ({ zone }) => zone);
+  const history = useRecentHistory();
+  const range = useTimeRange('-1h');
   return (
-    <View title="Cluster" apiRequest={apiRequest} command="holdfast status" problem={problem}>
+    <View title="Cluster" tools={<TimePicker range={range} />} apiRequest={apiRequest} command="holdfast status" problem={problem}>
       {body && (
         <>
           {body.health_issues.map((issue) => (
@@ -32,32 +35,39 @@ export function Cluster() {
           ))}
           <Moves cluster={body} />
           <div className="columns">
-            {[...zones].map(([zone, nodes]) => (
-              <Panel key={zone} title={zone || 'No zone'}>
-                {nodes.map((node) => (
-                  <NodeCard key={node.id} node={node} cluster={body} connections={connections(node.id)} refresh={refresh} />
-                ))}
-              </Panel>
+            {body.nodes.map((node) => (
+              <NodeCard key={node.id} node={node} cluster={body} history={history.body?.nodes.find(({ id, reachable }) => id === node.id && reachable)} refresh={refresh} />
             ))}
           </div>
           <Panel title={`${body.shards.length} shards, ${plural(body.replication, 'replica')} each`}>
-            <ShardTable cluster={body} />
+            <ShardPlacement cluster={body} />
+            <details>
+              <summary>Roles, terms and lag</summary>
+              <ShardTable cluster={body} />
+            </details>
           </Panel>
+          <NodeCharts range={range} />
+          <Topology />
         </>
       )}
     </View>
   );
 }
 
+function latest(values: (number | null)[] | undefined, format: (value: number) => string): string {
+  const value = values?.at(-1);
+  return typeof value === 'number' ? format(value) : '–';
+}
+
 interface NodeCardProps {
   node: Node;
   cluster: ClusterStatus;
-  /** At the node's last sample. */
-  connections: number | undefined;
+  history: NodeHistory | undefined;
   refresh: () => void;
 }
 
-function NodeCard({ node, cluster, connections, refresh }: NodeCardProps) {
+function NodeCard({ node, cluster, history, refresh }: NodeCardProps) {
+  const connections = history?.connections.at(-1);
   const devices = connections === undefined ? 'an unknown number of devices' : `about ${plural(connections, 'connected device')}`;
   const isServingPage = node.id === cluster.answered_by;
   const origin = consoles(cluster).find(({ id }) => id === node.id)?.origin;
@@ -65,10 +75,20 @@ function NodeCard({ node, cluster, connections, refresh }: NodeCardProps) {
   const isDraining = node.state.startsWith('drain');
   const set = (what: string) => request({ method: 'POST', path: `/api/v1/cluster/nodes/${node.id}/${what}` }).then(refresh);
   return (
-    <div className="node">
-      <h3>
+    <div className="node panel">
+      <h2>
         Node {node.id} <Badge tone={TONES[node.state] ?? 'bad'}>{node.state}</Badge>
-      </h3>
+      </h2>
+      <PropertyList
+        properties={[
+          ['CPU', latest(history?.cpu, (cores) => `${cores.toFixed(2)} cores`)],
+          ['Memory', latest(history?.memory_bytes, bytes)],
+          ['Disk free', latest(history?.disk_free_bytes, bytes)],
+          ['Connections', latest(history?.connections, count)],
+          ['fsync p99', latest(history?.fsync_p99_ms, (ms) => `${number(ms)} ms`)],
+          ['Zone', node.zone || '–'],
+        ]}
+      />
       <p className="dim">
         Leader for {node.leads} of {plural(node.replicas, 'replica')}, {node.version}
         {isServingPage ? ', serving this page' : ''}

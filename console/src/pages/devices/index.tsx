@@ -2,35 +2,43 @@
 
 import { useMemo, useState } from 'react';
 
-import type { ApiRequest } from '../api/client';
-import { shellQuote } from '../api/client';
-import { useDraft, useQuery } from '../api/hooks';
-import { usePages } from '../api/pages';
-import type { DeviceCount, JsonObject } from '../api/types';
-import { count, plural, short } from '../format';
-import { joinList, to, useQueryParam } from '../route';
-import { usePermissions } from '../session';
-import { Badge, Code, Empty, ErrorMessage, TextFilter, View } from '../ui/basics';
-import type { Column } from '../ui/table';
-import { Table } from '../ui/table';
-import { DeviceFilter, literal, pick } from '../ui/device-filter';
+import type { ApiRequest } from '../../api/client';
+import { shellQuote } from '../../api/client';
+import { useDraft, useQuery } from '../../api/hooks';
+import { usePages } from '../../api/pages';
+import type { DeviceCount, JsonObject } from '../../api/types';
+import { count, plural, short } from '../../format';
+import { joinList, to, useQueryParam } from '../../route';
+import { usePermissions } from '../../session';
+import { Badge, Empty, ErrorMessage, RelativeTime, TextFilter, View } from '../../ui/basics';
+import type { Column } from '../../ui/table';
+import { emptyText, Table } from '../../ui/table';
+import { DeviceFilter, literal, pick, searchCondition } from '../../ui/device-filter';
+import { AddDevice } from './add';
+import { ExportDevices } from './export';
+import { ImportDevices } from './import';
 
 type Row = JsonObject & { id: string };
 
 const DEFAULT_COLUMNS = ['connected', 'status', 'model'];
 const PAGE = 500;
+/** Sorting reads every matching device. */
+const SORT_TIMEOUT_MS = 60_000;
 /** Maximum number of device ids in the URL of a new job. */
 const SELECTED_MAX = 200;
 
-const NO_DEVICES = 'No devices are registered. `holdfast sim init` creates a scenario for a simulated fleet.';
+const NO_DEVICES = 'No devices are registered. Add or import some, or simulate a fleet with `holdfast sim init`.';
 
 const both = (where: string, more: string) => (where ? `(${where}) AND ${more}` : more);
 
 export function Devices() {
-  const [where, setWhere] = useQueryParam('where');
+  const [search, setWhere] = useQueryParam('where');
+  const where = searchCondition(search);
+  const [sort, setSort] = useQueryParam('sort', 'id');
+  const [changes, setChanges] = useState(0);
   const [shown, setShown] = useQueryParam('show');
   const [by, setBy] = useQueryParam('by');
-  const draft = useDraft(where);
+  const draft = useDraft(search);
   // Changing the filter clears the selection, which must not contain hidden devices.
   const [selection, setSelection] = useState({ where, ids: new Set<string>() });
   if (selection.where !== where) setSelection({ where, ids: new Set() });
@@ -40,19 +48,35 @@ export function Devices() {
   const extra = more.filter((path) => path && !DEFAULT_COLUMNS.includes(path) && path !== 'id');
   const apiRequest: ApiRequest = {
     path: '/api/v1/devices',
-    query: { where, select: [...DEFAULT_COLUMNS, ...extra].join(','), limit: PAGE },
+    query: { where, select: [...DEFAULT_COLUMNS, ...extra].join(','), last_seen: true, limit: PAGE, ...(sort !== 'id' && { sort, timeout_ms: SORT_TIMEOUT_MS }) },
   };
   const devices = usePages<Row>(apiRequest);
-  const command = ['holdfast device list', where && `--where ${shellQuote(where)}`, extra.length > 0 && `--select ${shellQuote(['id', ...DEFAULT_COLUMNS, ...extra].join(','))}`];
+  const command = ['holdfast device list', where && `--where ${shellQuote(where)}`, sort !== 'id' && `--sort ${shellQuote(sort)} --limit ${PAGE}`, (extra.length > 0 || sort !== 'id') && `--select ${shellQuote(['id', ...DEFAULT_COLUMNS, ...extra].join(','))}`];
 
   const toggle = (id: string) => {
     const next = new Set(selected);
     if (!next.delete(id)) next.add(id);
     setSelection({ where, ids: next });
   };
+  const sortBy = (field: string): Column<Row>['sort'] => ({
+    direction: sort === field ? 'ascending' : sort === `-${field}` ? 'descending' : 'none',
+    toggle: () => setSort(sort === field ? `-${field}` : field),
+  });
+  const onImport = () => {
+    devices.refresh();
+    setChanges(changes + 1);
+  };
+  const tools = (
+    <>
+      <ExportDevices where={where} fields={[...DEFAULT_COLUMNS, ...extra]} />
+      {can('devices:write') && <ImportDevices done={onImport} />}
+      {can('devices:write') && <AddDevice />}
+    </>
+  );
   const columns: Column<Row>[] = [
     {
       title: 'Device',
+      sort: sortBy('id'),
       cell: ({ id }) => (
         <>
           {can('twins:write') && (
@@ -64,31 +88,25 @@ export function Devices() {
     },
     {
       title: 'Connection',
+      sort: sortBy('connected'),
       cell: ({ connected }) => <Badge tone={connected ? 'good' : 'plain'}>{connected ? 'connected' : 'offline'}</Badge>,
     },
-    { title: 'Status', cell: ({ status }) => (status === 'disabled' ? <Badge tone="warn">disabled</Badge> : 'enabled') },
-    { title: 'Model', cell: ({ model }) => short(model) },
-    ...extra.map((path) => ({ title: path, cell: (row: Row) => short(pick(row, path)) })),
+    { title: 'Last seen', sort: sortBy('last_seen'), cell: ({ last_seen }) => (typeof last_seen === 'string' ? <RelativeTime at={last_seen} /> : <span className="dim">no messages</span>) },
+    { title: 'Status', sort: sortBy('status'), cell: ({ status }) => (status === 'disabled' ? <Badge tone="warn">disabled</Badge> : 'enabled') },
+    { title: 'Model', sort: sortBy('model'), cell: ({ model }) => short(model) },
+    ...extra.map((path) => ({ title: path, sort: sortBy(path), cell: (row: Row) => short(pick(row, path)) })),
   ];
   return (
-    <View title="Devices" apiRequest={apiRequest} command={command.filter(Boolean).join(' ')}>
-      <DeviceFilter key={where} value={where} set={setWhere} draft={draft} />
+    <View title="Devices" tools={tools} apiRequest={apiRequest} command={command.filter(Boolean).join(' ')}>
+      <DeviceFilter key={search} value={search} set={setWhere} draft={draft} />
       <div className="bar">
         <TextFilter label="Columns" hint="tags.site, reported.fw" value={shown} set={setShown} />
         <TextFilter label="Count by" hint="tags.site" value={by} set={setBy} />
       </div>
-      <Counts where={where} by={by} set={setWhere} selected={selected} isApplied={draft[0].trim() === where.trim()} isDue={!devices.isLoading} />
+      <Counts key={changes} where={where} by={by} set={setWhere} selected={selected} isApplied={draft[0].trim() === search.trim()} isDue={!devices.isLoading} />
       <ErrorMessage problem={devices.problem} />
-      {(devices.rows.length > 0 || !(devices.isLoading || devices.problem)) && (
-        <Table
-          label="Devices"
-          columns={columns}
-          rows={devices.rows}
-          id={({ id }) => id}
-          more={devices.more}
-          empty={<Code text={where ? 'No devices match the filter.' : NO_DEVICES} />}
-        />
-      )}
+      <Table label="Devices" columns={columns} rows={devices.rows} id={({ id }) => id} more={devices.more} empty={emptyText(devices, where ? 'No devices match the filter.' : NO_DEVICES)} />
+      {sort !== 'id' && devices.rows.length === PAGE && <Empty>These are the first {PAGE} of all matching devices in this order.</Empty>}
     </View>
   );
 }

@@ -1,0 +1,22 @@
+/** The presentation and order of alarms. */
+
+import { SEVERITIES } from '../../api/counts';
+import type { Alarm } from '../../api/types';
+import { to } from '../../route';
+import type { Tone } from '../../ui/basics';
+
+export const severityTone = (severity: string): Tone =>
+  severity === 'critical' ? 'bad' : severity === 'warning' ? 'warn' : 'busy';
+
+export const alarmState = ({ state, shadow }: Alarm) => (shadow ? `${state}, shadow mode` : state);
+
+/** `rules/new` by itself is the form for a new rule. */
+export const ruleLink = (name: string) => (name.startsWith('slo@') ? to(['slos']) : to(['rules', name], { existing: name === 'new' }));
+
+export const needsAttention = ({ state, shadow }: Alarm) => !shadow && (state === 'active' || state === 'latched');
+
+/** By severity; within one, unacknowledged alarms first, then the newest. */
+export const byUrgency = (a: Alarm, b: Alarm) =>
+  SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity) ||
+  Number(needsAttention(b)) - Number(needsAttention(a)) ||
+  Date.parse(b.since) - Date.parse(a.since);
