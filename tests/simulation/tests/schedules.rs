@@ -22,7 +22,6 @@ const RARE_PATHS: &[&str] = &[
     "log files: segment recycled",
     "membership: node removed",
     "message: redelivered",
-    "power cut: unsynced log write torn",
 ];
 /// Paths that are too rare for the fixed seeds, and that the regression schedules must reach.
 const REGRESSION_PATHS: &[&str] = &[
@@ -30,6 +29,7 @@ const REGRESSION_PATHS: &[&str] = &[
     "log: the log closed with unwritten operations",
     "log: waiting for the catalog version that the shard has used",
     "liveness: excused by slow_links",
+    "power cut: unsynced log write torn",
 ];
 const FIXED_SEEDS: &str = "1-16";
 const FRESH_SEEDS: u64 = 8;
