@@ -54,3 +54,6 @@ export const short = (value: Json | undefined) =>
   value === undefined || value === null ? '–' : typeof value === 'string' ? value : JSON.stringify(value);
 
 export const plural = (many: number, one: string) => `${count(many)} ${one}${many === 1 ? '' : 's'}`;
+
+/** The API calls the token of the configuration file `config`. */
+export const actorName = (name: string) => (name === 'config' ? 'Operator token' : name);

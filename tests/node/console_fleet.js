@@ -13,6 +13,7 @@ const { api, assertAccessibleAtBothWidths, click, confirm, dialog, eventually, f
 const MARKUP = "<img src=x>'; $__timeFrom()";
 const HOUR_MS = 3_600_000;
 const MODEL = 'dtmi:acme:Pump;1';
+const FIELD = 'Bearing temperature (°C)';
 const LOAD_TEST_TIMEOUT_MS = 120_000;
 
 const holdfast = (args, input) => execFileSync(process.env.HOLDFAST_BIN, [...args, '--dir', path.dirname(file)], { input, encoding: 'utf8' });
@@ -71,10 +72,10 @@ async function savedDashboard(page) {
   await click(page, 'Save a copy');
   await click(page, 'Create');
   for (const [type, entries, expected] of [
-    ['single_value', { Field: 't', Aggregate: 'max' }, /^70$/],
-    ['table', { Field: 't', 'Group by': 'tags_site' }, MARKUP],
-    ['time_series', { Field: 't', 'Group by': 'device' }, 'p-2 40'],
-    ['map', { Latitude: 'tags_lat', Longitude: 'tags_lon' }, '3 positions'],
+    ['single_value', { Field: FIELD, Aggregate: 'max' }, /^70$/],
+    ['table', { Field: FIELD, 'Group by': 'tags.site' }, MARKUP],
+    ['time_series', { Field: FIELD, 'Group by': 'device' }, 'p-2 40'],
+    ['map', { Latitude: 'tags.lat', Longitude: 'tags.lon' }, '3 positions'],
   ]) {
     await click(page, 'Add panel');
     await page.getByLabel('Title').fill(type);
@@ -106,6 +107,22 @@ async function savedDashboard(page) {
   await api('POST', 'tenants', { name: 'acme' });
   await go(page, 'dashboards/pump?tenant=acme', 'pump');
   await page.getByText('there is no dashboard').waitFor();
+}
+
+// Devices send a component's fields either nested, or flat with its name in a property.
+async function components(page) {
+  const model = { '@context': 'dtmi:dtdl:context;2', '@id': 'dtmi:acme:Rig;1', '@type': 'Interface' };
+  const motor = { '@id': 'dtmi:acme:Motor;1', '@type': 'Interface', contents: [{ '@type': 'Telemetry', name: 'rpm', schema: 'double' }] };
+  await api('PUT', `models/${model['@id']}`, { ...model, contents: [{ '@type': 'Component', name: 'left', schema: motor }] });
+  await register(['rig']);
+  await api('POST', `models/${model['@id']}/assign`, { where: "id = 'rig'" });
+  const flat = (name, rpm) => ({ body: { rpm }, properties: { '$.sub': name } });
+  await api('POST', 'devices/rig/telemetry/batch', [{ body: { left: { rpm: 10 } } }, flat('left', 30), flat('right', 900)]);
+  await go(page, `dashboards/model/${model['@id']}`, 'Rig');
+  await page.getByText('20 (10 to 30)').waitFor();
+  await go(page, 'dashboards/model/none', 'without a model');
+  await page.getByRole('button', { name: 'average 999' }).waitFor();
+  assert.equal(await page.getByRole('figure').count(), 2, 'the fields of other devices have no chart');
 }
 
 async function sqlDownload(page) {
@@ -206,6 +223,7 @@ async function operations(page) {
   await api('POST', 'groups/etl/cursors', { topics: ['telemetry'], to: 'oldest' });
   await go(page, 'groups', 'Consumer groups');
   await page.getByRole('row', { name: /^etl .* 5$/ }).waitFor();
+  await eventually('the reset is audited', async () => (await api('GET', 'audit?object=consumer%20group%20etl')).items.length === 1);
   await go(page, 'usage?devices=5000', 'Usage');
   await region(page, 'Cost forecast').getByRole('cell', { name: '5,000', exact: true }).first().waitFor();
 }
@@ -224,7 +242,7 @@ async function loadTest(page) {
 
 async function readOnly() {
   const { page } = await viewer();
-  for (const [text, heading] of [['eter-1150', 'Meter-1150'], ['Meter-11', 'Meter-11'], ['warm', 'warm'], ['install firm', 'install firmware']]) {
+  for (const [text, heading] of [['eter-1150', 'Meter-1150'], ['Meter-11', 'Meter-11'], ['warm', 'warm'], ['install firm', 'install firmware 2.0']]) {
     await page.keyboard.press('Control+k');
     await dialog(page).waitFor();
     await page.keyboard.type(`${text}\n`);
@@ -245,6 +263,6 @@ const asOwner = (...steps) => async () => {
 };
 
 run({
-  dashboards: asOwner(fleetDashboard, savedDashboard, sqlDownload),
+  dashboards: asOwner(fleetDashboard, savedDashboard, components, sqlDownload),
   tasks: asOwner(deviceList, auditLog, alarms, operations, loadTest, readOnly),
 });

@@ -7,7 +7,7 @@ import type { QueryResult } from './hooks';
 import { usePoll } from './hooks';
 import type { SqlPreview } from './sql';
 import { runQuery } from './sql';
-import { expandMacros } from './sql-text';
+import { expandMacros, requireExpanded } from './sql-text';
 
 const POLL_MS = 30_000;
 /** The node waits for two seconds before each 429. */
@@ -38,7 +38,7 @@ export async function runQueued(query: string, signal: AbortSignal): Promise<Sql
 
 async function load(signal: AbortSignal, key: string) {
   const [query, range] = JSON.parse(key) as [string, TimeRange | null];
-  return { body: await runQueued(range ? expandMacros(query, range) : query, signal) };
+  return { body: await runQueued(range ? requireExpanded(expandMacros(query, range)) : query, signal) };
 }
 
 /** With a range, it expands the macros and polls. An empty query does not run. */

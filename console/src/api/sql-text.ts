@@ -30,3 +30,10 @@ export function expandMacros(query: string, range: TimeRange): string {
     return `date_bin('${width === '$__interval' ? stepSecs(range) : durationOf({ from: `-${width}`, to: '' }) / 1000} seconds', ${column})`;
   });
 }
+
+/** The server would report a remaining macro as a syntax error. */
+export function requireExpanded(query: string): string {
+  const [macro] = [...query.matchAll(MACRO)].find(([, name]) => name) ?? [];
+  if (macro) throw new Error(`The macro ${macro} is not supported. Use $__timeFilter(column), $__timeGroup(column, $__interval), $__timeFrom() or $__timeTo().`);
+  return query;
+}

@@ -12,7 +12,7 @@ const ACTIONS = new Map(Object.entries({
   reload: 'reloaded', rebalance: 'rebalanced', revoke: 'revoked', rotate: 'rotated the keys of', replay: 'replayed',
   verify: 'verified', test: 'tested', assign: 'assigned a model to', cursors: 'moved the offsets of',
   messages: 'queued a message for', failover: 'failed over', switchover: 'switched over', link: 'created a link to',
-  'device-imports': 'imported', artifacts: 'uploaded', jobs: 'started', runs: 'started', 'load-tests': 'started', erasures: 'started',
+  'device-imports': 'imported', artifacts: 'uploaded', jobs: 'started', runs: 'started', erasures: 'started',
 }));
 const PARTS = new Set(['twin', 'credentials', 'keys', 'messages', 'rejected', 'dead-letters', 'replication', 'conflicts']);
 const ACTORS = new Map([['config', 'The operator token'], ['nobody', 'An unauthenticated client'], ['others', 'Other clients']]);
@@ -26,9 +26,10 @@ function action({ kind, what, object, before }: AuditRecord): string {
   const [, method, path = ''] = /^([A-Z]+) (?:\/api\/v1)?\/(\S*)/.exec(what) ?? [];
   const segments = path.split('/');
   const [resource = '', , part = ''] = segments;
-  const target = object === 'device import' ? 'devices' : object.includes(' ') ? object.replace(/(sha256:\w{12})\w+/, '$1') : `the ${object || resource}`;
-  if (kind === 'refused') return `was denied ${method ? `${method === 'GET' ? 'reading' : 'a request to'} ${target}` : what}`;
+  const target = object.startsWith('device @') ? 'a device group' : object === 'device import' ? 'devices' : object.includes(' ') ? object.replace(/(sha256:\w{12})\w+/, '$1') : `the ${object || resource}`;
+  if (kind === 'refused') return `was denied ${method ? `${method === 'GET' ? 'read' : 'write'} access to ${(object || path).replace(/^\/(api\/v1\/)?/, '')}` : what}`;
   if (!method) return object ? `changed ${object} (${what})` : `performed ${what}`;
+  if (path === 'chaos/load-tests') return `started a load test, ${object.replace('drill ', '')}`;
   if (resource === 'session') return path !== 'session' ? 'created a sign-in link' : method === 'DELETE' ? 'signed out' : 'signed in';
   if (part === 'methods') return `called a method of ${target}`;
   const verb = method === 'POST' && ACTIONS.get(segments.at(-1) ?? '');
@@ -36,6 +37,8 @@ function action({ kind, what, object, before }: AuditRecord): string {
   const subject = PARTS.has(part) ? `the ${part.replace('-', ' ').replace('rejected', 'rejected messages')} of ${target}` : target;
   if (kind === 'read') return `read ${subject}`;
   if (method === 'DELETE') return `deleted ${subject}`;
+  // Configurations apply during a registration, which gives it a previous twin.
+  if (resource === 'devices' && !part && method === 'PUT' && !(isObject(before) && ('status' in before || 'gateway' in before))) return `created ${subject}`;
   return `${before || part || method === 'PATCH' ? 'changed' : 'created'} ${subject}`;
 }
 

@@ -5,7 +5,7 @@ import { useQuery } from '../api/hooks';
 import type { Backups as BackupStatus } from '../api/types';
 import { bytes, dateTime, span } from '../format';
 import { usePermissions } from '../session';
-import { Action, Badge, Empty, PropertyList, RelativeTime, View } from '../ui/basics';
+import { Action, Badge, Placeholder, PropertyList, RelativeTime, View } from '../ui/basics';
 import { LastRestore } from './restore';
 
 export function Backups() {
@@ -17,9 +17,9 @@ export function Backups() {
     <View title="Backups" apiRequest={apiRequest} command="holdfast backup list" problem={problem}>
       <LastRestore />
       {body && !body.depot && (
-        <Empty>
+        <Placeholder>
           Backups are not configured. Set a backup location in every node&apos;s configuration file: <code>[backup] url = &quot;s3://…&quot;</code>
-        </Empty>
+        </Placeholder>
       )}
       {body?.depot && (
         <>

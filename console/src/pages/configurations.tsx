@@ -7,8 +7,8 @@ import { encodeSegment, request } from '../api/client';
 import { countDevices } from '../api/counts';
 import { useQuery } from '../api/hooks';
 import { parseField, rejectRounded } from '../api/json';
-import type { Configuration, Job, Page } from '../api/types';
-import { plural, short } from '../format';
+import type { Configuration, DeviceCount, Job, Page } from '../api/types';
+import { count, plural, short } from '../format';
 import { to } from '../route';
 import { usePermissions } from '../session';
 import { Action, Dialog, DialogButton, Field, RelativeTime, View } from '../ui/basics';
@@ -48,16 +48,22 @@ export function Configurations() {
         empty={emptyText(list, 'There are no configurations.')}
         columns={[
           { title: 'Name', cell: ({ id }) => id },
-          { title: 'Devices', cell: ({ where }) => <a href={to(['devices'], { where })}><code>{where}</code></a> },
+          { title: 'Filter', cell: ({ where }) => <a href={to(['devices'], { where })}><code>{where}</code></a> },
+          { title: 'Devices', cell: ({ where }) => <MatchCount where={where} />, isNumeric: true },
           { title: 'Desired properties', cell: ({ desired }) => <code>{short(desired)}</code> },
           { title: 'Priority', cell: ({ priority }) => priority, isNumeric: true },
-          { title: 'Rollout', cell: progress },
+          { title: 'Initial rollout', cell: progress },
           { title: 'Changed', cell: ({ updated_at }) => <RelativeTime at={updated_at} /> },
           ...(canWrite ? [{ title: 'Actions', cell: actions }] : []),
         ]}
       />
     </View>
   );
+}
+
+function MatchCount({ where }: { where: string }) {
+  const { body } = useQuery<DeviceCount>({ method: 'POST', path: '/api/v1/query', body: { where, count: true } });
+  return body ? count(body.count) : '–';
 }
 
 function ConfigurationEditor({ current, close, done }: { current?: Configuration; close: () => void; done: () => void }) {

@@ -20,15 +20,15 @@ export function CostForecast() {
       </p>
       <ErrorMessage problem={problem} />
       {isLoading && <Placeholder>{LOADING}</Placeholder>}
-      <p>{body?.summary}</p>
-      {[ASSUMPTIONS, ...(body?.notes ?? [])].map((note) => (
-        <div key={note} className="sentence-case"><small><Code text={note} /></small></div>
-      ))}
+      <p>{body?.summary} See the assumptions below the tables.</p>
       {body?.tables.map(({ title, header, rows }) => (
         <div key={title}>
           <h3>{title}</h3>
           <Table<string[]> label={title} rows={rows} id={(row) => row.join()} empty="" columns={header.map((title, at) => ({ title: title || 'Item', cell: (row) => row[at], isNumeric: at > 0 }))} />
         </div>
+      ))}
+      {[ASSUMPTIONS, ...(body?.notes ?? [])].map((note) => (
+        <div key={note} className="sentence-case"><small><Code text={note} /></small></div>
       ))}
     </Panel>
   );

@@ -30,17 +30,17 @@ export function Erasures() {
   const [isCreating, setCreating] = useState(false);
   const [dryRun, setDryRun] = useState<Erasure>();
   const newButton = (
-    <button type="button" onClick={() => setCreating(true)}>
+    <button type="button" className="main" onClick={() => setCreating(true)}>
       New erasure
     </button>
   );
   return (
-    <View title="Erasures" headerActions={newButton} apiRequest={apiRequest} command="holdfast erase list" problem={list.problem}>
+    <View title="Erasures" tools={newButton} apiRequest={apiRequest} command="holdfast erase list" problem={list.problem}>
       <Table
         label="Erasures"
         rows={list.body?.items ?? []}
         id={({ id }) => id ?? ''}
-        empty={emptyText(list, 'There are no erasures.')}
+        empty={emptyText(list, 'There are no erasures. An erasure removes the data of a device from every storage tier.')}
         columns={[
           { title: 'Erasure', cell: ({ id }) => <a href={to(['erasures', id ?? ''])}>{id}</a> },
           { title: 'State', cell: ({ state }) => <State state={state} /> },

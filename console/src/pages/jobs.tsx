@@ -4,7 +4,7 @@ import { request, shellQuote } from '../api/client';
 import { useQuery } from '../api/hooks';
 import { usePages } from '../api/pages';
 import type { Job, JobExecution } from '../api/types';
-import { count, plural } from '../format';
+import { actorName, count, plural } from '../format';
 import { to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
@@ -16,9 +16,13 @@ const STATES = ['done', 'working', 'sent', 'waiting', 'refused', 'failed', 'miss
 const RETRYABLE = new Set(['refused', 'failed', 'missed', 'cancelled']);
 const TONES: Record<string, Tone> = { running: 'busy', addressing: 'busy', paused: 'warn', held: 'warn', stopped: 'bad' };
 
+const REASONS: Record<string, string> = { turn: 'queued', window: 'outside the window', unseen: 'not read yet', seen: 'read', step: 'in progress', soak: 'soaking', proved: 'confirmed', already: 'already current', device: 'rejected by the device', crowded: 'too many jobs', silent: 'timed out', person: 'stopped or replaced' };
+
+const reasonText = (reason: string) => REASONS[reason] ?? reason.replace('-', ' ');
+
 function stateBadge({ state, counts: { done = 0 }, addressed, partial, unknown }: Job) {
   if (partial && state !== 'addressing') return <Badge tone={state === 'stopped' ? 'bad' : 'warn'}>{state}, partial counts</Badge>;
-  if (state !== 'ended') return <Badge tone={TONES[state] ?? 'plain'}>{state}</Badge>;
+  if (state !== 'ended') return <Badge tone={TONES[state] ?? 'plain'}>{state === 'addressing' ? 'selecting devices' : state}</Badge>;
   if (done === addressed && unknown > 0) return <Badge tone="warn">ended, {count(unknown)} not registered</Badge>;
   if (addressed === 0) return <Badge>ended, no devices</Badge>;
   if (done === addressed) return <Badge tone="good">ended</Badge>;
@@ -151,7 +155,7 @@ export function JobView({ id }: { id: string }) {
               ...(job.unknown > 0 ? [['Not registered', plural(job.unknown, 'id')] as [string, string]] : []),
               ['Operation', <code key="do">{JSON.stringify(job.do)}</code>],
               ['Started', <RelativeTime key="at" at={job.created_at} />],
-              ['Created by', job.by],
+              ['Created by', actorName(job.by)],
               [job.ended_at ? 'Ended' : 'Deadline', <RelativeTime key="until" at={job.ended_at ?? job.until} />],
             ]}
           />
@@ -164,7 +168,7 @@ export function JobView({ id }: { id: string }) {
 const reasons = (job: Job, state: string) =>
   Object.entries(job.reasons)
     .filter(([reason, many]) => many > 0 && reason.startsWith(`${state}/`))
-    .map(([reason, many]) => `${count(many)} ${reason.slice(state.length + 1)}`)
+    .map(([reason, many]) => `${count(many)} ${reasonText(reason.slice(state.length + 1))}`)
     .join(', ');
 
 function JobExecutions({ id, state }: { id: string; state: string }) {
@@ -189,7 +193,7 @@ function JobExecutions({ id, state }: { id: string; state: string }) {
         columns={[
           { title: 'Device', cell: ({ device }) => <a href={to(['devices', device])}>{device}</a> },
           { title: 'State', cell: ({ state }) => state },
-          { title: 'Reason', cell: ({ why }) => why },
+          { title: 'Reason', cell: ({ why }) => reasonText(why) },
           { title: 'Since', cell: ({ since }) => <RelativeTime at={since} /> },
           { title: 'Response', cell: ({ detail }) => detail },
         ]}

@@ -83,7 +83,7 @@ export function NewJob() {
   const hasTarget = devices.length > 0 || where !== '';
   const isComplete = hasTarget && (!field || text.trim() !== '') && (!isFirmware || artifact !== '');
   const target = devices.length > 0 ? { devices } : where ? { where } : {};
-  const body = { name: name.trim() || label, ...target, do: operationBody(operation, text, artifact), ...(hasCanary && CANARY) };
+  const body = { name: name.trim() || (isFirmware ? `${label} ${text.trim()}` : label), ...target, do: operationBody(operation, text, artifact), ...(hasCanary && CANARY) };
   const apiRequest: ApiRequest = { method: 'POST', path: PATH, body };
 
   const isSettled = useDebounced(where) === where;

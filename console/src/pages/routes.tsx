@@ -31,7 +31,7 @@ export function Routes() {
           label="Routes"
           rows={body.items}
           id={({ name }) => name}
-          empty="There are no routes."
+          empty="There are no routes. `holdfast route put` forwards telemetry and events to a webhook or a broker."
           columns={[
             { title: 'Route', cell: ({ name }) => <a href={to(['routes', name])}>{name}</a> },
             { title: 'State', cell: (route) => <State route={route} /> },

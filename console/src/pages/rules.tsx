@@ -33,9 +33,9 @@ export function Rules() {
   return (
     <View
       title="Rules"
-      headerActions={
+      tools={
         can('twins:write') && (
-          <a className="button" href={to(['rules', NEW])}>
+          <a className="button main" href={to(['rules', NEW])}>
             New rule
           </a>
         )

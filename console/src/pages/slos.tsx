@@ -45,7 +45,7 @@ export function Slos() {
             { title: 'Objective', cell: (it) => `${it.indicator}${it.threshold ? ` within ${it.threshold}` : ''}: ${percent(it.target)} over ${it.window ?? ''}` },
             { title: 'State', cell: ({ state }) => <Badge tone={TONES[state] ?? 'plain'}>{state.replace('_', ' ')}</Badge> },
             { title: 'Attainment', cell: ({ attainment }) => percent(attainment), isNumeric: true },
-            { title: 'Budget remaining', cell: ({ budget_remaining }) => <>{percent(budget_remaining)} <meter className="short" value={budget_remaining ?? 0} aria-hidden="true" /></>, isNumeric: true },
+            { title: 'Budget remaining', cell: ({ budget_remaining }) => <>{percent(budget_remaining && Math.max(0, Math.floor(budget_remaining * 1000) / 1000))} <meter className="short" value={budget_remaining ?? 0} aria-hidden="true" /></>, isNumeric: true },
             { title: 'Burn rate (1 h)', cell: ({ burn_rate }) => (typeof burn_rate === 'number' ? number(burn_rate) : '–'), isNumeric: true },
             { title: 'Bad', cell: ({ bad, total }) => `${count(bad)} of ${count(total)}`, isNumeric: true },
             { title: 'Downtime', cell: ({ downtime_secs }) => (downtime_secs ? span(downtime_secs * 1000) : '–') },

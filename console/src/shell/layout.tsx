@@ -7,7 +7,7 @@ import { Component, useEffect, useState } from 'react';
 import { useQuery } from '../api/hooks';
 import type { Cluster as ClusterStatus, Page, Session, Tenant } from '../api/types';
 import { consoles } from '../consoles';
-import { clock } from '../format';
+import { actorName, clock } from '../format';
 import { tenant, to, useRoute } from '../route';
 import { usePermissions, useSession } from '../session';
 import { IconButton, Placeholder, Select } from '../ui/basics';
@@ -50,7 +50,7 @@ export function Layout({ signOut }: { signOut: () => void }) {
           <TenantSelector path={path} />
           <GlobalSearch />
           <span className="context user">
-            <b>{session.who === 'config' ? 'Operator token' : session.name || session.who}</b> {session.role}
+            <b>{actorName(session.name || session.who)}</b> {session.role?.replace('auditor', 'viewer')}
           </span>
           <IconButton icon={LogOut} label="Sign out" action={signOut} />
         </header>

@@ -88,7 +88,9 @@ function Plot(props: Props) {
   const shown = selected !== null && selected <= last ? selected : last;
   const format = fitToData ? legendFormat(lines) : number;
   const valueOf = ({ values, low, high }: Line) => {
-    const [value, min, max] = [values[shown], low?.[shown], high?.[shown]];
+    // Lines need not share their times. A line that has stopped has no current value.
+    const row = values.findLastIndex((value, index) => value !== undefined && index <= shown && (at[shown] ?? 0) - (at[index] ?? 0) <= ((at[last] ?? 0) - (at[0] ?? 0)) / 50);
+    const [value, min, max] = [values[row], low?.[row], high?.[row]];
     const band = (only ?? lines.length === 1) && isValue(min) && isValue(max) && min < max ? ` (${format(min)} to ${format(max)})` : '';
     return isValue(value) ? `${format(value)} ${unit}${band}` : '–';
   };

@@ -30,7 +30,7 @@ function outline(): L.Layer {
   // Russia and Fiji cross the antimeridian, and Antarctica surrounds the pole.
   const layers = countries.features.filter(({ id }) => id !== '010').map((country) => {
     const crosses = country.id === '643' || country.id === '242';
-    return L.geoJSON(country, { interactive: false, style: { className: 'country' }, coordsToLatLng: ([lon, lat]) => L.latLng(lat, crosses && lon < 0 ? lon + 360 : lon) });
+    return L.geoJSON(country, { pane: 'outline', interactive: false, style: { className: 'country' }, coordsToLatLng: ([lon, lat]) => L.latLng(lat, crosses && lon < 0 ? lon + 360 : lon) });
   });
   return L.layerGroup(layers, { attribution: 'Natural Earth' });
 }
@@ -71,7 +71,10 @@ function LeafletMap({ markers }: { markers: Marker[] }) {
     const map = L.map(container.current, { scrollWheelZoom: false, zoomAnimation: false, zoomSnap: 0.5, maxZoom: 18 }).setView([0, 0], 1);
     map.attributionControl.setPrefix(false);
     // Public tile servers require a referrer.
-    map.addLayer(tiles ? L.tileLayer(tiles, { attribution: textNode(credit ?? '').innerHTML, referrerPolicy: 'origin' }) : outline());
+    const layer = tiles ? L.tileLayer(tiles, { attribution: textNode(credit ?? '').innerHTML, referrerPolicy: 'origin' }) : outline();
+    // The outline lies below the tiles, and shows where they are missing.
+    map.createPane('outline').style.zIndex = '100';
+    layer.once('tileerror', () => map.addLayer(outline()).attributionControl.setPrefix('Failed to load map tiles')).addTo(map);
     state.current = { map, points: L.featureGroup().addTo(map) };
     const fit = new ResizeObserver(() => map.invalidateSize());
     fit.observe(container.current);

@@ -4,6 +4,7 @@ import type { AlignedData, Band, Options } from 'uplot';
 import type UPlot from 'uplot';
 
 import { dateTime, ticks } from '../format';
+import { parse } from '../route';
 import type { TimeRange } from '../time-range';
 import { bounds, zoomTo } from '../time-range';
 
@@ -31,6 +32,7 @@ export interface PlotData {
 
 export const HEIGHT = 190;
 const COLOURS = 8;
+const TIME_STEPS_SECS = [1, 60].flatMap((unit) => [1, 2, 5, 10, 15, 30].map((step) => step * unit)).concat([1, 2, 3, 6, 12, 24, 48, 96, 168, 360, 720, 2_160, 8_760, 87_600].map((hours) => hours * 3_600));
 const SINGLE_POINT_SECS = 60;
 
 export const lineColour = (index: number) => `var(--line-${(index % COLOURS) + 1})`;
@@ -72,7 +74,7 @@ export function plotOptions(current: () => PlotData, only: string | undefined, o
       y: { range: (_, min, max) => valueAxis(Math.min(min, threshold ?? min), Math.max(max, threshold ?? max), fitToData) },
     },
     axes: [
-      { ...axis, size: 26, space: 80, values: (_, splits) => timeLabels(splits) },
+      { ...axis, size: 26, space: 56, incrs: TIME_STEPS_SECS, values: (_, splits) => timeLabels(splits) },
       // The library passes no labels before the first layout.
       { ...axis, size: (_, labels: string[] | null) => Math.max(40, ...(labels ?? []).map(({ length }) => 12 + 6.5 * length)), values: (_, splits) => ticks(splits) },
     ],
@@ -97,12 +99,13 @@ function isolatedPoints({ data }: UPlot, series: number): number[] {
   return points.filter((_, at) => has(at) && !has(at - 1) && !has(at + 1)).map(({ index }) => index);
 }
 
-/** A range that ends now starts at the first value, but keeps its end, so that a source that has stopped is visible. */
+/** A page's default range starts at the first value, but keeps its end, so that a source that has stopped is visible. */
 function timeAxis({ at, range }: PlotData): [number, number] {
   const [first, last] = [at[0] ?? 0, at.at(-1) ?? 0];
   const [from, to] = range ? bounds(range) : [first, last];
-  const [start, end] = range?.to ? [from, to] : [first, Math.max(last, to)];
-  const margin = at.length === 1 && !range?.to ? SINGLE_POINT_SECS : 0;
+  const isSelected = range && (range.to !== '' || parse(location.hash).query.has('from'));
+  const [start, end] = isSelected ? [from, to] : [first, Math.max(last, to)];
+  const margin = at.length === 1 && !isSelected ? SINGLE_POINT_SECS : 0;
   return [start / 1000 - margin, end / 1000 + margin];
 }
 

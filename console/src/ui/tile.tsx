@@ -22,7 +22,7 @@ interface Props<T> {
 
 /** After a failed request, it does not present the previous value as current. */
 export function Tile<T>({ label, icon: Icon, href, query: { body, problem }, show }: Props<T>) {
-  const content: TileContent | undefined = problem ? { value: 'Unknown', note: 'The request failed', tone: 'warn' } : body === undefined ? undefined : show(body);
+  const content: TileContent | undefined = problem ? { value: 'Unknown', note: problem.kind === 'shards-unavailable' ? problem.message : 'The request failed', tone: 'warn' } : body === undefined ? undefined : show(body);
   return (
     <a className={`tile tone-${content?.tone ?? 'plain'}`} href={href} title={problem?.message} aria-busy={!content}>
       <span>

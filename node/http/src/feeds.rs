@@ -313,6 +313,14 @@ pub async fn move_group(
         .await;
     let moved = moved.map_err(|error| HttpProblem::of_call(error, AccessKind::Write))?;
     moved.map_err(|refused| HttpProblem::new(ProblemKind::ClusterConflict, refused.0))?;
+    // Explicit offsets are not recorded, because HTTP consumers commit with them.
+    if let Some(to) = &input.to {
+        context.audit_change(
+            format!("consumer group {}", key.name),
+            &serde_json::Value::Null,
+            &serde_json::json!({ "to": to }),
+        );
+    }
     let (key, group) = find(&context, key.name).await?;
     let ends = ends(&context, group.cursors.iter()).await;
     Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
@@ -334,10 +342,16 @@ pub async fn delete_group(context: HttpRequestContext, name: web::Path<String>) 
     let deleted = context
         .app
         .backend
-        .set_group_offsets(key, None, context.remaining())
+        .set_group_offsets(key.clone(), None, context.remaining())
         .await;
     deleted
-        .map(drop)
+        .map(|_| {
+            context.audit_change(
+                format!("consumer group {}", key.name),
+                &serde_json::Value::Null,
+                &serde_json::Value::Null,
+            )
+        })
         .map_err(|error| HttpProblem::of_call(error, AccessKind::Write))?;
     Ok(HttpResponse::NoContent().finish())
 }

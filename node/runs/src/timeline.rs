@@ -6,6 +6,7 @@ use std::path::Path;
 use node_api::drills::{RunFault, RunKind, RunPoint, RunTimeline};
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
+use simulator::leak_detection::NodeSample;
 use simulator::run::directory::{RunDir, RunFile};
 use simulator::run::window::StatsWindow;
 
@@ -61,8 +62,32 @@ pub fn read(out: &Path, kind: RunKind) -> Option<RunTimeline> {
         });
     Some(RunTimeline {
         points: points.collect(),
-        faults: faults.collect(),
+        faults: match kind {
+            RunKind::Drill => faults.collect(),
+            RunKind::LoadTest => outages(records(&load.file("nodes.jsonl")), millis),
+        },
     })
+}
+
+/// The periods from a failed scrape of a node to its next successful one.
+fn outages(samples: impl Iterator<Item = NodeSample>, millis: impl Fn(u64) -> u64) -> Vec<RunFault> {
+    let (mut open, mut ended) = (BTreeMap::new(), Vec::new());
+    for NodeSample { node, up, at_us, .. } in samples {
+        if up {
+            ended.extend(open.remove(&node).map(|outage| RunFault {
+                to_ms: Some(millis(at_us)),
+                ..outage
+            }));
+        } else {
+            open.entry(node).or_insert_with(|| RunFault {
+                kind: "no response".to_owned(),
+                nodes: vec![node],
+                from_ms: millis(at_us),
+                to_ms: None,
+            });
+        }
+    }
+    ended.into_iter().chain(open.into_values()).collect()
 }
 
 /// Skips a line that is still being written.
@@ -71,4 +96,26 @@ fn records<T: DeserializeOwned>(file: &Path) -> impl Iterator<Item = T> {
         .unwrap_or_default()
         .into_iter()
         .filter_map(|line| serde_json::from_str(&line).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_lasts_until_the_same_node_responds() {
+        let samples = (0..).zip([(1, true), (1, false), (2, true), (1, false), (2, false), (1, true)]);
+        let samples = samples.map(|(at_us, (node, up))| NodeSample {
+            at_us,
+            node,
+            up,
+            metrics: BTreeMap::new(),
+            stages: BTreeMap::new(),
+        });
+        let found: Vec<_> = outages(samples, |us| us)
+            .iter()
+            .map(|it| (it.nodes[0], it.from_ms, it.to_ms))
+            .collect();
+        assert_eq!(found, [(1, 1, Some(5)), (2, 4, None)]);
+    }
 }

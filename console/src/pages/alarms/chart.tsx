@@ -4,6 +4,7 @@ import { encodeSegment } from '../../api/client';
 import { useQuery } from '../../api/hooks';
 import { parseOrText } from '../../api/json';
 import type { Alarm, Page, Rule, SeriesList } from '../../api/types';
+import { short } from '../../format';
 import type { TimeRange } from '../../time-range';
 import { bounds, pollInterval } from '../../time-range';
 import { Chart, NO_DATA } from '../../ui/chart';
@@ -24,6 +25,7 @@ export function AlarmCharts({ rule: name, alarms, range, chartsMax }: { rule: st
   const expressions = [rule?.raise, ...Object.values(rule?.let ?? {}).map(String), ...Object.keys(first?.values ?? {})];
   const fields = [...new Set(expressions.join(' ').match(FIELD))].slice(0, chartsMax);
   const where = first?.group && rule?.per && `${rule.per} = ${literal(first.group)} OR ${rule.per} = ${literal(parseOrText(first.group))}`;
+  const raisedWith = Object.entries(first?.values ?? {}).map(([name, value]) => `${name} = ${short(value)}`).join(', ');
   const members = useQuery<Page<{ id: string }>>(where ? { path: '/api/v1/devices', query: { where, select: 'id', limit: DEVICES_MAX } } : null);
   const all = first?.group ? (members.body?.items.map(({ id }) => id) ?? []) : [...new Set(alarms.map(({ device }) => device))];
   const device = all.slice(0, DEVICES_MAX).sort();
@@ -41,7 +43,7 @@ export function AlarmCharts({ rule: name, alarms, range, chartsMax }: { rule: st
         return (
           <Chart
             key={field}
-            title={(lines[0]?.display_name ?? field) + (first?.group || all.length > device.length ? `, sample of ${device.length} devices` : '')}
+            title={(lines[0]?.display_name ?? field) + (first?.group || all.length > device.length ? `, sample of the devices${first?.group ? ` in ${first.group}` : ''}` : '')}
             unit={lines[0]?.unit ?? ''}
             fitToData
             range={range}
@@ -49,7 +51,13 @@ export function AlarmCharts({ rule: name, alarms, range, chartsMax }: { rule: st
             periods={alarms.length === 1 ? alarms.map(({ since, ended_at }) => ({ label: 'alarm', from: Date.parse(since), to: ended_at ? Date.parse(ended_at) : null })) : []}
             empty={emptyText(measured, NO_DATA)}
             {...toLines(lines.flatMap((line) => seriesPoints(line, line.device)))}
-          />
+          >
+            {compared !== field && (
+              <small>
+                Readings from which <code>{rule?.raise}</code> is computed.{alarms.length === 1 && ` Raised with ${raisedWith}.`}
+              </small>
+            )}
+          </Chart>
         );
       })}
     </div>

@@ -5,7 +5,7 @@ import { useState } from 'react';
 import { request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
 import type { Alarm } from '../../api/types';
-import { short } from '../../format';
+import { actorName, short } from '../../format';
 import { replace, to } from '../../route';
 import { usePermissions } from '../../session';
 import { useTimeRange } from '../../time-range';
@@ -71,7 +71,7 @@ export function AlarmView({ id }: { id: string }) {
               {alarm.steps.toReversed().map((step) => (
                 <li key={`${step.at} ${step.change}`}>
                   <RelativeTime at={step.at} /> {step.change}
-                  {step.by && ` by ${step.by}`}
+                  {step.by && ` by ${actorName(step.by)}`}
                   {step.note && `: ${step.note}`}
                 </li>
               ))}

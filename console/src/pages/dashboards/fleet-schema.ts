@@ -1,4 +1,4 @@
-/** Finds what a fleet dashboard can show: the numeric fields of a model as SQL, its groupings and its positions. */
+/** Finds what a fleet dashboard can show: the numeric fields of a model as SQL, its twin properties and its positions. */
 
 import type { ApiRequest } from '../../api/client';
 import { encodeSegment, Problem, requestWithTimeout } from '../../api/client';
@@ -10,6 +10,7 @@ import { isLatitude, isLongitude } from '../sql/result';
 
 /** Stands for the devices that have no model. */
 export const NO_MODEL = 'none';
+export const ANY_MODEL = '';
 export const GROUPS_MAX = 7;
 const SAMPLE = 100;
 
@@ -28,15 +29,16 @@ export interface FleetSchema {
   /** False if the fields are the tenant's columns, of which these devices may send only some. */
   hasModel: boolean;
   fields: FleetField[];
-  /** Twin paths. */
-  groupings: string[];
+  twinPaths: string[];
   defaultGrouping: string;
   /** Latitude and longitude, as SQL on telemetry or else as twin paths. */
   position?: { isTelemetry: boolean; latitude: string; longitude: string };
 }
 
 /** Valid as a device expression and in SQL. */
-export const modelCondition = (model: string) => (model === NO_MODEL ? 'model IS NULL' : `model = ${sqlString(model)}`);
+export const modelCondition = (model: string) => (model === ANY_MODEL ? 'TRUE' : model === NO_MODEL ? 'model IS NULL' : `model = ${sqlString(model)}`);
+
+export const isCoordinate = (path: string) => isLatitude(path) || isLongitude(path);
 
 export async function loadFleetSchema(signal: AbortSignal, id: string): Promise<{ body: FleetSchema }> {
   const get = async <T>(apiRequest: ApiRequest) => (await requestWithTimeout<T>(apiRequest, signal)).body;
@@ -45,20 +47,19 @@ export async function loadFleetSchema(signal: AbortSignal, id: string): Promise<
     throw error;
   };
   const [model, archive, { items: twins }] = await Promise.all([
-    id === NO_MODEL ? undefined : get<Model>({ path: `/api/v1/models/${encodeSegment(id)}`, query: { format: 'summary' } }).catch(absent),
+    id === NO_MODEL || id === ANY_MODEL ? undefined : get<Model>({ path: `/api/v1/models/${encodeSegment(id)}`, query: { format: 'summary' } }).catch(absent),
     get<ArchiveStatus>({ path: '/api/v1/archive' }).catch(absent),
     get<Page<JsonObject>>({ path: '/api/v1/devices', query: { where: modelCondition(id), select: 'tags,reported', limit: SAMPLE } }),
   ]);
   const archived = new Map(archive?.columns.filter(({ type }) => type === 'number').map(({ path, name }) => [path, name]));
   const declared = model && numericFields(model);
   // Fields that are not archived yet have columns too, but listing them reads the recent messages.
-  const all = declared?.every(({ path }) => archived.has(path)) ? [] : (await runQueued('SELECT * FROM telemetry LIMIT 0', signal)).columns;
+  const all = declared?.every(({ path }) => archived.has(path) && !path.includes('.')) ? [] : (await runQueued('SELECT * FROM telemetry LIMIT 0', signal)).columns;
   const columns = all.filter(({ type }) => type === 'float8').map(({ name }) => name);
   const fields = declared?.map((field) => ({ ...field, ...locate(field.path, archived, columns) })) ?? columns.map((name) => ({ path: name, title: name, unit: '', ...ofColumn(name) }));
 
   const paths = [...new Set(['tags', 'reported'].flatMap((section) => twins.flatMap((twin) => leaves(twin[section] ?? {}, section))))];
   const distinct = (path: string) => new Set(twins.map((twin) => pick(twin, path)).filter((value) => typeof value === 'string')).size;
-  const isCoordinate = (path: string) => isLatitude(path) || isLongitude(path);
   const [latitude, longitude] = [isLatitude, isLongitude].map((matches) => fields.find(({ path }) => matches(path))?.sql);
   const [twinLatitude, twinLongitude] = [paths.find(isLatitude), paths.find(isLongitude)];
   const inTelemetry = latitude && longitude ? { isTelemetry: true, latitude, longitude } : undefined;
@@ -67,8 +68,8 @@ export async function loadFleetSchema(signal: AbortSignal, id: string): Promise<
     body: {
       title: id === NO_MODEL ? 'Devices without a model' : (model?.display_name ?? id),
       hasModel: model !== undefined,
-      fields: fields.filter(({ path }) => !(inTelemetry && isCoordinate(path))),
-      groupings: paths.filter((path) => !isCoordinate(path)),
+      fields,
+      twinPaths: paths,
       defaultGrouping: paths.find((path) => path.startsWith('tags.') && distinct(path) > 1 && distinct(path) <= GROUPS_MAX) ?? '',
       position: model ? (inTelemetry ?? inTwin) : (inTwin ?? inTelemetry),
     },
@@ -94,8 +95,9 @@ function locate(path: string, archived: Map<string, string>, columns: string[]):
   };
   const [component = '', ...rest] = path.split('.');
   const [own, shared] = [columnOf(path), columnOf(rest.join('.'))];
-  if (own) return ofColumn(own);
   // A device can name the component in a property, and then sends its fields without nesting.
-  if (shared) return { sql: `CASE WHEN coalesce(json_get(t.properties, '"$.sub"'), json_get(t.properties, '"dt-subject"')) = ${sqlString(component)} THEN t.${sqlName(shared)} END` };
+  const isNamed = `coalesce(json_get(t.properties, '"$.sub"'), json_get(t.properties, '"dt-subject"')) = ${sqlString(component)}`;
+  if (shared) return { sql: `CASE WHEN ${isNamed} THEN ${ofColumn(shared).sql} ELSE ${own ? ofColumn(own).sql : 'NULL'} END` };
+  if (own) return ofColumn(own);
   return { sql: `TRY_CAST(json_get(t.payload, ${sqlString(path)}) AS double)` };
 }

@@ -21,9 +21,9 @@ import { TimePicker } from '../../ui/time-picker';
 import { byUrgency, severityTone } from '../alarms/model';
 import { connectionShare } from '../home/tiles';
 import { asNumber, asTime, Notices, telemetryLink } from '../sql/result';
-import { loadFleetSchema, modelCondition } from './fleet-schema';
+import { isCoordinate, loadFleetSchema, modelCondition } from './fleet-schema';
 import { PanelView } from './panel';
-import { EXTREMES, extremesQuery, fieldPanel, positionPanel, seriesQuery } from './queries';
+import { EXTREMES, extremesQuery, fieldPanel, positionPanel, presenceQuery, seriesQuery } from './queries';
 import { NewDashboard } from './store';
 
 const FIELDS_PER_PAGE = 8;
@@ -34,7 +34,11 @@ export function FleetDashboard({ model }: { model: string }) {
   const canWrite = usePermissions()('twins:write');
   const range = useTimeRange('-24h');
   const schema = usePoll(model, loadFleetSchema, 60_000);
-  const { title = model, fields: all = [], groupings = [], defaultGrouping = '', position, hasModel } = schema.body ?? {};
+  const { title = model, fields: known = [], twinPaths = [], defaultGrouping = '', position, hasModel } = schema.body ?? {};
+  const presence = useSql(!hasModel && known.length > 0 ? presenceQuery(model, known, range) : '', range);
+  const sent = hasModel ? known : known.filter((_, at) => !Number.isNaN(asNumber(presence.body?.rows[0]?.[at])));
+  const all = sent.filter(({ path }) => !(position?.isTelemetry && isCoordinate(path)));
+  const groupings = twinPaths.filter((path) => !isCoordinate(path));
   const [by, setBy] = useQueryParam('by', defaultGrouping || UNGROUPED);
   const [first, setFirst] = useQueryParam('fields', '0');
   const grouping = by === UNGROUPED ? '' : by;
@@ -43,8 +47,8 @@ export function FleetDashboard({ model }: { model: string }) {
   const query = fields.length > 0 ? seriesQuery(model, grouping, fields, range) : '';
   const series = useSql(query, range);
   const extremes = useSql(query && extremesQuery(model, fields, range), range);
-  const charts = fields.map((field, at) => ({ ...field, at, plot: fieldLines(series.body?.rows ?? [], at) })).filter(({ plot }) => hasModel === true || plot.lines.length > 0);
-  const map = position ? [positionPanel(model, position)] : [];
+  const charts = fields.map((field, at) => ({ ...field, at, plot: fieldLines(series.body?.rows ?? [], at) }));
+  const map = position && (!position.isTelemetry || all.length < sent.length) ? [positionPanel(model, position)] : [];
   const tools = (
     <>
       {pages.length > 1 && <Select label="Fields" value={first} options={pages} set={setFirst} />}
@@ -56,9 +60,9 @@ export function FleetDashboard({ model }: { model: string }) {
     </>
   );
   return (
-    <View title={title} tools={tools} apiRequest={sqlRequest(expandMacros(query, range))} problem={schema.problem ?? series.problem ?? extremes.problem}>
+    <View title={title} tools={tools} apiRequest={sqlRequest(expandMacros(query, range))} problem={schema.problem ?? presence.problem ?? series.problem ?? extremes.problem}>
       <FleetTiles where={modelCondition(model)} />
-      {charts.length === 0 && <Placeholder>{emptyText(query ? series : schema, 'These devices have no numeric telemetry in this time range.')}</Placeholder>}
+      {charts.length === 0 && <Placeholder>{emptyText(schema.body ? presence : schema, 'These devices have no numeric telemetry in this time range.')}</Placeholder>}
       <div className="charts wide">
         {charts.map(({ path, title, unit, at, plot }) => (
           <Chart key={path} title={title} unit={unit} fitToData range={range} empty={emptyText(series, NO_DATA)} {...plot}>

@@ -2,15 +2,15 @@
 
 import { useState } from 'react';
 
-import { useQuery } from '../../api/hooks';
+import { usePoll, useQuery } from '../../api/hooks';
 import type { DashboardPanel, Models, PanelForm } from '../../api/types';
 import type { TimeRange } from '../../time-range';
 import { ErrorMessage, Field, FormDialog, formValue, Select } from '../../ui/basics';
 import { SqlEditor } from '../sql/editor';
-import { isNumericType, PANEL_TYPES } from '../sql/result';
-import { useSchema } from '../sql/schema';
+import { PANEL_TYPES } from '../sql/result';
+import { loadFleetSchema } from './fleet-schema';
 import { PanelView } from './panel';
-import { AGGREGATES, formQuery } from './queries';
+import { AGGREGATES, formQuery, twinValue } from './queries';
 import { TitleField } from './store';
 
 const EMPTY_FORM: PanelForm = { model: '', field: '', aggregate: 'avg', group: '', latitude: '', longitude: '' };
@@ -72,21 +72,20 @@ export function PanelEditor({ panel: initial = NEW_PANEL, range, save, close }: 
 }
 
 function QueryForm({ type, form, setForm }: { type: DashboardPanel['type']; form: PanelForm; setForm: (form: PanelForm) => void }) {
-  const { columns, problem, isLoading } = useSchema();
+  const { body: schema, problem, isLoading } = usePoll(form.model, loadFleetSchema);
   const models = useQuery<Models>({ path: '/api/v1/models' }).body?.items ?? [];
-  const options = (matching: typeof columns) => matching.map(({ table, name }) => [`${table}.${name}`, name] as const);
-  const fields = options(columns.filter(({ table, name, type }) => table === 'telemetry' && isNumericType(type) && !['seq', 'item'].includes(name)));
-  const twin = columns.filter(({ table, name }) => table === 'devices' && /^(model$|(tags|reported|desired)_)/.test(name));
-  const select = (key: keyof PanelForm, label: string, options: readonly (readonly [string, string])[]) => <Select label={label} value={form[key]} options={options} set={(value) => setForm({ ...form, [key]: value })} />;
+  const fields = schema?.fields.map(({ sql, title, unit }) => [sql, unit ? `${title} (${unit})` : title] as const) ?? [];
+  const twin = schema?.twinPaths.map((path) => [twinValue(path), path] as const) ?? [];
+  const select = (key: keyof PanelForm, label: string, options: readonly (readonly [string, string])[]) => <Select label={label} value={form[key]} options={options} set={(value) => setForm({ ...(key === 'model' ? EMPTY_FORM : form), [key]: value })} />;
   const prompt = ['', isLoading ? 'Loading …' : 'Select …'] as const;
-  const coordinates = [prompt, ...fields, ...options(twin)];
+  const coordinates = [prompt, ...fields, ...twin.map(([sql, path]) => [`TRY_CAST(${sql} AS double)`, path] as const)];
   return (
     <div className="form-grid">
       {select('model', 'Model', [['', 'All devices'], ...models.map(({ id, display_name }) => [id, display_name ? `${display_name} (${id})` : id] as const)])}
       {type === 'map' ? select('latitude', 'Latitude', coordinates) : select('field', 'Field', [prompt, ...fields])}
       {type === 'map' ? select('longitude', 'Longitude', coordinates) : select('aggregate', 'Aggregate', AGGREGATES)}
-      {type === 'time_series' && select('group', 'Group by', [['', 'None'], ['telemetry.device', 'device'], ...options(twin)])}
-      {type === 'table' && select('group', 'Group by', [['', 'device'], ...options(twin)])}
+      {type === 'time_series' && select('group', 'Group by', [['', 'None'], ['t.device', 'device'], ...twin])}
+      {type === 'table' && select('group', 'Group by', [['', 'device'], ...twin])}
       <ErrorMessage problem={problem} />
     </div>
   );

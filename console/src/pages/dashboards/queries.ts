@@ -17,7 +17,7 @@ export const AGGREGATES = [
 ] as const;
 
 /** A twin path as text, on `devices d`. */
-function twinValue(path: string): string {
+export function twinValue(path: string): string {
   const [section = '', ...rest] = path.split('.');
   return `json_get(d.${sqlName(section)}, ${sqlString(rest.join('.'))})`;
 }
@@ -61,6 +61,13 @@ export function extremesQuery(model: string, fields: FleetField[], range: TimeRa
 FROM ${members(model, '')} m JOIN ${table} t ON t.device = m.id WHERE $__timeFilter(${time}) GROUP BY 1)) WHERE place <= ${EXTREMES} ORDER BY device`;
 }
 
+/** One row, in which a field is NULL if the devices did not send it. */
+export function presenceQuery(model: string, fields: FleetField[], range: TimeRange): string {
+  const { table, time, aggregates } = source(fields, range);
+  return `SELECT ${aggregates.map(({ max }, at) => `${max} AS max${at}`).join(', ')}
+FROM ${members(model, '')} m JOIN ${table} t ON t.device = m.id WHERE $__timeFilter(${time})`;
+}
+
 const latest = (value: string) => `last(${value}, t.time)`;
 
 export function positionPanel(model: string, { isTelemetry, latitude, longitude }: NonNullable<FleetSchema['position']>): DashboardPanel {
@@ -83,27 +90,25 @@ FROM ${members(model, grouping)} m JOIN telemetry t ON t.device = m.id
 WHERE $__timeFilter(t.time) GROUP BY 1, 2 ORDER BY 1`,
 });
 
-/** The form names columns as `telemetry.NAME` and `devices.NAME`. Returns an empty query while it is incomplete. */
+/** The entries are expressions on `telemetry t` and `devices d`. Returns an empty query while it is incomplete. */
 export function formQuery(type: DashboardPanel['type'], form: PanelForm): string {
-  const nameOf = (entry: string) => sqlName(entry.slice(entry.indexOf('.') + 1));
-  const column = (entry: string) => `${entry.startsWith('devices.') ? 'd' : 't'}.${nameOf(entry)}`;
   const [measured, other] = type === 'map' ? [form.latitude, form.longitude] : [form.field, form.group];
   if (!measured || (type === 'map' && !other)) return '';
-  const conditions = `${column(measured)} IS NOT NULL${form.model && ` AND d.${modelCondition(form.model)}`}`;
-  const inTwin = [measured, other].filter((entry) => entry.startsWith('devices.')).length;
+  const conditions = `${measured} IS NOT NULL${form.model && ` AND d.${modelCondition(form.model)}`}`;
+  const inTwin = [measured, other].filter((entry) => entry.includes('(d.')).length;
   const from = `FROM ${form.model || inTwin > 0 ? 'devices d JOIN telemetry t ON t.device = d.id' : 'telemetry t'}\nWHERE $__timeFilter(t.time) AND ${conditions}`;
   const aggregate = AGGREGATES.find(([name]) => name === form.aggregate)?.[0] ?? 'avg';
-  const value = `${aggregate === 'last' ? latest(column(measured)) : `${aggregate}(${column(measured)})`} AS ${nameOf(measured)}`;
+  const value = `${aggregate === 'last' ? latest(measured) : `${aggregate}(${measured})`} AS ${aggregate}`;
   switch (type) {
     case 'time_series':
-      return `SELECT $__timeGroup(t.time, $__interval) AS time, ${other && `coalesce(${column(other)}::text, '(not set)') AS metric, `}${value}\n${from}\nGROUP BY 1${other && ', 2'} ORDER BY 1`;
+      return `SELECT $__timeGroup(t.time, $__interval) AS time, ${other && `coalesce(${other}, '(not set)') AS metric, `}${value}\n${from}\nGROUP BY 1${other && ', 2'} ORDER BY 1`;
     case 'single_value':
       return `SELECT ${value}\n${from}`;
     case 'table':
-      return `SELECT ${column(other || 'telemetry.device')}, ${value}\n${from}\nGROUP BY 1 ORDER BY 2${aggregate === 'min' ? '' : ' DESC'}`;
+      return `SELECT ${other ? `${other} AS "group"` : 't.device'}, ${value}\n${from}\nGROUP BY 1 ORDER BY 2${aggregate === 'min' ? '' : ' DESC'}`;
     case 'map':
       return inTwin === 2
-        ? `SELECT d.id AS device, ${column(measured)} AS latitude, ${column(other)} AS longitude\nFROM devices d WHERE ${conditions}`
-        : `SELECT t.device, ${latest(column(measured))} AS latitude, ${latest(column(other))} AS longitude\n${from}\nGROUP BY 1`;
+        ? `SELECT d.id AS device, ${measured} AS latitude, ${other} AS longitude\nFROM devices d WHERE ${conditions}`
+        : `SELECT t.device, ${latest(measured)} AS latitude, ${latest(other)} AS longitude\n${from}\nGROUP BY 1`;
   }
 }

@@ -9,7 +9,7 @@ const BYTES_MAX = 32 << 20;
 const ID = /^(id|device|device_?id)$/;
 const FIELD = /^(status|gateway|credentials|(primary|secondary)_(key|thumbprint))$/;
 const READ_ONLY = /^(connected|enrolled|model|last_seen|reported\..*)$/;
-const PROPERTY = /^(tags|desired)(\.[^."]+)+$/;
+const PROPERTY = /^(tags|desired)(\.([^."]+|"[^."]+"))+$/;
 const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?$/;
 const BOOLEAN = /^(true|false)$/i;
 const JSON_VALUE = /^[[{"]/;
@@ -56,7 +56,7 @@ function columnName(title: string): string {
 
 function readCsv(text: string): JsonObject[] {
   const body = text.replace(/^"?sep=."?\n/, '').replace(/^\n+/, '');
-  const { data, errors } = Papa.parse<string[]>(body, { delimiter: /^[^\n]*?([,;\t|])/.exec(body)?.[1] ?? ',', transform: (cell) => cell.trim() });
+  const { data, errors } = Papa.parse<string[]>(body, { delimiter: /^[^\n]*?([,;\t|])/.exec(body)?.[1] ?? ',', transform: (cell) => cell.trim().replace(/^\u2212(?=[\d.,]+$)/, '-') });
   if (errors[0]) throw new Error(`Row ${(errors[0].row ?? 0) + 1}: ${errors[0].message}.`);
   const [titles = [], ...rows] = data;
   const names = titles.map(columnName);
@@ -75,7 +75,7 @@ function readCsv(text: string): JsonObject[] {
       if (!name) throw invalid(`"${cell}" is in a column without a name`);
       const reason = REJECTED.find(([pattern]) => pattern.test(cell))?.[1];
       if (reason) throw invalid(`"${cell}" ${reason}`);
-      assign(device, name.split('.'), PROPERTY.test(name) ? propertyValue(cell, isText[column]) : name === 'status' ? cell.toLowerCase() : cell);
+      assign(device, name.replaceAll('"', '').split('.'), PROPERTY.test(name) ? propertyValue(cell, isText[column]) : name === 'status' ? cell.toLowerCase() : cell);
     });
     if (typeof device.id !== 'string') throw invalid('the id is missing');
     if (/^(total|sum)$/i.test(device.id) || titles.includes(device.id)) throw invalid('remove this total or header');

@@ -3,6 +3,7 @@
 import { request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
 import type { DrillRun, Drills as DrillCatalog, Page } from '../../api/types';
+import { actorName } from '../../format';
 import { to, useQueryParam } from '../../route';
 import { usePermissions } from '../../session';
 import { Action, Empty, ErrorMessage, Panel, RelativeTime, RequestCommands, Select, View } from '../../ui/basics';
@@ -48,7 +49,7 @@ export function Drills() {
               { title: 'Verdict', cell: (run) => <State run={run} /> },
               { title: 'Target', cell: ({ on }) => TARGETS[on] },
               { title: 'Started', cell: ({ started_at }) => <RelativeTime at={started_at} /> },
-              { title: 'Started by', cell: ({ by }) => by },
+              { title: 'Started by', cell: ({ by }) => actorName(by) },
             ]}
           />
         </Panel>

@@ -5,9 +5,10 @@ import { useEffect, useRef, useState } from 'react';
 import { encodeSegment, request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
 import type { DrillRun, DrillRunDetail } from '../../api/types';
+import { actorName, dateTime } from '../../format';
 import { usePermissions } from '../../session';
 import { useTimeRange } from '../../time-range';
-import { Action, Badge, Empty, Panel, PropertyList, RelativeTime, View } from '../../ui/basics';
+import { Action, Badge, Empty, Panel, PropertyList, View } from '../../ui/basics';
 import { TimePicker } from '../../ui/time-picker';
 import { FullReport } from './full-report';
 import { ReportView, Verdict } from './report';
@@ -51,8 +52,8 @@ export function RunView({ id }: { id: string }) {
           <PropertyList
             properties={[
               ['Target', TARGETS[run.on]],
-              ['Started', <RelativeTime key="started" at={run.started_at} />],
-              ['Started by', run.by],
+              ['Started', dateTime(run.started_at)],
+              ['Started by', actorName(run.by)],
             ]}
           />
           {run.state === 'running' && !run.external && can('chaos:write') && (

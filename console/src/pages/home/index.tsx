@@ -166,7 +166,7 @@ function AlarmPanel({ alarms: { body, problem } }: { alarms: QueryResult<OpenAla
 }
 
 /** Whether the job is paused or held. Running jobs need no operator action. */
-export const needsOperator = (job: Job) => !job.ended_at && (job.state === 'paused' || job.state === 'held');
+export const needsOperator = (job: Job) => !job.ended_at && (job.state === 'paused' || (job.state === 'held' && !job.partial));
 
 function WaitingJobs() {
   const { body, problem } = useQuery<Page<Job>>({ path: '/api/v1/jobs', query: { limit: JOBS_MAX, partial: true } }, SLOW_POLL_MS);
@@ -180,7 +180,7 @@ function WaitingJobs() {
         {[...waiting, ...open.filter((job) => !needsOperator(job)).slice(0, ALARMS_SHOWN)].map((job) => (
           <li key={job.id}>
             <span>
-              <a href={to(['jobs', job.id])}>{job.name}</a>: {job.why || job.state}
+              <a href={to(['jobs', job.id])}>{job.name}</a>: {job.partial ? 'progress unknown' : job.why || job.state}
             </span>
             <JobProgress job={job} />
           </li>

@@ -2,6 +2,7 @@
 
 import { Activity, Cpu, DatabaseBackup, Globe, Info, OctagonAlert, Server, Target, Timer, TriangleAlert, Wifi, WifiOff } from 'lucide-react';
 
+import { Problem } from '../../api/client';
 import type { OpenAlarms } from '../../api/counts';
 import type { QueryResult } from '../../api/hooks';
 import { useQuery } from '../../api/hooks';
@@ -21,9 +22,14 @@ const SEVERITY_TILES = [
   ['info', 'Info alarms', Info],
 ] as const;
 
+const UNAVAILABLE = new Problem(503, 'shards-unavailable', 'Shards are unavailable');
+
+/** Without a leader, requests take many seconds to fail. Their previous results are not current meanwhile. */
+const unlessUnavailable = <T,>(cluster: QueryResult<Cluster>, query: QueryResult<T>) => (cluster.body?.shards.some(({ leader }) => typeof leader !== 'number') ? { problem: UNAVAILABLE } : query);
+
 export function Tiles({ alarms, cluster }: { alarms: QueryResult<OpenAlarms[]>; cluster: QueryResult<Cluster> }) {
   const can = usePermissions();
-  const devices = useQuery<DeviceCount>({ method: 'POST', path: '/api/v1/query', body: { by: ['connected'] } }, POLL_MS);
+  const devices = unlessUnavailable(cluster, useQuery<DeviceCount>({ method: 'POST', path: '/api/v1/query', body: { by: ['connected'] } }, POLL_MS));
   const slos = useQuery<Slos>({ path: '/api/v1/slos' }, POLL_MS);
   return (
     <section className="tiles" aria-label="Key figures">
@@ -31,9 +37,9 @@ export function Tiles({ alarms, cluster }: { alarms: QueryResult<OpenAlarms[]>; 
       <Tile label="Online" icon={Wifi} href={to(['devices'], { where: 'connected' })} query={devices} show={(all) => connectionShare(all, true)} />
       <Tile label="Offline" icon={WifiOff} href={to(['devices'], { where: 'NOT connected' })} query={devices} show={(all) => connectionShare(all, false)} />
       {SEVERITY_TILES.map(([severity, label, icon]) => (
-        <Tile key={severity} label={label} icon={icon} href={to(['alarms'], { severity })} query={alarms} show={(open) => alarmCount(open, severity)} />
+        <Tile key={severity} label={label} icon={icon} href={to(['alarms'], { severity })} query={unlessUnavailable(cluster, alarms)} show={(open) => alarmCount(open, severity)} />
       ))}
-      <Tile label="Error budget" icon={Target} href={to(['slos'])} query={slos} show={errorBudget} />
+      <Tile label="Error budget" icon={Target} href={to(['slos'])} query={unlessUnavailable(cluster, slos)} show={errorBudget} />
       {can('cluster:read') && <ClusterTiles cluster={cluster} />}
     </section>
   );
@@ -48,7 +54,7 @@ function ClusterTiles({ cluster }: { cluster: QueryResult<Cluster> }) {
   return (
     <>
       <Tile label="Message rate" icon={Activity} href={href} query={history} show={messageRate} />
-      <Tile label="Write p99" icon={Timer} href={href} query={history} show={latency} />
+      <Tile label="Write p99" icon={Timer} href={href} query={unlessUnavailable(cluster, history)} show={latency} />
       <Tile label="Nodes up" icon={Server} href={href} query={cluster} show={nodeCount} />
       {canReadBackups && (
         <Tile<Backups | null> label="Backup age" icon={DatabaseBackup} href={to(['backups'])} query={backups.problem?.kind === 'no-depot' ? { body: null } : backups} show={(body) => backupAge(body, backups.at)} />

@@ -7,7 +7,7 @@ import { shellQuote } from '../../api/client';
 import { useAction, useDraft, useRefreshEvent } from '../../api/hooks';
 import type { SqlPreview } from '../../api/sql';
 import { DOWNLOAD_LIMITS, runQuery, sqlRequest } from '../../api/sql';
-import { expandMacros } from '../../api/sql-text';
+import { expandMacros, requireExpanded } from '../../api/sql-text';
 import type { DashboardPanel } from '../../api/types';
 import { downloadCsv } from '../../download';
 import { count, plural } from '../../format';
@@ -45,7 +45,7 @@ interface Execution {
 
 async function execute(query: string, range: TimeRange, signal: AbortSignal): Promise<Execution> {
   const [expanded, start] = [expandMacros(query, range), performance.now()];
-  return { query, expanded, range: expanded === query ? undefined : range, result: await runQuery(expanded, signal), elapsedMs: performance.now() - start };
+  return { query, expanded, range: expanded === query ? undefined : range, result: await runQuery(requireExpanded(expanded), signal), elapsedMs: performance.now() - start };
 }
 
 export function Sql() {
@@ -85,7 +85,8 @@ export function Sql() {
   return (
     <View title="SQL" tools={<TimePicker range={range} />} apiRequest={sqlRequest(expanded)} command={`holdfast sql ${shellQuote(expanded)}`}>
       <div className="workbench">
-        <div>
+        {/* The URL keeps a draft for the Back button. */}
+        <div onBlur={() => setLinked(text)}>
           <SqlEditor ref={editor} text={text} setText={setText} run={submit} />
           <p className="bar">
             <button type="button" className="main" disabled={isBusy} onClick={submit}>

@@ -21,7 +21,7 @@ export const PANEL_TYPES = [
 const LINES_MAX = 16;
 const BARS_MAX = 30;
 
-export const isNumericType = (type: string) => /^(int\d|float\d|numeric|double precision|bigint|integer)$/.test(type);
+const isNumericType = (type: string) => /^(int\d|float\d|numeric)$/.test(type);
 const isTimeType = (type: string) => /^(timestamp|date)/.test(type);
 export const isLatitude = (name: string) => /(^|[._])lat(itude)?$/i.test(name);
 export const isLongitude = (name: string) => /(^|[._])(lon(gitude)?|lng)$/i.test(name);
@@ -98,7 +98,9 @@ function TimeSeries({ result, panel: { title, unit }, range }: Props) {
 }
 
 function Bars({ name, bars }: { name: string; bars: { label: string; value: number }[] }) {
-  const most = Math.max(0, ...bars.map(({ value }) => Math.abs(value)).filter(Number.isFinite));
+  const values = [0, ...bars.slice(0, BARS_MAX).map(({ value }) => value).filter(Number.isFinite)];
+  const least = Math.min(...values);
+  const percent = (length: number) => `${(100 * length) / (Math.max(...values) - least) || 0}%`;
   return (
     <figure className="chart">
       <figcaption>{name}{bars.length > BARS_MAX && `, first ${BARS_MAX} of ${count(bars.length)} rows`}</figcaption>
@@ -106,7 +108,7 @@ function Bars({ name, bars }: { name: string; bars: { label: string; value: numb
         {bars.slice(0, BARS_MAX).map(({ label, value }, index) => (
           <li key={index}>
             {label || index + 1}
-            <meter min={0} max={most} value={Math.abs(value) || 0} aria-hidden="true" />
+            <i style={{ marginLeft: percent(Math.min(0, value) - least), width: percent(Math.abs(value)) }} />
             <span>{Number.isNaN(value) ? '–' : number(value)}</span>
           </li>
         ))}

@@ -9,18 +9,14 @@ import { emptyText } from '../../ui/table';
 const COLUMNS = `SELECT table_name, column_name, data_type FROM information_schema.columns
 WHERE table_schema = 'public' ORDER BY table_name, ordinal_position`;
 
-export function useSchema() {
-  const query = useSql(COLUMNS);
-  return { ...query, columns: query.body?.rows.map(([table, name, type]) => ({ table: short(table), name: short(name), type: short(type) })) ?? [] };
-}
-
 export function SchemaBrowser({ insert }: { insert: (name: string) => void }) {
-  const schema = useSchema();
+  const schema = useSql(COLUMNS);
+  const all = schema.body?.rows.map(([table, name, type]) => ({ table: short(table), name: short(name), type: short(type) })) ?? [];
   return (
     <Panel title="Schema">
       {!schema.body && <Placeholder>{schema.problem?.message ?? emptyText(schema, '')}</Placeholder>}
       <div className="schema">
-        {[...Map.groupBy(schema.columns, ({ table }) => table)].map(([table, columns]) => (
+        {[...Map.groupBy(all, ({ table }) => table)].map(([table, columns]) => (
           <details key={table} open={table === 'telemetry'}>
             <summary>{table}</summary>
             {columns.map(({ name, type }) => (

@@ -34,6 +34,7 @@ pub fn run(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
         .disable_cleanup(args.keep)
         .tempdir();
     let parent = parent.map_err(|error| HarnessError::new("failed to create a temporary directory", error))?;
+    let backup = parent.path().join("backup").display().to_string();
     let options = LocalClusterOptions {
         nodes: args.nodes,
         archive: true,
@@ -42,14 +43,12 @@ pub fn run(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
         env: vec![
             ("HOLDFAST_CONSOLE_CLUSTER_NAME", "demo".to_owned()),
             ("HOLDFAST_CHAOS_ALLOW_DRILLS", "true".to_owned()),
-            (
-                "HOLDFAST_BACKUP_URL",
-                parent.path().join("backup").display().to_string(),
-            ),
+            ("HOLDFAST_BACKUP_URL", backup.clone()),
         ],
         ..LocalClusterOptions::default()
     };
     let cluster = LocalCluster::up(&CurrentBinaryLauncher, options, interrupt)?;
+    persist_settings(&cluster, backup).map_err(|error| HarnessError::new("failed to configure the nodes", error))?;
     let (devices, dir, has_ended) = (fleet::devices(args.devices), cluster.dir(), AtomicBool::new(false));
     let client = seed::client(&cluster)?;
     eprintln!("registering {} devices and uploading a day of history", devices.len());
@@ -77,6 +76,17 @@ pub fn run(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
         result
             .map(|()| 0)
             .map_err(|error| HarnessError::new("failed to create the sample data", error))
+    })
+}
+
+/// Nodes that the user restarts do not inherit the demo's environment.
+fn persist_settings(cluster: &LocalCluster, backup: String) -> std::io::Result<()> {
+    let url = toml::Value::String(backup);
+    let settings =
+        format!("\n[console]\ncluster_name = \"demo\"\n\n[chaos]\nallow_drills = true\n\n[backup]\nurl = {url}\n");
+    cluster.file.nodes.iter().try_for_each(|node| {
+        let file = node.data_dir().with_file_name("node.toml");
+        std::fs::write(&file, std::fs::read_to_string(&file)? + &settings)
     })
 }
 
