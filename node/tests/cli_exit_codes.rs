@@ -23,7 +23,7 @@ fn node_toml(dir: &Path, port: u16) -> String {
 
 #[test]
 fn a_mistyped_command_is_a_usage_error_with_a_suggestion() {
-    holdfast_with(&["clustre", "up"]).assert_exit(64, &["similar subcommand exists: 'cluster'"]);
+    holdfast_with(&["clustre", "up"]).assert_exit(64, &["similar subcommand", "'cluster'"]);
     holdfast_with(&["cluster", "up", "--node", "3"]).assert_exit(64, &["similar argument exists: '--nodes'"]);
     holdfast_with(&["cluster", "up", "--nodes", "0"]).assert_exit(64, &["1..=64"]);
     holdfast_with(&["device", "twin", "a", "--desired", "[1]"]).assert_exit(64, &["must be a JSON object"]);

@@ -59,7 +59,9 @@ async function fleetDashboard(page) {
   await assertAccessibleAtBothWidths(page);
 
   const plot = chart.locator('.u-over');
-  await plot.dragTo(plot, { sourcePosition: { x: 30, y: 50 }, targetPosition: { x: 300, y: 50 } });
+  // The messages are in the second half of the day.
+  const { width } = await plot.boundingBox();
+  await plot.dragTo(plot, { sourcePosition: { x: width / 2, y: 50 }, targetPosition: { x: width - 5, y: 50 } });
   await page.waitForURL(/from=\d+&to=\d+/);
   const [zoom] = /from=\d+&to=\d+/.exec(page.url());
   await chart.getByRole('link', { name: 'p-3' }).first().click();

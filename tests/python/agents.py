@@ -6,6 +6,7 @@ Usage: unshare --net --mount --pid --mount-proc --kill-child python3 agents.py H
 import json
 import os
 import re
+import shutil
 import signal
 import sys
 import time
@@ -133,10 +134,13 @@ def process_faults_take_effect_and_heal(hosts):
 
 
 def disk_faults_take_effect_and_heal(hosts):
+    free_before = shutil.disk_usage("plant/node-2/data").free
     fault = hold("disk.fill", 2)
-    assert os.statvfs("plant/node-2/data").f_bavail < 1000 < os.statvfs("plant/node-1/data").f_bavail
+    # The node may already have released its disk reserve.
+    assert shutil.disk_usage("plant/node-2/data").free < free_before / 4
+    assert os.statvfs("plant/node-1/data").f_bavail > 1000
     release(fault)
-    assert os.statvfs("plant/node-2/data").f_bavail > 1000
+    assert shutil.disk_usage("plant/node-2/data").free > free_before / 2
     fault = hold("disk.eio", 3)
     load = simulate("writes")
     wait("the node exits", lambda: node_state(3) == "down")

@@ -52,10 +52,11 @@ def contents(stamp: Stamp, tenant: str = "default") -> dict[str, Any]:
     def read(path: str) -> Any:
         return stamp.request("GET", f"/api/v1/{path}", tenant=tenant)
 
-    job = read("jobs")["items"][0]
+    job, devices = read("jobs")["items"][0], [device["id"] for device in read("devices")["items"]]
+    # Each node reports the count of its shards periodically.
+    eventually("all are counted", lambda: stamp.result("tenant", "show", tenant)["use"]["devices"] == len(devices))
     return {
-        "devices": [device["id"] for device in read("devices")["items"]],
-        "count": stamp.result("tenant", "show", tenant)["use"]["devices"],
+        "devices": devices,
         "twins": [read(f"devices/{device}/twin") for device in DEVICES],
         "telemetry": [stamp.telemetry(device, tenant) for device in DEVICES],
         "queues": [[it["message_id"] for it in read(f"devices/{device}/messages")["items"]] for device in DEVICES],
@@ -69,7 +70,6 @@ def contents(stamp: Stamp, tenant: str = "default") -> dict[str, Any]:
 
 
 def assert_contents(stamp: Stamp, expected: dict[str, Any], tenant: str = "default") -> None:
-    eventually("the devices are counted", lambda: stamp.result("tenant", "show", tenant)["use"]["devices"])
     actual = contents(stamp, tenant)
     for key, value in expected.items():
         assert actual[key] == value, (key, actual[key], value)

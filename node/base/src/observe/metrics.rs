@@ -627,6 +627,7 @@ mod tests {
                     || [
                         names::PROCESS_START,
                         names::DEVICE_CA_EXPIRY,
+                        names::SLO_EVALUATED,
                         names::CLOCK_OFFSET,
                         names::CATALOG_LEASE_AGE,
                         names::BACKUP_RESTORABLE_AGE,
