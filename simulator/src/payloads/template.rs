@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use base64::prelude::{Engine, BASE64_STANDARD};
+
 use super::value::{PayloadVariable, VariableValue};
 
 /// Placeholders that are available in every template, in addition to its variables.
@@ -193,7 +195,10 @@ fn write_part(part: &PayloadTemplatePart, inputs: &PayloadInputs<'_>, out: &mut 
                     out.extend_from_slice(text.as_bytes());
                 }
             }
-            VariableValue::Bytes(bytes) => put_hex(bytes, out),
+            VariableValue::Bytes(bytes) => match inputs.variables[*at] {
+                PayloadVariable::Base64 { .. } => out.extend_from_slice(BASE64_STANDARD.encode(bytes).as_bytes()),
+                _ => put_hex(bytes, out),
+            },
             VariableValue::Position { lat, lon } => {
                 put_number(*lat, 6, out);
                 out.push(b',');

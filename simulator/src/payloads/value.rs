@@ -74,6 +74,10 @@ pub enum PayloadVariable {
     Hex {
         bytes: Dist,
     },
+    /// The same in Base64, in which LZ4 finds no repetitions.
+    Base64 {
+        bytes: Dist,
+    },
     /// A position, available as `${name.lat}` and `${name.lon}`, that moves in steps of up to `step_m` metres around a
     /// location.
     Place {
@@ -113,7 +117,7 @@ impl PayloadVariable {
             Self::Draw { .. } | Self::Sine { .. } => VariableValue::Number(0.0),
             Self::Choice { .. } | Self::Markov { .. } => VariableValue::Text(0),
             Self::Sequence { .. } => VariableValue::Text(u32::MAX),
-            Self::Hex { .. } => VariableValue::Bytes(Vec::new()),
+            Self::Hex { .. } | Self::Base64 { .. } => VariableValue::Bytes(Vec::new()),
             Self::Place {
                 lat, lon, spread_km, ..
             } => {
@@ -174,7 +178,7 @@ impl PayloadVariable {
                     *now = rng.weighted(row) as u32;
                 }
             }
-            (Self::Hex { bytes }, VariableValue::Bytes(now)) => {
+            (Self::Hex { bytes } | Self::Base64 { bytes }, VariableValue::Bytes(now)) => {
                 let size = bytes.draw(rng).clamp(0.0, HEX_BYTES_MAX as f64) as usize;
                 now.resize(size, 0);
                 rand::RngCore::fill_bytes(rng, now);
@@ -217,7 +221,7 @@ impl PayloadVariable {
             }
             Self::Rising { by, .. } => found.extend(by.validation_error().map(|reason| ("by", reason))),
             Self::Draw { dist } => found.extend(dist.validation_error().map(|reason| ("dist", reason))),
-            Self::Hex { bytes } => {
+            Self::Hex { bytes } | Self::Base64 { bytes } => {
                 found.extend(bytes.validation_error().map(|reason| ("bytes", reason)));
                 if bytes.mean() > HEX_BYTES_MAX as f64 {
                     found.push(("bytes", format!("is above the limit of {HEX_BYTES_MAX}")));

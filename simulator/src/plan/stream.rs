@@ -172,8 +172,20 @@ fn padded(payload: &str, wants_size: bool) -> String {
     if !wants_size || payload.contains("${pad}") {
         return payload.to_owned();
     }
-    match payload.trim_end().strip_suffix('}') {
+    let closes_object = |body: &&str| body.rsplit_once("${").is_none_or(|(_, rest)| rest.contains('}'));
+    match payload.trim_end().strip_suffix('}').filter(closes_object) {
         Some(open) if open.len() > 1 => format!("{open},\"pad\":\"${{pad}}\"}}"),
         _ => format!("{payload}${{pad}}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_final_placeholder_is_not_the_end_of_an_object() {
+        assert_eq!(padded("t=${n}", true), "t=${n}${pad}");
+        assert_eq!(padded(r#"{"t":${n}}"#, true), r#"{"t":${n},"pad":"${pad}"}"#);
     }
 }
