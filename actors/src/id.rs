@@ -4,10 +4,10 @@ mod identity;
 mod shard_map;
 
 use std::fmt;
-use std::sync::Arc;
 
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smol_str::SmolStr;
 
 pub use identity::{IdentityKind, MODULES_PER_DEVICE_MAX, MODULE_IDS_LEN_MAX};
 pub use shard_map::ShardMap;
@@ -43,7 +43,7 @@ const ALLOWED: [bool; 256] = {
 
 /// A device's name: 1–128 characters of `A–Z a–z 0–9 - . _ : = @ , ; ! ( ) ' $ * %`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DeviceId(Arc<str>);
+pub struct DeviceId(SmolStr);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidDeviceId {
@@ -78,6 +78,7 @@ impl DeviceId {
         Err(InvalidDeviceId::Character(bad))
     }
 
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -103,6 +103,10 @@ impl Level {
     pub const METERING: Self = Self(2);
     /// Saved dashboards, the long metrics history, and audit searches in descending order.
     pub const DASHBOARDS: Self = Self(2);
+    /// Devices and feeds share the stored bytes of telemetry.
+    pub const SHARED_PACKS: Self = Self(2);
+    /// Shard leaders compress large log entries.
+    pub const COMPRESSED_ENTRIES: Self = Self(2);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(2);
 

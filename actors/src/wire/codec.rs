@@ -77,7 +77,19 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 
 /// Appends plain bincode to `out`.
 pub fn encode_into<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
-    bincode::serde::encode_into_std_write(value, out, config()).expect("serialising to memory cannot fail");
+    bincode::serde::encode_into_writer(value, AppendingWriter(out), config())
+        .expect("serialising to memory cannot fail");
+}
+
+/// Cheaper than bincode's adapter for `io::Write`, which counts the bytes of every field.
+struct AppendingWriter<'a>(&'a mut Vec<u8>);
+
+impl bincode::enc::write::Writer for AppendingWriter<'_> {
+    #[inline(always)]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Decodes plain bincode from the start of `bytes`, and returns the number of bytes consumed.

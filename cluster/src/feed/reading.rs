@@ -150,7 +150,7 @@ fn stored(
             }),
         }
         run_end = first + taken;
-        run_end == end
+        run_end == end && end < until && bytes < bytes_max
     })?;
     Ok(runs)
 }

@@ -19,12 +19,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::api::{FeedRun, FEED_GAP_MIN};
 use crate::raft::machine::{FeedEnd, RaftPosition, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
-use crate::storage::StateStore;
+use crate::storage::{shared_packs, StateStore};
 
 /// Size at which a batch is closed.
 const BATCH_BYTES: usize = 64 * 1024;
 /// A batch below this size is rewritten with later records, so that a low-traffic feed does not use one row per record.
-const SHORT_BYTES: usize = 4 * 1024;
+const SHORT_BYTES: usize = shared_packs::FEED_BYTES_MIN;
 const OFFSETS_PER_MS: u64 = 1 << 10;
 /// Marker row: feeds are enabled, because all nodes support them.
 const ENABLED_ROW: &[u8] = b"feeds";
@@ -255,6 +255,8 @@ impl FeedWriter {
         for (id, open) in self.open.iter_mut().filter(|(_, open)| open.changed) {
             open.changed = false;
             rows.put(space.feed_head(*id), codec::encode(&open.head));
+            // A batch that was written together with others shares packs with them, and is expensive to rewrite.
+            let is_single = open.batches.len() == 1;
             for mut batch in std::mem::take(&mut open.batches) {
                 let end = batch.end;
                 if batch.stored != Some(end) {
@@ -268,7 +270,7 @@ impl FeedWriter {
                         bytes: batch.bytes.len() as u64,
                     };
                     rows.put(space.feed_summary(*id, end), codec::encode(&note));
-                    if end == open.head.end && batch.bytes.len() < SHORT_BYTES {
+                    if is_single && end == open.head.end && batch.bytes.len() < SHORT_BYTES {
                         rows.put(space.feed_records(*id, end), batch.bytes.clone());
                         open.batches.push_back(batch);
                     } else {

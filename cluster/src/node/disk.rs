@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use actors::id::ShardMap;
-use actors::level::Level;
+use actors::level::CurrentLevel;
 use actors::time::Clock;
 use rand::rngs::StdRng;
 use rand::Rng;
@@ -31,6 +31,7 @@ use crate::storage::memory::{MemoryLog, MemoryState};
 use crate::storage::restore_marker::RestoreMarker;
 use crate::storage::rocks::{BlockCache, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
+use crate::storage::shared_packs::SharedPackState;
 use crate::storage::{images, log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
 
 pub struct OpenedDataDir {
@@ -44,7 +45,8 @@ pub struct Stores {
     /// 0 if unknown.
     pub node_uuid: u128,
     pub starts: u64,
-    pub level: Level,
+    /// The feature level that is recorded in the directory.
+    pub level: Arc<CurrentLevel>,
     /// The directory was empty.
     pub fresh: bool,
     pub guard: Arc<DiskGuard>,
@@ -243,10 +245,12 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
         .map_err(disk_error("failed to write the data keys"))?;
     identity.is_encrypted = data_keys.status().keys > 0;
     identity.mark_initialised(dir).map_err(identity_error)?;
+    let level = Arc::new(CurrentLevel::default());
+    level.raise(identity.level);
     Ok(Stores {
         node_uuid: identity.node_uuid,
         starts: identity.starts,
-        level: identity.level,
+        level: level.clone(),
         fresh,
         guard,
         log: Arc::new(CorruptionDetectingLog {
@@ -254,7 +258,7 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
             on_corruption: damage_handler.on_log_corruption(),
         }),
         state: Arc::new(CorruptionDetectingState {
-            store: state,
+            store: Arc::new(SharedPackState::new(state, level)),
             on_corruption: damage_handler.on_state_corruption(),
         }),
         data_keys: Arc::new(data_keys),
@@ -415,7 +419,7 @@ fn quarantine_stores(context: &OpenContext<'_>) -> Stores {
     Stores {
         node_uuid: 0,
         starts: 0,
-        level: Level::FIRST,
+        level: Arc::default(),
         fresh: false,
         guard: Arc::new(DiskGuard::read_only(context.config.data_dir.clone())),
         log: Arc::new(MemoryLog::new()),

@@ -33,6 +33,8 @@ pub struct ScrubTask {
     pub background: Arc<BackgroundWorker>,
     /// Time from the end of one pass to the start of the next.
     pub interval: Duration,
+    /// The data directory was empty at startup.
+    pub is_fresh: bool,
 }
 
 /// Counts the bytes read and sleeps to limit the rate.
@@ -47,7 +49,12 @@ impl ScrubTask {
     /// Never fails. A failed pass is retried, and corruption restarts the process.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         // Opening checks little of the state, so scrub early to find corruption from while the node was down.
-        let mut pause = FIRST_AFTER.min(self.interval);
+        // In a new directory, that pass would only read back the first load.
+        let mut pause = if self.is_fresh {
+            self.interval
+        } else {
+            FIRST_AFTER.min(self.interval)
+        };
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),

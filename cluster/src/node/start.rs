@@ -135,7 +135,9 @@ pub fn rpc_client(
     images: Arc<ImageStore>,
     (scans, feeds): (BackgroundWorker, BackgroundWorker),
 ) -> Arc<RpcClient> {
-    let router = Arc::new(Router::new(config.node_id, config.shards));
+    let mut router = Router::new(config.node_id, config.shards);
+    router.level = disk.level.clone();
+    let router = Arc::new(router);
     let service = Arc::new(RequestService {
         router: router.clone(),
         catalog: Arc::default(),
@@ -187,7 +189,6 @@ pub async fn connect_peers(
     arbiter: &actix_rt::ArbiterHandle,
 ) -> Result<Transport, ClusterStartError> {
     let _ = peers.time.set(env.time.clone());
-    peers.router.level.raise(disk.level);
     let inputs = (disk, peers.service.quarantine.is_some(), nonces);
     let transport = start_transport(env, inputs, peers, arbiter).await?;
     if env.faults.allowed() {

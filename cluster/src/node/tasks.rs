@@ -238,6 +238,7 @@ fn scrub(context: &TaskContext<'_>) -> Arc<ScrubTask> {
         state: context.disk.state.clone(),
         background: context.replicas.hashing.clone(),
         interval: context.env.config.scrub_interval,
+        is_fresh: context.disk.fresh,
     })
 }
 

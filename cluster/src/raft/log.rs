@@ -17,7 +17,8 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 
 use super::tail::LogTailCache;
-use super::types::{EntryPayload, LogId, RaftEntry, RaftMembership, RaftPayload, RaftVote, TypeConfig};
+use super::types::{payload_len, EntryPayload, LogId, RaftEntry, RaftMembership, RaftPayload, RaftVote, TypeConfig};
+use crate::storage::compression;
 use crate::storage::shard_watermarks::{ShardWatermark, ShardWatermarks};
 use crate::storage::{LogOp, LogRecord, LogStore};
 
@@ -137,17 +138,23 @@ impl GroupLog {
     /// The payload of a retained normal entry.
     pub fn payload_at(&self, index: u64) -> Option<Bytes> {
         match self.read(index, index.checked_add(1)?, usize::MAX).ok()?.pop()?.payload {
-            EntryPayload::Normal(payload) => Some(payload.0),
+            EntryPayload::Normal(payload) => compression::decompress(payload.0).ok(),
             _ => None,
         }
     }
 
-    /// Contiguous retained entries in `from..to`: at least one if any exist, then up to about `bytes_max` bytes.
+    /// Contiguous entries in `from..to`, decompressed: at least one if any exist, then up to about `bytes_max` bytes.
     ///
     /// # Errors
     /// Fails on a disk error or corrupt data.
     pub fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
-        self.read(from, to, bytes_max)
+        let mut entries = self.read(from, to, bytes_max)?;
+        for entry in &mut entries {
+            if let EntryPayload::Normal(payload) = &mut entry.payload {
+                payload.0 = compression::decompress(payload.0.clone())?;
+            }
+        }
+        Ok(entries)
     }
 
     /// The id of the last entry, or of the last purged one if the log is empty.
@@ -171,8 +178,17 @@ impl GroupLog {
         if let Some(found) = self.lock().tail.range(from, to, bytes_max) {
             return Ok(found);
         }
-        let raw = self.store.entries(self.shard, from..to, bytes_max)?;
-        raw.into_iter().map(|(_, bytes)| decode_entry(&bytes)).collect()
+        let (mut entries, mut total) = (Vec::new(), 0);
+        for (_, bytes) in self.store.entries(self.shard, from..to, bytes_max)? {
+            let entry = decode_entry(&bytes)?;
+            total += payload_len(&entry.payload);
+            entries.push(entry);
+            // The store has counted compressed bytes.
+            if total > bytes_max {
+                break;
+            }
+        }
+        Ok(entries)
     }
 }
 
@@ -379,7 +395,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
                 if let EntryPayload::Normal(payload) = &mut entry.payload {
                     payload.0 = bytes.slice(ENTRY_HEADER_LEN..);
                 }
-                shared.tail.push(entry, bytes.len());
+                let length = bytes.len().max(payload_len(&entry.payload));
+                shared.tail.push(entry, length);
                 encoded.push(bytes);
             }
         }

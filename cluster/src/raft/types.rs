@@ -50,6 +50,14 @@ pub fn term_of(id: &LogId) -> u64 {
     id.committed_leader_id().term
 }
 
+/// The uncompressed size, in which all limits on entries are counted.
+pub fn payload_len(payload: &EntryPayload) -> usize {
+    match payload {
+        EntryPayload::Normal(payload) => crate::storage::compression::original_len(&payload.0),
+        _ => 0,
+    }
+}
+
 /// The input of a group's state machine, encoded once by the leader.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftPayload(#[serde(with = "serde_bytes_shared")] pub Bytes);

@@ -30,6 +30,9 @@ pub const KIND_TIME: u8 = 41;
 /// A list of `NodeHealthIssue`: the reasons why the sender is unhealthy. One-way; healthy nodes do not send it.
 pub const KIND_UNHEALTHY: u8 = 36;
 
+/// Enough for the response to a telemetry message.
+const RESULT_BYTES: usize = 48;
+
 /// A node's periodic announcement to every peer.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct LeadershipAnnouncement {
@@ -112,7 +115,8 @@ impl WireFormat {
             }
             (Self::Original, _) => codec::encode(result),
             (Self::Extended, _) => {
-                let mut out = codec::encode(result);
+                let mut out = Vec::with_capacity(RESULT_BYTES);
+                codec::encode_into(&mut out, result);
                 codec::encode_into(
                     &mut out,
                     &result

@@ -113,6 +113,16 @@ impl Hasher for KeyHasher {
         self.0 = xxh3_64_with_seed(bytes, self.0);
     }
 
+    /// The tenant, which only seeds the hash of the id that follows.
+    fn write_u32(&mut self, number: u32) {
+        self.0 ^= u64::from(number);
+    }
+
+    /// The terminator of a string.
+    fn write_u8(&mut self, byte: u8) {
+        self.0 ^= u64::from(byte);
+    }
+
     fn finish(&self) -> u64 {
         self.0
     }

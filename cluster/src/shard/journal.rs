@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use actors::device::{CommandResponse, Refusal};
 use actors::id::{DeviceKey, NodeId};
+use actors::level::{CurrentLevel, Level};
 use actors::ports::{CallError, CallReply, Downlink, EventJournal, ReplyTo, Submission, Ticket};
 use actors::wire::receipt::Receipt;
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot}
 use super::reads;
 use crate::quota::Meters;
 use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
+use crate::storage::compression::ValueCompressor;
 
 /// Maximum number of proposals in flight per shard. The catalog fence relies on this being one.
 const IN_FLIGHT_MAX: usize = 1;
@@ -64,9 +66,10 @@ struct JournalBatch {
 }
 
 impl JournalBatch {
-    fn with_capacity(bytes: usize) -> Self {
+    fn with_capacity((items, bytes): (usize, usize)) -> Self {
         Self {
             builder: BatchBuilder::with_capacity(bytes),
+            pending: Vec::with_capacity(items),
             ..Self::default()
         }
     }
@@ -93,12 +96,14 @@ pub struct ShardJournal {
     downlink: Rc<dyn Fn(Downlink)>,
     fence: OnceCell<Rc<CatalogFence>>,
     meters: OnceCell<Arc<Meters>>,
+    level: OnceCell<Arc<CurrentLevel>>,
+    compressor: RefCell<ValueCompressor>,
     waiting: RefCell<VecDeque<JournalBatch>>,
     in_flight: RefCell<VecDeque<InFlightProposal>>,
     tickets: Cell<u64>,
     settled: Cell<Ticket>,
-    /// Size of the last proposal, used to preallocate the next one.
-    batch_bytes: Cell<usize>,
+    /// Items and bytes to preallocate: the recent peak, because growing a batch copies it.
+    batch_capacity: Cell<(usize, usize)>,
     next_id: Cell<u64>,
     /// Set during a leadership transfer, when nothing new is proposed.
     paused: Cell<bool>,
@@ -125,7 +130,7 @@ impl EventJournal for ShardJournal {
         // If a batch is waiting, the task has already been woken and has requested a permit.
         let is_first = waiting.is_empty();
         if waiting.back().is_none_or(JournalBatch::is_full) {
-            waiting.push_back(JournalBatch::with_capacity(self.batch_bytes.get()));
+            waiting.push_back(JournalBatch::with_capacity(self.batch_capacity.get()));
         }
         let batch = waiting.back_mut().expect("the queue is not empty");
         let position =
@@ -157,11 +162,13 @@ impl ShardJournal {
             downlink,
             fence: OnceCell::new(),
             meters: OnceCell::new(),
+            level: OnceCell::new(),
+            compressor: RefCell::default(),
             waiting: RefCell::default(),
             in_flight: RefCell::default(),
             tickets: Cell::new(0),
             settled: Cell::default(),
-            batch_bytes: Cell::default(),
+            batch_capacity: Cell::default(),
             next_id: Cell::new(0),
             paused: Cell::new(false),
             failed: Cell::new(false),
@@ -290,8 +297,17 @@ impl ShardJournal {
     ) {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
-        self.batch_bytes.set(batch.builder.len_bytes());
-        let payload = (!batch.builder.is_empty()).then(|| batch.builder.take());
+        let (items, bytes) = self.batch_capacity.get();
+        self.batch_capacity.set((
+            batch.pending.len().max(items * 7 / 8),
+            batch.builder.len_bytes().max(bytes * 7 / 8),
+        ));
+        let payload = (!batch.builder.is_empty()).then(|| match self.level.get() {
+            Some(level) if level.get() >= Level::COMPRESSED_ENTRIES => {
+                self.compressor.borrow_mut().compress(batch.builder.take())
+            }
+            _ => batch.builder.take(),
+        });
         let payload = payload.or_else(|| batch.fence_entry.clone());
         self.batch_items.record(batch.pending.len() as f64);
         permit.record_messages(batch.pending.len());
@@ -545,6 +561,10 @@ impl ShardJournal {
             shard: self.group.shard,
             leader,
         }
+    }
+
+    pub fn set_level(&self, level: Arc<CurrentLevel>) {
+        let _ = self.level.set(level);
     }
 
     pub fn set_meters(&self, meters: Arc<Meters>) {

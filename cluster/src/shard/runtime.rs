@@ -430,6 +430,7 @@ impl ShardRuntime {
         );
         journal.set_fence(fence.clone());
         journal.set_meters(env.meters.clone());
+        journal.set_level(env.level.clone());
         let task = JournalTask {
             attempt: self.attempt,
             internal: self.internal.clone(),

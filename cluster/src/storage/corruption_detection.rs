@@ -8,6 +8,7 @@ use std::sync::Arc;
 use actors::id::ShardId;
 use bytes::Bytes;
 
+use super::keys::KeySpace;
 use super::{DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView};
 use crate::fatal::is_corruption;
 
@@ -81,6 +82,10 @@ impl StateStore for CorruptionDetectingState {
 
     fn compact(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Vec<u8>>> {
         checked(self.store.compact(from, to), &self.on_corruption)
+    }
+
+    fn reclaim(&self, space: KeySpace, cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        checked(self.store.reclaim(space, cursor), &self.on_corruption)
     }
 
     fn uses_only_active_key(&self) -> io::Result<bool> {

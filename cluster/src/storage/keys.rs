@@ -26,6 +26,7 @@
 //!      'e'  tenant u32 | device id | 0 | rule | 0 | number u64  cleared alarm
 //!      'y'  tenant u32 | offset u64                           record of a replication log
 //!      'g'  node u64 | boot u64 | tenant u32 | device id      gateway index entry
+//!      '~'  …                                                 internal rows of shared packs
 //! 'M' | shard u16                                        shard metadata
 //! ```
 //!
@@ -37,8 +38,10 @@ use actors::feed::{FeedId, FeedTopic};
 use actors::id::{DeviceId, DeviceKey, GatewayId, ShardId, TenantId};
 use actors::time::Timestamp;
 
+mod shared_packs;
 mod tenant;
 
+pub use shared_packs::{end_of_internal_rows, SharedPackId, TelemetrySpace};
 pub use tenant::{device_of, is_audit, parse_execution_job, parse_index_tenant};
 
 const SHARD: u8 = b'S';

@@ -7,6 +7,7 @@ mod extent;
 pub(crate) mod file;
 mod sealed;
 
+pub mod compression;
 pub mod corruption;
 pub mod corruption_detection;
 pub mod disk_space;
@@ -23,6 +24,7 @@ pub mod restore_marker;
 pub mod rocks;
 pub mod segments;
 pub mod shard_watermarks;
+pub mod shared_packs;
 
 use std::io;
 use std::ops::Range;
@@ -247,6 +249,15 @@ pub trait StateStore: Send + Sync + 'static {
     /// `InvalidData` if the data is corrupt.
     fn on_disk(&self) -> io::Result<Box<dyn StateView>> {
         Ok(self.view())
+    }
+
+    /// Deletes some [shared packs](shared_packs) of `space` that no row refers to any longer, and returns the cursor to
+    /// continue with. A pass from an empty cursor covers all earlier deletions. Blocks.
+    ///
+    /// # Errors
+    /// The disk is full or failed.
+    fn reclaim(&self, _space: keys::KeySpace, _cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Ok(None)
     }
 
     /// Blocks until everything written before the call is durable.

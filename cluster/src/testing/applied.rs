@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use actors::level::{CurrentLevel, Level};
 use actors::wire::codec;
 use bytes::Bytes;
 
@@ -10,12 +11,15 @@ use crate::background::BackgroundWorker;
 use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
 use crate::shard::apply::ShardApply;
 use crate::storage::memory::MemoryState;
+use crate::storage::shared_packs::SharedPackState;
 
 pub type AppliedReplica = (Arc<GroupShared>, GroupMachine);
 
 pub fn replica() -> AppliedReplica {
     let background = Arc::new(BackgroundWorker::without_thread().0);
-    let state = Arc::new(MemoryState::new());
+    let level = Arc::new(CurrentLevel::default());
+    level.raise(Level::MAX_SUPPORTED);
+    let state = Arc::new(SharedPackState::new(Arc::new(MemoryState::new()), level));
     let shared = Arc::new(GroupShared::open(SHARD, state, background.clone(), background).unwrap());
     let machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared).unwrap()));
     (shared, machine)

@@ -3,7 +3,7 @@
 //! A correlation ID is `number << 16 | slot`. The slot gives constant-time lookup, and the increasing number
 //! distinguishes a request from earlier users of the slot. This module uses no clock and no lock.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::{BTreeMap, Entry};
 
 use bytes::Bytes;
 
@@ -25,7 +25,8 @@ struct PendingPeerRequest {
 pub struct PendingRequestTable {
     slots: Vec<Option<PendingPeerRequest>>,
     free: Vec<usize>,
-    by_deadline: BTreeSet<(u64, u64)>,
+    /// The number of requests per deadline. Under load, hundreds share each millisecond.
+    by_deadline: BTreeMap<u64, usize>,
     last_number: u64,
 }
 
@@ -57,7 +58,7 @@ impl PendingRequestTable {
             deadline_ms,
             done,
         });
-        self.by_deadline.insert((deadline_ms, correlation));
+        *self.by_deadline.entry(deadline_ms).or_default() += 1;
         correlation
     }
 
@@ -70,25 +71,38 @@ impl PendingRequestTable {
         }
         let entry = slot_entry.take()?;
         self.free.push(slot);
-        self.by_deadline.remove(&(entry.deadline_ms, correlation));
+        if let Entry::Occupied(mut count) = self.by_deadline.entry(entry.deadline_ms) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
         Some(entry.done)
     }
 
     /// The earliest deadline, if any request is pending.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.by_deadline.first().map(|(deadline_ms, _)| *deadline_ms)
+        self.by_deadline.keys().next().copied()
     }
 
     /// Removes all requests whose deadline is at or before `now_ms`.
     pub fn expire(&mut self, now_ms: u64) -> Vec<ResponseCallback> {
-        let mut expired = Vec::new();
-        while let Some(&(deadline_ms, correlation)) = self.by_deadline.first() {
-            if deadline_ms > now_ms {
-                break;
-            }
-            expired.extend(self.take(correlation));
+        if self.next_deadline_ms().is_none_or(|next| next > now_ms) {
+            return Vec::new();
         }
+        let expired = self
+            .slots
+            .iter()
+            .flatten()
+            .filter(|request| request.deadline_ms <= now_ms);
+        let mut expired: Vec<_> = expired
+            .map(|request| (request.deadline_ms, request.correlation))
+            .collect();
+        expired.sort_unstable();
         expired
+            .into_iter()
+            .filter_map(|(_, correlation)| self.take(correlation))
+            .collect()
     }
 
     /// Removes all requests and returns them with their numbers, oldest first.

@@ -36,6 +36,8 @@ pub const PAYLOAD_RENUMBER: u8 = 9;
 pub const PAYLOAD_ERASURE: u8 = 10;
 /// Followed by a [`StoreAccess`] byte and a replication command. Requires [`actors::level::Level::STAMPS`].
 pub const PAYLOAD_REPLICATION: u8 = 11;
+/// Kind 12, followed by another payload in compressed form. Requires [`actors::level::Level::COMPRESSED_ENTRIES`].
+pub const PAYLOAD_COMPRESSED: u8 = crate::storage::compression::MARKER;
 
 /// How a replication command uses the state store. The numbers are part of the log format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -145,6 +145,19 @@ impl GroupShared {
         self.store.write(batch)
     }
 
+    /// Runs a full pass of [`StateStore::reclaim`] on the background thread.
+    ///
+    /// # Errors
+    /// Fails on a disk error or corrupt data.
+    pub async fn reclaim(&self) -> io::Result<()> {
+        let (space, mut next) = (self.space(), Some(Vec::new()));
+        while let Some(cursor) = next {
+            let store = self.store.clone();
+            next = self.background.call(move || store.reclaim(space, &cursor)).await??;
+        }
+        Ok(())
+    }
+
     /// Rejects all further writes, including those of running tasks.
     pub fn close(&self) {
         *self.closed.write().unwrap_or_else(PoisonError::into_inner) = true;

@@ -15,7 +15,7 @@ use super::shared::GroupShared;
 use super::snapshots::snapshot_from_view;
 use super::write_back::{lock, MachineCore};
 use crate::raft::snapshot::RaftSnapshotPayload;
-use crate::raft::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::raft::types::{payload_len, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp};
 
@@ -199,13 +199,6 @@ impl GroupMachine {
         self.shared.publish(&core.meta);
         core.app.on_snapshot_installed(generation)?;
         Ok(old)
-    }
-}
-
-fn payload_len(payload: &EntryPayload) -> usize {
-    match payload {
-        EntryPayload::Normal(payload) => payload.0.len(),
-        _ => 0,
     }
 }
 

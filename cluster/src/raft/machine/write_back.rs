@@ -8,13 +8,15 @@ use actors::id::ShardId;
 use actors::wire::codec;
 
 use super::application::{
-    BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST, PAYLOAD_FEED,
+    BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_COMPRESSED, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST,
+    PAYLOAD_FEED,
 };
 use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_ERASURE, PAYLOAD_RENUMBER};
 use super::meta::{GroupMeta, RaftPosition};
 use super::shared::GroupShared;
 use crate::api::ErasureStep;
-use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, StoredMembership};
+use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, RaftPayload, StoredMembership};
+use crate::storage::compression;
 use crate::storage::keys::{self, KeySpace};
 
 /// The applied state, including changes that are not in the store yet.
@@ -64,6 +66,10 @@ impl MachineCore {
                         index: id.index,
                     };
                     applied = self.app.apply(at, &payload.0.slice(1..), &mut rows)?;
+                }
+                Some(&PAYLOAD_COMPRESSED) => {
+                    let original = RaftPayload(compression::decompress(payload.0.clone())?);
+                    return self.apply(shared, id, &EntryPayload::Normal(original));
                 }
                 Some(&PAYLOAD_DIGEST) => digest = true,
                 Some(&PAYLOAD_CATALOG_VERSION) => {

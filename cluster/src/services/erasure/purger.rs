@@ -75,6 +75,7 @@ impl FilePurge<'_> {
         self.wait("purging the log", || Ok(log.counters().ops >= submitted))
             .await?;
         log.start_rewrite();
+        self.reclaim().await?;
         self.compact().await?;
         self.wait("rewriting the log segments", || Ok(!log.is_rewriting()))
             .await
@@ -113,6 +114,15 @@ impl FilePurge<'_> {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    async fn reclaim(&self) -> io::Result<()> {
+        if let Some(replica) = self.replica() {
+            replica.shared.reclaim().await?;
+        }
+        // A snapshot may have replaced the generation meanwhile.
+        self.wait("waiting for the replica to catch up", || self.has_caught_up())
+            .await
     }
 
     async fn compact(&self) -> io::Result<()> {

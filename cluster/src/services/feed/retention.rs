@@ -49,6 +49,11 @@ impl FeedRetentionTask {
                 () = stop.stopped() => return Ok(()),
                 () = tokio::time::sleep_until(trim_at) => {
                     self.trim().await;
+                    tokio::select! {
+                        biased;
+                        () = stop.stopped() => return Ok(()),
+                        () = self.reclaim() => {}
+                    }
                     trim_at = tokio::time::Instant::now() + RETENTION_INTERVAL;
                 }
                 () = crate::aligned_tick::sleep(EXPIRY_INTERVAL) => {
@@ -63,6 +68,15 @@ impl FeedRetentionTask {
                         feed::enable(&group).await;
                     }
                 }
+            }
+        }
+    }
+
+    /// Frees the packs that both their device and the feed have deleted.
+    async fn reclaim(&self) {
+        for group in self.peers.groups() {
+            if let Err(error) = group.shared.reclaim().await {
+                tracing::warn!(shard = %group.shard, %error, "failed to reclaim deleted telemetry; will retry");
             }
         }
     }

@@ -61,7 +61,7 @@ impl KeySpace {
         }
     }
 
-    fn of_tenant(self, kind: u8, tenant: TenantId) -> Vec<u8> {
+    pub(super) fn of_tenant(self, kind: u8, tenant: TenantId) -> Vec<u8> {
         let mut key = self.prefix(kind);
         key.extend_from_slice(&tenant.0.to_be_bytes());
         key

@@ -1,0 +1,247 @@
+//! Compares the store with a plain one that receives the same writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actors::feed::{self, FeedId, FeedTopic};
+use actors::id::{DeviceKey, ShardId};
+use actors::wire::codec;
+use proptest::prelude::*;
+
+use super::*;
+use crate::storage::compression;
+use crate::storage::keys::{self, KeyRange, TelemetrySpace};
+use crate::storage::memory::MemoryState;
+use crate::testing::fleet::device;
+
+const SPACE: KeySpace = KeySpace {
+    shard: ShardId(3),
+    generation: 1,
+};
+const TAG: &[u8] = b"payload#";
+
+#[derive(Clone, Debug)]
+enum Change {
+    /// The device and size of each message.
+    Ingest(Vec<(u8, usize)>),
+    TrimDevice(u8, u64),
+    DeleteDevice(u8),
+    DeletePack(usize),
+    TrimFeed(u64),
+    BlankFeedRow(usize),
+    DeleteFeedRow(usize),
+    DeleteTenant,
+    /// Writes all rows again, as the first copy of a replicated tenant does.
+    CopyTenant,
+}
+
+struct Fixture {
+    plain: MemoryState,
+    inner: Arc<MemoryState>,
+    shared: SharedPackState,
+    seqs: BTreeMap<u8, u64>,
+    end: u64,
+}
+
+fn key(number: u8) -> DeviceKey {
+    device(&"d".repeat(1 + usize::from(number)))
+}
+
+fn feed_id() -> FeedId {
+    FeedId {
+        tenant: key(0).tenant,
+        topic: FeedTopic::Telemetry,
+    }
+}
+
+fn rows(store: &dyn StateStore) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut rows = Vec::new();
+    store
+        .view()
+        .scan(&[], &[u8::MAX], &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            true
+        })
+        .unwrap();
+    rows
+}
+
+/// One item for each stored copy of a message.
+fn payloads(store: &dyn StateStore) -> Vec<Vec<u8>> {
+    let original = |(_, value): (_, Vec<u8>)| compression::decompress(value.clone()).unwrap_or(value);
+    let values: Vec<_> = rows(store).into_iter().map(original).collect();
+    let windows = values.iter().flat_map(|value| value.windows(TAG.len() + 8));
+    windows.filter(|it| it.starts_with(TAG)).map(<[u8]>::to_vec).collect()
+}
+
+fn reclaim_all(store: &dyn StateStore) {
+    let mut next = Some(Vec::new());
+    while let Some(cursor) = next {
+        next = store.reclaim(SPACE, &cursor).unwrap();
+    }
+}
+
+fn delete_range(KeyRange { from, to }: KeyRange) -> StateOp {
+    StateOp::DeleteRange { from, to }
+}
+
+impl Fixture {
+    fn new(at: Level) -> Self {
+        let (inner, level) = (Arc::new(MemoryState::new()), Arc::new(CurrentLevel::default()));
+        level.raise(at);
+        Self {
+            plain: MemoryState::new(),
+            shared: SharedPackState::new(inner.clone(), level),
+            inner,
+            seqs: BTreeMap::new(),
+            end: 0,
+        }
+    }
+
+    fn ingest(&mut self, messages: &[(u8, usize)]) -> Vec<StateOp> {
+        let (mut ops, mut packs) = (Vec::new(), BTreeMap::new());
+        for chunk in messages.chunks(4) {
+            let mut value = Vec::new();
+            for &(number, bytes) in chunk {
+                let seq = *self.seqs.entry(number).and_modify(|seq| *seq += 1).or_insert(1);
+                self.end += 1;
+                let message = [TAG, &self.end.to_be_bytes(), &vec![u8::MAX; bytes]].concat();
+                packs
+                    .entry(number)
+                    .or_insert_with(|| seq.to_be_bytes().to_vec())
+                    .extend(&message);
+                feed::append(&mut value, |out| {
+                    out.extend([codec::encode(&(key(number).device, seq)), message].concat())
+                });
+            }
+            ops.push(StateOp::Put {
+                key: SPACE.feed_records(feed_id(), self.end),
+                value,
+            });
+        }
+        ops.extend(packs.into_iter().map(|(number, value)| StateOp::Put {
+            key: SPACE.telemetry(&key(number), self.seqs[&number]),
+            value,
+        }));
+        ops
+    }
+
+    fn ops(&mut self, change: &Change) -> Vec<StateOp> {
+        let nth = |is_pack: bool, n: usize| {
+            let found = rows(&self.plain)
+                .into_iter()
+                .filter(|(key, _)| TelemetrySpace::of_pack(key).is_some() == is_pack);
+            found.cycle().nth(n).into_iter()
+        };
+        match *change {
+            Change::Ingest(ref messages) => self.ingest(messages),
+            Change::TrimDevice(number, seq) => vec![delete_range(SPACE.telemetry_below(&key(number), seq))],
+            Change::DeleteDevice(number) => vec![delete_range(SPACE.telemetry_of(&key(number)))],
+            Change::DeletePack(n) => nth(true, n).map(|(key, _)| StateOp::Delete { key }).collect(),
+            Change::TrimFeed(end) => SPACE.feed_below(feed_id(), end).map(delete_range).into(),
+            Change::BlankFeedRow(n) => nth(false, n)
+                .map(|(key, row)| StateOp::Put {
+                    key,
+                    value: vec![0; 4 * feed::split(&row).count()],
+                })
+                .collect(),
+            Change::DeleteFeedRow(n) => nth(false, n).map(|(key, _)| StateOp::Delete { key }).collect(),
+            Change::DeleteTenant => SPACE.tenant_ranges(key(0).tenant).map(delete_range).collect(),
+            Change::CopyTenant => {
+                let copies = rows(&self.plain)
+                    .into_iter()
+                    .map(|(key, value)| StateOp::Put { key, value });
+                self.ops(&Change::DeleteTenant).into_iter().chain(copies).collect()
+            }
+        }
+    }
+
+    /// Applies the changes in one batch.
+    fn write(&mut self, changes: &[Change]) {
+        let mut batch = StateBatch::default();
+        for change in changes {
+            let ops = self.ops(change);
+            batch.ops.extend(ops.clone());
+            self.plain.write(StateBatch { ops }).unwrap();
+        }
+        self.shared.write(batch).unwrap();
+    }
+}
+
+fn change() -> impl Strategy<Value = Change> {
+    let message = (0..3u8, prop::sample::select(vec![0, 300, 1200]));
+    prop_oneof![
+        8 => prop::collection::vec(message, 1..24).prop_map(Change::Ingest),
+        2 => (0..3u8, 0..30u64).prop_map(|(number, seq)| Change::TrimDevice(number, seq)),
+        2 => (0..3u8).prop_map(Change::DeleteDevice),
+        2 => (0..20usize).prop_map(Change::DeletePack),
+        2 => (0..80u64).prop_map(Change::TrimFeed),
+        2 => (0..20usize).prop_map(Change::BlankFeedRow),
+        1 => (0..20usize).prop_map(Change::DeleteFeedRow),
+        1 => Just(Change::DeleteTenant),
+        1 => Just(Change::CopyTenant),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn readers_see_what_was_written_and_deleted_messages_leave_the_store(
+        batches in prop::collection::vec((prop::collection::vec(change(), 1..4), any::<bool>()), 1..12),
+    ) {
+        let mut fixture = Fixture::new(Level::SHARED_PACKS);
+        for (changes, reclaims) in batches {
+            fixture.write(&changes);
+            if reclaims {
+                reclaim_all(&fixture.shared);
+                let stored = BTreeSet::from_iter(payloads(&*fixture.inner));
+                prop_assert!(stored == BTreeSet::from_iter(payloads(&fixture.plain)), "a deleted message is stored");
+            }
+            let expected = rows(&fixture.plain);
+            prop_assert!(rows(&fixture.shared) == expected);
+            for (key, value) in expected {
+                prop_assert!(fixture.shared.get(&key).unwrap() == Some(value));
+            }
+        }
+        fixture.write(&[Change::DeleteTenant]);
+        reclaim_all(&fixture.shared);
+        prop_assert_eq!(rows(&*fixture.inner), []);
+    }
+}
+
+#[test]
+fn messages_of_large_packs_are_stored_once_from_level_2() {
+    for (level, copies) in [(Level(1), 2), (Level::SHARED_PACKS, 1)] {
+        let mut fixture = Fixture::new(level);
+        fixture.write(&[Change::Ingest([(0, 300), (1, 300), (1, 300)].repeat(10))]);
+        assert_eq!(payloads(&*fixture.inner).len(), 30 * copies);
+        fixture.write(&[Change::DeleteDevice(0)]);
+        assert_eq!(rows(&*fixture.inner) == rows(&fixture.plain), copies == 2);
+    }
+}
+
+#[test]
+fn a_large_deletion_is_reclaimed_after_a_restart() {
+    let mut fixture = Fixture::new(Level::SHARED_PACKS);
+    (0..1200).for_each(|_| fixture.write(&[Change::Ingest(vec![(0, FEED_BYTES_MIN)])]));
+    fixture.write(&[Change::DeleteDevice(0), Change::TrimFeed(1150)]);
+    let restarted = SharedPackState::new(fixture.inner.clone(), fixture.shared.level.clone());
+    reclaim_all(&restarted);
+    assert_eq!(payloads(&*fixture.inner).len(), 50);
+    assert!(rows(&restarted) == rows(&fixture.plain));
+}
+
+#[test]
+fn a_missing_pack_is_reported_as_corruption() {
+    let mut fixture = Fixture::new(Level::SHARED_PACKS);
+    fixture.write(&[Change::Ingest(vec![(0, FEED_BYTES_MIN)])]);
+    let internal = rows(&*fixture.inner)
+        .into_iter()
+        .filter(|(key, _)| keys::end_of_internal_rows(key).is_some());
+    let ops = internal.map(|(key, _)| StateOp::Delete { key }).collect();
+    fixture.inner.write(StateBatch { ops }).unwrap();
+    for (key, _) in rows(&fixture.plain) {
+        let read = fixture.shared.view().first(&key, &[u8::MAX]);
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+}
