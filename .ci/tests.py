@@ -31,6 +31,7 @@ ALONE = (
     "tests/simulation::schedules",
     "tests::client_console",
     "tests::operator_limits",
+    "tests::sustained_ingest",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
     "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
 )

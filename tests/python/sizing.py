@@ -38,6 +38,9 @@ def validate(cluster: Stamp, bench: str, profile: str, devices: int, interval: s
         before, _ = resources(cluster)
         time.sleep(MEASURED_SECS)
         after, memory = resources(cluster)
+    # A digest makes every replica write its buffered rows.
+    for shard in range(cluster.file()["shards"]):
+        cluster.request("GET", f"/api/v1/cluster/shards/{shard}/digest")
     cluster.down()
     disk = sum(file.stat().st_size for file in cluster.directory.glob("node-*/data/state/*.sst"))
     measured = {

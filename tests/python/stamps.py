@@ -355,6 +355,7 @@ def offline_reshard(eu: Stamp, us: Stamp) -> None:
     assert "not a multiple" in us.run(*restore, "--shards", "6", code=65)
     assert us.result(*restore, "--shards", "12")["devices"] == len(DEVICES) + 1
     us.up()
+    eventually("us is ready", lambda: us.is_ready("default"))
     us.run("backup", "resume")
     us.run("archive", "adopt")
     # A restore advances the versions of twins and credentials.

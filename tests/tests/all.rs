@@ -95,6 +95,7 @@ mod sim_tls;
 mod sim_verdicts;
 mod stamps;
 mod stored_data;
+mod sustained_ingest;
 mod tidy;
 mod witness_broker;
 mod witness_faulty_broker;

@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 
 use crate::harness::parse_duration;
 use crate::local_cluster::LocalClusterOptions;
+use crate::sustained::SustainedSystem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BenchSection {
@@ -14,6 +15,9 @@ pub enum BenchSection {
     Limits,
     /// QoS 1 throughput, CPU, fsyncs and latency, compared with Mosquitto
     Ingest,
+    /// CPU and disk writes per message over a minute, compared with an earlier release, Mosquitto and NATS JetStream;
+    /// takes up to 25 minutes per repetition and runs only if selected
+    Sustained,
     /// Round trips of method calls
     Methods,
     /// Two and five times the cluster's capacity: goodput, rejections, latency, memory, recovery
@@ -71,10 +75,10 @@ pub enum BenchSection {
          holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section \
          scale --scale-devices 1000000 --scale-connected 18000\n\n\
          Takes about twenty minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is \
-         installed, and DuckDB where python3 can import it."
+         installed, NATS where nats-server 2.10 or newer is on the PATH, and DuckDB where python3 can import it."
 )]
 pub struct BenchArgs {
-    /// Section to run; may be repeated [default: all but scale, nodes and sql]
+    /// Section to run; may be repeated [default: all but those that run only if selected]
     #[arg(long = "section", value_enum)]
     pub sections: Vec<BenchSection>,
     /// Directory for cluster data; choose the disk that you want to measure [default: the system's temporary directory]
@@ -98,6 +102,18 @@ pub struct BenchArgs {
     /// Threads of the load generator
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub threads: u32,
+    /// Duration of each throughput measurement in `sustained`
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
+    pub sustained_duration: Duration,
+    /// System to compare with in `sustained`; may be repeated [default: all that are installed]
+    #[arg(long, value_name = "SYSTEM", value_enum)]
+    pub compare: Vec<SustainedSystem>,
+    /// The holdfast binary of an earlier release, to compare with in `sustained`
+    #[arg(long, value_name = "FILE", required_if_eq("compare", "baseline"))]
+    pub baseline: Option<PathBuf>,
+    /// Write the results of `sustained` as an SVG chart
+    #[arg(long, value_name = "FILE")]
+    pub chart: Option<PathBuf>,
     /// Devices that reconnect at once in `storm`
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(100..=45_000))]
     pub storm_devices: u32,
@@ -145,6 +161,7 @@ impl BenchArgs {
             true => !matches!(
                 section,
                 BenchSection::Scale
+                    | BenchSection::Sustained
                     | BenchSection::Nodes
                     | BenchSection::Edge
                     | BenchSection::Capacity

@@ -25,6 +25,7 @@ const SETTLE: Duration = Duration::from_secs(2);
 const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 /// Time allowed for a recovered node to regain leaderships.
 const REBALANCE_DEADLINE: Duration = Duration::from_secs(15);
+const KILL_GAP_MS_MAX: f64 = 200.0;
 const DRAIN: Duration = Duration::from_secs(20);
 
 /// Gaps in milliseconds.
@@ -32,6 +33,8 @@ const DRAIN: Duration = Duration::from_secs(20);
 struct WriteGaps {
     affected: Vec<f64>,
     others: Vec<f64>,
+    /// Of the affected shards, one per fault.
+    longest: Vec<f64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,6 +79,24 @@ pub fn measure(
         let named = |category: &str| format!("{name}: write gap per {category} shard");
         report.add(MeasuredSystem::Holdfast, named("affected"), "ms", &gaps.affected);
         report.add(MeasuredSystem::Holdfast, named("other"), "ms", &gaps.others);
+        report.add(
+            MeasuredSystem::Holdfast,
+            format!("{name}: longest gap per run"),
+            "ms",
+            &gaps.longest,
+        );
+        if kind == LeaderFault::Kill {
+            let fast = gaps.longest.iter().filter(|gap| **gap < KILL_GAP_MS_MAX).count();
+            let percent = 100.0 * fast as f64 / gaps.longest.len() as f64;
+            report
+                .add(
+                    MeasuredSystem::Holdfast,
+                    format!("{name}: runs under {KILL_GAP_MS_MAX} ms"),
+                    "%",
+                    &[percent],
+                )
+                .at_least(95.0);
+        }
     }
     verify_acknowledged(cluster, &recorded, report)
 }
@@ -92,6 +113,7 @@ struct ObservedFailover {
 impl WriteGaps {
     /// `times` contains the sorted acknowledgement times of each shard.
     fn add(&mut self, fault: &ObservedFailover, times: &[Vec<u64>]) {
+        let first = self.affected.len();
         for (shard, times) in times.iter().enumerate() {
             let Some(gap) = longest_gap_us(times, fault.from_us, fault.to_us) else {
                 continue;
@@ -101,6 +123,8 @@ impl WriteGaps {
                 false => self.others.push(gap as f64 / 1e3),
             }
         }
+        self.longest
+            .extend(self.affected[first..].iter().copied().reduce(f64::max));
     }
 }
 

@@ -49,6 +49,45 @@ pub enum BenchLoad {
     Churn,
 }
 
+/// The content of the messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BenchPayload {
+    /// One reading, padded with a repeated character.
+    Padded,
+    /// A timestamp, six changing readings and three constants: about 250 bytes before padding.
+    Json,
+    /// Random bytes in Base64.
+    Incompressible,
+}
+
+impl BenchPayload {
+    /// The `payload` key of a stream, followed by its variables.
+    fn scenario(self, bytes: u32) -> String {
+        let (template, walks) = match self {
+            Self::Padded => (r#"{"d":"${device}","n":${n},"v":${v:3},"p":"${pad}"}"#, "v"),
+            Self::Json => (
+                concat!(
+                    r#"{"device_id":"${device}","time":"${time}","sequence":${n},"temperature":${a:2},"#,
+                    r#""humidity":${b:1},"pressure":${c:2},"vibration":${d:4},"voltage":${e:3},"current":${f:3},"#,
+                    r#""status":"running","firmware":"2.14.1","site":"plant-north${pad}"}"#,
+                ),
+                "abcdef",
+            ),
+            Self::Incompressible => {
+                return format!(
+                    "payload = '${{r}}'\n[profile.bench.var.r]\nkind = \"base64\"\nbytes = {}\n",
+                    bytes / 4 * 3
+                );
+            }
+        };
+        let walk = |name| format!("[profile.bench.var.{name}]\nkind = \"walk\"\nstart = 50\nspread = 25\nstep = 1\n");
+        format!(
+            "payload = '{template}'\n{}",
+            walks.chars().map(walk).collect::<String>()
+        )
+    }
+}
+
 /// TLS settings of a fleet.
 #[derive(Clone, Debug)]
 pub struct FleetTlsSettings {
@@ -69,7 +108,10 @@ pub struct FleetSpec {
     pub prefix: String,
     pub run: u32,
     pub load: BenchLoad,
+    pub payload: BenchPayload,
     pub payload_bytes: u32,
+    /// Whether half of the devices use MQTT 5 instead of 3.1.1.
+    pub uses_mqtt5: bool,
     pub threads: u32,
     pub message_ids: bool,
     /// Each device sends the next twin report as soon as the previous one is acknowledged.
@@ -94,7 +136,9 @@ impl FleetSpec {
             prefix: prefix.to_owned(),
             run: 1,
             load,
+            payload: BenchPayload::Padded,
             payload_bytes: 256,
+            uses_mqtt5: true,
             threads: 1,
             message_ids: false,
             reports: false,
@@ -138,11 +182,12 @@ impl FleetSpec {
                 secure.resume
             ),
         };
+        let mqtt5 = u8::from(self.uses_mqtt5);
         let mut text = format!(
             "name = \"bench\"\nseed = {}\n[target]\nkind = \"{kind}\"\nmqtt = [{}]\n{tls}[run]\nloop = \"{mode}\"\n\
              threads = {}\nconnect_rate = {}\nconnect_timeout = \"{}ms\"\nack_timeout = \"{}ms\"\nbackoff = \"20ms\"\n\
              backoff_max = \"1s\"\n[[fleet]]\nname = \"{}\"\nprofile = \"bench\"\ncount = {}\n\
-             protocols = {{ mqtt5 = 1, mqtt311 = 1 }}\nwindow = {window}\npayload_bytes = {}\n\
+             protocols = {{ mqtt5 = {mqtt5}, mqtt311 = 1 }}\nwindow = {window}\npayload_bytes = {}\n\
              session_expiry = \"1h\"\n{more}[[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n\
              [[phase]]\nkind = \"steady\"\nduration = \"{SCENARIO_DURATION}\"\n[profile.bench]\ntitle = \"bench\"\n\
              message_ids = {}\n",
@@ -161,9 +206,8 @@ impl FleetSpec {
         if self.load == BenchLoad::Churn {
             text += "[profile.bench.misbehave]\nflapping = 1.0\nflap_every = \"10ms\"\n";
         } else if self.load != BenchLoad::Idle {
-            text += "[[profile.bench.stream]]\ninterval = \"1s\"\n\
-                 payload = '{\"d\":\"${device}\",\"n\":${n},\"v\":${v:3},\"p\":\"${pad}\"}'\n[profile.bench.var.v]\n\
-                 kind = \"walk\"\nstart = 50\nspread = 25\nstep = 1\n";
+            text += "[[profile.bench.stream]]\ninterval = \"1s\"\n";
+            text += &self.payload.scenario(self.payload_bytes);
         }
         if self.reports {
             text += "[profile.bench.twin]\nreport_interval = \"1ms\"\n";

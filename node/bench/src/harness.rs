@@ -13,6 +13,11 @@ pub trait ClusterLauncher: Sync {
     /// A `holdfast` command without arguments, whose environment does not refer to another deployment.
     fn command(&self) -> Command;
 
+    /// Whether `cluster up` knows `--no-archive`.
+    fn supports_archive(&self) -> bool {
+        true
+    }
+
     /// A base port from which all ports of `nodes` nodes are free.
     ///
     /// # Errors

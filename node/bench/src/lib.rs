@@ -28,6 +28,7 @@ mod memory;
 mod messages;
 mod methods;
 mod mosquitto;
+mod mqtt_client;
 mod nodes;
 mod overload;
 mod payloads;
@@ -41,6 +42,7 @@ mod scale;
 mod sql;
 pub mod stamps;
 mod storm;
+mod sustained;
 mod tls;
 mod twin;
 mod workers;
@@ -111,6 +113,9 @@ fn sections(
     if args.is_selected(BenchSection::Ingest) {
         let cluster = start_cluster()?;
         ingest::measure(args, &cluster, report, interrupt)?;
+    }
+    if args.is_selected(BenchSection::Sustained) {
+        sustained::measure(args, launcher, report, interrupt)?;
     }
     if args.is_selected(BenchSection::Twin) {
         let cluster = start_cluster()?;

@@ -111,7 +111,7 @@ impl LocalCluster {
         let mut arguments = vec!["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"];
         let shards = plan.shards.map(|shards| shards.to_string());
         arguments.extend(shards.iter().flat_map(|shards| ["--shards", shards]));
-        arguments.extend((!plan.archive).then_some("--no-archive"));
+        arguments.extend((!plan.archive && launcher.supports_archive()).then_some("--no-archive"));
         cluster.command(&arguments)?;
         cluster.reload()?;
         Ok(cluster)
@@ -312,6 +312,12 @@ impl LocalCluster {
     /// Stops the cluster, which flushes its state, and returns the size of all state stores. Omits the logs, whose
     /// segments are preallocated.
     pub(crate) fn stop_and_measure_tables(&self) -> Result<u64, HarnessError> {
+        // A digest makes every replica write its buffered rows, which a shutdown leaves to the log.
+        for shard in actors::id::ShardMap::new(self.file.shards).shards() {
+            let path = format!("/api/v1/cluster/shards/{}/digest", shard.0);
+            let response = self.runtime.block_on(self.clients[0].get(&path));
+            response.map_err(|error| HarnessError::new(&path, error))?;
+        }
         self.command(&["cluster", "down"])?;
         let (mut bytes, failed) = (0, |error| HarnessError::new("failed to read the state stores", error));
         for node in &self.file.nodes {

@@ -1,6 +1,6 @@
 //! Benchmark results and their output as a table or JSON.
 
-use comfy_table::{Cell, CellAlignment, Table};
+use comfy_table::{Cell, CellAlignment, ColumnConstraint, Table};
 use serde::Serialize;
 use simulator::report::numbers::grouped;
 
@@ -12,6 +12,8 @@ pub enum MeasuredSystem {
     Machine,
     Holdfast,
     Mosquitto,
+    /// Named in the metric.
+    Other,
 }
 
 /// Summary of the samples of one metric.
@@ -147,7 +149,7 @@ impl BenchReport {
 
     /// Prints one row per metric and unit, with a column per system and the target.
     pub fn print_table(&self) {
-        let mut rows: Vec<(&str, &str, [String; 3], &str)> = Vec::new();
+        let mut rows: Vec<(&str, &str, [String; 4], &str)> = Vec::new();
         for measure in &self.measures {
             let found = rows
                 .iter()
@@ -169,6 +171,7 @@ impl BenchReport {
             "machine",
             "Holdfast, 3 nodes, fsync",
             "Mosquitto, no fsync",
+            "other",
             "target",
         ]);
         for (name, unit, values, target) in rows {
@@ -180,6 +183,12 @@ impl BenchReport {
             );
             cells.push(Cell::new(target));
             table.add_row(cells);
+        }
+        if self.measures.iter().all(|measure| measure.who != MeasuredSystem::Other) {
+            let column = table.column_mut(2 + MeasuredSystem::Other as usize);
+            column
+                .expect("the header has this column")
+                .set_constraint(ColumnConstraint::Hidden);
         }
         println!("{table}");
         println!("median [min–max] of the repetitions");
@@ -202,7 +211,7 @@ fn text(spread: &SampleSummary) -> String {
 }
 
 /// Formats three significant digits, or an integer with separators.
-fn number(value: f64) -> String {
+pub fn number(value: f64) -> String {
     match value.abs() {
         0.0 => "0".into(),
         small if small < 10.0 => format!("{value:.2}"),

@@ -16,6 +16,21 @@ pub fn total_cpu_time(nodes: &[ProcessHandle]) -> Duration {
     Duration::from_millis(ticks * TICK_MS)
 }
 
+/// The bytes that the nodes and their running and finished workers have caused to be written to storage.
+pub fn total_bytes_written(nodes: &[ProcessHandle]) -> u64 {
+    let written = |pid| {
+        let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+        io.lines()
+            .find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
+    };
+    nodes
+        .iter()
+        .map(|node| node.pid)
+        .chain(worker_pids(nodes))
+        .filter_map(written)
+        .sum()
+}
+
 /// Also returns the highest peak of resident memory, in MiB, of any worker that was seen during `work`.
 pub fn with_peak_memory<T>(nodes: &[ProcessHandle], work: impl FnOnce() -> T) -> (T, f64) {
     let sample = || worker_pids(nodes).filter_map(peak_kib).max().unwrap_or(0);

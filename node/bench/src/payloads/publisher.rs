@@ -5,12 +5,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::harness::{HarnessError, Interrupt};
+use crate::mqtt_client::{self, text, write_packet, CLEAN_SESSION};
 
 /// Messages in flight per device.
 const WINDOW: u16 = 16;
-const TIMEOUT: Duration = Duration::from_secs(30);
-const CONNECT: u8 = 0x10;
-const ACCEPTED: [u8; 4] = [0x20, 2, 0, 0];
 const PUBLISH_QOS_1: u8 = 0x32;
 const PUBACK_BYTES: usize = 4;
 
@@ -20,33 +18,15 @@ pub struct BurstPublisher {
     payloads: Vec<Vec<u8>>,
 }
 
-fn text(text: &str) -> Vec<u8> {
-    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
-}
-
-fn write_packet(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
-    out.push(kind);
-    prost::encoding::encode_varint(parts.iter().map(|part| part.len() as u64).sum(), out);
-    parts.iter().for_each(|part| out.extend_from_slice(part));
-}
-
 impl BurstPublisher {
     pub fn connect(endpoints: &[SocketAddr], devices: u32, payloads: &[Vec<u8>]) -> Result<Self, HarnessError> {
         let connect = |(number, endpoint)| {
-            let (id, mut packet, mut reply) = (format!("bench-{number}"), Vec::new(), [0; 4]);
-            // Protocol level 4, a clean session and no keep-alive.
-            write_packet(&mut packet, CONNECT, &[&text("MQTT"), &[4, 2, 0, 0], &text(&id)]);
-            let mut socket = TcpStream::connect(endpoint)?;
-            socket.set_read_timeout(Some(TIMEOUT))?;
-            socket.write_all(&packet)?;
-            socket.read_exact(&mut reply)?;
-            match reply {
-                ACCEPTED => Ok((socket, text(&format!("devices/{id}/telemetry")))),
-                [.., code] => Err(io::Error::other(format!("return code {code}"))),
-            }
+            let id = format!("bench-{number}");
+            let socket = mqtt_client::connect(endpoint, &id, CLEAN_SESSION)?;
+            Ok((socket, text(&format!("devices/{id}/telemetry"))))
         };
         let devices = (0..devices)
-            .zip(endpoints.iter().cycle())
+            .zip(endpoints.iter().copied().cycle())
             .map(connect)
             .collect::<io::Result<_>>();
         Ok(Self {

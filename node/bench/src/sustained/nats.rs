@@ -1,0 +1,134 @@
+//! Runs three NATS servers on loopback, whose MQTT listeners store messages in a JetStream stream with three replicas.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use chaos::process::ProcessHandle;
+use tempfile::TempDir;
+
+use crate::harness::{HarnessError, Interrupt};
+use crate::mqtt_client::{self, CLEAN_SESSION, PERSISTENT_SESSION};
+
+/// The first version with `sync_interval`.
+const VERSION_MIN: (u32, u32) = (2, 10);
+const START_DEADLINE: Duration = Duration::from_secs(60);
+const SUBSCRIBE: u8 = 0x82;
+const SUBACK_QOS_1: [u8; 5] = [0x90, 3, 0, 1, 1];
+
+pub struct NatsCluster {
+    pub endpoints: Vec<SocketAddr>,
+    servers: Vec<Child>,
+    dir: TempDir,
+}
+
+impl NatsCluster {
+    /// An installed server that is new enough.
+    pub fn binary() -> Option<&'static str> {
+        ["nats-server", "/usr/sbin/nats-server"].into_iter().find(|binary| {
+            let output = Command::new(binary).arg("--version").output();
+            output.is_ok_and(|output| version(&String::from_utf8_lossy(&output.stdout)) >= Some(VERSION_MIN))
+        })
+    }
+
+    /// Uses nine ports from `base_port`.
+    ///
+    /// # Errors
+    /// The servers did not accept MQTT clients in time.
+    pub fn start(
+        parent: &Path,
+        base_port: u16,
+        syncs_always: bool,
+        interrupt: &Interrupt,
+    ) -> Result<Self, HarnessError> {
+        let failed = |error: io::Error| HarnessError::new("failed to start nats-server", error);
+        let binary = Self::binary().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
+        let dir = tempfile::Builder::new()
+            .prefix("holdfast-")
+            .tempdir_in(parent)
+            .map_err(failed)?;
+        let mut cluster = Self {
+            endpoints: Vec::new(),
+            servers: Vec::new(),
+            dir,
+        };
+        let addresses =
+            [0, 3, 6].map(|first| [0, 1, 2].map(|n| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + first + n))));
+        let routes = addresses.map(|[.., peer]| format!("\"nats://{peer}\"")).join(", ");
+        let sync = if syncs_always { ", sync_interval: always" } else { "" };
+        for (number, [client, mqtt, peer]) in addresses.into_iter().enumerate() {
+            let config = format!(
+                "server_name: n{number}\nlisten: \"{client}\"\njetstream {{ store_dir: n{number}{sync} }}\n\
+                 cluster {{ name: bench, listen: \"{peer}\", routes: [{routes}] }}\n\
+                 mqtt {{ listen: \"{mqtt}\", stream_replicas: 3 }}\n"
+            );
+            let file = format!("n{number}.conf");
+            std::fs::write(cluster.dir.path().join(&file), config).map_err(failed)?;
+            let mut command = Command::new(binary);
+            command.args(["-c", &file]).current_dir(cluster.dir.path());
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+            cluster.servers.push(command.spawn().map_err(failed)?);
+            cluster.endpoints.push(mqtt);
+        }
+        let deadline = Instant::now() + START_DEADLINE;
+        loop {
+            interrupt.sleep(Duration::from_secs(1))?;
+            match cluster.subscribe() {
+                Ok(()) => return Ok(cluster),
+                Err(error) if Instant::now() > deadline => return Err(failed(error)),
+                Err(_) => {}
+            }
+        }
+    }
+
+    pub fn processes(&self) -> Result<Vec<ProcessHandle>, HarnessError> {
+        let handles = self.servers.iter().map(|server| ProcessHandle::from_pid(server.id()));
+        handles
+            .collect::<Result<_, _>>()
+            .map_err(|error| HarnessError::new("nats-server", error))
+    }
+
+    /// Leaves an offline subscriber, without which NATS would discard each message after acknowledging it.
+    fn subscribe(&self) -> io::Result<()> {
+        for endpoint in &self.endpoints {
+            mqtt_client::connect(*endpoint, &format!("probe-{}", endpoint.port()), CLEAN_SESSION)?;
+        }
+        let mut socket = mqtt_client::connect(self.endpoints[0], "subscriber", PERSISTENT_SESSION)?;
+        match mqtt_client::request::<5>(&mut socket, SUBSCRIBE, &[&[0, 1], &mqtt_client::text("#"), &[1]])? {
+            SUBACK_QOS_1 => Ok(()),
+            _ => Err(io::Error::other("the subscription was rejected")),
+        }
+    }
+}
+
+impl Drop for NatsCluster {
+    fn drop(&mut self) {
+        for server in &mut self.servers {
+            let _ = server.kill();
+            let _ = server.wait();
+        }
+    }
+}
+
+fn version(output: &str) -> Option<(u32, u32)> {
+    let mut numbers = output.split_once(": v")?.1.split('.').map(|number| number.parse().ok());
+    numbers.next()?.zip(numbers.next()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        for (output, is_supported) in [
+            ("nats-server: v2.10.27\n", true),
+            ("nats-server: v2.9.10\n", false),
+            ("", false),
+        ] {
+            assert_eq!(version(output) >= Some(VERSION_MIN), is_supported, "{output}");
+        }
+    }
+}

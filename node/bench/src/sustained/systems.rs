@@ -1,0 +1,234 @@
+//! The systems that the sustained section compares, and how each is started.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use chaos::process::ProcessHandle;
+use clap::ValueEnum;
+
+use super::nats::NatsCluster;
+use crate::fleet::{BenchLoad, BenchPayload, FleetSpec};
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::mosquitto::MosquittoBroker;
+use crate::report::BenchReport;
+use crate::{archive, BenchArgs};
+
+/// A slow server must not be sent its full windows again.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
+/// NATS replicates each new session separately.
+const NATS_CONNECT_RATE: u32 = 200;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum SustainedSystem {
+    /// No other system
+    #[value(name = "none")]
+    Holdfast,
+    /// The release given with --baseline
+    Baseline,
+    /// Holdfast with encryption at rest
+    Encryption,
+    /// Holdfast with an archive
+    Archive,
+    /// Mosquitto without persistence
+    Mosquitto,
+    /// NATS JetStream with three replicas
+    Nats,
+    /// The same with `sync_interval: always`
+    NatsSync,
+}
+
+impl SustainedSystem {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Holdfast => "Holdfast",
+            Self::Baseline => "Earlier Holdfast release",
+            Self::Encryption => "Holdfast with encryption",
+            Self::Archive => "Holdfast with an archive",
+            Self::Mosquitto => "Mosquitto",
+            Self::Nats => "NATS JetStream",
+            Self::NatsSync => "NATS JetStream, sync always",
+        }
+    }
+
+    /// What an acknowledgement guarantees.
+    pub fn durability(self) -> &'static str {
+        match self {
+            Self::Mosquitto => "nothing is stored",
+            Self::Nats => "2 of 3 replicas, no fsync",
+            _ => "fsync on 2 of 3 replicas",
+        }
+    }
+}
+
+pub struct SystemLauncher<'a> {
+    pub args: &'a BenchArgs,
+    pub interrupt: &'a Interrupt,
+    current: &'static dyn ClusterLauncher,
+    baseline: Option<&'static BaselineLauncher>,
+}
+
+impl<'a> SystemLauncher<'a> {
+    /// # Errors
+    /// The baseline is not a `holdfast` binary.
+    pub fn new(
+        args: &'a BenchArgs,
+        current: &'static dyn ClusterLauncher,
+        interrupt: &'a Interrupt,
+    ) -> Result<Self, HarnessError> {
+        let baseline = args.baseline.as_ref().map(|file| {
+            let failed =
+                |reason: &dyn std::fmt::Display| HarnessError::new(format!("--baseline {}", file.display()), reason);
+            let binary = file.canonicalize().map_err(|error| failed(&error))?;
+            let help = Command::new(&binary)
+                .args(["cluster", "up", "--help"])
+                .output()
+                .map_err(|error| failed(&error))?;
+            let help = String::from_utf8_lossy(&help.stdout);
+            if !help.contains("--base-port") {
+                return Err(failed(&"this is not a holdfast binary"));
+            }
+            Ok(&*Box::leak(Box::new(BaselineLauncher {
+                binary,
+                current,
+                supports_archive: help.contains("--no-archive"),
+            })))
+        });
+        Ok(Self {
+            args,
+            interrupt,
+            current,
+            baseline: baseline.transpose()?,
+        })
+    }
+
+    /// The selected systems that can run here. Notes the guarantee of each, or why it is missing.
+    pub fn available(&self, report: &mut BenchReport) -> Vec<SustainedSystem> {
+        let selected = &self.args.compare;
+        let mut systems = SustainedSystem::value_variants().to_vec();
+        systems
+            .retain(|system| *system == SustainedSystem::Holdfast || selected.is_empty() || selected.contains(system));
+        systems.retain(|system| {
+            let missing = match system {
+                SustainedSystem::Baseline if self.baseline.is_none() => "--baseline FILE",
+                SustainedSystem::Mosquitto if !MosquittoBroker::is_installed() => "/usr/sbin/mosquitto",
+                SustainedSystem::Nats | SustainedSystem::NatsSync if NatsCluster::binary().is_none() => {
+                    "nats-server 2.10 or newer"
+                }
+                _ => {
+                    report.note(format!("{}, durability: {}", system.name(), system.durability()));
+                    return true;
+                }
+            };
+            report.note(format!("{}: not measured; it needs {missing}", system.name()));
+            false
+        });
+        systems
+    }
+
+    pub fn start(&self, system: SustainedSystem) -> Result<RunningSystem, HarnessError> {
+        let launcher = match (system, self.baseline) {
+            (SustainedSystem::Mosquitto, _) => {
+                return MosquittoBroker::start(self.interrupt).map(RunningSystem::Mosquitto)
+            }
+            (SustainedSystem::Nats | SustainedSystem::NatsSync, _) => {
+                let parent = self.args.dir.clone().unwrap_or_else(std::env::temp_dir);
+                let (base_port, syncs_always) = (self.current.free_base_port(3)?, system == SustainedSystem::NatsSync);
+                return NatsCluster::start(&parent, base_port, syncs_always, self.interrupt).map(RunningSystem::Nats);
+            }
+            (SustainedSystem::Baseline, Some(baseline)) => baseline,
+            _ => self.current,
+        };
+        let encryption =
+            (system == SustainedSystem::Encryption).then(|| ("HOLDFAST_STORAGE_ENCRYPTION", "true".into()));
+        let (archive, env) = (system == SustainedSystem::Archive, Vec::from_iter(encryption));
+        let cluster = LocalCluster::up(
+            launcher,
+            LocalClusterOptions {
+                archive,
+                env,
+                ..self.args.plan()
+            },
+            self.interrupt,
+        )?;
+        match archive && !cluster.file.archive {
+            true => Err(HarnessError::Failed("holdfast-worker is not installed".into())),
+            false => Ok(RunningSystem::Holdfast(Box::new(cluster))),
+        }
+    }
+}
+
+/// Dropping it stops its processes.
+pub enum RunningSystem {
+    Holdfast(Box<LocalCluster>),
+    Mosquitto(MosquittoBroker),
+    Nats(NatsCluster),
+}
+
+impl RunningSystem {
+    pub fn processes(&self) -> Result<Vec<ProcessHandle>, HarnessError> {
+        match self {
+            Self::Holdfast(cluster) => cluster.processes(),
+            Self::Mosquitto(broker) => Ok(vec![broker.process]),
+            Self::Nats(cluster) => cluster.processes(),
+        }
+    }
+
+    /// All systems get MQTT 3.1.1, because NATS supports no other version.
+    pub fn fleet(&self, args: &BenchArgs, payload: BenchPayload, load: BenchLoad) -> FleetSpec {
+        let mut fleet = FleetSpec {
+            is_holdfast: matches!(self, Self::Holdfast(_)),
+            payload,
+            payload_bytes: args.payload,
+            uses_mqtt5: false,
+            threads: args.threads,
+            ack_timeout: CLIENT_TIMEOUT,
+            ..FleetSpec::new(Vec::new(), "bench", args.devices, load)
+        };
+        match self {
+            Self::Holdfast(cluster) => fleet.endpoints = cluster.mqtt(),
+            Self::Mosquitto(broker) => fleet.endpoints = vec![broker.address],
+            Self::Nats(cluster) => {
+                (fleet.endpoints, fleet.connect_rate) = (cluster.endpoints.clone(), NATS_CONNECT_RATE)
+            }
+        }
+        fleet
+    }
+
+    /// An archive falls behind while the CPUs are saturated. Returns whether there is one.
+    pub fn flush_archive(&self) -> Result<bool, HarnessError> {
+        match self {
+            Self::Holdfast(cluster) if cluster.file.archive => archive::flush(cluster).map(|()| true),
+            _ => Ok(false),
+        }
+    }
+}
+
+/// Starts another binary in the environment of the current one.
+struct BaselineLauncher {
+    binary: PathBuf,
+    current: &'static dyn ClusterLauncher,
+    supports_archive: bool,
+}
+
+impl ClusterLauncher for BaselineLauncher {
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.binary);
+        for (name, value) in self.current.command().get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command
+    }
+
+    fn supports_archive(&self) -> bool {
+        self.supports_archive
+    }
+
+    fn free_base_port(&self, nodes: u16) -> Result<u16, HarnessError> {
+        self.current.free_base_port(nodes)
+    }
+}
