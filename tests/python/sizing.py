@@ -12,6 +12,8 @@ from stamp_cluster import Stamp
 # Profile, devices and interval. None equals a load of the benchmark.
 FLEETS = [("thermostat", 3000, "10s"), ("vehicle", 6000, "2s"), ("vibration-sensor", 400, "400ms")]
 WARM_UP_SECS, MEASURED_SECS = 20, 40
+# The forecast's estimate for three replicas of a device's own rows, which do not grow.
+DEVICE_BYTES = 3 * 500
 
 
 def resources(cluster: Stamp) -> tuple[float, float]:
@@ -46,7 +48,7 @@ def validate(cluster: Stamp, bench: str, profile: str, devices: int, interval: s
     measured = {
         "cpu_cores": (after - before) / MEASURED_SECS,
         "memory_bytes_per_node": memory,
-        "data_growth_bytes_per_sec": disk / (WARM_UP_SECS + MEASURED_SECS),
+        "data_growth_bytes_per_sec": (disk - devices * DEVICE_BYTES) / (WARM_UP_SECS + MEASURED_SECS),
     }
     print(f"{devices} x {profile}, {month['messages_per_sec']:.0f} messages/s")
     for name, value in measured.items():

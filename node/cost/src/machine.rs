@@ -50,12 +50,12 @@ impl MachineProfile {
     /// The machine of `docs/measurements.md`.
     pub fn reference() -> Self {
         let loads = [
-            (0.0, 0.03, 76.0),
-            (100.0, 0.3, 90.0),
-            (500.0, 0.8, 120.0),
-            (2_000.0, 1.3, 170.0),
-            (8_000.0, 1.45, 220.0),
-            (30_000.0, 1.45, 270.0),
+            (0.0, 0.03, 97.0),
+            (100.0, 0.24, 106.0),
+            (500.0, 0.66, 123.0),
+            (2_000.0, 1.24, 154.0),
+            (8_000.0, 1.48, 180.0),
+            (29_400.0, 1.5, 204.0),
         ];
         let point = |(messages_per_sec, cpu_cores, megabytes): (f64, f64, f64)| LoadPoint {
             messages_per_sec,
@@ -64,8 +64,8 @@ impl MachineProfile {
         };
         Self {
             loads: loads.map(point).into(),
-            telemetry_row_bytes: 55.0,
-            feed_row_bytes: 45.0,
+            telemetry_row_bytes: 37.0,
+            feed_row_bytes: 12.0,
         }
     }
 

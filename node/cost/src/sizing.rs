@@ -24,6 +24,8 @@ const FEED_SECS: f64 = DAY_SECS;
 const DEVICE_DISK_BYTES: f64 = 500.0;
 const FIXED_DISK_BYTES: f64 = 4.0 * GB;
 const BYTES_PER_MESSAGE_COST: f64 = 4096.0;
+/// A device that sends this much per second or per message shares its stored payloads with the feed.
+const SHARED_PACK_BYTES_MIN: f64 = 1024.0;
 /// The benchmark's padded payload after compression.
 const BENCH_PAYLOAD_BYTES: f64 = 16.0;
 
@@ -55,6 +57,12 @@ impl SizingModel<'_> {
         let Self { machine, node, .. } = self;
         let row = |measured: f64| (measured - BENCH_PAYLOAD_BYTES).max(0.0) + load.payload_bytes * load.compression;
         let feed_bytes_per_sec = load.writes_per_sec() * row(machine.feed_row_bytes);
+        // Disks are still sized for two copies, which a replica has after a move or a restore.
+        let pack_bytes = load.payload_bytes * (load.messages_per_sec / load.devices).max(1.0);
+        let feed_growth = match pack_bytes >= SHARED_PACK_BYTES_MIN {
+            true => load.writes_per_sec() * machine.feed_row_bytes,
+            false => feed_bytes_per_sec,
+        };
         let data_bytes = REPLICAS
             * (retained_messages * row(machine.telemetry_row_bytes)
                 + feed_bytes_per_sec * FEED_SECS
@@ -101,7 +109,7 @@ impl SizingModel<'_> {
                 as u64,
             data_bytes: data_bytes as u64,
             data_growth_bytes_per_sec: REPLICAS
-                * (load.messages_per_sec * row(machine.telemetry_row_bytes) + feed_bytes_per_sec),
+                * (load.messages_per_sec * row(machine.telemetry_row_bytes) + feed_growth),
             cpu_cores: expected.cpu_cores * nodes / REPLICAS,
             memory_bytes_per_node: (expected.memory_bytes_per_node - measured_bytes
                 + (load.connections * CONNECTION_BYTES + active_bytes) / nodes)
