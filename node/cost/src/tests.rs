@@ -85,7 +85,11 @@ fn a_cluster_carries_its_load_with_one_node_down() {
     );
     assert_eq!(size(fleet(100_000.0, 1440.0), MONTH_SECS).limit, "connections");
     assert_eq!(size(fleet(10_000.0, 20.0 * DAY_SECS), 3600.0).limit, "cpu");
-    assert_eq!(size(fleet(10_000.0, 20.0 * DAY_SECS), MONTH_SECS).limit, "disk");
+    let large_payloads = FleetWorkload {
+        payload_bytes: 2048.0,
+        ..fleet(10_000.0, 20.0 * DAY_SECS)
+    };
+    assert_eq!(size(large_payloads, MONTH_SECS).limit, "disk");
     assert_eq!(
         size(
             FleetWorkload {
