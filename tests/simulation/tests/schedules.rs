@@ -21,7 +21,6 @@ const RARE_PATHS: &[&str] = &[
     "log: replica removed",
     "log files: segment recycled",
     "membership: node removed",
-    "message: redelivered",
 ];
 /// Paths that are too rare for the fixed seeds, and that the regression schedules must reach.
 const REGRESSION_PATHS: &[&str] = &[
@@ -29,6 +28,7 @@ const REGRESSION_PATHS: &[&str] = &[
     "log: the log closed with unwritten operations",
     "log: waiting for the catalog version that the shard has used",
     "liveness: excused by slow_links",
+    "message: redelivered",
     "power cut: unsynced log write torn",
 ];
 const FIXED_SEEDS: &str = "1-16";
