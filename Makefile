@@ -27,10 +27,19 @@ FLAGS := --release --locked
 # holdfast-worker is a separate Cargo workspace (docs/adr/0092).
 WORKER := --manifest-path node/worker/Cargo.toml
 WORKER_TARGET_DIR := $(CARGO_TARGET_DIR)-worker
+# PGO=1 enables profile-guided optimization (docs/deploy.md).
+RUST_TOOLCHAIN := $(shell rustc -vV 2>/dev/null | awk '/^host:/ { host = $$2 } /^release:/ { print $$2 "-" host }')
+PGO_RECORDING := deploy/pgo/$(RUST_TOOLCHAIN).profdata.gz
+ifeq ($(PGO),1)
+$(if $(wildcard $(PGO_RECORDING)),,$(error $(PGO_RECORDING) is missing; run make profile without PGO=1))
+# Named after its content, because Cargo recompiles dependencies only if a flag changes.
+PGO_PROFILE := $(HOLDFAST_CACHE)/pgo/$(shell sha256sum $(PGO_RECORDING) | cut -c -16).profdata
+PGO_FLAGS := --config 'build.rustflags = ["-Cprofile-use=$(abspath $(PGO_PROFILE))"]'
+endif
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: build-simulation help setup setup-build setup-rocksdb build build-node build-worker planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
+.PHONY: build-simulation help setup setup-build setup-rocksdb build build-node build-worker profile planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
@@ -50,9 +59,15 @@ build-worker: setup-build ## build only bin/holdfast-worker, which the archive a
 	$(CARGO) build $(FLAGS) $(WORKER) --target-dir $(WORKER_TARGET_DIR)
 	@mkdir -p bin && cp -f $(WORKER_TARGET_DIR)/release/holdfast-worker bin/holdfast-worker.new && mv -f bin/holdfast-worker.new bin/holdfast-worker
 
-build-node: setup-build ## build only bin/holdfast
-	$(CARGO) build $(FLAGS) -p holdfast
+build-node: setup-build $(PGO_PROFILE) ## build only bin/holdfast
+	$(CARGO) build $(FLAGS) $(PGO_FLAGS) -p holdfast
 	@mkdir -p bin && cp -f $(CARGO_TARGET_DIR)/release/holdfast bin/holdfast.new && mv -f bin/holdfast.new bin/holdfast
+
+$(HOLDFAST_CACHE)/pgo/%.profdata:
+	@mkdir -p $(@D) && gzip -dc $(PGO_RECORDING) >$@.new && mv -f $@.new $@
+
+profile: setup-build ## record the profile for make build PGO=1
+	deploy/pgo/record.sh $(PGO_RECORDING)
 
 # Uses a separate target directory, so that this build cannot be confused with a normal one.
 planted: setup-build ## build bin/holdfast-planted, with planted bugs that drills must detect
