@@ -44,6 +44,7 @@ def stored_once(stamp: Stamp, _: Stamp) -> None:
     everything = [body for bodies in sent.values() for body in bodies]
     # Reading also writes the buffered rows to the store.
     assert {device: stamp.telemetry(device) for device in DEVICES} == sent
+    assert 30 * 800 < stamp.metric("holdfast_state_shared_bytes_total") < 30 * 1000
     assert copies(stamp, everything, "state/*.sst") == [1] * 30
 
     stamp.request("DELETE", "/api/v1/devices/deleted")

@@ -41,7 +41,7 @@ pub struct CachedDeviceState {
     size: StateSize,
 }
 
-/// Estimated size of a state in bytes. Uses `u32` so that [`CachedDeviceState`] fits an allocation of 384 bytes.
+/// Estimated size of a state in bytes. Uses `u32` to keep [`CachedDeviceState`] small.
 #[derive(Clone, Copy, Default)]
 struct StateSize {
     /// Size of the core row, which is rewritten on every change.

@@ -168,6 +168,8 @@ impl GroupCandidate<'_> {
             key: owner.group(group),
             value: codec::encode(&(first_end..=group)),
         });
+        let shared_bytes = self.packs.iter().map(|pack| pack.bytes.len() as u64).sum();
+        metrics::counter!("holdfast_state_shared_bytes_total").increment(shared_bytes);
         for PackCandidate { op, next, .. } in self.packs {
             let id = SharedPackId {
                 owner,

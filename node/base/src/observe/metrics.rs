@@ -84,6 +84,8 @@ metrics_table! {
         "Bytes of in-memory state not yet flushed to disk.";
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"
         "Flushes of the state store.";
+    STATE_SHARED_BYTES Counter "holdfast_state_shared_bytes_total" [] "bytes"
+        "Telemetry that was written once for both its device and the feed, before compression.";
     DISK_FREE Gauge "holdfast_disk_free_bytes" [] "bytes"
         "Free bytes on the data directory's disk; see docs/troubleshooting.md for the thresholds at which writes \
          are rejected.";
