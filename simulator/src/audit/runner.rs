@@ -1,6 +1,6 @@
 //! Runs the audit: compares a history with the cluster, in chunks that fit in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -98,7 +98,7 @@ pub async fn audit(input: &AuditInput<'_>, source: &impl AuditSource) -> Result<
         ));
     }
     let chunks = chunk_ranges(&per_subject);
-    let files = split(input, &parts, &chunks)?;
+    let files = split(&input.scratch, input.runs, &parts, &chunks)?;
     for (at, chunk) in chunks.iter().enumerate() {
         let ledgers = match &files {
             None => load(input, &parts, chunk.clone())?,
@@ -139,11 +139,15 @@ pub async fn sample(
     check_subjects(input, source, ledgers, false, false).await
 }
 
-/// Returns the run that recorded `part`. For example, `r2-w0-t1` belongs to the third run.
+/// Returns the run that recorded `part`.
 fn run_of(part: &str, runs: &[u32]) -> u32 {
+    runs.get(run_index(part)).copied().unwrap_or(0)
+}
+
+/// For example, `r2-w0-t1` belongs to the third run. A part without such a prefix belongs to the first.
+fn run_index(part: &str) -> usize {
     let digits = part.strip_prefix('r').and_then(|rest| rest.split('-').next());
-    let at = digits.and_then(|digits| digits.parse::<usize>().ok()).unwrap_or(0);
-    runs.get(at).copied().unwrap_or(0)
+    digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }
 
 /// Divides the subjects into ranges whose operations fit in memory.
@@ -164,23 +168,25 @@ fn chunk_ranges(per_subject: &[u32]) -> Vec<std::ops::Range<u32>> {
 
 /// Copies a large history into one directory per chunk. Returns `None` if the history fits in memory.
 fn split(
-    input: &AuditInput<'_>,
+    scratch: &Path,
+    runs: &[u32],
     parts: &[history::HistoryPartFiles],
     chunks: &[std::ops::Range<u32>],
 ) -> Result<Option<Vec<PathBuf>>, AuditError> {
     if chunks.len() == 1 {
         return Ok(None);
     }
-    let _ = std::fs::remove_dir_all(&input.scratch);
-    let dirs: Vec<PathBuf> = (0..chunks.len()).map(|at| input.scratch.join(at.to_string())).collect();
-    for (number, _) in input.runs.iter().enumerate() {
-        let prefix = format!("r{number}-");
+    let _ = std::fs::remove_dir_all(scratch);
+    let dirs: Vec<PathBuf> = (0..chunks.len()).map(|at| scratch.join(at.to_string())).collect();
+    let indexes: BTreeSet<usize> = parts.iter().map(|part| run_index(&part.part)).collect();
+    for index in indexes {
+        let name = format!("r{index}-piece");
         let create = |dir: &PathBuf| {
-            let header = HistorySegmentHeader::new(input.runs[number], &format!("r{number}-piece"), "audit", 0);
+            let header = HistorySegmentHeader::new(run_of(&name, runs), &name, "audit", 0);
             HistoryWriter::create(dir, header, None)
         };
         let mut writers = dirs.iter().map(create).collect::<Result<Vec<_>, _>>()?;
-        for part in parts.iter().filter(|part| part.part.starts_with(&prefix)) {
+        for part in parts.iter().filter(|part| run_index(&part.part) == index) {
             history::read_part(part, &mut |record| {
                 let subject = record.subject();
                 let at = chunks.partition_point(|chunk| chunk.end <= subject);
@@ -418,5 +424,35 @@ fn check_desired_delivery(
                 newest.version, newest.n, ledger.seen_version
             ),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{HistoryOp, SimOpKind};
+
+    #[test]
+    fn splitting_keeps_the_records_and_the_run_of_every_part() {
+        let (dir, scratch, runs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), [7, 8]);
+        for name in ["bench-t0", "r0-w0-t0", "r1-w0-t0", "r2-w0-t0"] {
+            let header = HistorySegmentHeader::new(7, name, "test", 0);
+            let mut writer = HistoryWriter::create(dir.path(), header, None).unwrap();
+            for subject in 0..2 {
+                writer.record(&HistoryRecord::Op(HistoryOp::new(subject, SimOpKind::Telemetry, 1)));
+            }
+            writer.close().unwrap();
+        }
+        let parts = history::parts(dir.path()).unwrap();
+        let chunks = split(scratch.path(), &runs, &parts, &[0..1, 1..2]).unwrap().unwrap();
+        assert_eq!(chunks.len(), 2);
+        for (subject, chunk) in (0u32..).zip(chunks) {
+            let mut found = Vec::new();
+            for part in history::parts(&chunk).unwrap() {
+                let run = run_of(&part.part, &runs);
+                history::read_part(&part, &mut |record| found.push((record.subject(), run))).unwrap();
+            }
+            assert_eq!(found, [7, 7, 8, 0].map(|run| (subject, run)));
+        }
     }
 }
