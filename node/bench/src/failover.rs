@@ -217,6 +217,9 @@ fn verify_acknowledged(
     };
     let audited = cluster.runtime().block_on(audit(&claims, &source));
     let findings = audited.map_err(|e| failed(&e))?;
+    if findings.acked == 0 {
+        return Err(failed(&"the history contains no acknowledged message"));
+    }
     for (label, count) in [
         ("failover: acknowledged", findings.acked),
         (
