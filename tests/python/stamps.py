@@ -320,6 +320,8 @@ def assert_resharded(stamp: Stamp, expected: dict[str, Any], receipts: list[str]
     )
     assert moved in stamp.run("audit", "list", "--device", moved, "--output", "json")
     stamp.run("erase", "verify", stamp.result("erase", "create", "--device", moved, "--wait")["id"])
+    logs = "".join(log.read_text() for log in stamp.directory.glob("*/node.log"))
+    assert logs.count("erasure finished") <= 1, "the erasure was reported as done before its last purge"
     assert moved not in stamp.run("audit", "list", "--device", moved, "--output", "json")
     stamp.run("audit", "verify")
 

@@ -47,7 +47,7 @@ impl<'a> ErasureAttempt<'a> {
         let nodes = catalog
             .present()
             .filter(|(id, node)| node.boot != 0 || catalog.is_needed(*id));
-        let remaining = nodes.map(|(id, _)| id).filter(|id| !progress.purged_nodes.contains(id));
+        let remaining = progress.require_purge(nodes.map(|(id, _)| id)).into_iter();
         let (mut online, offline): (Vec<_>, _) = remaining.partition(|id| cluster.is_node_online(*id));
         let leader = cluster.leader(shard);
         online.sort_by_key(|node| Some(*node) != leader);
@@ -271,8 +271,11 @@ impl<'a> ErasureAttempt<'a> {
         Ok(TierStatus::Done)
     }
 
-    /// Sets the status of `tiers`, and stores the record if it has changed.
+    /// Sets the status of `tiers`, and stores the record if it has changed. A finished erasure stays finished.
     async fn update(&mut self, tiers: &[StorageTier], status: Result<TierStatus>) -> Result<()> {
+        if self.record.finished_at.is_some() {
+            return Ok(());
+        }
         let (cluster, erasure, tier) = (&self.service.cluster, id_text(self.record.id), tiers[0].name());
         let status = status.unwrap_or_else(|error| {
             tracing::warn!(erasure, tier, %error, "failed to advance an erasure; retrying");

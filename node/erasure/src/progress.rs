@@ -104,8 +104,37 @@ impl ErasureProgress {
         tiers.iter().for_each(|tier| self.tier(*tier).status.clone_from(status));
     }
 
+    /// Returns the nodes that have not purged their files. If there are any, the tiers in those files are no longer done.
+    pub fn require_purge(&mut self, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        let remaining: Vec<_> = nodes.filter(|node| !self.purged_nodes.contains(node)).collect();
+        let file_tiers = [StorageTier::Rows, StorageTier::RaftLog];
+        if !remaining.is_empty() && self.are_done(&file_tiers) {
+            self.set(&file_tiers, &TierStatus::NotStarted);
+        }
+        remaining
+    }
+
     pub fn are_done(&self, tiers: &[StorageTier]) -> bool {
         let is_done = |tier| self.tiers.get(tier).is_some_and(|tier| tier.status == TierStatus::Done);
         tiers.iter().all(is_done)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_erasure_is_not_done_while_a_node_must_purge_its_files() {
+        let nodes = [1, 2];
+        let mut progress = ErasureProgress::default();
+        progress.set(&StorageTier::ALL, &TierStatus::Done);
+        progress.purged_nodes.extend(nodes);
+        assert!(progress.require_purge(nodes.into_iter()).is_empty());
+        assert!(progress.are_done(&StorageTier::ALL));
+
+        progress.purged_nodes.remove(&2);
+        assert_eq!(progress.require_purge(nodes.into_iter()), [2]);
+        assert!(!progress.are_done(&StorageTier::ALL));
     }
 }
