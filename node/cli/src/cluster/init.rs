@@ -41,7 +41,7 @@ pub struct ClusterInitArgs {
     /// --production 1883, 8080, 7400, 8883, 8443]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..=65_526))]
     base_port: Option<u16>,
-    /// Number of shards; cannot be changed later. Use about four per core of the largest expected cluster [default: 64]
+    /// Number of shards, about four per core of the largest expected cluster; adding more needs a migration [default: 64]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
     #[command(flatten)]
@@ -99,7 +99,7 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
     output::line(&format!(
         "created cluster {}; no node is running yet\n\x20 start it    holdfast node --config {}\n\
          \x20 operators   http://{}   token {}\n\
-         \x20 shards      {}, cannot be changed later; for another number, rerun now with --shards and a new \
+         \x20 shards      {}, fixed for this cluster; for another number, rerun now with --shards and a new \
          directory\n\x20 next node   holdfast cluster invite --dir {}\n\
          \x20             once this node is running: writes the files for the next one\n\
          \x20 production  three machines and TLS: holdfast cluster init --production, docs/production.md",

@@ -37,7 +37,7 @@ pub struct UpArgs {
     /// 4000 + a tenth of its first port, if that is free [default: 18830]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..))]
     pub base_port: Option<u16>,
-    /// Number of shards of a new cluster; cannot be changed later [default: 16]
+    /// Number of shards of a new cluster; adding more needs a migration [default: 16]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: Option<u16>,
     /// Return once every shard has a leader; the nodes keep running
