@@ -50,13 +50,13 @@ libclang_package() {
   fi
 }
 
-# Takes 27 minutes of CPU time, once per version. The archive is cached and the build directory is deleted.
+# Runs once per version. The archive is cached and the build directory is deleted.
 build_rocksdb() {
   local version library
   version=$(rocksdb_version)
   library=$(compiled_rocksdb_directory)
   [ ! -s "$library/librocksdb.a" ] || return 0
-  log "building RocksDB $version once, into $library (about 15 minutes on two cores)"
+  log "building RocksDB $version once, into $library (15 to 30 minutes on two cores)"
   mkdir -p "$library"
   # A concurrent setup waits here and then finds the archive.
   exec 9>"$library/.lock"
