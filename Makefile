@@ -27,11 +27,14 @@ FLAGS := --release --locked
 # holdfast-worker is a separate Cargo workspace (docs/adr/0092).
 WORKER := --manifest-path node/worker/Cargo.toml
 WORKER_TARGET_DIR := $(CARGO_TARGET_DIR)-worker
-# PGO=1 enables profile-guided optimization (docs/deploy.md).
+# Profile-guided optimization is on if there is a profile for this compiler (docs/deploy.md).
 RUST_TOOLCHAIN := $(shell rustc -vV 2>/dev/null | awk '/^host:/ { host = $$2 } /^release:/ { print $$2 "-" host }')
 PGO_RECORDING := deploy/pgo/$(RUST_TOOLCHAIN).profdata.gz
+PGO ?= $(if $(RUSTFLAGS),0,$(if $(wildcard $(PGO_RECORDING)),1,0))
+$(if $(filter-out 0 1,$(PGO)),$(error PGO must be 0 or 1, not $(PGO)))
 ifeq ($(PGO),1)
 $(if $(wildcard $(PGO_RECORDING)),,$(error $(PGO_RECORDING) is missing; run make profile without PGO=1))
+$(if $(RUSTFLAGS),$(error RUSTFLAGS would override PGO=1; unset it))
 # Named after its content, because Cargo recompiles dependencies only if a flag changes.
 PGO_PROFILE := $(HOLDFAST_CACHE)/pgo/$(shell sha256sum $(PGO_RECORDING) | cut -c -16).profdata
 PGO_FLAGS := --config 'build.rustflags = ["-Cprofile-use=$(abspath $(PGO_PROFILE))"]'
@@ -66,7 +69,7 @@ build-node: setup-build $(PGO_PROFILE) ## build only bin/holdfast
 $(HOLDFAST_CACHE)/pgo/%.profdata:
 	@mkdir -p $(@D) && gzip -dc $(PGO_RECORDING) >$@.new && mv -f $@.new $@
 
-profile: setup-build ## record the profile for make build PGO=1
+profile: setup-build ## record the execution profile with which make build optimizes bin/holdfast
 	deploy/pgo/record.sh $(PGO_RECORDING)
 
 # Uses a separate target directory, so that this build cannot be confused with a normal one.

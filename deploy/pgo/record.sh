@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Records the profile with which `make build PGO=1` optimizes holdfast. Run it with `make profile`.
+# Records the profile with which `make build` optimizes holdfast. Run it with `make profile`.
 # Usage: record.sh OUTPUT
 set -euo pipefail
 
