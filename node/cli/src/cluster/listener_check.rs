@@ -3,8 +3,8 @@
 //!
 //! The check inspects local processes. If they are not visible (another user or host), the address is trusted.
 
-use std::collections::BTreeSet;
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -79,29 +79,23 @@ fn mismatch_reason(node: &NodeEntry, is_moved: bool) -> Option<String> {
 /// Whether the process listens at the address. Returns `None` if it cannot be inspected or does not have the lock file
 /// of `data` open.
 fn listens(pid: u32, address: SocketAddr, data: &Path) -> Option<bool> {
-    let sockets = listening(pid, address.port())?;
     let lock = data.join(lock::NAME).canonicalize().ok()?;
-    let (mut listens, mut holds_lock) = (false, false);
-    for entry in fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten() {
-        // The descriptor may have been closed.
-        let Ok(open) = fs::read_link(entry.path()) else {
-            continue;
-        };
-        holds_lock |= open == lock;
-        listens |= open.to_str().is_some_and(|open| sockets.contains(open));
-        if holds_lock && listens {
-            return Some(true);
-        }
-    }
-    holds_lock.then_some(false)
+    let listens = listening(pid, address.port())?.any(|socket| has_open(pid, socket.as_ref()));
+    has_open(pid, &lock).then_some(listens)
 }
 
-/// Sockets listening on a port, named as in `/proc/PID/fd`.
-fn listening(pid: u32, port: u16) -> Option<BTreeSet<String>> {
-    let table = |name: &str| fs::read_to_string(format!("/proc/{pid}/net/{name}"));
-    let tables = [table("tcp").ok()?, table("tcp6").unwrap_or_default()];
-    let sockets = tables.iter().flat_map(|table| table.lines().skip(1));
-    Some(sockets.filter_map(|line| socket(line, port)).collect())
+fn has_open(pid: u32, file: &Path) -> bool {
+    let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    descriptors.any(|descriptor| fs::read_link(descriptor.path()).is_ok_and(|open| open == file))
+}
+
+/// Sockets listening on a port, named as in `/proc/PID/fd`. Reads lazily: Linux lists the listeners first, and then
+/// every connection in the network namespace.
+fn listening(pid: u32, port: u16) -> Option<impl Iterator<Item = String>> {
+    let table = |name: &str| fs::File::open(format!("/proc/{pid}/net/{name}"));
+    let tables = std::iter::once(table("tcp").ok()?).chain(table("tcp6"));
+    let lines = tables.flat_map(|table| BufReader::new(table).lines().map_while(Result::ok).skip(1));
+    Some(lines.filter_map(move |line| socket(&line, port)))
 }
 
 /// Parses a line like `0: 0100007F:4965 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 4711 …`.
