@@ -47,7 +47,7 @@ struct BenchMedian {
 }
 
 impl MachineProfile {
-    /// The machine of `docs/measurements.md`.
+    /// The built-in profile, used when no benchmark report is given.
     pub fn reference() -> Self {
         let loads = [
             (0.0, 0.03, 97.0),
