@@ -43,8 +43,11 @@ fn promtool_accepts_configuration_and_rules() {
 #[test]
 fn promtool_alert_tests_pass() {
     let promtool = deploy::tool(TOOLS, "promtool");
-    let rules = deploy::file("tests/prometheus/alerts_test.yml");
-    let (passed, output) = deploy::run(Command::new(promtool).args(["test", "rules"]).arg(rules));
+    let files =
+        ["alerts_test.yml", "slow_alerts_test.yml"].map(|name| deploy::file(&format!("tests/prometheus/{name}")));
+    let mut command = Command::new(promtool);
+    command.env("GOGC", "400"); // fewer garbage collections
+    let (passed, output) = deploy::run(command.args(["test", "rules"]).args(files));
     assert!(passed, "{output}");
 }
 
