@@ -32,6 +32,7 @@ ALONE = (
     "tests::client_console",
     "tests::operator_limits",
     "tests::sustained_ingest",
+    "tests::fault_grow::scales_from_three_to_five_and_back_under_load",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
     "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
 )

@@ -66,6 +66,19 @@ pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut
     });
 }
 
+/// Waits until a counter exceeds `target`, at any rate. Panics if it stops increasing for a minute.
+#[track_caller]
+pub fn eventually_exceeds(what: &str, target: u64, mut counter: impl FnMut() -> Result<u64, String>) {
+    let mut last = 0;
+    while last <= target {
+        std::thread::sleep(POLL);
+        last = eventually(what, Duration::from_secs(60), || match counter()? {
+            now if now > last => Ok(now),
+            now => Err(format!("stalled at {now} of {target}")),
+        });
+    }
+}
+
 /// The binary under test.
 pub fn program() -> PathBuf {
     if let Some(path) = std::env::var_os("HOLDFAST_BIN") {

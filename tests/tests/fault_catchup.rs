@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, eventually, TestCluster};
+use holdfast_tests::harness::{count, eventually, eventually_exceeds, TestCluster};
 use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -51,10 +51,9 @@ fn restarted_node_catches_up_by_snapshot_under_load() {
     let start = applied(&cluster, others[0]);
     cluster.kill(offline);
     let written = work.shards();
-    eventually("every shard's log grows", Duration::from_secs(120), || {
+    eventually_exceeds("every shard's log grows", 1_500, || {
         let now = applied(&cluster, others[0]);
-        let least = written.iter().map(|shard| now[*shard] - start[*shard]).min().unwrap();
-        (least > 1_500).then_some(()).ok_or_else(|| format!("{least} entries"))
+        Ok(written.iter().map(|shard| now[*shard] - start[*shard]).min().unwrap())
     });
     let flushed = |id: u64| cluster.counter(id, "holdfast_state_flushes_total");
     let before: Vec<f64> = others.iter().map(|id| flushed(*id)).collect();

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::harness::{
-    eventually, eventually_true, HarnessNodeStatus, TestCluster, TestClusterOptions as ClusterPlan,
+    eventually, eventually_exceeds, eventually_true, HarnessNodeStatus, TestCluster, TestClusterOptions as ClusterPlan,
 };
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -174,14 +174,10 @@ fn plan(prefix: &str) -> WorkloadPlan {
 /// local copy of that data.
 fn wait_log_purged(cluster: &TestCluster, work: &Workload) {
     let shards = work.shards();
-    eventually("every log has grown", Duration::from_secs(120), || {
+    eventually_exceeds("every log grows", 800, || {
         let status = cluster.status_of(VICTIM)?;
-        let least = shards
-            .iter()
-            .map(|shard| status.shards[*shard].applied)
-            .min()
-            .unwrap_or(0);
-        (least > 800).then_some(()).ok_or_else(|| format!("{least} entries"))
+        let applied = shards.iter().map(|shard| status.shards[*shard].applied);
+        Ok(applied.min().unwrap_or(0))
     });
     let flushes = cluster.counter(VICTIM, "holdfast_state_flushes_total");
     eventually("the victim flushes its state twice", Duration::from_secs(60), || {
