@@ -42,7 +42,7 @@ endif
 RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
 TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
 
-.PHONY: build-simulation help setup setup-build setup-rocksdb build build-node build-worker profile planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
+.PHONY: build-tests lint build-simulation help setup setup-build setup-rocksdb build build-node build-worker profile planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
@@ -93,7 +93,10 @@ demo: build-node ## run three nodes under load, kill one (kill -9) and verify th
 check: fmt clippy setup ## check formatting and lints, and run the unit tests of changed crates
 	$(TESTS) --changed -- --lib
 
-test: setup ## run the test suite, without the long test matrices
+build-tests: setup-rocksdb
+	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) python3 .ci/building.py
+
+test: setup ## run the test suite, without the long test matrices; CLIPPY=1 also lints while compiling
 	$(TESTS)
 
 soak: SETUP_MODE := --soak
@@ -140,7 +143,9 @@ bench: build ## run the benchmark and print the results
 	bin/holdfast bench
 
 verify: SETUP_MODE := --complete
-verify: fmt clippy deny audit python node console-check test ## run all checks required for a change: formatting, lints, licences, tests
+verify: fmt clippy lint test ## run all checks required for a change: formatting, lints, licences, tests
+
+lint: deny audit python node console-check
 
 fmt:
 	$(CARGO) fmt --all -- --check

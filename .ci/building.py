@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from jobs import Program
@@ -22,8 +23,12 @@ def cargo_environment(workspace: Path, is_shipped: bool) -> dict[str, str]:
     environment = dict(os.environ)
     if workspace == WORKER and "CARGO_TARGET_DIR" in environment:
         environment["CARGO_TARGET_DIR"] = str(ROOT / f"{environment['CARGO_TARGET_DIR']}-worker")
-    if workspace == ROOT and not is_shipped:
-        environment["RUSTC_WORKSPACE_WRAPPER"] = str(ROOT / ".ci/rustc.sh")
+    if not is_shipped:
+        # Cargo caches artifacts per wrapper path, so a build without lints never satisfies one with lints.
+        wrapper = "clippy.sh" if environment.get("CLIPPY") == "1" else "rustc.sh"
+        environment["RUSTC_WORKSPACE_WRAPPER"] = str(ROOT / ".ci" / wrapper)
+        # jemalloc's Makefile generates debug information regardless of the Cargo profile.
+        environment.setdefault("EXTRA_CFLAGS", "-g0")
     return environment
 
 
@@ -100,10 +105,19 @@ def build_workspace(workspace: Path, is_shipped: bool, more: list[str]) -> tuple
 
 def build_all(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
     """Builds both workspaces, and copies the worker next to the holdfast binary, where a node looks for it."""
-    programs, product = build_workspace(ROOT, is_shipped, more)
-    worker_programs, worker = build_workspace(WORKER, is_shipped, more)
+    # Each build has long phases that use only one CPU.
+    with ThreadPoolExecutor() as pool:
+        builds = pool.map(lambda workspace: build_workspace(workspace, is_shipped, more), (ROOT, WORKER))
+        (programs, product), (worker_programs, worker) = builds
     if product and worker:
         installed = product.with_name(worker.name)
         installed.unlink(missing_ok=True)  # a running executable cannot be overwritten
         shutil.copy2(worker, installed)
     return programs + worker_programs, product
+
+
+if __name__ == "__main__":
+    try:
+        build_all(is_shipped=False, more=[])
+    except BuildFailed as error:
+        sys.exit(str(error))

@@ -167,7 +167,7 @@ impl ProductionCluster {
     pub fn files_with(&self, texts: &[&[u8]]) -> Vec<PathBuf> {
         let contains_any = |path: &PathBuf| {
             let bytes = fs::read(path).unwrap_or_default();
-            let has = |text: &&[u8]| bytes.windows(text.len()).any(|window| window == *text);
+            let has = |text: &&[u8]| memchr::memmem::find(&bytes, text).is_some();
             texts.iter().any(has)
         };
         self.files().into_iter().filter(contains_any).collect()

@@ -1,0 +1,3 @@
+#!/bin/sh
+# Like rustc.sh, but compiles with Clippy and fails on any warning.
+exec "$(dirname "$0")/rustc.sh" clippy-driver "$@" -D warnings
