@@ -3,16 +3,16 @@
 use std::mem;
 use std::sync::Arc;
 
+use arrow_pg::datatypes::{arrow_schema_to_pg_fields, encode_recordbatch};
 use datafusion::arrow::array::{Array, ArrayRef, AsArray as _, RecordBatch, RecordBatchOptions, StringArray};
 use datafusion::arrow::compute::{cast_with_options, CastOptions};
 use datafusion::arrow::datatypes::{DataType, Field, Float64Type, Schema, SchemaRef, TimeUnit};
 use datafusion::arrow::json::writer::{make_encoder, EncoderOptions};
 use datafusion::arrow::util::display::array_value_to_string;
 use datafusion::common::{exec_datafusion_err, exec_err, DataFusionError, Result};
-use datafusion_postgres::arrow_pg::datatypes::{arrow_schema_to_pg_fields, encode_recordbatch};
-use datafusion_postgres::pgwire::api::portal::Format;
-use datafusion_postgres::pgwire::api::results::{FieldFormat, FieldInfo};
-use datafusion_postgres::pgwire::error::{ErrorInfo, PgWireError};
+use pgwire::api::portal::Format;
+use pgwire::api::results::{FieldFormat, FieldInfo};
+use pgwire::error::{ErrorInfo, PgWireError};
 use worker_protocol::sql::{is_binary_format, ResultColumn, RowEncoding, SqlWorkerMessage};
 
 use crate::node::NodeClient;

@@ -4,6 +4,8 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use arrow_pg::datatypes::df::deserialize_parameters_with_server_types;
+use arrow_pg::datatypes::into_pg_type;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{TreeNode as _, TreeNodeRecursion};
 use datafusion::common::{plan_datafusion_err, plan_err, ParamValues, Result, ScalarValue};
@@ -12,12 +14,10 @@ use datafusion::logical_expr::{Expr as PlannedExpr, LogicalPlan};
 use datafusion::sql::sqlparser::ast::{
     visit_expressions, visit_expressions_mut, Expr, Query, Statement, Value, Visit as _, Visitor,
 };
-use datafusion_postgres::arrow_pg::datatypes::df::deserialize_parameters_with_server_types;
-use datafusion_postgres::arrow_pg::datatypes::into_pg_type;
-use datafusion_postgres::pgwire::api::portal::Portal;
-use datafusion_postgres::pgwire::api::stmt::StoredStatement;
-use datafusion_postgres::pgwire::api::Type;
-use datafusion_postgres::pgwire::messages::extendedquery::Bind;
+use pgwire::api::portal::Portal;
+use pgwire::api::stmt::StoredStatement;
+use pgwire::api::Type;
+use pgwire::messages::extendedquery::Bind;
 use worker_protocol::sql::SqlParameter;
 
 use crate::functions::{constant, timestamp_type};

@@ -17,7 +17,6 @@ use datafusion::arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use datafusion::common::{exec_err, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry as _, SessionState};
 use datafusion::logical_expr::{cast, create_udf, ColumnarValue, Expr, ScalarUDF, Volatility};
-use datafusion_postgres::datafusion_pg_functions;
 
 pub const UTC: &str = "UTC";
 const DAY_MICROS: i64 = 86_400_000_000;

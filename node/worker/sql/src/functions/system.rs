@@ -6,7 +6,7 @@ use datafusion::arrow::array::{AsArray as _, Int32Array};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{create_udf, ColumnarValue, ScalarUDF, Volatility};
-use datafusion_postgres::pgwire::api::Type;
+use pgwire::api::Type;
 
 use super::constant;
 

@@ -7,7 +7,7 @@ use datafusion::sql::sqlparser::ast::{
     visit_expressions, visit_expressions_mut, Expr, Function, FunctionArg, FunctionArgumentList, FunctionArguments,
     Ident, Select, SelectItem, Statement, TableAliasColumnDef, TableFactor, Value, VisitMut as _, VisitorMut,
 };
-use datafusion_postgres::datafusion_pg_catalog::sql::rules::{
+use datafusion_pg_catalog::sql::rules::{
     CurrentUserVariableToSessionUserFunctionCall, PrependUnqualifiedPgTableName, SqlStatementRewriteRule as _,
     StripCallableQualifier,
 };

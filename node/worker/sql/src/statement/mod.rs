@@ -11,7 +11,7 @@ use datafusion::common::{plan_err, DFSchema, DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::{Expr, ObjectName, Select, SelectItem, SetExpr, Statement, Visit as _, Visitor};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
-use datafusion_postgres::datafusion_pg_catalog::sql::PostgresCompatibilityParser;
+use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
 use worker_protocol::sql::{RecordTable, SqlErrorKind};
 
 pub use dialect::call;
