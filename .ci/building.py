@@ -7,7 +7,9 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from jobs import Program
@@ -63,7 +65,10 @@ def build(workspace: Path, is_shipped: bool, more: list[str]) -> tuple[list[Prog
     programs: list[Program] = []
     product: Path | None = None
     is_source_error = False
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=workspace, env=environment) as process:
+    # cargo inherits the jobserver's pipe.
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, text=True, cwd=workspace, env=environment, close_fds=False
+    ) as process:
         assert process.stdout is not None
         for line in process.stdout:
             message = json.loads(line)
@@ -103,12 +108,35 @@ def build_workspace(workspace: Path, is_shipped: bool, more: list[str]) -> tuple
     return build(workspace, is_shipped, more)
 
 
+@contextmanager
+def jobserver(clients: int) -> Iterator[Callable[[], object]]:
+    """Limits concurrent cargo processes to one compiler per CPU in total, with GNU make's jobserver protocol.
+
+    Each client has one implicit job slot. Yields a function that gives a finished client's slot to the others.
+    """
+    jobs = os.environ.get("CARGO_BUILD_JOBS", "")
+    slots = int(jobs) if jobs.isdecimal() else len(os.sched_getaffinity(0))
+    reader, writer = os.pipe()
+    os.set_inheritable(reader, True)
+    os.set_inheritable(writer, True)
+    os.write(writer, b"+" * (slots - clients))
+    os.environ["CARGO_MAKEFLAGS"] = f"--jobserver-auth={reader},{writer}"
+    try:
+        yield lambda: os.write(writer, b"+")
+    finally:
+        del os.environ["CARGO_MAKEFLAGS"]
+        os.close(reader)
+        os.close(writer)
+
+
 def build_all(is_shipped: bool, more: list[str]) -> tuple[list[Program], Path | None]:
     """Builds both workspaces, and copies the worker next to the holdfast binary, where a node looks for it."""
     # Each build has long phases that use only one CPU.
-    with ThreadPoolExecutor() as pool:
-        builds = pool.map(lambda workspace: build_workspace(workspace, is_shipped, more), (ROOT, WORKER))
-        (programs, product), (worker_programs, worker) = builds
+    with jobserver(clients=2) as release_slot, ThreadPoolExecutor() as pool:
+        builds = [pool.submit(build_workspace, workspace, is_shipped, more) for workspace in (ROOT, WORKER)]
+        for future in builds:
+            future.add_done_callback(lambda _: release_slot())
+    (programs, product), (worker_programs, worker) = (future.result() for future in builds)
     if product and worker:
         installed = product.with_name(worker.name)
         installed.unlink(missing_ok=True)  # a running executable cannot be overwritten
