@@ -108,6 +108,13 @@ def build_workspace(workspace: Path, is_shipped: bool, more: list[str]) -> tuple
     return build(workspace, is_shipped, more)
 
 
+def available_cpus(quota_file: Path = Path("/sys/fs/cgroup/cpu.max")) -> int:
+    """The number of CPUs that this process may use, within a container's quota (cgroup v2)."""
+    cpus = len(os.sched_getaffinity(0))
+    quota, period = quota_file.read_text().split() if quota_file.is_file() else ("max", "")
+    return cpus if quota == "max" else min(cpus, max(1, int(quota) // int(period)))
+
+
 @contextmanager
 def jobserver(clients: int) -> Iterator[Callable[[], object]]:
     """Limits concurrent cargo processes to one compiler per CPU in total, with GNU make's jobserver protocol.
@@ -115,7 +122,7 @@ def jobserver(clients: int) -> Iterator[Callable[[], object]]:
     Each client has one implicit job slot. Yields a function that gives a finished client's slot to the others.
     """
     jobs = os.environ.get("CARGO_BUILD_JOBS", "")
-    slots = int(jobs) if jobs.isdecimal() else len(os.sched_getaffinity(0))
+    slots = int(jobs) if jobs.isdecimal() else available_cpus()
     reader, writer = os.pipe()
     os.set_inheritable(reader, True)
     os.set_inheritable(writer, True)

@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-from building import ROOT, BuildFailed, build_workspace
+from building import ROOT, BuildFailed, available_cpus, build_workspace
 
 CARGO = """#!/bin/sh
 cd {directory}
@@ -49,6 +49,14 @@ class Building(unittest.TestCase):
         with self.assertRaises(BuildFailed):
             self.build(["node/src/main.rs"])
         self.assertEqual(self.called, ["test"])
+
+    def test_a_cpu_quota_limits_the_jobs(self) -> None:
+        with tempfile.TemporaryDirectory() as name, mock.patch("os.sched_getaffinity", return_value=range(64)):
+            file = Path(name) / "cpu.max"
+            self.assertEqual(available_cpus(file), 64)
+            for quota, cpus in (("max", 64), ("200000", 2), ("50000", 1), ("9900000", 64)):
+                file.write_text(f"{quota} 100000\n")
+                self.assertEqual(available_cpus(file), cpus)
 
 
 if __name__ == "__main__":
