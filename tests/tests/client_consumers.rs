@@ -91,7 +91,7 @@ fn subscribe(node: &DevClusterNode, token: &str, filter: &str) -> Result<RawMqtt
 }
 
 pub(super) fn contains(bytes: &[u8], text: &str) -> bool {
-    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+    memchr::memmem::find(bytes, text.as_bytes()).is_some()
 }
 
 /// Tries an operation with one token. Each method returns whether it was permitted, and fails the test on any error

@@ -376,7 +376,7 @@ fn assert_no_secrets(cluster: &TestCluster, files: &[(String, Vec<u8>)]) {
     let secret = fs::read_to_string(cluster.dir().join("secret")).expect("a secret");
     for (name, bytes) in files {
         for hidden in [cluster.file.token.as_str(), secret.trim()] {
-            let found = bytes.windows(hidden.len()).any(|window| window == hidden.as_bytes());
+            let found = memchr::memmem::find(bytes, hidden.as_bytes()).is_some();
             assert!(!found, "{name} contains a secret");
         }
     }
