@@ -18,7 +18,7 @@ use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::query::bad_filter;
 use super::respond::{bad_param, limit};
-use super::series::parse_time;
+use super::time_range::parse_time;
 
 const LIMIT_DEFAULT: u32 = 100;
 /// Maximum snooze duration.

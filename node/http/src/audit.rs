@@ -21,7 +21,7 @@ use serde_json::value::RawValue;
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit, number};
-use super::series::parse_time;
+use super::time_range::parse_time;
 
 const LIMIT: u32 = 100;
 /// Upper limit on the length of a cursor, with headroom.

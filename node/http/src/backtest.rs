@@ -8,7 +8,6 @@ use actix_web::{web, HttpResponse};
 use actors::device::{DeviceView, RegistrationStatus, TwinSection};
 use actors::id::DeviceKey;
 use actors::rules::{group_id, Backtest, BacktestAlarm, GroupBacktest, Rule, RuleTrigger, TenantRules};
-use actors::time::Timestamp;
 use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
 use cluster::catalog::DefinitionKind;
 use node_api::backtests::{BacktestAlarmView, BacktestParams, BacktestView};
@@ -19,7 +18,7 @@ use serde_json::value::RawValue;
 use super::body::HttpRequestBody;
 use super::context::{params, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
-use super::series::parse_time;
+use super::time_range::TimeRange;
 use super::unevaluated;
 
 /// Limits on the devices, messages and alarms of one backtest.
@@ -27,7 +26,6 @@ const DEVICES_MAX: usize = 10_000;
 const MESSAGES_MAX: u64 = 1_000_000;
 const ITEMS_MAX: usize = 1_000;
 const PAGE_ROWS: u32 = 1_000;
-const PERIOD_DEFAULT: u64 = 24 * 3_600_000;
 /// Time reserved before the request deadline for building the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
@@ -48,7 +46,7 @@ pub async fn post(
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     let params: BacktestParams = params(&context.request)?;
-    let (from, to) = period(params.from.as_ref(), params.to.as_ref())?;
+    let range = TimeRange::parse(params.from.as_deref(), params.to.as_deref(), now())?;
     context.reserve_page().await?;
     let tables = context
         .app
@@ -66,13 +64,13 @@ pub async fn post(
         groups: GroupBacktest::new(context.tenant, &rules),
         rule,
         rules,
-        period: (from, to),
+        range,
         cpu_time: Duration::ZERO,
         spans_ms: Vec::new(),
         referenced: BTreeMap::new(),
         view: BacktestView {
-            from: rfc3339::text(from),
-            to: rfc3339::text(to),
+            from: rfc3339::text(range.from),
+            to: rfc3339::text(range.to),
             devices: 0,
             groups: None,
             messages: 0,
@@ -132,20 +130,6 @@ fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -
     Ok(rule)
 }
 
-pub(super) fn period(from: Option<&String>, to: Option<&String>) -> Result<(Timestamp, Timestamp), HttpProblem> {
-    let now = now();
-    let time =
-        |name: &str, text: Option<&String>, default| text.map_or(Ok(default), |text| parse_time(name, text, now));
-    let to = time("to", to, now)?;
-    let from = time("from", from, to.minus_millis(PERIOD_DEFAULT))?;
-    match from < to {
-        true => Ok((from, to)),
-        false => {
-            Err(HttpProblem::new(ProblemKind::BadParameter, "from must be earlier than to").with("parameter", "from"))
-        }
-    }
-}
-
 /// Evaluates and removes the rows of one commit.
 fn evaluate_batch(backtest: &mut Backtest, batch: &mut Vec<TelemetryRow>) {
     if let Some(at) = batch.first().map(|row| row.enqueued_at) {
@@ -157,7 +141,7 @@ struct BacktestRun {
     rule: Arc<Rule>,
     rules: Arc<TenantRules>,
     groups: Option<GroupBacktest>,
-    period: (Timestamp, Timestamp),
+    range: TimeRange,
     cpu_time: Duration,
     /// The time that each device's readings cover.
     spans_ms: Vec<u64>,
@@ -177,7 +161,7 @@ impl BacktestRun {
     }
 
     async fn evaluate_device(&mut self, context: &HttpRequestContext, found: FoundDevice) -> Result<(), HttpProblem> {
-        let (from, to) = self.period;
+        let TimeRange { from, to } = self.range;
         let FoundDevice { view, twin } = found;
         let DeviceView {
             id, status, created_at, ..
@@ -261,14 +245,14 @@ impl BacktestRun {
     fn into_view(mut self) -> BacktestView {
         if let Some(groups) = self.groups.take() {
             let mut count = 0;
-            for (group, alarms) in groups.alarms(self.period.1) {
+            for (group, alarms) in groups.alarms(self.range.to) {
                 count += 1;
                 self.record_alarms((group_id(&self.rule.name, group).as_str(), Some(group)), alarms);
             }
             self.view.groups = Some(count);
         }
         // A silence rule raises alarms when there are no readings.
-        let period_ms = self.rule.silent_ms.map(|_| self.period.1 .0 - self.period.0 .0);
+        let period_ms = self.rule.silent_ms.map(|_| self.range.to.0 - self.range.from.0);
         // The median ignores devices with a wrong clock.
         self.spans_ms.sort_unstable();
         let span_ms = period_ms

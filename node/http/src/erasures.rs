@@ -15,7 +15,7 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
 use super::problem::{HttpProblem, ProblemKind};
 use super::respond::limit;
-use super::series::parse_time;
+use super::time_range::parse_time;
 
 const LIMIT_DEFAULT: u32 = 100;
 const WAIT_SECS_MAX: u64 = 60;

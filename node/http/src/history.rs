@@ -8,7 +8,7 @@ use node_base::rfc3339;
 
 use crate::context::{params, HttpRequestContext};
 use crate::problem::HttpProblem;
-use crate::series::parse_time;
+use crate::time_range::parse_time;
 
 #[utoipa::path(get, path = "/api/v1/cluster/history", tag = "cluster", operation_id = "getHistory", params(HistoryParams),
     responses((status = 200, description = "Metrics of up to eight days", body = HistoryView)))]

@@ -97,6 +97,7 @@ mod stale_catalog;
 mod stamps;
 mod telemetry;
 mod tenants;
+mod time_range;
 mod tokens;
 mod twin;
 mod unevaluated;

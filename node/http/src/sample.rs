@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceKey;
-use actors::time::Timestamp;
 use cluster::api::{DeviceQuery, TelemetryQuery, TelemetryRow};
 use node_api::models::{SampleCoverage, SampleParams};
+use node_base::clock::now;
 use node_base::rfc3339;
 
 use crate::context::{params, HttpRequestContext};
 use crate::problem::{AccessKind, HttpProblem};
 use crate::query::bad_filter;
+use crate::time_range::TimeRange;
 
 const MESSAGES_MAX: u64 = 1_000_000;
 const PAGE_ROWS: u32 = 500;
@@ -25,7 +26,7 @@ pub async fn scan(
     mut visit: impl FnMut(&str, &TelemetryRow),
 ) -> Result<SampleCoverage, HttpProblem> {
     let sample: SampleParams = params(&context.request)?;
-    let (from, to) = crate::backtest::period(sample.from.as_ref(), sample.to.as_ref())?;
+    let range = TimeRange::parse(sample.from.as_deref(), sample.to.as_deref(), now())?;
     let condition = sample
         .condition
         .map(|text| Expr::parse(&text, ExprDialect::Device))
@@ -35,8 +36,8 @@ pub async fn scan(
     crate::devices::check_level(context, filter.as_ref().map(Expr::level))?;
     context.reserve_page().await?;
     let mut coverage = SampleCoverage {
-        from: rfc3339::text(from),
-        to: rfc3339::text(to),
+        from: rfc3339::text(range.from),
+        to: rfc3339::text(range.to),
         devices: 0,
         messages: 0,
         is_complete: true,
@@ -57,11 +58,11 @@ pub async fn scan(
             .await?;
         for found in page.devices {
             coverage.devices += u64::from(coverage.is_complete);
-            if found.view.last_telemetry_at >= Some(from) {
+            if found.view.last_telemetry_at >= Some(range.from) {
                 scan_device(
                     context,
                     &DeviceKey::new(context.tenant, found.view.id),
-                    (from, to),
+                    range,
                     &mut coverage,
                     &mut visit,
                 )
@@ -77,7 +78,7 @@ pub async fn scan(
 async fn scan_device(
     context: &HttpRequestContext,
     key: &DeviceKey,
-    (from, to): (Timestamp, Timestamp),
+    range: TimeRange,
     coverage: &mut SampleCoverage,
     visit: &mut impl FnMut(&str, &TelemetryRow),
 ) -> Result<(), HttpProblem> {
@@ -86,8 +87,8 @@ async fn scan_device(
         let query = TelemetryQuery {
             after_seq,
             limit: PAGE_ROWS,
-            from: Some(from),
-            to: Some(to),
+            from: Some(range.from),
+            to: Some(range.to),
         };
         let page = context
             .finish(

@@ -22,6 +22,7 @@ use self::builder::SeriesBuilder;
 use super::context::HttpRequestContext;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::bad_param;
+use super::time_range::{before, TimeRange};
 
 /// Maximum number of devices per query.
 const DEVICES_MAX: usize = 50;
@@ -35,7 +36,6 @@ const PAGE_ROWS: u32 = 1_000;
 /// With event time, messages stored up to this long before `from` are also read, because device clocks may be ahead.
 const CLOCK_AHEAD: Duration = Duration::from_secs(5 * 60);
 const POINTS_DEFAULT: u64 = 300;
-const PERIOD_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 
 struct SeriesQuery {
     devices: Vec<DeviceKey>,
@@ -135,7 +135,8 @@ fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
     let fill = fill.map_or(Ok(GapFill::default()), |text: String| {
         GapFill::named(&text).ok_or_else(|| bad_param("fill", &text, "none, previous or linear"))
     })?;
-    let plan = plan((from, to), (step, points))?;
+    let range = TimeRange::parse(from.as_deref(), to.as_deref(), now())?;
+    let plan = plan(range, step.as_deref(), points.as_deref())?;
     let invalid = |name: &'static str, reason: String| {
         HttpProblem::new(ProblemKind::BadParameter, reason).with("parameter", name)
     };
@@ -179,20 +180,10 @@ fn names(text: &str) -> Result<Vec<FieldPath>, HttpProblem> {
     }
 }
 
-type OptionalParam = Option<String>;
-
-fn plan(
-    (from, to): (OptionalParam, OptionalParam),
-    (step, points): (OptionalParam, OptionalParam),
-) -> Result<BucketPlan, HttpProblem> {
-    let now = now();
-    let to = to.map_or(Ok(now), |text| parse_time("to", &text, now))?;
-    let from = from.map_or(Ok(before(to, PERIOD_DEFAULT)), |text| parse_time("from", &text, now))?;
-    if from >= to {
-        return Err(HttpProblem::new(ProblemKind::BadParameter, "from must be before to").with("parameter", "from"));
-    }
-    let number = |text: &String| text.parse().ok().filter(|points| (1..=POINTS_MAX).contains(points));
-    let points = match &points {
+fn plan(range: TimeRange, step: Option<&str>, points: Option<&str>) -> Result<BucketPlan, HttpProblem> {
+    let TimeRange { from, to } = range;
+    let number = |text: &str| text.parse().ok().filter(|points| (1..=POINTS_MAX).contains(points));
+    let points = match points {
         Some(text) => number(text).ok_or_else(|| bad_param("points", text, "1 to 5000"))?,
         None => POINTS_DEFAULT,
     };
@@ -200,29 +191,16 @@ fn plan(
         let plan = BucketPlan::by_points(from, to, points);
         return plan.ok_or_else(|| HttpProblem::new(ProblemKind::BadParameter, "from and to are too far apart"));
     };
-    let step = duration::parse(&text)
+    let step = duration::parse(text)
         .map_err(|reason| HttpProblem::new(ProblemKind::BadParameter, reason).with("parameter", "step"))?;
     let plan = BucketPlan::by_step(from, to, u64::try_from(step.as_millis()).unwrap_or(u64::MAX));
     plan.ok_or_else(|| {
         bad_param(
             "step",
-            &text,
+            text,
             "an interval that yields 1 to 5000 points between from and to",
         )
     })
-}
-
-/// Parses an absolute or relative time parameter.
-pub fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpProblem> {
-    let trimmed = text.trim();
-    let ago = trimmed.strip_prefix('-').and_then(|text| duration::parse(text).ok());
-    let at = ago.map(|ago| before(now, ago)).or_else(|| rfc3339::parse(trimmed));
-    let expected = "RFC 3339 (with + written as %2B), milliseconds since 1970, or a relative time such as -24h";
-    at.ok_or_else(|| bad_param(name, text, expected))
-}
-
-fn before(at: Timestamp, ago: Duration) -> Timestamp {
-    Timestamp(at.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
 }
 
 async fn series_of(

@@ -89,7 +89,7 @@ fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpP
     let is_short_number = text.len() < 10 && text.parse::<f64>().is_ok();
     let time = date
         .or((text == "now").then_some(now))
-        .or_else(|| crate::series::parse_time(name, text, now).ok());
+        .or_else(|| crate::time_range::parse_time(name, text, now).ok());
     time.filter(|_| !is_short_number).ok_or_else(|| {
         bad_parameter(format!(
             "{name} must be a month (2026-11), a date (2026-11-01), an RFC 3339 time (in a URL, write + as %2B), \

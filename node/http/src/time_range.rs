@@ -1,0 +1,47 @@
+//! Parses the `from` and `to` parameters of queries over stored data.
+
+use std::time::Duration;
+
+use actors::time::Timestamp;
+use actors::wire::duration;
+use node_base::rfc3339;
+
+use crate::problem::{HttpProblem, ProblemKind};
+use crate::respond::bad_param;
+
+const LENGTH_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeRange {
+    pub from: Timestamp,
+    /// Exclusive.
+    pub to: Timestamp,
+}
+
+impl TimeRange {
+    /// `to` defaults to `now`, and `from` to 24 hours before `to`.
+    ///
+    /// # Errors
+    /// Returns 400 if a time is invalid or the range is empty.
+    pub fn parse(from: Option<&str>, to: Option<&str>, now: Timestamp) -> Result<Self, HttpProblem> {
+        let to = to.map_or(Ok(now), |text| parse_time("to", text, now))?;
+        let from = from.map_or(Ok(before(to, LENGTH_DEFAULT)), |text| parse_time("from", text, now))?;
+        if from >= to {
+            return Err(HttpProblem::new(ProblemKind::BadParameter, "from must be before to").with("parameter", "from"));
+        }
+        Ok(Self { from, to })
+    }
+}
+
+/// Parses an absolute or relative time parameter.
+pub fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpProblem> {
+    let trimmed = text.trim();
+    let ago = trimmed.strip_prefix('-').and_then(|text| duration::parse(text).ok());
+    let at = ago.map(|ago| before(now, ago)).or_else(|| rfc3339::parse(trimmed));
+    let expected = "RFC 3339 (with + written as %2B), milliseconds since 1970, or a relative time such as -24h";
+    at.ok_or_else(|| bad_param(name, text, expected))
+}
+
+pub fn before(at: Timestamp, ago: Duration) -> Timestamp {
+    Timestamp(at.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
+}
