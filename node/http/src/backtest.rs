@@ -161,12 +161,12 @@ impl BacktestRun {
     }
 
     async fn evaluate_device(&mut self, context: &HttpRequestContext, found: FoundDevice) -> Result<(), HttpProblem> {
-        let TimeRange { from, to } = self.range;
+        let TimeRange { from, to, read_to } = self.range;
         let FoundDevice { view, twin } = found;
         let DeviceView {
             id, status, created_at, ..
         } = view;
-        if created_at >= to {
+        if created_at >= read_to {
             return Ok(());
         }
         // Inactivity rules do not apply to disabled devices.
@@ -189,7 +189,7 @@ impl BacktestRun {
                 after_seq,
                 limit: PAGE_ROWS,
                 from: Some(from),
-                to: Some(to),
+                to: Some(read_to),
             };
             let page = context.app.backend.telemetry(&key, query, context.remaining());
             let page = context.finish(page, AccessKind::Read).await?;

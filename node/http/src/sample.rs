@@ -88,7 +88,7 @@ async fn scan_device(
             after_seq,
             limit: PAGE_ROWS,
             from: Some(range.from),
-            to: Some(range.to),
+            to: Some(range.read_to),
         };
         let page = context
             .finish(

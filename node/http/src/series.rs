@@ -40,6 +40,7 @@ const POINTS_DEFAULT: u64 = 300;
 struct SeriesQuery {
     devices: Vec<DeviceKey>,
     values: Vec<FieldPath>,
+    range: TimeRange,
     plan: BucketPlan,
     fill: GapFill,
     stream: Option<String>,
@@ -146,19 +147,20 @@ fn read(context: &HttpRequestContext) -> Result<SeriesQuery, HttpProblem> {
     let late = late.map(|text: String| duration::parse(&text)).transpose();
     let late = late.map_err(|reason| invalid("late", reason))?;
     let stored = match (&time, late) {
-        (None, None) => (plan.from, Some(plan.to)),
+        (None, None) => (range.from, Some(range.read_to)),
         (None, Some(_)) => return Err(invalid("late", "late needs time=device or a time field".to_owned())),
         (Some(_), late) => {
             let late_ms = late.map(|late| u64::try_from(late.as_millis()).unwrap_or(u64::MAX));
             (
-                before(plan.from, CLOCK_AHEAD),
-                late_ms.map(|ms| plan.to.plus_millis(ms)),
+                before(range.from, CLOCK_AHEAD),
+                late_ms.map(|ms| range.read_to.plus_millis(ms)),
             )
         }
     };
     Ok(SeriesQuery {
         devices,
         values,
+        range,
         plan,
         fill,
         stream,
@@ -181,7 +183,7 @@ fn names(text: &str) -> Result<Vec<FieldPath>, HttpProblem> {
 }
 
 fn plan(range: TimeRange, step: Option<&str>, points: Option<&str>) -> Result<BucketPlan, HttpProblem> {
-    let TimeRange { from, to } = range;
+    let TimeRange { from, to, .. } = range;
     let number = |text: &str| text.parse().ok().filter(|points| (1..=POINTS_MAX).contains(points));
     let points = match points {
         Some(text) => number(text).ok_or_else(|| bad_param("points", text, "1 to 5000"))?,

@@ -10,12 +10,17 @@ use crate::problem::{HttpProblem, ProblemKind};
 use crate::respond::bad_param;
 
 const LENGTH_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
+/// How far the cluster clock of a shard leader may be ahead of this node's: the largest difference that is slewed.
+const LEADER_CLOCK_AHEAD_MS: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeRange {
     pub from: Timestamp,
-    /// Exclusive.
+    /// Exclusive. Timers and buckets end here.
     pub to: Timestamp,
+    /// Exclusive end of the data to read. It is later than `to` if the range ends now, because a message that has just
+    /// been acknowledged can have a timestamp in the current millisecond, or a later one from its leader's clock.
+    pub read_to: Timestamp,
 }
 
 impl TimeRange {
@@ -24,12 +29,13 @@ impl TimeRange {
     /// # Errors
     /// Returns 400 if a time is invalid or the range is empty.
     pub fn parse(from: Option<&str>, to: Option<&str>, now: Timestamp) -> Result<Self, HttpProblem> {
-        let to = to.map_or(Ok(now), |text| parse_time("to", text, now))?;
+        let end = to.map(|text| parse_time("to", text, now)).transpose()?;
+        let (to, read_to) = end.map_or((now, now.plus_millis(LEADER_CLOCK_AHEAD_MS)), |end| (end, end));
         let from = from.map_or(Ok(before(to, LENGTH_DEFAULT)), |text| parse_time("from", text, now))?;
         if from >= to {
             return Err(HttpProblem::new(ProblemKind::BadParameter, "from must be before to").with("parameter", "from"));
         }
-        Ok(Self { from, to })
+        Ok(Self { from, to, read_to })
     }
 }
 

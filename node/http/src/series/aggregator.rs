@@ -118,23 +118,26 @@ impl Point {
 #[derive(Clone, Debug)]
 pub struct SeriesAggregator {
     plan: BucketPlan,
+    read_to: Timestamp,
     points: Vec<Point>,
 }
 
 impl SeriesAggregator {
-    pub fn new(plan: BucketPlan) -> Self {
+    /// Values from the end of `plan` until `read_to` (exclusive) count in the last bucket.
+    pub fn new(plan: BucketPlan, read_to: Timestamp) -> Self {
         Self {
             plan,
+            read_to,
             points: Vec::new(),
         }
     }
 
     /// Values may come in any order.
     pub fn add(&mut self, at: Timestamp, value: f64) {
-        if !value.is_finite() || at < self.plan.from || at >= self.plan.to {
+        if !value.is_finite() || at < self.plan.from || at >= self.read_to {
             return;
         }
-        let start = Timestamp(at.0 / self.plan.step_ms * self.plan.step_ms);
+        let start = Timestamp(at.0.min(self.plan.to.0 - 1) / self.plan.step_ms * self.plan.step_ms);
         let of = RunningStats::of(at, value);
         match self.points.binary_search_by_key(&start, |point| point.at) {
             Ok(index) => self.points[index].of = self.points[index].of.merge_unordered(&of),
@@ -188,7 +191,7 @@ mod tests {
 
     fn series(values: &[(u64, f64)]) -> SeriesAggregator {
         let plan = BucketPlan::by_step(Timestamp(1_000), Timestamp(6_000), 1_000).expect("lawful");
-        let mut series = SeriesAggregator::new(plan);
+        let mut series = SeriesAggregator::new(plan, plan.to);
         for (at, value) in values {
             series.add(Timestamp(*at), *value);
         }
@@ -207,6 +210,20 @@ mod tests {
             (Timestamp(1_000), 3, 1.0, 2.0, 5.0)
         );
         assert_eq!((of.min, of.max), (-4.0, 5.0));
+    }
+
+    #[test]
+    fn values_just_after_the_end_count_in_the_last_bucket() {
+        let plan = BucketPlan::by_step(Timestamp(1_000), Timestamp(3_000), 1_000).expect("a valid plan");
+        let mut series = SeriesAggregator::new(plan, Timestamp(4_000));
+        for (at, value) in [(3_999, 3.0), (3_000, 2.0), (2_500, 1.0), (4_000, 9.0)] {
+            series.add(Timestamp(at), value);
+        }
+        let points = series.points(GapFill::Previous);
+        let [Point { at, of, .. }] = points[..] else {
+            panic!("{points:?}")
+        };
+        assert_eq!((at, of.count, of.first, of.last), (Timestamp(2_000), 3, 1.0, 3.0));
     }
 
     #[test]

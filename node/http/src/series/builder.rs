@@ -46,7 +46,7 @@ pub(super) struct SeriesBuilder<'a> {
 impl<'a> SeriesBuilder<'a> {
     pub fn new(query: &'a SeriesQuery, device: &'a str) -> Self {
         let values = query.values.iter().map(|_| ValueSeries {
-            series: SeriesAggregator::new(query.plan),
+            series: SeriesAggregator::new(query.plan, query.range.read_to),
             present: 0,
             not_numbers: 0,
             unreadable_times: 0,
@@ -117,7 +117,7 @@ impl<'a> SeriesBuilder<'a> {
                     self.time_error = Some(error);
                 }
                 (Ok(at), Some(number)) => value.series.add(at, number),
-                (Ok(at), None) => value.not_numbers += u64::from((query.plan.from..query.plan.to).contains(&at)),
+                (Ok(at), None) => value.not_numbers += u64::from((query.range.from..query.range.read_to).contains(&at)),
             }
         }
     }

@@ -19,6 +19,7 @@ mod shares;
 mod telemetry;
 mod tenants;
 mod test_server;
+mod time_range;
 mod tokens;
 mod twin;
 

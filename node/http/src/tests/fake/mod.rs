@@ -33,6 +33,8 @@ use node_live::source::LiveSource;
 use tokio::sync::watch;
 
 pub const SHARDS: u16 = 4;
+/// The time at which the clock of the shard leaders starts.
+const START_MS: u64 = 1_700_000_000_000;
 
 /// A fault injected into the next backend call.
 pub enum InjectedCallFault {
@@ -209,6 +211,11 @@ impl FakeBackend {
         self.state.lock().unwrap().faults.len()
     }
 
+    /// Sets the clock of the shard leaders. It advances by one millisecond before each command.
+    pub fn set_leader_time(&self, time: Timestamp) {
+        self.state.lock().unwrap().now_ms = time.0 - START_MS;
+    }
+
     /// Runs a command directly, bypassing HTTP.
     pub fn run(&self, key: &DeviceKey, command: &Command) -> CallResult {
         self.state.lock().unwrap().run(key, command)
@@ -241,7 +248,7 @@ impl FakeBackend {
 impl FakeClusterState {
     fn run(&mut self, key: &DeviceKey, command: &Command) -> CallResult {
         self.now_ms += 1;
-        let now = Timestamp(1_700_000_000_000 + self.now_ms);
+        let now = Timestamp(START_MS + self.now_ms);
         let stored = self.devices.entry(key.clone()).or_default();
         let before = stored.state.clone();
         let policy = Policy {
