@@ -8,8 +8,8 @@ use actors::id::ShardId;
 use actors::wire::codec;
 
 use super::application::{
-    BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_COMPRESSED, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST,
-    PAYLOAD_FEED,
+    BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_COMPRESSED, PAYLOAD_DELETE_JOB,
+    PAYLOAD_DIGEST, PAYLOAD_FEED,
 };
 use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_ERASURE, PAYLOAD_RENUMBER};
 use super::meta::{GroupMeta, RaftPosition};
@@ -123,7 +123,15 @@ impl MachineCore {
                     self.meta.advance(id);
                     return self.write_back(shared).map(|()| (applied, false));
                 }
-                _ => {}
+                Some(&PAYLOAD_BARRIER) | None => {}
+                // Skipping the entry would leave this replica with other data than those that can apply it.
+                Some(kind) => {
+                    let index = id.index;
+                    let reason = format!(
+                        "log entry {index} of shard {shard} has the unknown kind {kind}; use the version that wrote it"
+                    );
+                    return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
+                }
             },
         }
         self.meta.advance(id);

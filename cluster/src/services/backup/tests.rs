@@ -149,6 +149,23 @@ fn full_backup_plus_log_reproduces_the_digest() {
 }
 
 #[test]
+fn entry_of_an_unknown_kind_is_not_skipped() {
+    let mut live = LiveGroup::new();
+    live.report("lamp", 1);
+    let (_dir, _restoration, mut group) = restore(&mut live.full_backup());
+    let entry = PlainLogEntry {
+        index: 2,
+        term: 3,
+        payload: Some(Bytes::from_static(&[200, 1, 2])),
+    };
+    let error = group.apply(&entry, None).unwrap_err().to_string();
+    assert!(
+        error.contains("log entry 2") && error.contains("unknown kind 200"),
+        "{error}"
+    );
+}
+
+#[test]
 fn restore_can_stop_within_an_entry() {
     let mut live = LiveGroup::new();
     live.report("lamp", 1);
