@@ -66,6 +66,14 @@ def size_limits(cluster: SqlCluster) -> None:
     assert cluster.http_error(longest + " ")[0] == 413
 
 
+def wrong_argument_types(cluster: SqlCluster) -> None:
+    with cluster.connect() as connection:
+        for function in ("avg", "sum", "stddev", "round", "abs"):
+            message = failure(connection, f"SELECT {function}(device) FROM telemetry")
+            assert f"'{function}(" in message and "explicit type casts" in message, message
+            assert "Internal error" not in message and "bug" not in message, message
+
+
 def results_are_never_partial(cluster: SqlCluster) -> None:
     assert len(cluster.sql(FAILS_LATE.replace("60000 - ", ""))) == 60000
     try:
@@ -105,4 +113,4 @@ def missing_worker_archive_and_node(cluster: SqlCluster) -> None:
         pair.down()
 
 
-CHECKS = [cancellation, size_limits, results_are_never_partial, missing_worker_archive_and_node]
+CHECKS = [cancellation, size_limits, wrong_argument_types, results_are_never_partial, missing_worker_archive_and_node]

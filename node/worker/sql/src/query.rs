@@ -113,8 +113,18 @@ fn classify(error: &DataFusionError) -> SqlError {
             source.to_string().replace("sql parser error", "syntax error"),
         ),
         DataFusionError::NotImplemented(detail) => (SqlErrorKind::Invalid, format!("not supported: {detail}")),
+        DataFusionError::Plan(detail) => (SqlErrorKind::Invalid, planning_message(detail).to_owned()),
         _ => (SqlErrorKind::Invalid, root.message().into_owned()),
     };
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     kind.error(message)
+}
+
+/// If no signature of a function accepts its arguments, DataFusion starts the message with an internal error and asks
+/// for a bug report. Returns only the part that explains the mistake in the query.
+fn planning_message(detail: &str) -> &str {
+    match detail.find("No function matches") {
+        Some(start) if detail.starts_with("Internal error") => &detail[start..],
+        _ => detail,
+    }
 }
