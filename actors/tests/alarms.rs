@@ -270,6 +270,23 @@ fn inactivity_can_be_detected_per_stream() {
 }
 
 #[test]
+fn inactivity_applies_only_to_the_selected_devices() {
+    for condition in [
+        "id = 'pump-1'",
+        "device = 'pump-1'",
+        "device LIKE 'pump-%' AND stream = 'climate'",
+        "device IN ('pump-1') OR tags.site = 'north'",
+    ] {
+        for (device, expected) in [("pump-1", &["raised"][..]), ("lamp", &[])] {
+            let mut fixture =
+                RuleFixture::with_device(device, "silent", json!({ "where": condition, "silent": "10m" }));
+            fixture.advance(11 * MIN);
+            assert_eq!(fixture.changes(), expected, "{device}, {condition}");
+        }
+    }
+}
+
+#[test]
 fn window_closes_on_time_and_empty_window_does_not_clear() {
     let rule = json!({ "window": { "tumbling": "5m" }, "let": { "t": "avg(body.t)", "n": "count()" },
         "raise": "t > 80 AND n >= 3", "clear": "t < 70" });

@@ -125,6 +125,16 @@ impl Expr {
         unknown.map_or(Ok(()), Err)
     }
 
+    /// Replaces the event field `device` with the device field `id`, which has the same value.
+    pub fn replace_device_with_id(&mut self) {
+        self.0.transform(&mut |node| match node {
+            ExprNode::Name(name) if name.root == NameRoot::Event && name.steps == ["device"] => {
+                (name.root, name.steps) = (NameRoot::Id, Vec::new());
+            }
+            _ => {}
+        });
+    }
+
     /// Assigns each aggregate the index of its input in `all`, adding inputs as needed.
     pub fn collect_aggregate_inputs(&mut self, all: &mut Vec<AggregateInput>) {
         self.0.transform(&mut |node| {

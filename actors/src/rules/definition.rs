@@ -265,9 +265,13 @@ impl Rule {
             lets.insert(SILENT.to_owned(), Expr::member(SILENT));
         }
         let condition = spec.condition.as_deref().filter(|text| !text.trim().is_empty());
-        let condition = condition.map(|text| expression("where", text, &none)).transpose()?;
+        let mut condition = condition.map(|text| expression("where", text, &none)).transpose()?;
         if condition.as_ref().is_some_and(Expr::has_aggregates) {
             return Err("where: filters individual messages; use aggregates such as avg() in raise".to_owned());
+        }
+        // As a message filter, `device = 'a'` would make all other devices appear silent.
+        if let Some(condition) = condition.as_mut().filter(|_| spec.silent.is_some()) {
+            condition.replace_device_with_id();
         }
         let (device_filter, message_filter) = condition.map_or((None, None), Expr::split_device_terms);
         let read =
