@@ -29,14 +29,22 @@ impl TimeRange {
     /// # Errors
     /// Returns 400 if a time is invalid or the range is empty.
     pub fn parse(from: Option<&str>, to: Option<&str>, now: Timestamp) -> Result<Self, HttpProblem> {
+        let to = to.filter(|text| !is_now(text));
         let end = to.map(|text| parse_time("to", text, now)).transpose()?;
         let (to, read_to) = end.map_or((now, now.plus_millis(LEADER_CLOCK_AHEAD_MS)), |end| (end, end));
         let from = from.map_or(Ok(before(to, LENGTH_DEFAULT)), |text| parse_time("from", text, now))?;
-        if from >= to {
-            return Err(HttpProblem::new(ProblemKind::BadParameter, "from must be before to").with("parameter", "from"));
+        if from >= read_to {
+            let detail = end.map_or("from must not be in the future", |_| "from must be before to");
+            return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "from"));
         }
+        // `from` may be the timestamp of a message that has just been acknowledged.
+        let to = to.max(from.plus_millis(1));
         Ok(Self { from, to, read_to })
     }
+}
+
+fn is_now(text: &str) -> bool {
+    text.trim().eq_ignore_ascii_case("now")
 }
 
 /// Parses an absolute or relative time parameter.

@@ -127,6 +127,7 @@ async fn invalid_query_names_the_parameter() {
         ("device=lamp&value=tags.t", "value"),
         ("device=lamp&from=yesterday", "from"),
         ("device=lamp&from=2026-01-02T00:00:00Z&to=2026-01-01T00:00:00Z", "from"),
+        ("device=lamp&from=2999-01-01T00:00:00Z", "from"),
         ("device=lamp&step=1ms", "step"),
         ("device=lamp&points=0", "points"),
         ("device=lamp&fill=zero", "fill"),

@@ -36,8 +36,10 @@ async fn send_with_leader_ahead(server: &TestServer, ahead_ms: u64) -> String {
 #[actix_web::test]
 async fn acknowledged_message_is_read_if_the_leader_clock_is_ahead() {
     let server = test_server();
-    send_with_leader_ahead(&server, 900).await;
-    assert_eq!(message_counts(&server, "from=-1h").await, [1; 4]);
+    let stored_at = send_with_leader_ahead(&server, 900).await;
+    for range in [&format!("from={stored_at}"), "from=-1h", "to=now"] {
+        assert_eq!(message_counts(&server, range).await, [1; 4], "{range}");
+    }
 }
 
 #[actix_web::test]
