@@ -95,6 +95,8 @@ POSTGRES_RESULTS: list[tuple[str, Any]] = [
     ),
     ("(SELECT first(v, t) || last(v, t) FROM (VALUES ('b', 2), ('c', 3), ('a', 1)) AS r(v, t))", "ac"),
     ("""(SELECT j::jsonb ->> 'a' > 20 FROM (VALUES ('{"a": 21.5}')) AS t(j))""", True),
+    ("""(SELECT j::jsonb ->> 'a' BETWEEN 3 AND 22 FROM (VALUES ('{"a": 21.5}')) AS t(j))""", True),
+    ("""(SELECT j::jsonb ->> 'a' NOT IN (21, 22) FROM (VALUES ('{"a": 21.5}')) AS t(j))""", True),
     ("(SELECT sum(n) FROM (SELECT generate_series(1, 4) AS n ORDER BY 1 FETCH FIRST 3 ROWS ONLY) AS t)", 6),
     ("decode('ff6f6b', 'hex') LIKE '%ok'", True),
     ("width_bucket(5.0, 0.0, 10.0, 4)", 3),

@@ -10,9 +10,10 @@ use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{not_impl_err, DFSchema, Result, ScalarValue};
 use datafusion::functions::datetime::to_local_time;
 use datafusion::functions::math::round;
+use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::expr_rewriter::FunctionRewrite;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{cast, lit, BinaryExpr, Expr, ExprSchemable as _, Operator};
+use datafusion::logical_expr::{cast, lit, Between, BinaryExpr, Expr, ExprSchemable as _, Operator};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use super::intervals::{self, is_interval};
@@ -80,6 +81,13 @@ impl FunctionRewrite for ExpressionRewrite {
             }
             if kinds.iter().any(|kind| matches!(kind, DataType::Timestamp(..))) {
                 return expr.map_children(|operand| Ok(add_seconds(operand)));
+            }
+            // `IN` and `BETWEEN` compare text with integers as [`OperatorPlanner`] does for the other operators.
+            if is_text(&kinds[0]) && kinds[1].is_integer() && compared[0].any_column_refs() {
+                if let Expr::Between(Between { expr: text, .. }) | Expr::InList(InList { expr: text, .. }) = &mut expr {
+                    **text = cast((**text).clone(), DataType::Float64);
+                    return Ok(Transformed::yes(expr));
+                }
             }
         }
         if let Some(checked) = checked_arithmetic(&expr, schema) {
