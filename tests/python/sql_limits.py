@@ -66,12 +66,20 @@ def size_limits(cluster: SqlCluster) -> None:
     assert cluster.http_error(longest + " ")[0] == 413
 
 
-def wrong_argument_types(cluster: SqlCluster) -> None:
+def misused_functions(cluster: SqlCluster) -> None:
     with cluster.connect() as connection:
         for function in ("avg", "sum", "stddev", "round", "abs"):
             message = failure(connection, f"SELECT {function}(device) FROM telemetry")
             assert f"'{function}(" in message and "explicit type casts" in message, message
             assert "Internal error" not in message and "bug" not in message, message
+        for query, cause in [
+            ("SELECT first(seq) FROM telemetry", "first(value, time)"),
+            ("SELECT lag(seq) FROM telemetry", "requires an OVER clause"),
+            ("SELECT seq FROM telemetry WHERE row_number() OVER () = 1", "only in SELECT and ORDER BY"),
+            ("SELECT avg(*) FROM telemetry", "except in count(*)"),
+        ]:
+            message = failure(connection, query)
+            assert cause in message, (query, message)
 
 
 def results_are_never_partial(cluster: SqlCluster) -> None:
@@ -113,4 +121,4 @@ def missing_worker_archive_and_node(cluster: SqlCluster) -> None:
         pair.down()
 
 
-CHECKS = [cancellation, size_limits, wrong_argument_types, results_are_never_partial, missing_worker_archive_and_node]
+CHECKS = [cancellation, size_limits, misused_functions, results_are_never_partial, missing_worker_archive_and_node]

@@ -112,12 +112,23 @@ fn classify(error: &DataFusionError) -> SqlError {
             SqlErrorKind::Invalid,
             source.to_string().replace("sql parser error", "syntax error"),
         ),
-        DataFusionError::NotImplemented(detail) => (SqlErrorKind::Invalid, format!("not supported: {detail}")),
+        DataFusionError::NotImplemented(detail) => (SqlErrorKind::Invalid, unsupported_message(detail)),
         DataFusionError::Plan(detail) => (SqlErrorKind::Invalid, planning_message(detail).to_owned()),
         _ => (SqlErrorKind::Invalid, root.message().into_owned()),
     };
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     kind.error(message)
+}
+
+/// DataFusion reports a misplaced expression with a debug dump of it.
+fn unsupported_message(detail: &str) -> String {
+    match detail.strip_prefix("Physical plan does not support logical expression ") {
+        Some(dump) if dump.starts_with("WindowFunction") => {
+            "window functions are allowed only in SELECT and ORDER BY; use a subquery".to_owned()
+        }
+        Some(dump) if dump.starts_with("Wildcard") => "* is not allowed as an argument, except in count(*)".to_owned(),
+        _ => format!("not supported: {detail}"),
+    }
 }
 
 /// If no signature of a function accepts its arguments, DataFusion starts the message with an internal error and asks

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::common::{not_impl_err, DataFusionError, Result};
+use datafusion::common::{not_impl_err, plan_err, DataFusionError, Result};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, CastKind, DataType, DateTimeField, Expr, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
     FunctionArguments, Ident, LimitClause, OrderByExpr, OrderByOptions, Query, Select, SelectItem, SetExpr,
@@ -145,6 +145,12 @@ fn replace_function(expr: &mut Expr) -> Result<()> {
             }]));
             list.args.pop();
             function.name = vec![Ident::new(format!("{name}_value"))].into();
+        }
+        ("first" | "last", _) if function.over.is_none() => return plan_err!("use {name}(value, time)"),
+        ("lag" | "lead" | "row_number" | "rank" | "dense_rank" | "ntile" | "percent_rank" | "cume_dist", _)
+            if function.over.is_none() =>
+        {
+            return plan_err!("window function {name}() requires an OVER clause");
         }
         ("variance", _) => function.name = vec![Ident::new("var_samp")].into(),
         ("timezone", [zone, time]) => *expr = at_zone(time, zone),
