@@ -100,7 +100,8 @@ pub fn to_cli_error(error: ServeError) -> CliError {
         ),
         ServeError::Start(ClusterStartError::MissingKey(DataKeyError::KeyFile { .. })) => (
             Exit::BadInput,
-            "put the latest version of that file back; if it is lost, replace the node or restore a backup",
+            "put the latest version of that file back; if it is lost, run `holdfast cluster repair N --replace` \
+             or restore a backup",
         ),
         ServeError::ConfigMismatch(_) => (Exit::BadInput, "fix the configuration, then restart the node"),
         ServeError::Start(ClusterStartError::Other(_)) | ServeError::Internal { .. } => (

@@ -107,7 +107,7 @@ pub fn find(shared: &BackupWriterShared, inner: &BackupWriterState) -> Vec<Backu
                     "no node is writing the backup of {} to this store",
                     format_shards(&stalled)
                 ),
-                "check that every node reaches the same store: a directory must be mounted and shared by all nodes",
+                "check that every node has the same backup.url; a directory must be mounted and shared by all nodes",
             );
         } else if inventory.gaps.is_empty() && inventory.restorable(&inner.node_progress).is_none() {
             add(

@@ -175,7 +175,7 @@ impl ClusterSurvey {
             (_, Some(_)) => seen.as_ref().map_or_else(|| "up".to_owned(), |seen| seen.state.clone()),
         };
         let exit_message = match state.as_str() {
-            "stopped" => last_words(&node.log),
+            "stopped" => fatal_message(&process::log_tail(&node.log)),
             _ => None,
         };
         NodeRow {
@@ -194,9 +194,12 @@ impl ClusterSurvey {
 }
 
 /// The fatal log line of a node that exited on its own; see `serve`.
-fn last_words(log: &Path) -> Option<String> {
+fn fatal_message(log_tail: &str) -> Option<String> {
     let is_fatal = |line: &&str| line.contains(node_base::observe::logs::FATAL_MARK) || line.starts_with("error: ");
-    process::log_tail(log).lines().rev().find(is_fatal).map(str::to_owned)
+    let lines: Vec<&str> = log_tail.lines().collect();
+    let at = lines.iter().rposition(is_fatal)?;
+    let cause = lines.get(at + 1).and_then(|line| line.strip_prefix("  why: "));
+    Some(cause.map_or_else(|| lines[at].to_owned(), |cause| format!("{}: {cause}", lines[at])))
 }
 
 fn shard_row(id: String, reported: &[(u64, &ClusterShardView)]) -> ShardRow {
