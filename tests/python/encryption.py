@@ -79,6 +79,31 @@ def missing_keys(cluster: Stamp, _: Stamp) -> None:
     assert cluster.telemetry("pump") == [marker] and not list(cluster.directory.rglob("*damaged*"))
 
 
+def replacement(cluster: Stamp, _: Stamp) -> None:
+    start(cluster, nodes=3)
+    location = cluster.directory.parent / "backup"
+    location.mkdir()
+    for node in (1, 2, 3):
+        append(config(cluster, node), f'[storage]\nencryption = true\n[backup]\nurl = "{location}"\ninterval = "1s"')
+    restart(cluster)
+    markers = [store(cluster)]
+    cluster.run("cluster", "stop", "2")
+    (cluster.directory / "node-2/data/keys").unlink()
+    cluster.run("cluster", "start", "2", code=None)
+    assert "data keys" in cluster.run("status", code=None)
+    intact = config(cluster).read_text()
+    append(config(cluster), "[storage")
+    assert "not valid TOML" in cluster.run("cluster", "repair", "2", "--replace", code=65)
+    assert len(cluster.file()["nodes"]) == 3
+    config(cluster).write_text(intact)
+    cluster.run("cluster", "repair", "2", "--replace")
+    markers.append(store(cluster))
+    assert cluster.telemetry("pump") == markers
+    assert not files_with("".join(markers), cluster.directory / "node-4")
+    assert str(location) in config(cluster, 4).read_text()
+    cluster.run("backup", "create")
+
+
 def backups(cluster: Stamp, restored: Stamp) -> None:
     location = cluster.directory.parent / "backup"
     location.mkdir()
@@ -190,4 +215,4 @@ def kms_command(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([conversion, missing_keys, backups, edge_buffer, vault, kms_command], sys.argv[1:])
+    run_scenario([conversion, missing_keys, replacement, backups, edge_buffer, vault, kms_command], sys.argv[1:])

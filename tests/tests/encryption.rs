@@ -14,6 +14,11 @@ fn a_missing_key_is_a_refusal_to_start() {
 }
 
 #[test]
+fn a_replacement_node_keeps_encryption_and_backups() {
+    run_script("HOLDFAST_PYTHON", "encryption.py", "replacement");
+}
+
+#[test]
 fn backups_open_only_with_their_root_key() {
     run_script("HOLDFAST_PYTHON", "encryption.py", "backups");
 }

@@ -102,7 +102,12 @@ pub async fn add_one(
     let before = directory.file.clone();
     directory.file.nodes.push(node.clone());
     directory.save()?;
-    directory.write_node_files()?;
+    if let Err(failure) = directory.write_node_files() {
+        // A retry would list the same node id a second time.
+        directory.file = before;
+        directory.save()?;
+        return Err(failure);
+    }
     let (child, running) = process::spawn(&node, None, directory.file.allow_drills)?;
     directory.record_process(node.id, Some((running.pid, running.started)))?;
     let mut started = vec![StartedNode { id: node.id, child }];

@@ -250,7 +250,7 @@ impl ClusterDirectory {
     /// Writes any missing secrets and node files. Existing files are preserved, so operators can edit them.
     ///
     /// # Errors
-    /// A write fails (74), or the secret of an existing cluster is missing (65).
+    /// A write fails (74), the secret of an existing cluster is missing (65), or as [`Self::with_shared_settings`].
     pub fn write_node_files(&self) -> Result<(), CliError> {
         let started_before = self.file.nodes.iter().any(|node| node.data_dir().exists());
         let secret = self.path.join("secret");
@@ -278,7 +278,11 @@ impl ClusterDirectory {
                 issue_certificate(&self.authority()?, node)?;
             }
             if !node.config.exists() {
-                write_private(&node.config, self.node_toml(node).as_bytes())?;
+                let text = match node.joined {
+                    true => self.with_shared_settings(node, self.node_toml(node))?,
+                    false => self.node_toml(node),
+                };
+                write_private(&node.config, text.as_bytes())?;
             }
         }
         Ok(())

@@ -23,6 +23,7 @@ mod repair_remote;
 mod restore;
 mod rewrap;
 mod scrub;
+mod shared_settings;
 mod status;
 mod status_args;
 mod stop;
