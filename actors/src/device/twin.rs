@@ -36,10 +36,16 @@ pub(super) fn apply_write(current: Option<&str>, write: &SectionWrite, policy: &
         _ => CanonicalObject::new(),
     };
     merge(&mut object, patch);
-    let allowance = if object.contains_key(MODEL) { MODEL_BYTES_MAX } else { 0 };
+    let hidden = hidden_bytes(&object);
     let json = CanonicalJson::JsonObject(object).to_string();
-    check_size(section, json.len(), bytes_max(section, policy) + allowance)?;
+    check_size(section, json.len() - hidden, bytes_max(section, policy))?;
     Ok(json)
+}
+
+/// The length of the model's members in the canonical text, each with its comma. It does not count against the limit.
+fn hidden_bytes(object: &CanonicalObject) -> usize {
+    let length = |key: &str| Some(format!("\"{key}\":{},", object.get(key)?).len());
+    [MODEL, ASSIGNED].into_iter().filter_map(length).sum()
 }
 
 /// The canonical text of `reported` with the announced model ID. `None` if it is already stored or is too long.
@@ -229,4 +235,36 @@ fn check_size(section: TwinSection, bytes: usize, max: usize) -> Result<(), Refu
 
 fn invalid(section: TwinSection, reason: String) -> Refusal {
     Refusal::SectionInvalid { section, reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_model_does_not_change_the_size_limit() {
+        let policy = Policy {
+            section_bytes_max: 60,
+            ..Policy::default()
+        };
+        let plain = Some(r#"{"a":1}"#);
+        let announced = with_model(plain, "dtmi:a:b;1");
+        let assigned = with_assigned_model(plain, Some("dtmi:a:b;1"));
+        for current in [plain, announced.as_deref(), assigned.as_deref()] {
+            let grow_to = |bytes: usize| {
+                let write = SectionWrite {
+                    section: TwinSection::Reported,
+                    mode: WriteMode::Merge,
+                    json: format!(r#"{{"b":"{}"}}"#, "x".repeat(bytes - r#"{"a":1,"b":""}"#.len())),
+                };
+                apply_write(current, &write, &policy).map(|json| split_model(&json).0.len())
+            };
+            let too_large = Refusal::SectionTooLarge {
+                section: TwinSection::Reported,
+                bytes: 61,
+                max: 60,
+            };
+            assert_eq!((grow_to(60), grow_to(61)), (Ok(60), Err(too_large)), "{current:?}");
+        }
+    }
 }
