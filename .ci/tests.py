@@ -175,6 +175,11 @@ def main() -> int:
     alone = [job for job in jobs if is_one_of(ALONE, job.name)]
     tried = options.program or product
     environment = {"HOLDFAST_BIN": str(tried)} if tried else {}
+    # Without a fixed seed, a rare counterexample would fail an unrelated change. `make soak` tries a new seed.
+    if "PROPTEST_RNG_SEED" not in os.environ:
+        seed = time.time_ns() if os.environ.get("HOLDFAST_SOAK") == "1" else 1
+        environment["PROPTEST_RNG_SEED"] = str(seed)
+        print(f"PROPTEST_RNG_SEED={seed}")
     scheduler = Scheduler(options, memory, environment)
     scheduler.run([job for job in jobs if job not in alone], options.lanes)
     scheduler.run(alone, 1)
