@@ -20,6 +20,7 @@ use node_auth::tls::{certificates, CertificateInfo};
 use node_base::random;
 
 use super::location::{self, NodeFileSettings, PreviousLocation};
+use super::shared_settings::{parse_generated, read_document};
 use crate::cert::{CaDirectory, NODE_DAYS, ROOT_DAYS};
 use crate::failure::{CliError, Exit};
 
@@ -288,12 +289,24 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    /// Replaces a node's configuration after its addresses have changed. Only its `[archive]` section is kept.
+    /// Writes a node's changed addresses to its configuration. All other settings are kept.
     ///
     /// # Errors
-    /// The write fails (74).
+    /// The configuration is unreadable or invalid (65), or the write fails (74).
     pub fn rewrite_node_file(&self, node: &NodeEntry) -> Result<(), CliError> {
-        write_private(&node.config, self.node_toml(node).as_bytes())
+        let mut document = read_document(&node.config)?;
+        let generated = parse_generated(&self.node_toml(node));
+        for (key, address) in generated["listen"].as_table().into_iter().flatten() {
+            // An optional listener that the operator has removed stays disabled.
+            let is_enabled = document.get("listen").is_some_and(|listen| listen.get(key).is_some());
+            if is_enabled || ["mqtt", "http", "peer"].contains(&key) {
+                document["listen"][key] = address.clone();
+            }
+        }
+        if let Some(members) = generated["cluster"].get("members") {
+            document["cluster"]["members"] = members.clone();
+        }
+        write_private(&node.config, document.to_string().as_bytes())
     }
 
     /// Gives a new cluster an existing root key, which its node files then reference.

@@ -31,7 +31,7 @@ impl ClusterDirectory {
             return Ok(generated);
         };
         let mut shared = read_document(&template.config)?;
-        let mut document: DocumentMut = generated.parse().expect("generated configurations are valid TOML");
+        let mut document = parse_generated(&generated);
         let mut copier = FileCopier {
             from: &template.dir,
             to: &node.dir,
@@ -52,13 +52,17 @@ impl ClusterDirectory {
     }
 }
 
-fn read_document(file: &Path) -> Result<DocumentMut, CliError> {
+pub(super) fn parse_generated(text: &str) -> DocumentMut {
+    text.parse().expect("generated configurations are valid TOML")
+}
+
+pub(super) fn read_document(file: &Path) -> Result<DocumentMut, CliError> {
     let text = node_config::read_text(file).map_err(bad_config)?;
     // The parser's full error quotes the line, which may contain a secret.
     text.parse().map_err(|error: toml_edit::TomlError| {
         CliError::new(Exit::BadInput, format!("{} is not valid TOML", file.display()))
             .because(error.message())
-            .advise("fix the file: a new node gets its settings from it")
+            .advise("fix the file, then try again")
     })
 }
 
@@ -162,6 +166,25 @@ mod tests {
             !written.contains_key("devices") && !written.contains_key("kafka"),
             "{written}"
         );
+    }
+
+    #[test]
+    fn changing_addresses_keeps_the_other_settings() {
+        let temp = tempfile::tempdir().unwrap();
+        let mut directory = cluster(temp.path());
+        edit(&directory.file.nodes[0], |text| {
+            let text = text.replace("data_dir = \"data\"", "data_dir = \"moved\"");
+            text.replace("\nws = ", "\n# ws = ") + "[storage]\nencryption = true\n"
+        });
+        directory.file.nodes[0].peer.set_port(16_900);
+        let node = &directory.file.nodes[0];
+        directory.rewrite_node_file(node).unwrap();
+        let config = crate::environment::load_generated(&node.config).unwrap();
+        assert_eq!((config.listen.peer, config.listen.ws), (node.peer, None));
+        assert!(config.node.data_dir.ends_with("moved"));
+        let written = read_document(&node.config).unwrap();
+        assert_eq!(written["storage"]["encryption"].as_bool(), Some(true));
+        assert!(written["cluster"]["members"].to_string().contains(":16900"));
     }
 
     #[test]
