@@ -2,6 +2,10 @@
 //!
 //! Layout: `version u8 | crc32c u32 LE (over version and body) | bincode body`.
 
+use bincode::de::read::{BorrowReader, Reader};
+use bincode::de::{BorrowDecode, Decoder, DecoderImpl};
+use bincode::error::DecodeError;
+use bincode::serde::BorrowCompat;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
 
@@ -37,7 +41,7 @@ fn config() -> bincode::config::Configuration {
 /// Serialises `value` into a sealed record: header and body.
 pub fn seal<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     let mut out = vec![FORMAT_VERSION, 0, 0, 0, 0];
-    bincode::serde::encode_into_std_write(value, &mut out, config()).expect("serialising to memory cannot fail");
+    encode_into(&mut out, value);
     let crc = checksum(out[0], &out[HEADER_LEN..]);
     out[1..HEADER_LEN].copy_from_slice(&crc.to_le_bytes());
     out
@@ -72,7 +76,9 @@ pub fn verify(bytes: &[u8]) -> Result<&[u8], CodecError> {
 
 /// Encodes plain bincode without a header, for data that has its own envelope.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, config()).expect("serialising to memory cannot fail")
+    let mut out = Vec::new();
+    encode_into(&mut out, value);
+    out
 }
 
 /// Appends plain bincode to `out`.
@@ -81,7 +87,8 @@ pub fn encode_into<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
         .expect("serialising to memory cannot fail");
 }
 
-/// Cheaper than bincode's adapter for `io::Write`, which counts the bytes of every field.
+/// The only writer, because every type's encoder is compiled once per writer. It is cheaper than bincode's adapter for
+/// `io::Write`, which counts the bytes of every field.
 struct AppendingWriter<'a>(&'a mut Vec<u8>);
 
 impl bincode::enc::write::Writer for AppendingWriter<'_> {
@@ -112,13 +119,48 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     Ok(value)
 }
 
-fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), bincode::error::DecodeError> {
-    if bytes.len() <= SMALL {
-        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ SMALL * ALLOCATION_FACTOR }>())
-    } else if bytes.len() <= MEDIUM {
-        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ MEDIUM * ALLOCATION_FACTOR }>())
-    } else {
-        bincode::serde::decode_from_slice(bytes, config().with_limit::<{ LARGE * ALLOCATION_FACTOR }>())
+fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
+    // The limit is a type parameter, so a limit per size class would compile every decoder three times. Instead, a
+    // smaller class starts with part of the largest limit used up.
+    let limited = config().with_limit::<{ LARGE * ALLOCATION_FACTOR }>();
+    let mut decoder = DecoderImpl::new(UnreadBytes(bytes), limited, ());
+    decoder.claim_bytes_read((LARGE - size_class(bytes.len())) * ALLOCATION_FACTOR)?;
+    let BorrowCompat(value) = BorrowCompat::borrow_decode(&mut decoder)?;
+    Ok((value, bytes.len() - decoder.reader().0.len()))
+}
+
+#[inline]
+fn size_class(len: usize) -> usize {
+    [SMALL, MEDIUM].into_iter().find(|class| len <= *class).unwrap_or(LARGE)
+}
+
+/// Like bincode's `SliceReader`, which does not reveal how much it has read.
+struct UnreadBytes<'a>(&'a [u8]);
+
+impl Reader for UnreadBytes<'_> {
+    #[inline]
+    fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
+        bytes.copy_from_slice(self.take_bytes(bytes.len())?);
+        Ok(())
+    }
+
+    #[inline]
+    fn peek_read(&mut self, len: usize) -> Option<&[u8]> {
+        self.0.get(..len)
+    }
+
+    #[inline]
+    fn consume(&mut self, len: usize) {
+        self.0 = self.0.get(len..).unwrap_or_default();
+    }
+}
+
+impl<'a> BorrowReader<'a> for UnreadBytes<'a> {
+    #[inline]
+    fn take_bytes(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
+        self.0.split_off(..len).ok_or_else(|| DecodeError::UnexpectedEnd {
+            additional: len - self.0.len(),
+        })
     }
 }
 
@@ -179,4 +221,29 @@ impl<'a> FieldReader<'a> {
 
 fn checksum(version: u8, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&[version]), body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_length_prefix_cannot_claim_more_than_the_size_class_allows() {
+        for (len, class) in [(20, SMALL), (SMALL, SMALL), (SMALL + 1, MEDIUM), (MEDIUM + 1, LARGE)] {
+            let read_claiming = |claimed: usize| {
+                let mut bytes = encode(&claimed);
+                bytes.resize(len, 0);
+                read::<String>(&bytes).unwrap_err()
+            };
+            let allowed = class * ALLOCATION_FACTOR - size_of::<u64>();
+            assert!(
+                matches!(read_claiming(allowed), DecodeError::UnexpectedEnd { .. }),
+                "{len}"
+            );
+            assert!(
+                matches!(read_claiming(allowed + 1), DecodeError::LimitExceeded),
+                "{len}"
+            );
+        }
+    }
 }
