@@ -23,6 +23,7 @@ use actors::level::Level;
 use actors::ports::CallError;
 use actors::shell::LivePolicy;
 use actors::time::Clock;
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -69,9 +70,13 @@ macro_rules! requests {
         }
 
         impl AnyAdminRequest {
-            async fn decide(self, admin: &CatalogAdmin) -> Result<AnyAdminResponse, AdminError> {
+            /// Boxed, so that calling crates do not compile the handlers again.
+            #[inline(never)]
+            fn decide(self, admin: &CatalogAdmin) -> BoxFuture<'_, Result<AnyAdminResponse, AdminError>> {
                 match self {
-                    $(Self::$name(request) => request.decide(admin).await.map(AnyAdminResponse::from),)*
+                    $(Self::$name(request) => Box::pin(async move {
+                        request.decide(admin).await.map(AnyAdminResponse::from)
+                    }),)*
                 }
             }
         }

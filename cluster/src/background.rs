@@ -68,8 +68,12 @@ impl BackgroundWorker {
 
     /// Queues a job and returns whether it was accepted. A full or stopped queue drops the job.
     pub fn run(&self, job: impl FnOnce() + Send + 'static) -> bool {
+        self.enqueue(Box::new(job))
+    }
+
+    fn enqueue(&self, job: BackgroundJob) -> bool {
         let tx = self.tx.lock().expect("no holder of this lock panics").clone();
-        let accepted = tx.is_some_and(|tx| tx.try_send(Box::new(job)).is_ok());
+        let accepted = tx.is_some_and(|tx| tx.try_send(job).is_ok());
         if !accepted {
             tracing::warn!("background job rejected: queue full or stopped");
         }

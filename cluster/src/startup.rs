@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use actors::id::GatewayId;
 use actors::shell::supervisor::SupervisedTask;
 use actors::time::Clock;
+use futures::future::LocalBoxFuture;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -27,14 +28,17 @@ impl Cluster {
     ///
     /// # Errors
     /// See [`ClusterStartError`]. Nothing is left running.
-    pub async fn start(
+    #[inline(never)] // Together with the box, this keeps calling crates from compiling the node again.
+    pub fn start(
         config: ClusterConfig,
         machine: Arc<dyn NodeEnv>,
         clock: Arc<dyn Clock>,
         downlinks: Arc<dyn DownlinkSink>,
-    ) -> Result<Self, ClusterStartError> {
-        let running = start_node(StartupEnv::new(config, machine, clock), downlinks).await?;
-        Ok(Self::new(Arc::new(running)))
+    ) -> LocalBoxFuture<'static, Result<Self, ClusterStartError>> {
+        Box::pin(async move {
+            let running = start_node(StartupEnv::new(config, machine, clock), downlinks).await?;
+            Ok(Self::new(Arc::new(running)))
+        })
     }
 }
 

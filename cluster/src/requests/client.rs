@@ -7,6 +7,7 @@ use actors::id::{NodeId, ShardId};
 use actors::ports::CallError;
 use actors::wire::codec;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::protocol::{AnyRequest, RpcResult};
@@ -38,11 +39,13 @@ impl RpcClient {
         response.try_into().map_err(|_| CallError::Unknown)
     }
 
-    /// Like [`Self::node`], for an untyped request.
-    ///
-    /// # Errors
-    /// As [`Self::node`].
-    pub async fn any(&self, node: NodeId, request: AnyRequest, deadline: Duration) -> RpcResult {
+    /// Like [`Self::node`], for an untyped request. Boxed, so that calling crates do not compile the codecs again.
+    #[inline(never)]
+    pub fn any(&self, node: NodeId, request: AnyRequest, deadline: Duration) -> BoxFuture<'_, RpcResult> {
+        Box::pin(self.send(node, request, deadline))
+    }
+
+    async fn send(&self, node: NodeId, request: AnyRequest, deadline: Duration) -> RpcResult {
         if node == self.router.node {
             let result = tokio::time::timeout(deadline, request.answer(&self.service)).await;
             return result.unwrap_or(Err(CallError::Unknown));

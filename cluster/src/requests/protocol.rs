@@ -10,6 +10,7 @@ use actors::id::{ImageId, NodeId};
 use actors::ports::CallError;
 use actors::rules::SkipCount;
 use actors::wire::codec::{self, CodecError};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::alarms::{AwaitRules, GetRuleStatus, ListAlarms, ListNotifications};
@@ -80,12 +81,14 @@ macro_rules! requests {
         }
 
         impl AnyRequest {
-            /// # Errors
-            /// As [`NodeRequest::answer`].
-            pub async fn answer(self, service: &RequestService) -> RpcResult {
-                // Boxed, because otherwise every caller's future would contain the futures of all requests.
+            /// Calls [`NodeRequest::handle`]. Boxed, because every crate that awaits an `async fn` compiles it again,
+            /// together with everything that it awaits.
+            #[inline(never)]
+            pub fn answer(self, service: &RequestService) -> BoxFuture<'_, RpcResult> {
                 match self {
-                    $(Self::$request(request) => Box::pin(request.handle(service)).await.map(AnyResponse::from),)*
+                    $(Self::$request(request) => Box::pin(async move {
+                        request.handle(service).await.map(AnyResponse::from)
+                    }),)*
                 }
             }
         }

@@ -152,12 +152,14 @@ pub(crate) async fn barrier(handle: &ShardHandle) -> Result<(), CallError> {
 }
 
 pub(super) fn read<T>(rows: impl FnOnce() -> std::io::Result<T>) -> Result<T, CallError> {
-    rows().map_err(|error| {
-        // Corrupt data is never served; the group stops when it reads that data itself. `NotConnected` only means that
-        // the replica was retired in the meantime.
-        if error.kind() != std::io::ErrorKind::NotConnected {
-            tracing::error!(%error, "failed to read rows");
-        }
-        CallError::Unknown
-    })
+    rows().map_err(read_failed)
+}
+
+fn read_failed(error: std::io::Error) -> CallError {
+    // Corrupt data is never served; the group stops when it reads that data itself. `NotConnected` only means that
+    // the replica was retired in the meantime.
+    if error.kind() != std::io::ErrorKind::NotConnected {
+        tracing::error!(%error, "failed to read rows");
+    }
+    CallError::Unknown
 }
