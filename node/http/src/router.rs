@@ -49,15 +49,11 @@ macro_rules! resources {
 
         fn $register() -> Vec<actix_web::Resource> {
             vec![ $( web::resource($path)
-                $( .route({
-                    const NEEDS: AuthRequirement = AuthRequirement::$needs $(($permission))?;
-                    let limit = RouteLimit::of(concat!($prefix, $path));
-                        web::$method()
-                        .to($($handler)::+)
-                        .wrap(from_fn(move |request: ServiceRequest, next: Next<BoxBody>| {
-                                guard(NEEDS, limit, request, next)
-                            }))
-                }) )*
+                $( .route(guarded(
+                    web::$method().to($($handler)::+),
+                    AuthRequirement::$needs $(($permission))?,
+                    RouteLimit::of(concat!($prefix, $path)),
+                )) )*
                 .default_service(web::to(method_not_allowed)), )* ]
         }
     };
@@ -509,6 +505,13 @@ pub fn register(config: &mut web::ServiceConfig) {
     }
     config.service(scope.wrap(from_fn(authenticate)));
     config.default_service(web::to(not_found));
+}
+
+/// A function instead of a closure in `resources!`, which would compile the middleware again for every route.
+fn guarded(route: actix_web::Route, needs: AuthRequirement, limit: Option<RouteLimit>) -> actix_web::Route {
+    route.wrap(from_fn(move |request: ServiceRequest, next: Next<BoxBody>| {
+        guard(needs, limit, request, next)
+    }))
 }
 
 async fn not_found(request: HttpRequest) -> Result<HttpResponse, HttpProblem> {
