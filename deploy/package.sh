@@ -25,7 +25,10 @@ case $machine in
 esac
 version=$("$program" --version | awk 'NR == 1 { print $2 }')
 worker=$(dirname "$program")/holdfast-worker
-[ -x "$worker" ] || fail "$worker is missing; run make build"
+for binary in "$program" "$worker"; do
+  [ -x "$binary" ] || fail "$binary is missing; run make build"
+  [[ $("$binary" --version) != *'not fully optimized'* ]] || fail "$binary is not fully optimized; run make build"
+done
 [ "$("$worker" --version)" = "holdfast-worker $version" ] || fail "$worker is not version $version; run make build"
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || stat -c %Y Cargo.lock)}
 export SOURCE_DATE_EPOCH

@@ -5,6 +5,9 @@
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    node_base::version::set_commit(commit::commit!());
+    node_base::version::set_build(node_base::version::BuildInfo {
+        commit: commit::commit!(),
+        is_optimized: cfg!(optimized),
+    });
     node::run(std::env::args_os())
 }

@@ -13,6 +13,12 @@ pub trait ClusterLauncher: Sync {
     /// A `holdfast` command without arguments, whose environment does not refer to another deployment.
     fn command(&self) -> Command;
 
+    /// Whether the binary reports that it is not fully optimized.
+    fn is_development_build(&self) -> bool {
+        let version = self.command().arg("--version").output();
+        version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("not fully optimized"))
+    }
+
     /// Whether `cluster up` knows `--no-archive`.
     fn supports_archive(&self) -> bool {
         true

@@ -90,6 +90,9 @@ fn bench(
 ) -> Result<u8, HarnessError> {
     raise_file_limit();
     let mut report = BenchReport::default();
+    if launcher.is_development_build() {
+        report.warn_of_development_build("this binary");
+    }
     let measured = sections(args, launcher, &mut report, interrupt);
     match output {
         BenchOutput::Table => report.print_table(),

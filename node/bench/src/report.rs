@@ -90,6 +90,8 @@ pub struct BenchReport {
     notes: Vec<String>,
     /// Acknowledged messages that could not be read back. Must stay 0.
     acknowledged_lost: u64,
+    /// Whether a measured binary is not fully optimized.
+    pub development_build: bool,
 }
 
 impl BenchReport {
@@ -127,6 +129,14 @@ impl BenchReport {
 
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
+    }
+
+    /// Warns immediately, and again with the results.
+    pub fn warn_of_development_build(&mut self, binary: &str) {
+        let warning = format!("{binary} is not fully optimized, so it is slower than a release; use `make build`");
+        crate::log_progress(&warning);
+        self.note(warning);
+        self.development_build = true;
     }
 
     pub fn add_lost(&mut self, count: u64) {

@@ -362,11 +362,14 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoin
 /// Builds the full command tree, including the long help texts.
 fn command() -> clap::Command {
     static LINES: OnceLock<String> = OnceLock::new();
-    let command = match node_base::version::commit() {
+    let lines = LINES.get_or_init(|| {
         // Scripts parse the first line, so it must not change.
-        Some(commit) => Cli::command().version(&**LINES.get_or_init(|| format!("{VERSION}\ncommit {commit}"))),
-        None => Cli::command(),
-    };
+        let mut lines = vec![VERSION.to_owned()];
+        lines.extend(node_base::version::commit().map(|commit| format!("commit {commit}")));
+        lines.extend(node_base::version::build_warning().map(str::to_owned));
+        lines.join("\n")
+    });
+    let command = Cli::command().version(lines.as_str());
     help_topics::apply(aliases::add_verb_aliases(manual::complete(command)))
 }
 
@@ -449,7 +452,8 @@ fn block_on<T>(command: impl std::future::Future<Output = Result<T, CliError>>) 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime =
         runtime.map_err(|error| CliError::new(Exit::Internal, "failed to start the async runtime").because(error))?;
-    runtime.block_on(command)
+    // Without the box, the runtime would be compiled again for every command.
+    runtime.block_on(futures::FutureExt::boxed_local(command))
 }
 
 /// Prints a clap message. `--help` and `--version` exit with success, everything else with a usage error.

@@ -91,6 +91,9 @@ fn run_logged(config: NodeConfig, log: logs::LogHandle, events: LifecycleHooks) 
         Ok(_) => log_file_limit(&config),
         Err(error) => warn!(%error, "failed to raise the open file limit"),
     }
+    if let (SecurityMode::Production, Some(warning)) = (config.security.mode, node_base::version::build_warning()) {
+        warn!("{warning}");
+    }
     files::check()?;
     for warning in &config.warnings {
         warn!(%warning, "the configuration is valid but probably not intended");

@@ -10,13 +10,16 @@ const COLUMN: usize = 200;
 const BAR_MAX: f64 = 125.0;
 const BOLD: &str = r#" font-weight="bold""#;
 
-pub fn render(args: &BenchArgs, workloads: &[(&str, WorkloadSamples)]) -> String {
-    let title = format!(
+pub fn render(args: &BenchArgs, workloads: &[(&str, WorkloadSamples)], is_development_build: bool) -> String {
+    let mut title = format!(
         "MQTT QoS 1 for {} s: {} devices, {}-byte payloads. CPU and bytes are summed over all servers.",
         args.sustained_duration.as_secs(),
         number(args.devices.into()),
         args.payload
     );
+    if is_development_build {
+        title += " Holdfast was not fully optimized.";
+    }
     let (mut body, mut y) = (text((MARGIN, ROW + 4), "", &title), ROW + 4);
     for (workload, samples) in workloads {
         y += 2 * ROW;

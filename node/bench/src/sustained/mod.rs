@@ -69,10 +69,10 @@ pub fn measure(
 ) -> Result<(), HarnessError> {
     let launcher = SystemLauncher::new(args, launcher, interrupt)?;
     let (mut systems, mut results) = (launcher.available(report), Vec::new());
+    let is_development_build = report.development_build;
     let save_chart = |results: &[_]| match &args.chart {
-        Some(file) => {
-            std::fs::write(file, chart::render(args, results)).map_err(|error| HarnessError::new(file.display(), error))
-        }
+        Some(file) => std::fs::write(file, chart::render(args, results, is_development_build))
+            .map_err(|error| HarnessError::new(file.display(), error)),
         None => Ok(()),
     };
     // Fails before the measurements if the file cannot be written.

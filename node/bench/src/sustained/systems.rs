@@ -105,6 +105,9 @@ impl<'a> SystemLauncher<'a> {
 
     /// The selected systems that can run here. Notes the guarantee of each, or why it is missing.
     pub fn available(&self, report: &mut BenchReport) -> Vec<SustainedSystem> {
+        if self.baseline.is_some_and(ClusterLauncher::is_development_build) {
+            report.warn_of_development_build("the baseline");
+        }
         let selected = &self.args.compare;
         let mut systems = SustainedSystem::value_variants().to_vec();
         systems

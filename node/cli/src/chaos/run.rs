@@ -265,7 +265,7 @@ fn drill(
     let options = DrillRunOptions {
         out: out.to_owned(),
         seed,
-        version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
+        version: node_base::version::report_label(),
         rerun: rerun(args, seed),
         run,
         on_progress: None,

@@ -219,7 +219,7 @@ fn conclude(drill: &ScriptedDrill, options: ScriptOptions, mut log: DrillLog) ->
         title: drill.title.to_owned(),
         teaches: drill.teaches.to_owned(),
         seed: options.seed,
-        version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
+        version: node_base::version::report_label(),
         rerun: options.rerun,
         began_unix_us: log.began_unix_us,
         devices: options.devices,

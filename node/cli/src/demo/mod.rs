@@ -145,7 +145,7 @@ fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
         out: out.clone(),
         run: RUN,
         worker: Vec::new(),
-        version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
+        version: node_base::version::report_label(),
         resume: false,
         agents: Vec::new(),
     };

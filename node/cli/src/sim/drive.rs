@@ -90,6 +90,9 @@ pub struct ScenarioRunner {
 impl ScenarioRunner {
     pub fn new(loaded: &LoadedScenario, agents: &AgentsArg, output: OutputMode) -> Self {
         loaded.notes().iter().for_each(|text| plan::note(text));
+        if let Some(warning) = node_base::version::build_warning() {
+            plan::note(warning);
+        }
         Self {
             agents: agents.clone(),
             output,
@@ -127,7 +130,7 @@ impl ScenarioRunner {
             out: out.to_owned(),
             run: self.run_id.unwrap_or_else(run_id),
             worker: vec![program.into(), "sim".into(), "worker".into()],
-            version: format!("holdfast {}", env!("CARGO_PKG_VERSION")),
+            version: node_base::version::report_label(),
             resume: self.provisioning.resume,
             agents,
         };
