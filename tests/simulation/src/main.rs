@@ -43,6 +43,12 @@ struct Arguments {
     /// Runs the schedule in a JSON file
     #[arg(long, value_name = "FILE")]
     schedule: Vec<PathBuf>,
+    /// Runs each file once per seed in this range, instead of with its own seed
+    #[arg(long, value_name = "SEEDS", value_parser = parse_seeds, requires = "schedule")]
+    reseed: Option<RangeInclusive<u64>>,
+    /// Writes each failing schedule to this directory
+    #[arg(long, value_name = "DIR")]
+    save: Option<PathBuf>,
     /// Draws schedules with two linked clusters and a witness
     #[arg(long)]
     stamps: bool,
@@ -94,6 +100,19 @@ fn read_schedule(file: &Path) -> io::Result<NamedSchedule> {
     })
 }
 
+/// Yields the schedule once per seed.
+fn reseed(named: NamedSchedule, seeds: Option<RangeInclusive<u64>>) -> impl Iterator<Item = NamedSchedule> {
+    let own = named.schedule.seed;
+    seeds.unwrap_or(own..=own).map(move |seed| {
+        let mut copy = named.clone();
+        if seed != own {
+            copy.schedule.seed = seed;
+            copy.replay += &format!(" ARGS=--reseed={seed}");
+        }
+        copy
+    })
+}
+
 /// Returns whether all schedules passed.
 fn run(arguments: Arguments) -> io::Result<bool> {
     if arguments.run_stdin {
@@ -111,7 +130,10 @@ fn run(arguments: Arguments) -> io::Result<bool> {
         schedule: draw(seed),
         replay: format!("SEEDS={seed}{option}"),
     });
-    let schedules = files.into_iter().chain(drawn);
+    let files = files
+        .into_iter()
+        .flat_map(|named| reseed(named, arguments.reseed.clone()));
+    let schedules = files.chain(drawn);
     if arguments.print {
         for named in schedules {
             writeln!(io::stdout(), "{}", named.schedule)?;
@@ -130,6 +152,7 @@ fn run(arguments: Arguments) -> io::Result<bool> {
         shrinks: !arguments.no_shrink && !is_tracing,
         stops_at_failure: arguments.fail_fast,
         prints_coverage: arguments.coverage,
+        failure_directory: arguments.save,
     };
     batch.run(schedules)
 }

@@ -5,15 +5,18 @@ mod shrink;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::{mpsc, Mutex};
 
 use crate::schedule::Schedule;
+use crate::world::Violation;
 use child::{RunOptions, RunOutcome};
 
 /// Failures that are shrunk per invocation. Further ones are only listed.
 const SHRUNK_MAX: usize = 2;
 
 /// A schedule, with the arguments of `make simulate` that replay it.
+#[derive(Clone)]
 pub struct NamedSchedule {
     pub schedule: Schedule,
     pub replay: String,
@@ -25,6 +28,8 @@ pub struct Batch {
     pub shrinks: bool,
     pub stops_at_failure: bool,
     pub prints_coverage: bool,
+    /// Where failing schedules are saved.
+    pub failure_directory: Option<PathBuf>,
 }
 
 impl Batch {
@@ -77,12 +82,16 @@ impl Batch {
     fn report(&self, named: &NamedSchedule, outcome: RunOutcome, summary: &mut BatchSummary) -> io::Result<()> {
         summary.runs += 1;
         summary.simulated_ms += outcome.simulated_ms;
+        let is_reached = |prefix: &str| outcome.coverage.iter().any(|path| path.starts_with(prefix));
+        let missed = named.schedule.reaches.iter().find(|prefix| !is_reached(prefix));
+        let missed = missed.map(|path| Violation::new("reaches", format!("the run did not reach {path:?}")));
+        let shrinks = self.shrinks && outcome.violation.is_some();
         for path in outcome.coverage {
             *summary.coverage.entry(path).or_default() += 1;
         }
         let mut out = io::stdout();
         let line = format!("seed {} trace {:016x}", named.schedule.seed, outcome.trace_hash);
-        let Some(violation) = outcome.violation else {
+        let Some(violation) = outcome.violation.or(missed) else {
             return writeln!(out, "{line} ok");
         };
         summary.failures += 1;
@@ -91,7 +100,12 @@ impl Batch {
         let plant = self.options.plant.as_ref().map(|name| format!(" PLANT={name}"));
         let plant = plant.unwrap_or_default();
         writeln!(out, "  replay: make simulate {}{plant} TRACE=info", named.replay)?;
-        if self.shrinks && summary.failures <= SHRUNK_MAX {
+        let name = format!(
+            "{}-{}-{:016x}",
+            violation.invariant, named.schedule.seed, outcome.trace_hash
+        );
+        self.save(&name, &named.schedule)?;
+        if shrinks && summary.failures <= SHRUNK_MAX {
             let (shrunk, violation) = shrink::shrink(&named.schedule, violation, &self.options)?;
             let (kept, all) = (shrunk.faults.len(), named.schedule.faults.len());
             let detail = violation.detail.replace('\n', " ");
@@ -99,8 +113,19 @@ impl Batch {
             for line in shrunk.to_string().lines() {
                 writeln!(out, "    {line}")?;
             }
+            self.save(&format!("{name}-shrunk"), &shrunk)?;
         }
         Ok(())
+    }
+
+    fn save(&self, name: &str, schedule: &Schedule) -> io::Result<()> {
+        let Some(directory) = &self.failure_directory else {
+            return Ok(());
+        };
+        let file = directory.join(format!("{name}.json"));
+        let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&file, format!("{schedule}\n")));
+        written.map_err(|error| io::Error::other(format!("failed to write {}: {error}", file.display())))?;
+        writeln!(io::stdout(), "  saved: {}", file.display())
     }
 }
 

@@ -82,6 +82,7 @@ impl Schedule {
             write_interval_ms: one_of(rng, [500, 1_000, message_interval_ms]),
             writers: one_of(rng, [1, 1, nodes as usize]),
             anomaly_rule: true,
+            no_request_fails: false,
         };
         let mut faults = draw_faults(rng, &cluster);
         if load.write_interval_ms >= QUIET_INTERVAL_MS {
@@ -99,6 +100,7 @@ impl Schedule {
             faults,
             stamps: None,
             edge: None,
+            reaches: Vec::new(),
         }
     }
 }

@@ -30,6 +30,9 @@ pub struct Schedule {
     /// Makes the last of four nodes an edge of the others.
     #[serde(default)]
     pub edge: Option<EdgeLayout>,
+    /// Prefixes of the coverage paths that the run must reach, so that a saved schedule keeps testing its subject.
+    #[serde(default)]
+    pub reaches: Vec<String>,
 }
 
 /// Intervals and limits are often far below their defaults, so that a short run reaches flushes and snapshots.
@@ -70,6 +73,9 @@ pub struct LoadSettings {
     /// Optional, because one more rule changes the timing that a saved schedule reproduces.
     #[serde(default)]
     pub anomaly_rule: bool,
+    /// Whether every read and write of a twin must succeed, as during planned maintenance.
+    #[serde(default)]
+    pub no_request_fails: bool,
 }
 
 /// Identifies a node when its fault starts: 0 is the leader of the fault's group, and the other nodes follow in the
@@ -200,6 +206,9 @@ impl fmt::Display for Schedule {
         writeln!(f, "{{\n  \"seed\": {},", self.seed)?;
         writeln!(f, "  \"cluster\": {},", json(&self.cluster)?)?;
         writeln!(f, "  \"machines\": {},", json(&self.machines)?)?;
+        if !self.reaches.is_empty() {
+            writeln!(f, "  \"reaches\": {},", json(&self.reaches)?)?;
+        }
         if let Some(edge) = &self.edge {
             writeln!(f, "  \"edge\": {},", json(edge)?)?;
         }

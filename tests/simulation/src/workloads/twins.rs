@@ -111,6 +111,10 @@ impl Operators {
             Ok(CommandResponse::Twin(twin)) => {
                 (op.version, op.other) = (twin.sections[desired].version, twin.sections[reported].version);
             }
+            failed if self.world.schedule.load.no_request_fails => {
+                let detail = format!("{} of device-{device} at node {node}: {failed:?}", kind.name());
+                return self.world.fail(Violation::new("no_request_fails", detail));
+            }
             _ => op.outcome = SimOpOutcome::Unknown,
         }
         op.done_us = now_us();
