@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // This test uses real sockets.
 //! Tests that packet faults take effect, affect only their targets, and end on cleanup.
 //!
-//! The test re-executes itself in its own network namespace. That requires root and a kernel with nftables; without
+//! The test re-executes itself in its own network namespace. That requires root, iproute2 and nftables; without
 //! them it prints a message and is skipped.
 
 use std::io::{ErrorKind, Read, Write};
@@ -149,18 +149,12 @@ fn packet_faults_affect_only_their_targets_until_removed() {
     if std::env::var_os(INSIDE).is_some() {
         return run_in_namespace();
     }
-    let tools = "PATH=$PATH:/usr/sbin:/sbin; command -v unshare && command -v ip && command -v nft && command -v tc";
-    let found = Command::new("sh").args(["-c", tools]).output().unwrap();
-    assert!(
-        found.status.success(),
-        "ip, nft or tc is missing: apt-get install iproute2 nftables"
-    );
     let probe = "ip link set lo up && nft list tables && tc qdisc show dev lo";
     let tried = Command::new("unshare")
         .args(["--net", "--", "sh", "-c", probe])
         .output();
     if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return eprintln!("not tested: requires root and a kernel with nftables: {tried:?}");
+        return eprintln!("not tested: requires root, iproute2 and nftables: {tried:?}");
     }
     let reexec = "ip link set lo up && exec \"$0\" \"$@\"";
     let ran = Command::new("unshare")

@@ -4,7 +4,6 @@
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::sync::atomic::{AtomicU16, Ordering};
 
 pub struct CliRunResult {
     pub code: i32,
@@ -55,21 +54,23 @@ pub fn text(path: &Path) -> &str {
 /// Returns the base of a free block of `ports` ports, with listeners that reserve it against concurrent tests. Drop
 /// them before use.
 pub fn free_base_port(ports: u16) -> (u16, Vec<TcpListener>) {
-    // Each call gets a different block, because a released block may not be in use yet.
-    static CALLS: AtomicU16 = AtomicU16::new(0);
+    const BLOCK: u16 = 100;
+    assert!(ports < BLOCK);
+    let bind = |port| TcpListener::bind(("127.0.0.1", port));
     // `make test` assigns each test binary its own range.
     let own = std::env::var("TESTS_PORTS").ok();
     let own = own.and_then(|range| range.split('-').next()?.parse().ok());
-    let first = own.unwrap_or(21_000) + 100 * (CALLS.fetch_add(1, Ordering::Relaxed) % 10);
-    for base in (first..32_000).step_by(5_000) {
-        let block: Result<Vec<_>, _> = (base..base + ports)
-            .map(|port| TcpListener::bind(("127.0.0.1", port)))
-            .collect();
-        if let Ok(listeners) = block {
+    let first = own.unwrap_or(21_000);
+    for base in (first..32_000).step_by(BLOCK.into()) {
+        // The last port claims the block until this process exits, because a released block may not be in use yet.
+        // Unlike a counter, this also works when each test has its own process.
+        let Ok(claim) = bind(base + BLOCK - 1) else { continue };
+        if let Ok(listeners) = (base..base + ports).map(bind).collect() {
+            std::mem::forget(claim);
             return (base, listeners);
         }
     }
-    panic!("no {ports} free ports in a row from {first}, nor 5000 and 10000 above");
+    panic!("no {ports} free ports in a row from {first}");
 }
 
 /// Waits for a condition and panics after a generous timeout.

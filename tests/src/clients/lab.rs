@@ -17,7 +17,8 @@ pub fn cache() -> PathBuf {
 
 /// Whether tests can use a component. If not, prints the line that the test runner repeats in its summary.
 pub fn has(component: &str) -> bool {
-    let list = std::fs::read_to_string(cache().join("unavailable")).unwrap_or_default();
+    let list =
+        std::fs::read_to_string(cache().join("unavailable")).expect("the test tools are missing; run `make setup`");
     let mut entries = list.lines().filter_map(|line| line.split_once(' '));
     let missing = entries.find(|(name, _)| *name == component);
     missing
