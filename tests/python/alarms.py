@@ -178,7 +178,14 @@ def jobs() -> None:
 
     eventually("each device has received every action once", lambda: all(map(has_all, devices)))
     assert shares("hot") == rounds * len(devices) and len(jobs_of("hot")) < len(devices), jobs_of("hot")
-    assert sorted(job["addressed"] for job in jobs_of("site")) == [5, 35], jobs_of("site")
+
+    def has_one_job_per_site_alarm() -> bool:
+        """A site's alarm clears and is raised again if a restart leaves one of its windows without a hot reading."""
+        raised = alarms("rule=site") + alarms("state=cleared&rule=site")
+        sizes = sorted(5 if alarm["group"] == "o'north" else 35 for alarm in raised)
+        return set(sizes) == {5, 35} and sorted(job["addressed"] for job in jobs_of("site")) == sizes
+
+    eventually("each site alarm has exactly one job", has_one_job_per_site_alarm)
     assert "rule:hot" in json.dumps(http("GET", "/api/v1/audit?limit=1000")[1])
 
 

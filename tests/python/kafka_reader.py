@@ -109,9 +109,11 @@ class KafkaPython:
 
     def records(self) -> Iterator[dict[str, Any] | None]:
         """Yields each record as a dictionary, or None when a poll times out."""
+        # kafka-python 3.0 joins without waiting for the topic's metadata, and rejoins if that arrives late. If a poll
+        # times out during that rejoin, it never applies the assignment.
+        self.consumer.partitions_for_topic(TOPIC)
         while True:
-            # kafka-python 3.0 can lose its assignment if a poll times out while it rejoins after a metadata change.
-            found = self.consumer.poll(timeout_ms=200 if self.consumer.assignment() else 10_000)
+            found = self.consumer.poll(timeout_ms=200)
             for records in found.values():
                 for record in records:
                     yield {
