@@ -23,54 +23,48 @@ fn scenario(stub: &Stub, run: &str, fleet: &str, seconds: u32) -> String {
     )
 }
 
-/// The server stalls for 400 ms every 2 s, so a fifth of all messages hit a stall. An open loop shows this in p99; a
-/// closed loop sends less during stalls and hides it.
+/// The server stalls for 3 s of a 6 s run, far longer than a busy machine delays the generator. An open loop shows this
+/// in its percentiles; a closed loop sends less during the stall and hides it.
 #[test]
 fn only_open_loop_percentiles_show_a_stall() {
-    let behavior = StubBehavior {
-        stall: Some((Duration::from_millis(2_000), Duration::from_millis(400))),
-        ..Default::default()
-    };
-    let stub = Stub::start(behavior);
     let dir = tempfile::tempdir().unwrap();
-    // A busy machine also delays the generator, so allow several attempts.
-    let undisturbed_run = |name: &str, run: &str, fleet: &str, is_undisturbed: &dyn Fn(&SimulatorReport) -> bool| {
-        let attempts = (0..5).map(|attempt| {
-            let out = dir.path().join(format!("{name}-{attempt}"));
-            run_scenario(&scenario(&stub, run, fleet, 8), &out, &mut SilentWatcher::default());
-            report(&out)
+    let stalled_run = |name: &str, run: &str, fleet: &str| {
+        let stub = Stub::start(StubBehavior {
+            stall: Some((Duration::from_secs(5), Duration::from_secs(3))),
+            ..Default::default()
         });
-        let mut seen = Vec::new();
-        for report in attempts {
-            if is_undisturbed(&report) {
-                return report;
-            }
-            seen.push((report.send_lag_ms.p99, report.latency_ms.p90, report.latency_ms.p99));
-        }
-        panic!("{name}: send lag p99, latency p90 and p99 in ms: {seen:?}")
+        let out = dir.path().join(name);
+        run_scenario(&scenario(&stub, run, fleet, 6), &out, &mut SilentWatcher::default());
+        report(&out)
     };
+    let open = stalled_run("open", "", "count = 20\nrate = 500\nwindow = 2");
     // Waiting for the server counts as latency, not as send lag.
-    let open = undisturbed_run("open", "", "count = 20\nrate = 500\nwindow = 2", &|open| {
-        open.send_lag_ms.p99 < open.latency_ms.p99 / 2.0
-    });
     assert!(
-        open.latency_ms.p99 >= 250.0,
+        open.send_lag_ms.p99 < open.latency_ms.p99 / 2.0,
+        "{} ms",
+        open.send_lag_ms.p99
+    );
+    assert!(
+        open.latency_ms.p99 >= 2_000.0,
         "p99 of the open loop is {} ms",
         open.latency_ms.p99
     );
     // If latency were measured from the actual send, only the messages in the window would show the stall.
     assert!(
-        open.latency_ms.p90 >= 100.0,
+        open.latency_ms.p90 >= 1_000.0,
         "p90 of the open loop is {} ms",
         open.latency_ms.p90
     );
     assert_eq!(open.run.loop_mode, "open");
 
-    let closed = undisturbed_run("closed", "loop = \"closed\"", "count = 20\nwindow = 1", &|closed| {
-        closed.latency_ms.p90 < open.latency_ms.p90 / 2.0
-    });
+    let closed = stalled_run("closed", "loop = \"closed\"", "count = 20\nwindow = 1");
     assert!(
-        closed.latency_ms.max >= 250.0,
+        closed.latency_ms.p90 < open.latency_ms.p90 / 2.0,
+        "{} ms",
+        closed.latency_ms.p90
+    );
+    assert!(
+        closed.latency_ms.max >= 2_000.0,
         "the closed loop did not hit the stall: max is {} ms",
         closed.latency_ms.max
     );

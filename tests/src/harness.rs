@@ -39,10 +39,16 @@ pub fn count(name: &str, quick: u64, soak: u64) -> u64 {
             .parse()
             .unwrap_or_else(|_| panic!("{name} is {text:?}, not a number"));
     }
-    match std::env::var("HOLDFAST_SOAK").as_deref() {
-        Ok("1") => soak,
-        _ => quick,
+    if is_soak() {
+        soak
+    } else {
+        quick
     }
+}
+
+/// Whether this is `make soak`, which runs one test at a time on the optimized build. Only then may a test assert speed.
+pub fn is_soak() -> bool {
+    std::env::var("HOLDFAST_SOAK").as_deref() == Ok("1")
 }
 
 /// Waits until `condition` returns a value. On timeout, panics with its last error.

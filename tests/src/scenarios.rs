@@ -1,5 +1,6 @@
 //! Runs the Python scenarios and the scripted drills, which start their own clusters.
 
+use std::path::Path;
 use std::process::Command;
 
 use crate::clients::dev::{binary, exit_and_output, free_ports};
@@ -18,7 +19,28 @@ pub fn run_script_with(python: &str, script: &str, scenario: &str, env: &[(&str,
         .envs(env.iter().cloned())
         .output();
     let (code, text) = exit_and_output(&output.expect("the program starts"));
+    if code != 0 {
+        print_node_logs(directory.path());
+    }
     assert_eq!(code, 0, "{text}");
+}
+
+/// Prints the end of every node's log below `path`, which is about to be deleted.
+fn print_node_logs(path: &Path) {
+    const LINES: usize = 40;
+    if path.ends_with("node.log") {
+        let log = std::fs::read_to_string(path).unwrap_or_default();
+        let lines: Vec<_> = log.lines().collect();
+        eprintln!(
+            "--- the end of {}\n{}",
+            path.display(),
+            lines[lines.len().saturating_sub(LINES)..].join("\n")
+        );
+    } else if !path.is_symlink() {
+        for entry in path.read_dir().into_iter().flatten().flatten() {
+            print_node_logs(&entry.path());
+        }
+    }
 }
 
 pub fn drill(name: &str) {

@@ -1,7 +1,5 @@
 //! Single binary for all process tests, so they are linked only once. `make test` runs its modules in parallel.
 
-mod retries;
-
 mod archive_guarantees;
 mod chaos_agents;
 mod chaos_disaster;

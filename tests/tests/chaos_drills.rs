@@ -31,23 +31,16 @@ impl DrillFixture {
         }
     }
 
-    /// Runs a drill and returns its stdout and exit code. Retries on harness failures, which are inconclusive.
+    /// Runs a drill and returns its stdout and exit code.
     fn verdict(&self, drill: &Path, extra_args: &[&str], token: &str) -> (String, Option<i32>) {
-        let mut outcome = (String::new(), None);
-        for _ in 0..3 {
-            let _ = fs::remove_dir_all(self.out());
-            let ran = self
-                .command(drill, extra_args)
-                .env("HOLDFAST_TOKEN", token)
-                .output()
-                .unwrap();
-            outcome = (String::from_utf8_lossy(&ran.stdout).into_owned(), ran.status.code());
-            if outcome.1 != Some(75) {
-                break;
-            }
-            println!("{}\n{}", outcome.0, String::from_utf8_lossy(&ran.stderr));
-        }
-        outcome
+        let _ = fs::remove_dir_all(self.out());
+        let ran = self
+            .command(drill, extra_args)
+            .env("HOLDFAST_TOKEN", token)
+            .output()
+            .unwrap();
+        println!("{}", String::from_utf8_lossy(&ran.stderr));
+        (String::from_utf8_lossy(&ran.stdout).into_owned(), ran.status.code())
     }
 
     fn out(&self) -> PathBuf {

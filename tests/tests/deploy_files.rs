@@ -115,39 +115,48 @@ fn kubernetes_manifests_fit_their_schemas() {
     assert!(!accepted && output.contains("maxUnavailables"), "{output}");
 }
 
-/// The commands used in hooks and probes exist.
+/// Returns the arguments of each `holdfast` command in a manifest, unit or Dockerfile. Shell variables become `1`.
+fn holdfast_commands(text: &str) -> Vec<Vec<String>> {
+    let text = text.replace("\\\n", " ").replace("$((${POD_NAME##*-} + 1))", "1");
+    let text = text.replace("$HOLDFAST_URL", "http://127.0.0.1:8080");
+    let text = text.replace("${RESTORE_NAME:+", "").replace("$RESTORE_TO", "11:55Z");
+    let text = text.replace("]\nCMD [", " ").replace(['"', ','], "");
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let commands = lines.filter_map(|line| {
+        let prefixes = [
+            "exec holdfast ",
+            "[holdfast ",
+            "{ holdfast ",
+            "- holdfast ",
+            "=holdfast ",
+        ];
+        let (_, rest) = prefixes.iter().find_map(|prefix| line.split_once(prefix))?;
+        let words = rest.split([']', ';', '}']).next()?.split_whitespace();
+        Some(
+            words
+                .map(|word| if word.starts_with('$') { "1" } else { word }.to_owned())
+                .collect(),
+        )
+    });
+    commands.collect()
+}
+
+/// The binary accepts the commands and options of the deployment files.
 #[test]
 fn hooks_and_probes_name_real_commands() {
-    for command in [
-        &["probe", "live", "--url", "http://127.0.0.1:8080"][..],
-        &["probe", "ready"],
-        &[
-            "cluster",
-            "drain",
-            "1",
-            "--url",
-            "http://127.0.0.1:8080",
-            "--token",
-            "t",
-            "--wait",
-            "20s",
-        ],
-        &[
-            "cluster",
-            "undrain",
-            "1",
-            "--url",
-            "http://127.0.0.1:8080",
-            "--token",
-            "t",
-            "--wait",
-            "5m",
-        ],
-        &["config", "check", "/etc/holdfast/node.toml"],
-        &["node", "--config", "/etc/holdfast/node.toml"],
+    for (file, count) in [
+        ("deploy/kubernetes/holdfast.yaml", 7),
+        ("deploy/docker/Dockerfile", 2),
+        ("deploy/systemd/holdfast.service", 1),
+        ("deploy/systemd/holdfast-agent.service", 2),
+        ("deploy/systemd/holdfast-edge-agent.service", 1),
     ] {
-        let (accepted, output) = deploy::run(Command::new(harness::program()).args(command).arg("--help"));
-        assert!(accepted && output.contains("Usage"), "{command:?}: {output}");
+        let commands = holdfast_commands(&deploy::text(file));
+        assert_eq!(commands.len(), count, "{file}: {commands:?}");
+        for command in commands {
+            let (accepted, output) = deploy::run(Command::new(harness::program()).args(&command).arg("--help"));
+            assert!(accepted && output.contains("Usage"), "{file}: {command:?}: {output}");
+        }
     }
 }
 
@@ -192,7 +201,10 @@ fn image_tags_match_the_version() {
 fn the_worker_has_the_same_version() {
     let worker = harness::program().with_file_name("holdfast-worker");
     let (_, output) = deploy::run(Command::new(worker).arg("--version"));
-    assert_eq!(output.trim(), concat!("holdfast-worker ", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        output.lines().next(),
+        Some(concat!("holdfast-worker ", env!("CARGO_PKG_VERSION")))
+    );
 }
 
 /// Packaging is reproducible, and the packaged binary runs.

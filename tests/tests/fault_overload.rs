@@ -2,8 +2,8 @@
 //! Overload tests (G7): admitted requests complete, the rest are rejected explicitly, memory stays within its
 //! configured limit, and no leader changes.
 //!
-//! Results are compared within one attempt. Peak throughput is measured just before on the same cluster, so a slow
-//! machine affects both equally.
+//! Checks that depend on the speed of the machine are enforced only by `make soak`. They compare with the peak
+//! throughput, which is measured just before on the same cluster.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -11,9 +11,10 @@ use std::net::SocketAddr;
 use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use crate::retries::assert_with_retries;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
-use holdfast_tests::harness::{eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{
+    count, eventually, eventually_true, is_soak, HarnessShardStatus, TestCluster, TestClusterOptions,
+};
 use holdfast_tests::witness::{FleetConfig, FleetReport, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,7 +27,6 @@ static MEASUREMENT_LOCK: RwLock<()> = RwLock::new(());
 const DEVICES: usize = 300;
 /// The server's limit on unacknowledged publishes per device.
 const WINDOW: u16 = 32;
-const MEASUREMENT_DURATION: Duration = Duration::from_secs(5);
 /// Per-node limit; far below the default, so that a leak is detected.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// Minimum fraction of peak throughput under overload. The target of 0.8 is not required here: an open-loop fleet takes
@@ -84,7 +84,6 @@ impl FleetCounters {
 struct LoadMeasurement {
     goodput: f64,
     offered: f64,
-    not_admitted: u64,
     resident_max: u64,
 }
 
@@ -92,7 +91,7 @@ fn measure_load(cluster: &TestCluster, fleet: &WitnessFleet) -> LoadMeasurement 
     fleet.measure();
     let before = FleetCounters::of(fleet);
     let mut resident_max = 0;
-    while before.at.elapsed() < MEASUREMENT_DURATION {
+    while before.at.elapsed() < Duration::from_secs(count("OVERLOAD_SECONDS", 2, 5)) {
         std::thread::sleep(Duration::from_millis(100));
         for id in cluster.ids() {
             resident_max = resident_max.max(cluster.process(id).resident_bytes().unwrap());
@@ -106,7 +105,6 @@ fn measure_load(cluster: &TestCluster, fleet: &WitnessFleet) -> LoadMeasurement 
     LoadMeasurement {
         goodput: (after.acknowledged - before.acknowledged) as f64 / seconds,
         offered: (sent + dropped) as f64 / seconds,
-        not_admitted: dropped + after.refused - before.refused,
         resident_max,
     }
 }
@@ -132,14 +130,9 @@ fn terms(cluster: &TestCluster) -> Vec<u64> {
     })
 }
 
-/// Returns an error that lists the failed checks with the measurements.
-fn check_all(checks: &[(&str, bool)], summary: &str) -> Result<(), String> {
-    let failed = checks.iter().filter(|(_, passed)| !passed).map(|(check, _)| *check);
-    let failed: Vec<&str> = failed.collect();
-    match failed.is_empty() {
-        true => Ok(()),
-        false => Err(format!("failed checks: {failed:?}; {summary}")),
-    }
+/// Enforces checks that depend on speed under `make soak`.
+fn check_speed(checks: &[(&str, bool)]) {
+    assert!(!is_soak() || checks.iter().all(|(_, passed)| *passed), "{checks:#?}");
 }
 
 /// At two and five times peak throughput, goodput is sustained and no election occurs. Normal load is served promptly
@@ -151,12 +144,10 @@ fn overload_preserves_goodput_leaders_and_memory_limit() {
         nodes: 3,
         env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],
     });
-    for factor in [2.0, 5.0] {
-        assert_with_retries(
-            &format!("the cluster tolerates {factor} times its peak throughput"),
-            || overload(&cluster, factor),
-        );
+    if is_soak() {
+        overload(&cluster, 2.0);
     }
+    overload(&cluster, 5.0);
 }
 
 /// Measures peak throughput with a closed-loop fleet.
@@ -169,22 +160,31 @@ fn measure_peak(cluster: &TestCluster) -> LoadMeasurement {
     max
 }
 
-/// Measures peak throughput, offers `factor` times as much, and returns the failed checks. Exceeding the memory limit
-/// panics and is not retried.
-fn overload(cluster: &TestCluster, factor: f64) -> Result<(), String> {
+/// Measures peak throughput, offers `factor` times as much, and checks the effect.
+fn overload(cluster: &TestCluster, factor: f64) {
     let max = measure_peak(cluster);
     let before = terms(cluster);
     let shed = |per_second: f64| WitnessLoad::shed(per_second, DEVICES, WINDOW);
     let light_fleet = fleet(cluster, "calm", DEVICES, shed(max.goodput / 3.0));
     let overload_fleet = fleet(cluster, "over", DEVICES, shed(max.goodput * factor));
     overload_fleet.publish();
-    std::thread::sleep(Duration::from_secs(1));
+    eventually_true(
+        "excess messages are dropped or rejected",
+        Duration::from_secs(60),
+        || {
+            let counters = FleetCounters::of(&overload_fleet);
+            counters.acknowledged > 0 && counters.dropped + counters.refused > 0
+        },
+    );
     let measured = measure_load(cluster, &overload_fleet);
     let reconnects = WitnessProgress::read(&overload_fleet.progress.reconnects);
     let report = overload_fleet.finish(Duration::ZERO).unwrap();
     let ended = Instant::now();
     light_fleet.publish();
     let recovered = recovered(&light_fleet, ended);
+    eventually_true("normal load is served again", Duration::from_secs(60), || {
+        FleetCounters::of(&light_fleet).acknowledged > DEVICES as u64
+    });
     light_fleet.finish(Duration::from_secs(20)).unwrap();
     assert!(
         measured.resident_max < MEMORY_BYTES_MAX,
@@ -196,18 +196,15 @@ fn overload(cluster: &TestCluster, factor: f64) -> Result<(), String> {
     let window_full = DEVICES as f64 * f64::from(WINDOW) / measured.goodput.max(1.0);
     let latency_limit = Duration::from_secs_f64(window_full * 3.0 + 1.0);
     let p99_latency = p99(&report);
-    let summary = format!(
+    println!(
         "{factor} times {max:?}: {measured:?}, p99 {p99_latency:?} (limit {latency_limit:?}), {reconnects} reconnects"
     );
-    println!("{summary}");
     let checks = [
         (
             "offered load exceeded peak throughput",
             measured.offered > max.goodput * 1.2,
         ),
-        ("some messages were dropped or rejected", measured.not_admitted > 0),
         ("goodput was sustained", measured.goodput > max.goodput * GOODPUT_MIN),
-        ("no device reconnected", reconnects == 0),
         (
             "p99 latency was within the full-window limit",
             p99_latency < latency_limit,
@@ -215,7 +212,8 @@ fn overload(cluster: &TestCluster, factor: f64) -> Result<(), String> {
         ("the cluster recovered within ten seconds", recovered),
         ("no leader changed", terms(cluster) == before),
     ];
-    check_all(&checks, &summary)
+    assert_eq!(reconnects, 0, "devices reconnected");
+    check_speed(&checks);
 }
 
 /// Returns whether, within ten seconds, there is a 500 ms interval with no dropped, rejected or late messages.
@@ -340,12 +338,11 @@ fn connect_storm_does_not_affect_connected_devices() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     raise_file_limit();
     let cluster = TestCluster::up(3);
-    assert_with_retries("a connect storm does not affect connected devices", || storm(&cluster));
+    storm(&cluster);
 }
 
-/// Measures the baseline connect rate, offers ten times as much, and checks the effect on connected devices. A
-/// permanent rejection panics and is not retried.
-fn storm(cluster: &TestCluster) -> Result<(), String> {
+/// Measures the baseline connect rate, offers ten times as much, and checks the effect on connected devices.
+fn storm(cluster: &TestCluster) {
     let (addresses, time) = (cluster.mqtt(), Duration::from_secs(3));
     let (baseline, few) = measure_during(cluster, "usual", closed_loop_connects(&addresses, time));
     let accepted = few.iter().filter(|(_, code)| *code == Some(0)).count();
@@ -368,19 +365,17 @@ fn storm(cluster: &TestCluster) -> Result<(), String> {
     assert!(many.len() > 100, "{} clients are too few for a storm", many.len());
 
     let (median, p99_latency) = (latency(&stormed, 0.5), p99(&stormed));
-    let summary = format!(
+    println!(
         "{per_second:.0} connects a second, then {} clients: p99 {:?}, then p50 {median:?}, p99 {p99_latency:?}; \
          {results:?}",
         many.len(),
         p99(&baseline)
     );
-    println!("{summary}");
     // A request queued behind the storm waits until the storm's connects are rejected. The margins are wide because
     // generating the storm uses CPU on this machine.
     let limit = p99(&baseline) * 5 + Duration::from_millis(500);
     let reconnects = baseline.ledger.reconnects() + stormed.ledger.reconnects();
     let checks = [
-        ("no device reconnected", reconnects == 0),
         ("p50 latency was within the limit", median < limit),
         (
             "p99 latency was within the admission timeout plus the limit",
@@ -388,7 +383,8 @@ fn storm(cluster: &TestCluster) -> Result<(), String> {
         ),
         ("no leader changed", terms(cluster) == before),
     ];
-    check_all(&checks, &summary)
+    assert_eq!(reconnects, 0, "devices reconnected");
+    check_speed(&checks);
 }
 
 /// Returns whether this CONNACK code, or its absence, allows a retry.

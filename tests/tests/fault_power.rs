@@ -12,8 +12,6 @@ use holdfast_tests::powercut::{PowerCut, UnsyncedDataModel};
 use holdfast_tests::witness::WitnessVerdict;
 use holdfast_tests::workload::{findings, Workload, WorkloadPlan};
 
-use crate::retries::assert_with_retries;
-
 const ACKS_PER_STEP: u64 = 1_000;
 /// Messages queued before each cut.
 const MESSAGES: u64 = 20;
@@ -63,17 +61,15 @@ fn new_data_directory_survives_a_power_cut() {
 
 /// Negative control: without log fsync, a power cut causes data loss or nodes that refuse to start.
 ///
-/// A single cut can miss: votes and purges are still synced, which also persists all earlier appends.
+/// Votes and purges are still synced, which also persists all earlier appends. Neither occurs during the load, because
+/// a single node holds no further elections, and purges follow flushes.
 #[test]
 fn missing_log_fsync_is_detected() {
-    assert_with_retries("a power cut detects the missing fsync", cut_without_log_fsync);
-}
-
-fn cut_without_log_fsync() -> Result<(), String> {
     let power = PowerCut::prepare();
     let mut cluster = power.cluster(
-        3,
+        1,
         &[
+            ("HOLDFAST_STORAGE_FLUSH_INTERVAL", "10m"),
             ("HOLDFAST_ALLOW_UNSAFE", "1"),
             ("HOLDFAST_STORAGE_UNSAFE_SKIP_LOG_FSYNC", "true"),
         ],
@@ -88,14 +84,11 @@ fn cut_without_log_fsync() -> Result<(), String> {
         Ok(()) => {
             let findings = findings(&cluster, ledger);
             println!("{} of {} lost", findings.lost(), findings.acknowledged);
-            if findings.lost() == 0 {
-                return Err(format!("nothing was lost: {findings:?}"));
-            }
+            assert!(findings.lost() > 0, "nothing was lost: {findings:?}");
             assert!(matches!(
                 WitnessVerdict::of(&findings),
                 WitnessVerdict::Violation { .. }
             ));
         }
     }
-    Ok(())
 }

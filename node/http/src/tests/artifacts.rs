@@ -14,7 +14,7 @@ use reqwest::Response;
 use serde_json::json;
 
 use super::fake::FakeBackend;
-use super::{read, send, test_server_for, TestServer};
+use super::{eventually, read, send, test_server_for, TestServer};
 
 /// Limits that a test reaches only if it lowers them.
 fn generous_limits() -> ImageServerSettings {
@@ -237,13 +237,9 @@ async fn invalid_upload_is_not_stored() {
     socket.write_all(head.as_bytes()).await.unwrap();
     socket.write_all(&vec![7; 3 << 20]).await.unwrap();
     let started = || images.files().iter().any(|name| name.ends_with(".upload"));
-    while !started() {
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+    eventually("the upload starts", started).await;
     drop(socket);
-    while !images.files().is_empty() {
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+    eventually("the partial upload is deleted", || images.files().is_empty()).await;
     assert_eq!(
         images.edge.get("/artifacts").await.expect(200).json()["items"],
         json!([])

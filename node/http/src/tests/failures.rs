@@ -114,9 +114,7 @@ async fn in_flight(edge: &TestServer) -> tokio::task::JoinHandle<u16> {
         .request("GET", "/devices/lamp")
         .header("X-Holdfast-Timeout-Ms", "2000");
     let task = actix_web::rt::spawn(async move { send(request).await.status });
-    while edge.fake.pending_faults() > 0 {
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+    super::eventually("the request arrives", || edge.fake.pending_faults() == 0).await;
     task
 }
 

@@ -51,6 +51,15 @@ struct TestResponse {
     text: String,
 }
 
+/// Waits for a condition, and panics after a minute.
+async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+    while !condition() {
+        assert!(tokio::time::Instant::now() < deadline, "timed out: {what}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
 fn test_server() -> TestServer {
     test_server_with(|_| ())
 }
