@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the clients, servers and linters that the tests need. `make setup` runs it after setup-rocksdb.sh.
+# Installs the clients, servers and linters that the tests need. `make setup` runs it after setup-build.sh.
 #
 #   .ci/setup.sh [--complete | --soak]
 #
@@ -67,7 +67,7 @@ missing_packages() {
   has_tool javac || missing+=(default-jdk-headless)
   [ -f /usr/share/java/postgresql.jar ] || missing+=(libpostgresql-jdbc-java)
   has_tool npm || missing+=(nodejs npm)
-  has_tool chromium || missing+=(chromium)
+  has_tool chromium-headless-shell || missing+=(chromium-headless-shell)
   command -v curl >/dev/null || missing+=(curl)
   command -v openssl >/dev/null || missing+=(openssl)
   command -v systemd-analyze >/dev/null || missing+=(systemd)

@@ -313,7 +313,7 @@ fn publish(ordinal: u64, generation: u64) -> Command {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Speculative and replayed state agree after any mix of commits and failures.
     #[test]

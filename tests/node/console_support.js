@@ -94,8 +94,8 @@ async function assertAccessible(page) {
   const what = `${page.url()} at ${page.viewportSize().width}`;
   const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   assert(wide <= 0, `${what}: ${wide} pixels too wide`);
-  await page.evaluate(axe);
-  const found = await page.evaluate(() => globalThis.axe.run({ iframes: false }));
+  if (await page.evaluate(() => !globalThis.axe)) await page.evaluate(axe);
+  const found = await page.evaluate(() => globalThis.axe.run({ iframes: false, resultTypes: ['violations'] }));
   const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
   const said = serious.map(({ id, nodes }) => `${id}: ${nodes.map(({ html }) => html).join(' ')}`);
   assert.deepEqual(said, [], what);

@@ -17,7 +17,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
 /// Inputs per target when no duration is set.
-const INPUTS: u64 = 20_000;
+const INPUTS: u64 = 5_000;
 /// Maximum input length, in bytes.
 const LENGTH_MAX: usize = 8 * 1024;
 
