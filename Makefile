@@ -2,7 +2,7 @@
 #
 # The RocksDB archive, the build directory and the Python environments are cached outside the checkout,
 # in HOLDFAST_CACHE (default ~/.cache/holdfast), so that a fresh clone can reuse them.
-# The binary is built with the `release` profile; tests and lints use `quick`, which compiles much faster.
+# `make build` uses the `release` profile. The demo, the tests and the lints share `dev`, which compiles much faster.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -11,16 +11,19 @@ SHELL := /bin/bash
 HOLDFAST_CACHE ?= $(HOME)/.cache/holdfast
 export HOLDFAST_CACHE
 
-# RocksDB is built once per version and feature set (.ci/setup-build.sh), then reused.
-ROCKSDB_VERSION := $(shell awk '/^name = "librocksdb-sys"$$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock)
-ROCKSDB_LIB_DIR ?= $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-lz4
-# Tests and lints link a prebuilt RocksDB if one can be installed (.ci/setup-rocksdb.sh).
-TEST_ROCKSDB_DIR := $(HOLDFAST_CACHE)/rocksdb/$(ROCKSDB_VERSION)-tests
-ROCKSDB_STATIC ?= 1
+ROCKSDB_LIB_DIR ?= $(abspath $(HOLDFAST_CACHE))/rocksdb
 CARGO_TARGET_DIR ?= $(HOLDFAST_CACHE)/target
 HOLDFAST_PYTHON ?= $(HOLDFAST_CACHE)/venv/bin/python
 HOLDFAST_PYTHON_AZURE ?= $(HOLDFAST_CACHE)/venv-azure/bin/python
-export ROCKSDB_LIB_DIR ROCKSDB_STATIC CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_PYTHON_AZURE
+export ROCKSDB_LIB_DIR CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_PYTHON_AZURE
+
+# One compiler per 2.5 GB of memory, if that is fewer than one per CPU.
+JOBS_IN_MEMORY := $(shell cat /proc/meminfo /sys/fs/cgroup/memory.max 2>/dev/null | awk -v cpus="$$(nproc)" \
+  '/^MemTotal:/ { bytes = $$2 * 1024 } /^[0-9]+$$/ && $$1 < bytes { bytes = $$1 } \
+  END { jobs = int(bytes / 2.5e9); if (jobs < cpus) print jobs ? jobs : 1 }')
+ifneq ($(JOBS_IN_MEMORY),)
+export CARGO_BUILD_JOBS ?= $(JOBS_IN_MEMORY)
+endif
 
 export CARGO ?= cargo
 FLAGS := --release --locked
@@ -30,6 +33,7 @@ WORKER_TARGET_DIR := $(CARGO_TARGET_DIR)-worker
 # Profile-guided optimization is on if there is a profile for this compiler (docs/deploy.md).
 RUST_TOOLCHAIN := $(shell rustc -vV 2>/dev/null | awk '/^host:/ { host = $$2 } /^release:/ { print $$2 "-" host }')
 PGO_RECORDING := deploy/pgo/$(RUST_TOOLCHAIN).profdata.gz
+PGO_INPUTS := deploy/pgo/$(RUST_TOOLCHAIN).inputs
 PGO ?= $(if $(RUSTFLAGS),0,$(if $(wildcard $(PGO_RECORDING)),1,0))
 $(if $(filter-out 0 1,$(PGO)),$(error PGO must be 0 or 1, not $(PGO)))
 ifeq ($(PGO),1)
@@ -37,45 +41,53 @@ $(if $(wildcard $(PGO_RECORDING)),,$(error $(PGO_RECORDING) is missing; run make
 $(if $(RUSTFLAGS),$(error RUSTFLAGS would override PGO=1; unset it))
 # Named after its content, because Cargo recompiles dependencies only if a flag changes.
 PGO_PROFILE := $(HOLDFAST_CACHE)/pgo/$(shell sha256sum $(PGO_RECORDING) | cut -c -16).profdata
-PGO_FLAGS := --config 'build.rustflags = ["-Cprofile-use=$(abspath $(PGO_PROFILE))"]'
+PGO_FLAGS := --config 'build.rustflags = ["-Cprofile-use=$(abspath $(PGO_PROFILE))", "-Cllvm-args=-no-pgo-warn-mismatch"]'
+PGO_NOTE = $(if $(filter $(file <$(PGO_INPUTS)),$(shell deploy/pgo/inputs.sh)),,the PGO profile is stale; refresh it with make profile)
+else ifeq ($(origin PGO),file)
+PGO_NOTE := built without PGO: $(if $(RUSTFLAGS),RUSTFLAGS is set,Rust $(RUST_TOOLCHAIN) has no profile; record one with make profile)
 endif
-RUNNER := $(HOLDFAST_PYTHON) .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
-TESTS := ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(RUNNER)
+TESTS := python3 .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lanes $(LANES))
+# $(call install,FILE,NAME) replaces bin/NAME, even while it runs.
+install = mkdir -p bin && cp -f $(1) bin/$(2).new && mv -f bin/$(2).new bin/$(2)
 
-.PHONY: build-tests lint build-simulation help setup setup-build setup-rocksdb build build-node build-worker profile planted package names docs demo check test soak simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
+.PHONY: build-tests lint build-simulation help setup setup-build build build-dev build-node build-worker profile planted package names docs demo check test soak explore simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
 
-setup-build: ## check Rust and the C++ build tools, and build RocksDB once
+setup-build: ## check Rust and the C++ build tools
 	@.ci/setup-build.sh
 
-setup-rocksdb:
-	@.ci/setup-rocksdb.sh $(TEST_ROCKSDB_DIR)
-
-setup: setup-rocksdb ## install the test dependencies (as root), or list the missing ones
+setup: setup-build ## install the test dependencies (as root), or list the missing ones
 	@.ci/setup.sh $(SETUP_MODE)
 
-build: build-node build-worker ## build bin/holdfast and bin/holdfast-worker
+build: build-node build-worker ## build the optimized bin/holdfast and bin/holdfast-worker
 
 build-worker: setup-build ## build only bin/holdfast-worker, which the archive and SQL need
 	$(CARGO) build $(FLAGS) $(WORKER) --target-dir $(WORKER_TARGET_DIR)
-	@mkdir -p bin && cp -f $(WORKER_TARGET_DIR)/release/holdfast-worker bin/holdfast-worker.new && mv -f bin/holdfast-worker.new bin/holdfast-worker
+	@$(call install,$(WORKER_TARGET_DIR)/release/holdfast-worker,holdfast-worker)
 
 build-node: setup-build $(PGO_PROFILE) ## build only bin/holdfast
 	$(CARGO) build $(FLAGS) $(PGO_FLAGS) -p holdfast
-	@mkdir -p bin && cp -f $(CARGO_TARGET_DIR)/release/holdfast bin/holdfast.new && mv -f bin/holdfast.new bin/holdfast
+	@$(call install,$(CARGO_TARGET_DIR)/release/holdfast,holdfast)
+	@$(if $(PGO_NOTE),echo 'note: $(PGO_NOTE)' >&2)
+
+# With --workspace and this wrapper, the tests reuse every crate (.ci/building.py).
+build-dev: setup-build ## build a development bin/holdfast, which compiles faster and runs slower
+	@RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/.ci/rustc.sh' $(CARGO) build --locked --workspace --bin holdfast
+	@$(call install,$(CARGO_TARGET_DIR)/debug/holdfast,holdfast)
 
 $(HOLDFAST_CACHE)/pgo/%.profdata:
 	@mkdir -p $(@D) && gzip -dc $(PGO_RECORDING) >$@.new && mv -f $@.new $@
 
 profile: setup-build ## record the execution profile with which make build optimizes bin/holdfast
 	deploy/pgo/record.sh $(PGO_RECORDING)
+	deploy/pgo/inputs.sh >$(PGO_INPUTS)
 
 # Uses a separate target directory, so that this build cannot be confused with a normal one.
 planted: setup-build ## build bin/holdfast-planted, with planted bugs that drills must detect
 	CARGO_TARGET_DIR=$(HOLDFAST_CACHE)/target-planted $(CARGO) build $(FLAGS) -p holdfast --features planted
-	@mkdir -p bin && cp -f $(HOLDFAST_CACHE)/target-planted/release/holdfast bin/holdfast-planted.new && mv -f bin/holdfast-planted.new bin/holdfast-planted
+	@$(call install,$(HOLDFAST_CACHE)/target-planted/release/holdfast,holdfast-planted)
 
 package: build ## write a tarball, a .deb package and checksums to dist/
 	deploy/package.sh bin/holdfast dist
@@ -87,21 +99,30 @@ docs: setup ## regenerate the CLI, configuration, metrics and OpenAPI references
 	HOLDFAST_BLESS=1 $(TESTS) --only node/http
 	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
 
-demo: build-node ## run three nodes under load, kill one (kill -9) and verify the data
-	bin/holdfast demo
+# The demo never replaces an optimized bin/holdfast with a development build.
+HAS_RELEASE = $(shell version=$$(bin/holdfast --version 2>/dev/null) && [[ $$version != *'not fully optimized'* ]] && echo yes)
 
-check: fmt clippy setup ## check formatting and lints, and run the unit tests of changed crates
-	$(TESTS) --changed -- --lib
+demo: ## run three nodes under load, kill one (kill -9) and verify the data
+	@echo '[1/3] Checking Rust, g++ and libclang'
+	@.ci/setup-build.sh
+	@echo '[2/3] $(if $(HAS_RELEASE),Updating the optimized bin/holdfast,Compiling RocksDB and a development bin/holdfast: about 15 minutes on two cores the first time)'
+	@$(MAKE) --no-print-directory $(if $(HAS_RELEASE),build-node,build-dev)
+	@echo '[3/3] Running three nodes under load, and killing one'
+	@bin/holdfast demo
 
-build-tests: setup-rocksdb
-	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) python3 .ci/building.py
+check: export CLIPPY := 1
+check: fmt setup-build ## check formatting and lints, and run the unit tests of changed crates
+	$(TESTS) --changed
+
+build-tests: setup-build
+	python3 .ci/building.py
 
 test: setup ## run the test suite, without the long test matrices; CLIPPY=1 also lints while compiling
-	$(TESTS)
+	$(TESTS) $(filter --complete,$(SETUP_MODE))
 
 soak: SETUP_MODE := --soak
 soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
-	HOLDFAST_SOAK=1 $(RUNNER) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
+	HOLDFAST_SOAK=1 $(TESTS) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
 
 # The simulation never opens RocksDB, but links it. Its build includes the planted bugs, which are off without PLANT.
 SIMULATE := $(CARGO_TARGET_DIR)/simulation/simulate
@@ -109,12 +130,15 @@ SEEDS ?= $(if $(SCHEDULE),,1-200)
 SIMULATED_BUGS := ack-before-fsync ack-before-quorum vote-not-synced apply-twice drop-on-reconnect stale-read \
   two-sessions reuse-seq short-snapshot purge-too-far job-twice alarm-lost alarm-twice stale-catalog five-voter-deadlock
 
-build-simulation: setup-rocksdb
-	@ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) build --profile simulation --locked -p holdfast-simulation --features planted
+build-simulation: setup-build
+	@$(CARGO) build --profile simulation --locked -p holdfast-simulation --features planted
 
 simulate: build-simulation ## simulate clusters under faults: SEEDS=1-200 or SCHEDULE=FILE, PLANT=BUG, TRACE=info, COVERAGE=1
 	@$(SIMULATE) $(if $(SEEDS),--seeds '$(SEEDS)') $(if $(SCHEDULE),--schedule '$(SCHEDULE)') $(if $(PLANT),--plant '$(PLANT)') \
 	  $(if $(TRACE),--trace '$(TRACE)') $(if $(COVERAGE),--coverage) $(ARGS)
+
+explore: build-simulation ## run the simulation and the property tests with new seeds, and save failures: SEED=N, COUNT=200
+	@.ci/explore.sh $(SIMULATE) '$(or $(SEED),$(shell date +%s)000)' '$(or $(COUNT),200)'
 
 simulate-planted: build-simulation ## check that the simulation finds each planted bug within 300 seeds
 	@missed=; for bug in $(SIMULATED_BUGS); do \
@@ -138,12 +162,14 @@ fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
 	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input
 	PROPTEST_CASES=100000 $(CARGO) test $(FLAGS) -p cluster -p node-auth -p node-backup -p node-est -p node-oidc -p node-http --lib fuzzed_
 	PROPTEST_CASES=100000 $(CARGO) test $(FLAGS) -p actors -p dtdl --lib fuzzed_
+	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p actors --test properties
 
 bench: build ## run the benchmark and print the results
 	bin/holdfast bench
 
 verify: SETUP_MODE := --complete
-verify: fmt clippy lint test ## run all checks required for a change: formatting, lints, licences, tests
+verify: export CLIPPY := 1
+verify: fmt lint test ## run all checks required for a change: formatting, lints, licences, tests
 
 lint: deny audit python node console-check
 
@@ -151,9 +177,9 @@ fmt:
 	$(CARGO) fmt --all -- --check
 	$(CARGO) fmt $(WORKER) -p holdfast-worker -p worker-files -p worker-sql -- --check
 
-clippy: setup-rocksdb
-	ROCKSDB_LIB_DIR=$(TEST_ROCKSDB_DIR) $(CARGO) clippy --profile quick --locked --workspace --all-targets -- -D warnings
-	$(CARGO) clippy $(WORKER) --target-dir $(WORKER_TARGET_DIR) --profile quick --locked --workspace --all-targets -- -D warnings
+clippy: setup-build
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(WORKER) --target-dir $(WORKER_TARGET_DIR) --locked --workspace --all-targets -- -D warnings
 
 audit: $(if $(HOLDFAST_ADVISORY_DB),setup) ## check dependencies against the RustSec database in HOLDFAST_ADVISORY_DB
 	@.ci/audit.sh
@@ -182,4 +208,4 @@ python: setup
 	$(dir $(HOLDFAST_PYTHON))ruff format --check .ci deploy examples tests/python
 	$(dir $(HOLDFAST_PYTHON))mypy --ignore-missing-imports tests/python
 	$(dir $(HOLDFAST_PYTHON))mypy --strict .ci deploy examples
-	$(HOLDFAST_PYTHON) .ci/jobs_test.py && $(HOLDFAST_PYTHON) .ci/building_test.py
+	$(HOLDFAST_PYTHON) -m unittest discover --start-directory .ci --pattern '*_test.py'

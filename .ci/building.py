@@ -29,8 +29,6 @@ def cargo_environment(workspace: Path, is_shipped: bool) -> dict[str, str]:
         # Cargo caches artifacts per wrapper path, so a build without lints never satisfies one with lints.
         wrapper = "clippy.sh" if environment.get("CLIPPY") == "1" else "rustc.sh"
         environment["RUSTC_WORKSPACE_WRAPPER"] = str(ROOT / ".ci" / wrapper)
-        # jemalloc's Makefile generates debug information regardless of the Cargo profile.
-        environment.setdefault("EXTRA_CFLAGS", "-g0")
     return environment
 
 
@@ -42,7 +40,7 @@ def workspace_packages(cargo: str, workspace: Path) -> list[str]:
 
 
 def profile(is_shipped: bool) -> str:
-    return f"--profile={'release' if is_shipped else 'quick'}"
+    return f"--profile={'release' if is_shipped else 'dev'}"
 
 
 class BuildFailed(Exception):

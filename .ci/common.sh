@@ -6,14 +6,6 @@ cache=${HOLDFAST_CACHE:-$HOME/.cache/holdfast}
 log() { printf 'setup: %s\n' "$*" >&2; }
 fail() { log "$@"; exit 1; }
 
-# The locked version of librocksdb-sys, such as 0.19.0+11.8.1: RocksDB's own version follows the plus sign.
-rocksdb_version() {
-  awk '/^name = "librocksdb-sys"$/ { getline; gsub(/version = |"/, ""); print }' Cargo.lock | grep . ||
-    fail 'librocksdb-sys is missing from Cargo.lock'
-}
-
-compiled_rocksdb_directory() { echo "${ROCKSDB_LIB_DIR:-$cache/rocksdb/$(rocksdb_version)-lz4}"; }
-
 # As root, installs the packages that missing_packages prints. Otherwise prints the command and exits with code 1.
 install_packages() {
   local missing

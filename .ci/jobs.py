@@ -27,8 +27,8 @@ SLOW_SECONDS = 60
 GRACE_SECONDS = 2
 # Printed by a test that cannot run on this machine.
 NOT_TESTED = re.compile(r"not (?:tested|seen): ")
-# Printed by a test that retries a timing-sensitive check.
-RETRIED = ": attempt failed: "
+# Printed by a test that reproduces an open fault of the product.
+KNOWN_FAILURE = "known failure: "
 # With one thread the harness does not report slow tests.
 THREADS = "2"
 
@@ -115,7 +115,7 @@ class Running:
                 self.outcomes.update(dict.fromkeys(self.missing(), "ok"))
             elif slow := SLOW.search(line):
                 self.slow[slow[1]] = time.monotonic()
-            elif NOT_TESTED.match(line) or RETRIED in line:
+            elif NOT_TESTED.match(line) or line.startswith(KNOWN_FAILURE):
                 self.remarks.append(f"{self.job.name}: {line}")
             self.lines.append(line)
 

@@ -62,9 +62,9 @@ class Jobs(unittest.TestCase):
         ran = self.run_script("echo 'test a ... ignored, too long'; echo 'not tested: no netem'", "a")
         self.assertEqual(ran.remarks, ["ignored: package a: too long", "package::module: not tested: no netem"])
 
-    def test_retries_are_reported(self) -> None:
-        ran = self.run_script("echo 'test a ... ok'; echo 'drain: attempt failed: timeout'", "a")
-        self.assertEqual(ran.remarks, ["package::module: drain: attempt failed: timeout"])
+    def test_known_failures_are_reported(self) -> None:
+        ran = self.run_script("echo 'test a ... ok'; echo 'known failure: slow drain'", "a")
+        self.assertEqual(ran.remarks, ["package::module: known failure: slow drain"])
 
 
 if __name__ == "__main__":

@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
-# Prepares a machine to build Holdfast: checks Rust, g++, make and libclang, and compiles RocksDB once, outside the
-# checkout. Installs nothing that only tests need. Safe to run repeatedly.
-#
-#   .ci/setup-build.sh [--without-rocksdb]
+# Prepares a machine to build Holdfast: checks Rust, g++, make and libclang. Installs nothing that only tests need.
+# Safe to run repeatedly.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/common.sh
@@ -18,8 +16,7 @@ check_rust() {
   fi
 }
 
-# bindgen loads libclang when librocksdb-sys is built, even if RocksDB itself is prebuilt. Only the
-# -dev package includes the headers.
+# bindgen loads libclang when librocksdb-sys is built. Only the -dev package includes the headers.
 has_libclang() {
   any_file "${LIBCLANG_PATH:-/nowhere}"'/libclang*.so*' '/usr/lib/llvm-*/lib/libclang*.so*' '/usr/lib/*/libclang*.so*' &&
     any_file '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' '/usr/lib/clang/*/include/stddef.h'
@@ -50,33 +47,6 @@ libclang_package() {
   fi
 }
 
-# Runs once per version. The archive is cached and the build directory is deleted.
-build_rocksdb() {
-  local version library
-  version=$(rocksdb_version)
-  library=$(compiled_rocksdb_directory)
-  [ ! -s "$library/librocksdb.a" ] || return 0
-  log "building RocksDB $version once, into $library (15 to 30 minutes on two cores)"
-  mkdir -p "$library"
-  # A concurrent setup waits here and then finds the archive.
-  exec 9>"$library/.lock"
-  flock 9
-  if [ ! -s "$library/librocksdb.a" ]; then
-    local build=$cache/rocksdb-build
-    local flags=${CXXFLAGS:-}
-    # Without these flags RocksDB computes checksums in software. All x86 servers since 2011 support them.
-    if [ "$(uname -m)" = x86_64 ]; then flags="$flags -msse4.2 -mpclmul"; fi
-    # Line tables make the archive 30 times larger and the build 50% slower.
-    env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC CARGO_PROFILE_RELEASE_DEBUG=false CXXFLAGS="$flags" \
-      cargo build --release --locked -p librocksdb-sys --target-dir "$build"
-    # Rename atomically, so that an interrupted copy is never used as the archive.
-    cp "$build"/release/build/librocksdb-sys-*/out/librocksdb.a "$library/librocksdb.a.new"
-    mv "$library/librocksdb.a.new" "$library/librocksdb.a"
-    rm -rf "$build"
-  fi
-  exec 9>&-
-}
-
 # Cargo reuses artifacts that another checkout built in the same target directory if the source files look
 # older, and those artifacts contain the other checkout's paths. A target directory therefore belongs to one
 # checkout at a time. Compiled dependencies are retained when the owner changes.
@@ -85,10 +55,10 @@ claim_build_directories() {
   for build in "${CARGO_TARGET_DIR:-$PWD/target}" "$cache/target-planted"; do
     owner=$build/checkout
     [ "$(cat "$owner" 2>/dev/null)" != "$PWD" ] || continue
-    for profile in release quick simulation; do
+    for profile in release debug simulation; do
       [ -d "$build/$profile" ] || continue
       log "removing another checkout's artifacts from $build/$profile"
-      CARGO_TARGET_DIR=$build cargo clean --quiet --profile "$profile" --workspace
+      CARGO_TARGET_DIR=$build cargo clean --quiet --profile "${profile/debug/dev}" --workspace
     done
     mkdir -p "$build"
     printf '%s\n' "$PWD" >"$owner"
@@ -98,5 +68,4 @@ claim_build_directories() {
 check_rust
 install_packages
 mkdir -p "$cache"
-[ "${1:-}" = --without-rocksdb ] || build_rocksdb
 claim_build_directories

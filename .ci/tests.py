@@ -1,7 +1,7 @@
 """Builds the tests with cargo and runs the test binaries in parallel.
 
 The tests are discovered from cargo's output, so a new package or file needs no change here.
-Tests mostly wait, so more jobs run concurrently than there are CPUs, longest first.
+Many tests mostly wait, so further jobs start while CPUs are idle, longest first.
 A test that hangs is killed and reported. Skipped tests are listed in the summary.
 """
 
@@ -18,26 +18,38 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from building import MERGED, BuildFailed, build_all
+from admission import Admission
+from building import MERGED, BuildFailed, available_cpus, build_all
 from jobs import Job, Program, Running
 
 # Each worker (lane) gets its own slice of this range, which is below the kernel's ephemeral ports.
 PORTS = range(20_000, 32_000)
+LANES_MAX = 12
+# The only check that --complete lets a machine skip, because setup cannot install a kernel module.
+NO_NETEM = "this kernel has no netem"
 
-
-# Jobs that run exclusively, by their printed names. They measure performance, which concurrent tests would distort, or
-# need the entire machine for a browser or the simulation.
+# Jobs that run exclusively, by their printed names. They saturate the machine, which would starve other clusters.
 ALONE = (
-    "tests/simulation::schedules",
-    "tests::client_console",
     "tests::operator_limits",
-    "tests::sustained_ingest",
+    "tests::sustained_ingest::the_benchmark_*",
     "tests::fault_grow::scales_from_three_to_five_and_back_under_load",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
     "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
 )
 # Each test in these modules has its own cluster and runs in its own process. Tests that share a cluster share a process.
-APART = ("tests::chaos_*", "tests::fault_*", "tests::operator_restore", "tests::sim_cluster", "tests::sim_kinds")
+APART = (
+    "tests::chaos_*",
+    "tests::edges",
+    "tests::fault_*",
+    "tests::metering",
+    "tests::operator_backup",
+    "tests::operator_restore",
+    "tests::sim_cluster",
+    "tests::sim_kinds",
+    "tests::stamps",
+    "tests::sustained_ingest",
+    "tests/simulation::schedules",
+)
 
 
 def is_one_of(patterns: tuple[str, ...], name: str) -> bool:
@@ -93,13 +105,15 @@ class Scheduler:
         self.seconds = 0.0
 
     def run(self, waiting: list[Job], lanes: int) -> None:
-        """Runs the longest jobs first. A job without a recorded duration counts as the longest."""
-        waiting.sort(key=lambda job: self.memory.seconds.get(job.name, float("inf")))
+        """Runs the longest jobs first. A job without a recorded duration counts as the longest, by its test count."""
+        waiting.sort(key=lambda job: (self.memory.seconds.get(job.name, float("inf")), len(job.tests)))
+        admission = Admission(available_cpus())
         running: dict[int, Running] = {}
         options, size = self.options, len(PORTS) // lanes
         try:
             while waiting or running:
-                for lane in sorted(set(range(lanes)) - running.keys())[: len(waiting)]:
+                if waiting and len(running) < lanes and admission.admits(len(running)):
+                    lane = min(set(range(lanes)) - running.keys())
                     first = PORTS.start + lane * size
                     environment = {**self.environment, "TESTS_PORTS": f"{first}-{first + size}"}
                     running[lane] = Running(waiting.pop(), environment, options.timeout, options.ignored)
@@ -116,6 +130,8 @@ class Scheduler:
 
     def report(self, done: Running) -> None:
         problems = done.problems()
+        if self.options.complete:
+            problems += [remark for remark in done.remarks if ": not tested: " in remark and NO_NETEM not in remark]
         program, name = done.job.program, done.job.name
         for outcome in done.outcomes.values():
             self.counts[outcome] += 1
@@ -140,9 +156,13 @@ class Scheduler:
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--lanes", type=int, default=2 * (os.cpu_count() or 1), help="number of parallel jobs")
+    parser.add_argument(
+        "--lanes", type=int, default=min(4 * available_cpus(), LANES_MAX), help="limit of parallel jobs"
+    )
     parser.add_argument("--timeout", type=float, default=600, help="timeout per test, in seconds")
-    parser.add_argument("--changed", action="store_true", help="skip unchanged binaries that have passed")
+    parser.add_argument("--changed", action="store_true", help="run only unit tests that changed since they passed")
+    parser.add_argument("--complete", action="store_true", help="fail if a test cannot run on this machine")
+    parser.add_argument("--seed", default=os.environ.get("PROPTEST_RNG_SEED", "1"), help="seed of property tests")
     parser.add_argument("--ignored", action="store_true", help="also run ignored tests")
     parser.add_argument("--only", default="*", help="job name pattern, such as 'tests::client_*'")
     parser.add_argument("--program", help="holdfast binary to test instead of the one built with the tests")
@@ -164,6 +184,7 @@ def main() -> int:
     libraries = subprocess.run(["rustc", "--print", "target-libdir"], stdout=subprocess.PIPE, text=True, check=True)
     os.environ["LD_LIBRARY_PATH"] = libraries.stdout.strip()
     if options.changed:
+        programs = [program for program in programs if "::" not in program.name]
         passed = [program for program in programs if memory.has_passed(program)]
         programs = [program for program in programs if program not in passed]
         print("unchanged since they passed:", *(program.name for program in passed))
@@ -175,11 +196,7 @@ def main() -> int:
     alone = [job for job in jobs if is_one_of(ALONE, job.name)]
     tried = options.program or product
     environment = {"HOLDFAST_BIN": str(tried)} if tried else {}
-    # Without a fixed seed, a rare counterexample would fail an unrelated change. `make soak` tries a new seed.
-    if "PROPTEST_RNG_SEED" not in os.environ:
-        seed = time.time_ns() if os.environ.get("HOLDFAST_SOAK") == "1" else 1
-        environment["PROPTEST_RNG_SEED"] = str(seed)
-        print(f"PROPTEST_RNG_SEED={seed}")
+    environment["PROPTEST_RNG_SEED"] = options.seed
     scheduler = Scheduler(options, memory, environment)
     scheduler.run([job for job in jobs if job not in alone], options.lanes)
     scheduler.run(alone, 1)

@@ -43,6 +43,7 @@ mod deploy_files;
 mod deploy_kubernetes;
 mod deploy_prometheus;
 mod deploy_restore;
+mod development_build;
 mod edges;
 mod encryption;
 mod erasure;

@@ -408,7 +408,7 @@ fn libraries_are_used_only_where_allowed() {
         ("rocksdb", |path| {
             path.starts_with("cluster/src/storage/")
                 || path.starts_with("cluster/tests/storage/")
-                || path.starts_with("cluster/rocksdb-encryption/")
+                || path.starts_with("cluster/rocksdb-")
         }),
         ("chaos", |path| {
             ["chaos/", "node/bench/", "node/cli/", "tests/"]

@@ -6,6 +6,8 @@ mod ffi;
 use std::io;
 use std::path::Path;
 
+use rocksdb_build as _;
+
 pub use ffi::environment;
 
 /// One page, as direct I/O requires. Equal to `kHeaderBytes` in `file_system.cc`.

@@ -21,7 +21,12 @@ fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     let arguments: Vec<_> = arguments.iter().map(|text| text.to_str().unwrap_or_default()).collect();
     match arguments[..] {
-        ["--version" | "-V"] => println!("holdfast-worker {}", env!("CARGO_PKG_VERSION")),
+        ["--version" | "-V"] => {
+            println!("holdfast-worker {}", env!("CARGO_PKG_VERSION"));
+            if !cfg!(optimized) {
+                println!("development build, not fully optimized");
+            }
+        }
         ["--help" | "-h"] => println!("{USAGE}"),
         [mode @ ("files" | "sql"), "--protocol", protocol, "--memory-bytes", memory_bytes] => {
             if let Err(error) = check_protocol(protocol).and_then(|()| serve(mode, memory_bytes)) {
