@@ -210,9 +210,10 @@ fn overload(cluster: &TestCluster, factor: f64) {
             p99_latency < latency_limit,
         ),
         ("the cluster recovered within ten seconds", recovered),
-        ("no leader changed", terms(cluster) == before),
     ];
+    assert!(measured.goodput > 0.0, "nothing was acknowledged under overload");
     assert_eq!(reconnects, 0, "devices reconnected");
+    assert_eq!(terms(cluster), before, "a leader changed");
     check_speed(&checks);
 }
 
@@ -381,9 +382,9 @@ fn storm(cluster: &TestCluster) {
             "p99 latency was within the admission timeout plus the limit",
             p99_latency < ADMISSION_TIMEOUT + limit,
         ),
-        ("no leader changed", terms(cluster) == before),
     ];
     assert_eq!(reconnects, 0, "devices reconnected");
+    assert_eq!(terms(cluster), before, "a leader changed");
     check_speed(&checks);
 }
 

@@ -59,7 +59,7 @@ fn new_data_directory_survives_a_power_cut() {
     work.finish_and_verify(&cluster);
 }
 
-/// Negative control: without log fsync, a power cut causes data loss or nodes that refuse to start.
+/// Negative control: without log fsync, a power cut loses acknowledged data.
 ///
 /// Votes and purges are still synced, which also persists all earlier appends. Neither occurs during the load, because
 /// a single node holds no further elections, and purges follow flushes.
@@ -79,16 +79,11 @@ fn missing_log_fsync_is_detected() {
     cluster.kill_all();
     let ledger = work.abandon();
     println!("cut: {:?}", power.cut(&cluster, UnsyncedDataModel::Lost));
-    match cluster.try_start_all() {
-        Err(refusal) => println!("the nodes refuse to start: {refusal}"),
-        Ok(()) => {
-            let findings = findings(&cluster, ledger);
-            println!("{} of {} lost", findings.lost(), findings.acknowledged);
-            assert!(findings.lost() > 0, "nothing was lost: {findings:?}");
-            assert!(matches!(
-                WitnessVerdict::of(&findings),
-                WitnessVerdict::Violation { .. }
-            ));
-        }
-    }
+    cluster.start_all();
+    let findings = findings(&cluster, ledger);
+    assert!(findings.lost() > 0, "nothing was lost: {findings:?}");
+    assert!(matches!(
+        WitnessVerdict::of(&findings),
+        WitnessVerdict::Violation { .. }
+    ));
 }

@@ -18,9 +18,14 @@ fn simulate(code: i32, arguments: &[&str]) -> String {
     stdout
 }
 
+/// A missing directory counts as empty, because Git does not store empty ones.
 fn files_in(directory: impl AsRef<Path>) -> Vec<PathBuf> {
     let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory).read_dir();
-    let mut files: Vec<_> = entries.unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<_> = entries
+        .into_iter()
+        .flatten()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     files.sort();
     files
 }
