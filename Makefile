@@ -17,13 +17,9 @@ HOLDFAST_PYTHON ?= $(HOLDFAST_CACHE)/venv/bin/python
 HOLDFAST_PYTHON_AZURE ?= $(HOLDFAST_CACHE)/venv-azure/bin/python
 export ROCKSDB_LIB_DIR CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_PYTHON_AZURE
 
-# One compiler per 2.5 GB of memory, if that is fewer than one per CPU.
-JOBS_IN_MEMORY := $(shell cat /proc/meminfo /sys/fs/cgroup/memory.max 2>/dev/null | awk -v cpus="$$(nproc)" \
-  '/^MemTotal:/ { bytes = $$2 * 1024 } /^[0-9]+$$/ && $$1 < bytes { bytes = $$1 } \
-  END { jobs = int(bytes / 2.5e9); if (jobs < cpus) print jobs ? jobs : 1 }')
-ifneq ($(JOBS_IN_MEMORY),)
-export CARGO_BUILD_JOBS ?= $(JOBS_IN_MEMORY)
-endif
+export CARGO_BUILD_JOBS ?= $(shell .ci/build-jobs.sh)
+# For `make explore` and `make fuzz`. The zeros keep the seed ranges of two runs apart.
+NEW_SEED := $(or $(SEED),$(shell date +%s)000)
 
 export CARGO ?= cargo
 FLAGS := --release --locked
@@ -138,7 +134,7 @@ simulate: build-simulation ## simulate clusters under faults: SEEDS=1-200 or SCH
 	  $(if $(TRACE),--trace '$(TRACE)') $(if $(COVERAGE),--coverage) $(ARGS)
 
 explore: build-simulation ## run the simulation and the property tests with new seeds, and save failures: SEED=N, COUNT=200
-	@.ci/explore.sh $(SIMULATE) '$(or $(SEED),$(shell date +%s)000)' '$(or $(COUNT),200)'
+	@.ci/explore.sh $(SIMULATE) '$(NEW_SEED)' '$(or $(COUNT),200)'
 
 simulate-planted: build-simulation ## check that the simulation finds each planted bug within 300 seeds
 	@missed=; for bug in $(SIMULATED_BUGS); do \
@@ -155,7 +151,9 @@ chaos: build ## run a brief version of every built-in drill; write the results t
 	    || failed="$$failed $$drill"; \
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
+fuzz: export PROPTEST_RNG_SEED ?= $(NEW_SEED)
 fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
+	@echo "PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
 	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-config --test fuzz_parsers -- --nocapture
 	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
 	PROPTEST_CASES=500000 $(CARGO) test $(FLAGS) -p node-amqp -p node-kafka --lib wire::tests

@@ -17,9 +17,9 @@ IDLE_CPUS_MIN = 0.35
 
 
 def busy_cpu_seconds() -> float:
-    """The machine's CPU time so far, except that of processes with a lowered priority."""
-    user, _nice, system, _idle, _iowait, *interrupts_and_steal = map(int, Path("/proc/stat").read_text().split()[1:9])
-    return (user + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK")
+    """The machine's CPU time so far. A container sees that of its host, and so errs towards fewer jobs."""
+    user, nice, system, _idle, _iowait, *interrupts_and_steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK")
 
 
 class Admission:

@@ -25,7 +25,7 @@ options=(--seeds "$seed-$((seed + count - 1))" --save "$failures")
 explore cluster "$simulate" "${options[@]}"
 explore stamps "$simulate" "${options[@]}" --stamps
 explore edge "$simulate" "${options[@]}" --edge
-explore properties python3 .ci/tests.py --seed "$seed" --only '[!t]*'
+explore properties env HOLDFAST_SEED="$seed" python3 .ci/tests.py --seed "$seed" --only '[!t]*'
 
 rmdir --parents --ignore-fail-on-non-empty "$failures"
 [ $status -eq 0 ] || echo "explore: saved the failures in $failures; repeat with: make explore SEED=$seed COUNT=$count" >&2

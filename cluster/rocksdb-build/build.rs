@@ -88,7 +88,8 @@ fn compile(package: &Path, mut compiler: cc::Build, directory: &Path) -> Result<
         units.push(unit);
     }
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let concurrency = plan::concurrency(&read("/proc/meminfo"), &read("/sys/fs/cgroup/memory.max"));
+    let cgroup_limit = read("/sys/fs/cgroup/memory.max") + &read("/sys/fs/cgroup/memory/memory.limit_in_bytes");
+    let concurrency = plan::concurrency(&read("/proc/meminfo"), &cgroup_limit);
     let mut objects = Vec::new();
     for concurrent in units.chunks(concurrency) {
         // cc also observes Cargo's limit on jobs.

@@ -49,7 +49,7 @@ pub fn translation_units(package: &Path) -> io::Result<Vec<String>> {
     Ok(units)
 }
 
-/// Returns how many units fit in memory at once, given the contents of `/proc/meminfo` and the cgroup's `memory.max`.
+/// Returns how many units fit in memory at once, given the contents of `/proc/meminfo` and the cgroup's limit.
 pub fn concurrency(meminfo: &str, cgroup_limit: &str) -> usize {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let total_kib = total.and_then(|total| total.split_whitespace().next()?.parse::<u64>().ok());
