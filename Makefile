@@ -101,7 +101,7 @@ HAS_RELEASE = $(shell version=$$(bin/holdfast --version 2>/dev/null) && [[ $$ver
 demo: ## run three nodes under load, kill one (kill -9) and verify the data
 	@echo '[1/3] Checking Rust, g++ and libclang'
 	@.ci/setup-build.sh
-	@echo '[2/3] $(if $(HAS_RELEASE),Updating the optimized bin/holdfast,Compiling RocksDB and a development bin/holdfast: about 15 minutes on two cores the first time)'
+	@echo '[2/3] $(if $(HAS_RELEASE),Updating the optimized bin/holdfast,Compiling RocksDB and a development bin/holdfast: up to 30 minutes on two slow cores the first time)'
 	@$(MAKE) --no-print-directory $(if $(HAS_RELEASE),build-node,build-dev)
 	@echo '[3/3] Running three nodes under load, and killing one'
 	@bin/holdfast demo
