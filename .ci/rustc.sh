@@ -17,8 +17,8 @@ done
 [ -e "${directory:-}/${CARGO_CRATE_NAME:-}${suffix:-}.d" ] || incremental=()
 
 # Test binaries are not optimized. A Cargo profile cannot distinguish a library from its unit tests, which compile the
-# entire crate again and run for only seconds. Two are exempt: `bytes` recurses deeply, and `properties` is CPU-bound.
-if [[ " $* " == *" --test "* && ${CARGO_PKG_NAME:-}/${CARGO_CRATE_NAME:-} != actors/@(bytes|properties) ]]; then
+# entire crate again and run for only seconds. Exceptions: `encoding` recurses deeply, and `properties` is CPU-bound.
+if [[ " $* " == *" --test "* && ${CARGO_PKG_NAME:-}/${CARGO_CRATE_NAME:-} != actors/@(encoding|properties) ]]; then
   command+=(-C opt-level=0 -C debug-assertions=off)
 elif [[ $* == *" -C opt-level="* ]]; then
   # Inline only small functions and those marked #[inline].
