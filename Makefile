@@ -18,10 +18,13 @@ HOLDFAST_PYTHON_AZURE ?= $(HOLDFAST_CACHE)/venv-azure/bin/python
 export ROCKSDB_LIB_DIR CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_PYTHON_AZURE
 
 export CARGO_BUILD_JOBS ?= $(shell .ci/build-jobs.sh)
-# For `make explore` and `make fuzz`. The zeros keep the seed ranges of two runs apart.
+# For `make explore`, `make fuzz` and `make soak`. The zeros keep the seed ranges of two runs apart.
 NEW_SEED := $(or $(SEED),$(shell date +%s)000)
 
 export CARGO ?= cargo
+# rustc is faster with huge pages. Only builds get the setting, because a node reads MALLOC_CONF too.
+export BUILD_MALLOC_CONF ?= thp:always,metadata_thp:always
+BUILD := MALLOC_CONF=$(BUILD_MALLOC_CONF) $(CARGO) build
 FLAGS := --release --locked
 # holdfast-worker is a separate Cargo workspace (docs/adr/0092).
 WORKER := --manifest-path node/worker/Cargo.toml
@@ -60,17 +63,17 @@ setup: setup-build ## install the test dependencies (as root), or list the missi
 build: build-node build-worker ## build the optimized bin/holdfast and bin/holdfast-worker
 
 build-worker: setup-build ## build only bin/holdfast-worker, which the archive and SQL need
-	$(CARGO) build $(FLAGS) $(WORKER) --target-dir $(WORKER_TARGET_DIR)
+	$(BUILD) $(FLAGS) $(WORKER) --target-dir $(WORKER_TARGET_DIR)
 	@$(call install,$(WORKER_TARGET_DIR)/release/holdfast-worker,holdfast-worker)
 
 build-node: setup-build $(PGO_PROFILE) ## build only bin/holdfast
-	$(CARGO) build $(FLAGS) $(PGO_FLAGS) -p holdfast
+	$(BUILD) $(FLAGS) $(PGO_FLAGS) -p holdfast
 	@$(call install,$(CARGO_TARGET_DIR)/release/holdfast,holdfast)
 	@$(if $(PGO_NOTE),echo 'note: $(PGO_NOTE)' >&2)
 
 # With --workspace and this wrapper, the tests reuse every crate (.ci/building.py).
 build-dev: setup-build ## build a development bin/holdfast, which compiles faster and runs slower
-	@RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/.ci/rustc.sh' $(CARGO) build --locked --workspace --bin holdfast
+	@RUSTC_WORKSPACE_WRAPPER='$(CURDIR)/.ci/rustc.sh' $(BUILD) --locked --workspace --bin holdfast
 	@$(call install,$(CARGO_TARGET_DIR)/debug/holdfast,holdfast)
 
 $(HOLDFAST_CACHE)/pgo/%.profdata:
@@ -82,7 +85,7 @@ profile: setup-build ## record the execution profile with which make build optim
 
 # Uses a separate target directory, so that this build cannot be confused with a normal one.
 planted: setup-build ## build bin/holdfast-planted, with planted bugs that drills must detect
-	CARGO_TARGET_DIR=$(HOLDFAST_CACHE)/target-planted $(CARGO) build $(FLAGS) -p holdfast --features planted
+	CARGO_TARGET_DIR=$(HOLDFAST_CACHE)/target-planted $(BUILD) $(FLAGS) -p holdfast --features planted
 	@$(call install,$(HOLDFAST_CACHE)/target-planted/release/holdfast,holdfast-planted)
 
 package: build ## write a tarball, a .deb package and checksums to dist/
@@ -117,8 +120,9 @@ test: setup ## run the test suite, without the long test matrices; CLIPPY=1 also
 	$(TESTS) $(filter --complete,$(SETUP_MODE))
 
 soak: SETUP_MODE := --soak
+soak: export HOLDFAST_SEED ?= $(NEW_SEED)
 soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
-	HOLDFAST_SOAK=1 $(TESTS) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
+	HOLDFAST_SOAK=1 $(TESTS) --seed $(HOLDFAST_SEED) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
 
 # The simulation never opens RocksDB, but links it. Its build includes the planted bugs, which are off without PLANT.
 SIMULATE := $(CARGO_TARGET_DIR)/simulation/simulate
@@ -127,7 +131,7 @@ SIMULATED_BUGS := ack-before-fsync ack-before-quorum vote-not-synced apply-twice
   two-sessions reuse-seq short-snapshot purge-too-far job-twice alarm-lost alarm-twice stale-catalog five-voter-deadlock
 
 build-simulation: setup-build
-	@$(CARGO) build --profile simulation --locked -p holdfast-simulation --features planted
+	@$(BUILD) --profile simulation --locked -p holdfast-simulation --features planted
 
 simulate: build-simulation ## simulate clusters under faults: SEEDS=1-200 or SCHEDULE=FILE, PLANT=BUG, TRACE=info, COVERAGE=1
 	@$(SIMULATE) $(if $(SEEDS),--seeds '$(SEEDS)') $(if $(SCHEDULE),--schedule '$(SCHEDULE)') $(if $(PLANT),--plant '$(PLANT)') \

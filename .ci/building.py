@@ -22,7 +22,7 @@ MERGED = "all"
 
 
 def cargo_environment(workspace: Path, is_shipped: bool) -> dict[str, str]:
-    environment = dict(os.environ)
+    environment = {**os.environ, "MALLOC_CONF": os.environ.get("BUILD_MALLOC_CONF", "")}
     if workspace == WORKER and "CARGO_TARGET_DIR" in environment:
         environment["CARGO_TARGET_DIR"] = str(ROOT / f"{environment['CARGO_TARGET_DIR']}-worker")
     if not is_shipped:

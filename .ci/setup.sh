@@ -11,6 +11,8 @@ cd "$(dirname "$0")/.."
 . .ci/common.sh
 
 mode=${1:-}
+# Python compiles the few modules that the tests import.
+export PIP_COMPILE=0
 paho='paho-mqtt==2.1.0'
 # Kafka clients that read the feeds: one based on librdkafka, one in pure Python.
 kafka=('confluent-kafka==2.16.2' 'kafka-python==3.0.13')

@@ -70,7 +70,8 @@ fn cache_key(package: &Path, compiler: &cc::Build) -> Result<String> {
     let version = version.map_err(|error| format!("failed to run {}: {error}; install g++", tool.path().display()))?;
     let mut hasher = DefaultHasher::new();
     fs::read(package.join("Cargo.toml"))?.hash(&mut hasher);
-    (env::var("TARGET")?, version.stdout, tool.args(), plan::UNITS).hash(&mut hasher);
+    (env::var("TARGET")?, version.stdout, tool.args()).hash(&mut hasher);
+    plan::translation_units(package)?.hash(&mut hasher);
     Ok(format!("{:016x}", hasher.finish()))
 }
 
@@ -89,11 +90,10 @@ fn compile(package: &Path, mut compiler: cc::Build, directory: &Path) -> Result<
     }
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let cgroup_limit = read("/sys/fs/cgroup/memory.max") + &read("/sys/fs/cgroup/memory/memory.limit_in_bytes");
-    let concurrency = plan::concurrency(&read("/proc/meminfo"), &cgroup_limit);
+    let concurrency = plan::concurrency(&read("/proc/meminfo"), &cgroup_limit).min(env::var("NUM_JOBS")?.parse()?);
     let mut objects = Vec::new();
     for concurrent in units.chunks(concurrency) {
-        // cc also observes Cargo's limit on jobs.
-        objects.extend(compiler.clone().files(concurrent).try_compile_intermediates()?);
+        objects.extend(compile_concurrently(&compiler, concurrent)?);
     }
     compiler.objects(objects).file(package.join("build_version.cc"));
     compiler.try_compile("rocksdb")?;
@@ -105,4 +105,17 @@ fn compile(package: &Path, mut compiler: cc::Build, directory: &Path) -> Result<
     // An interrupted build must not leave a partial archive.
     fs::rename(work.join(ARCHIVE), directory.join(ARCHIVE))?;
     Ok(fs::remove_dir_all(work)?)
+}
+
+/// Returns the object files. cc would wait for Cargo's job slots, which Cargo gives to less urgent crates first.
+fn compile_concurrently(compiler: &cc::Build, units: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    std::thread::scope(|scope| {
+        let spawn = |unit| scope.spawn(move || compiler.clone().file(unit).try_compile_intermediates());
+        let threads: Vec<_> = units.iter().map(spawn).collect();
+        let mut objects = Vec::new();
+        for thread in threads {
+            objects.extend(thread.join().map_err(|_| "a compiler thread panicked")??);
+        }
+        Ok(objects)
+    })
 }

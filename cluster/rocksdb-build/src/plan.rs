@@ -28,15 +28,37 @@ pub const DEFINES: &[&str] = &[
     "ROCKSDB_FALLOCATE_PRESENT",
     "ROCKSDB_RANGESYNC_PRESENT",
 ];
+/// Path prefixes of the sources that are not compiled. The linker discards the functions of the C API that refer to
+/// them; calling one is a link error.
+pub const OMITTED: &[&str] = &[
+    "test_util/transaction_",
+    "tools/",
+    "util/build_version.cc", // The package has its own.
+    "utilities/agg_merge/",
+    "utilities/backup/",
+    "utilities/blob_db/",
+    "utilities/cache_dump_",
+    "utilities/cassandra/",
+    "utilities/env_mirror.cc",
+    "utilities/fault_injection_",
+    "utilities/option_change_migration/",
+    "utilities/persistent_cache/",
+    "utilities/simulator_cache/",
+    "utilities/sorted_run_builder/",
+    "utilities/transactions/lock/",
+    "utilities/transactions/optimistic_",
+    "utilities/transactions/pessimistic_",
+    "utilities/transactions/transaction_",
+    "utilities/transactions/write_",
+];
 /// The memory for one C++ compiler, and for the Rust compilers that run beside it.
-const MEMORY_BYTES_PER_UNIT: u64 = 3_500_000_000;
+const MEMORY_BYTES_PER_UNIT: u64 = 4_500_000_000;
 
 /// Returns the text of each translation unit: `#include` lines for equal amounts of source, in RocksDB's order.
 pub fn translation_units(package: &Path) -> io::Result<Vec<String>> {
     let list = fs::read_to_string(package.join("rocksdb_lib_sources.txt"))?;
     let mut sources = Vec::new();
-    // The package has its own build_version.cc.
-    for name in list.split_whitespace().filter(|name| *name != "util/build_version.cc") {
+    for name in list.split_whitespace().filter(|name| !is_omitted(name)) {
         sources.push((name, package.join("rocksdb").join(name).metadata()?.len()));
     }
     let unit_bytes = sources.iter().map(|(_, bytes)| bytes).sum::<u64>() / UNITS as u64 + 1;
@@ -47,6 +69,10 @@ pub fn translation_units(package: &Path) -> io::Result<Vec<String>> {
         offset += bytes;
     }
     Ok(units)
+}
+
+pub fn is_omitted(source: &str) -> bool {
+    OMITTED.iter().any(|prefix| source.starts_with(prefix))
 }
 
 /// Returns how many units fit in memory at once, given the contents of `/proc/meminfo` and the cgroup's limit.

@@ -42,21 +42,25 @@ fn settings_match_those_of_librocksdb_sys() {
 }
 
 #[test]
-fn every_source_file_is_in_one_unit() {
+fn every_used_source_file_is_in_one_unit() {
     let units = plan::translation_units(Path::new(PACKAGE)).unwrap();
     assert!(units.iter().all(|unit| !unit.is_empty()));
     let text = units.concat();
     let included: Vec<_> = text.lines().map(|line| line.split('"').nth(1).unwrap()).collect();
-    let listed = read("rocksdb_lib_sources.txt").replace("util/build_version.cc", "");
-    assert_eq!(included, listed.split_whitespace().collect::<Vec<_>>());
+    let listed = read("rocksdb_lib_sources.txt");
+    let used = listed.split_whitespace().filter(|name| !plan::is_omitted(name));
+    assert_eq!(included, used.collect::<Vec<_>>());
+    for prefix in plan::OMITTED {
+        assert!(listed.contains(prefix), "{prefix} matches no source");
+    }
 }
 
 #[test]
 fn concurrency_follows_the_memory_of_the_machine_or_container() {
     for (meminfo, cgroup_limit, expected) in [
-        ("MemTotal:   7800000 kB\nMemFree: 1 kB\n", "", 2),
+        ("MemTotal:   7800000 kB\nMemFree: 1 kB\n", "", 1),
         ("MemTotal:  64000000 kB\n", "max\n", plan::UNITS),
-        ("MemTotal:  64000000 kB\n", "8000000000\n", 2),
+        ("MemTotal:  64000000 kB\n", "12000000000\n", 2),
         ("MemTotal:   2000000 kB\n", "8000000000\n", 1),
         ("", "", 1),
     ] {
