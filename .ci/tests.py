@@ -31,7 +31,6 @@ NO_NETEM = "this kernel has no netem"
 # Jobs that run exclusively, by their printed names. They saturate the machine, which would starve other clusters.
 ALONE = (
     "tests::operator_limits",
-    "tests::sustained_ingest::the_benchmark_*",
     "tests::fault_grow::scales_from_three_to_five_and_back_under_load",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
     "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
@@ -39,6 +38,7 @@ ALONE = (
 # Each test in these modules has its own cluster and runs in its own process. Tests that share a cluster share a process.
 APART = (
     "tests::chaos_*",
+    "tests::client_console",
     "tests::edges",
     "tests::fault_*",
     "tests::metering",
@@ -104,9 +104,12 @@ class Scheduler:
         self.is_good: dict[Program, bool] = {}
         self.seconds = 0.0
 
+    def expected_length(self, job: Job) -> tuple[float, bool, int]:
+        """Jobs without a recorded duration are the longest: first those that wait for clusters, then by test count."""
+        return self.memory.seconds.get(job.name, float("inf")), job.name.startswith("tests::"), len(job.tests)
+
     def run(self, waiting: list[Job], lanes: int) -> None:
-        """Runs the longest jobs first. A job without a recorded duration counts as the longest, by its test count."""
-        waiting.sort(key=lambda job: (self.memory.seconds.get(job.name, float("inf")), len(job.tests)))
+        waiting.sort(key=self.expected_length, reverse=True)
         admission = Admission(available_cpus())
         running: dict[int, Running] = {}
         options, size = self.options, len(PORTS) // lanes
@@ -116,14 +119,14 @@ class Scheduler:
                     lane = min(set(range(lanes)) - running.keys())
                     first = PORTS.start + lane * size
                     environment = {**self.environment, "TESTS_PORTS": f"{first}-{first + size}"}
-                    running[lane] = Running(waiting.pop(), environment, options.timeout, options.ignored)
+                    running[lane] = Running(waiting.pop(0), environment, options.timeout, options.ignored)
                 time.sleep(0.05)
                 for lane, job in list(running.items()):
                     if job.has_ended():
                         del running[lane]
                         self.report(job)
                         if rest := job.rest():
-                            waiting.append(rest)
+                            waiting.insert(0, rest)
         finally:
             for job in running.values():
                 job.end()

@@ -7,8 +7,9 @@ import signal
 import struct
 import subprocess
 import tempfile
-import time
 from pathlib import Path
+
+from polling import poll
 
 NODES = ["host-1", "host-2", "host-3"]
 LOADS = ["load-1", "load-2"]
@@ -44,10 +45,7 @@ def on(host, *command):
 
 
 def wait(description, condition):
-    deadline = time.monotonic() + TIMEOUT_SECS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {description}"
-        time.sleep(0.1)
+    poll(description, condition, TIMEOUT_SECS)
 
 
 def script(path, text):

@@ -6,12 +6,13 @@ waits for "ok".
 
 import json
 import sys
-import time
 import urllib.error
 import urllib.request
 import uuid
 from collections.abc import Callable
 from typing import Any
+
+from polling import poll
 
 TIMEOUT = 90
 with open(sys.argv[2], encoding="utf-8") as file:
@@ -44,14 +45,7 @@ def http(
 
 
 def eventually(what: str, probe: Callable[[], Any]) -> Any:
-    """Polls until probe() returns a result."""
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        found = probe()
-        if found:
-            return found
-        time.sleep(0.05)
-    raise AssertionError(f"{what}: not within {TIMEOUT} s")
+    return poll(what, probe, TIMEOUT)
 
 
 def register(device: str, headers: dict[str, str] | None = None) -> str:

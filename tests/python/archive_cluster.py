@@ -3,22 +3,18 @@
 import json
 import os
 import subprocess
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from pyiceberg.table import StaticTable
+from polling import poll
 
 Message = tuple[str, int, bytes]
 
 
 def eventually(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.2)
+    poll(what, condition, 120)
 
 
 class ArchiveCluster:
@@ -70,6 +66,8 @@ class ArchiveCluster:
     def archived(self, properties: dict[str, str] | None = None) -> list[Message]:
         """Reads the files with PyIceberg."""
         location = self.request("GET", "/iceberg/v1/namespaces/default/tables/telemetry")["metadata-location"]
+        from pyiceberg.table import StaticTable  # The import takes seconds, and most scenarios do not need it.
+
         rows = StaticTable.from_metadata(location, properties or {}).scan().to_arrow().to_pylist()
         return sorted((row["device"], row["seq"], row["payload"]) for row in rows)
 

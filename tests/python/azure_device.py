@@ -32,6 +32,7 @@ from azure.iot.device import (
     ProxyOptions,
     exceptions,
 )
+from polling import poll
 
 HOST = "localhost"
 DEADLINE = 60
@@ -84,13 +85,7 @@ def http(method, path, body=None, expect=(200, 201, 202, 204), deadline=DEADLINE
 
 
 def eventually(what, condition, deadline=DEADLINE):
-    until = time.time() + deadline
-    while True:
-        got = condition()
-        if got:
-            return got
-        assert time.time() < until, what
-        time.sleep(0.1)
+    return poll(what, condition, deadline)
 
 
 class Proxy:

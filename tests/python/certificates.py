@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from secure_cluster import assert_secrets_are_hidden, execute
+from soak import IS_SOAK
 from stamp_cluster import Stamp, eventually, run_scenario
 
 
@@ -120,12 +121,13 @@ def lifecycle(cluster: Stamp, _: Stamp) -> None:
 
 
 def leader_kills(cluster: Stamp, _: Stamp) -> None:
-    """200 devices renew, and discard a third of the responses, while every node is killed in turn."""
+    """Devices renew, and discard a third of the responses, while every node is killed in turn."""
     cluster.create(nodes=3, shards=6)
     cluster.run("ca", "create")
     est, group = EstClient(cluster), cluster.result("enrollment", "create", "pumps")["primary_key"]
     held: dict[str, Path] = {}
-    devices, rng, done = [f"pump-{number}" for number in range(200)], random.Random(1), threading.Semaphore(0)
+    count = 200 if IS_SOAK else 80
+    devices, rng, done = [f"pump-{number}" for number in range(count)], random.Random(1), threading.Semaphore(0)
 
     def attempt(device: str) -> bool:
         connection = http.client.HTTPSConnection(
@@ -149,7 +151,7 @@ def leader_kills(cluster: Stamp, _: Stamp) -> None:
         for node in est.file["nodes"]:
             done = threading.Semaphore(0)
             results = pool.map(lambda device: eventually(device, lambda: attempt(device)), devices)
-            assert all(done.acquire(timeout=120) for _ in range(50))
+            assert all(done.acquire(timeout=120) for _ in range(count // 4))
             os.kill(node["pid"], signal.SIGKILL)
             list(results)
             cluster.up()

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from application import CLUSTER, TIMEOUT, eventually, http, register, request_action, send
+from soak import SEND_PAUSE_SECONDS
 
 SCENARIO, _, LIBRARY = sys.argv[1].partition(":")
 SERVERS = ",".join(node["kafka"] for node in CLUSTER["nodes"])
@@ -223,7 +224,7 @@ def group() -> None:
     is_stopped = threading.Event()
 
     def load(device: str) -> None:
-        while not is_stopped.is_set():
+        while not is_stopped.wait(SEND_PAUSE_SECONDS):
             send(device, str(acknowledged[device]).encode())
             acknowledged[device] += 1
 

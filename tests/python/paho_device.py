@@ -8,7 +8,6 @@ import json
 import queue
 import sys
 import threading
-import time
 import urllib.error
 import urllib.request
 
@@ -16,6 +15,7 @@ import paho.mqtt.client as mqtt
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
+from polling import poll
 
 TIMEOUT = 60
 with open(sys.argv[2], encoding="utf-8") as file:
@@ -55,14 +55,7 @@ def telemetry(device, node=1):
 
 
 def eventually(what, probe):
-    """Polls until probe() returns a result."""
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        found = probe()
-        if found:
-            return found
-        time.sleep(0.01)
-    raise AssertionError(f"not within {TIMEOUT} s: {what}")
+    return poll(what, probe, TIMEOUT)
 
 
 class Device:

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from application import CLUSTER, eventually, http, register, request_action, send
+from soak import SEND_PAUSE_SECONDS
 
 KEY = b"a key that only the two of them know"
 NAME = f"r{uuid.uuid4().hex[:8]}"
@@ -76,7 +77,7 @@ class Load:
 
     def run(self, device: str) -> None:
         """Sends the messages of one device."""
-        while not self.is_stopped.is_set():
+        while not self.is_stopped.wait(SEND_PAUSE_SECONDS):
             send(device, str(self.acknowledged[device]).encode())
             self.acknowledged[device] += 1
 

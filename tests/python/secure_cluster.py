@@ -52,8 +52,10 @@ def restart(cluster: Stamp, **settings: str) -> None:
 
 def files_with(text: str, *directories: Path) -> list[Path]:
     """Searches for parts of the text, because compression can split it."""
-    parts = re.compile("|".join(re.findall(".{12}", text)).encode())
-    return [file for it in directories for file in it.rglob("*") if file.is_file() and parts.search(file.read_bytes())]
+    parts = re.findall(b".{12}", text.encode())
+    assert parts, text
+    files = ((file, file.read_bytes()) for it in directories for file in it.rglob("*") if file.is_file())
+    return [file for file, content in files if any(part in content for part in parts)]
 
 
 def assert_secrets_are_hidden(cluster: Stamp, *secrets: str) -> None:

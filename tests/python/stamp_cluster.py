@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
@@ -13,12 +12,11 @@ from email.message import Message
 from pathlib import Path
 from typing import Any
 
+from polling import poll
+
 
 def eventually(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out: {what}"
-        time.sleep(0.1)
+    poll(what, condition, 120)
 
 
 @dataclass

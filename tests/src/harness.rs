@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
@@ -23,7 +24,10 @@ use crate::clients::dev::free_ports;
 
 /// `cluster up` and `cluster start` have shorter deadlines of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(30);
+const POLL_MAX: Duration = Duration::from_millis(500);
+/// The default of `cluster up`.
+const DEFAULT_SHARDS: u16 = 16;
 const PORTS_PER_NODE: u16 = 10;
 /// Leaves ports for nodes that are added later.
 const PORTS_PER_CLUSTER: u16 = 100;
@@ -51,15 +55,46 @@ pub fn is_soak() -> bool {
     std::env::var("HOLDFAST_SOAK").as_deref() == Ok("1")
 }
 
+/// Number of shards of a test cluster. With 4, each of three nodes still leads one, at a fraction of the CPU time.
+pub fn shard_count(nodes: u16) -> u16 {
+    if nodes <= 3 && !is_soak() {
+        4
+    } else {
+        DEFAULT_SHARDS
+    }
+}
+
 /// Waits until `condition` returns a value. On timeout, panics with its last error.
+///
+/// An expensive condition, such as one that runs a command, is checked less often.
 #[track_caller]
-pub fn eventually<T>(what: &str, deadline: Duration, mut condition: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + deadline;
+pub fn eventually<T>(what: &str, deadline: Duration, condition: impl FnMut() -> Result<T, String>) -> T {
+    poll(what, deadline, POLL..=POLL_MAX, condition)
+}
+
+/// Like [`eventually`], for a state that lasts only briefly.
+#[track_caller]
+pub fn as_soon_as<T>(what: &str, deadline: Duration, condition: impl FnMut() -> Result<T, String>) -> T {
+    poll(what, deadline, Duration::ZERO..=Duration::from_millis(10), condition)
+}
+
+#[track_caller]
+fn poll<T>(
+    what: &str,
+    deadline: Duration,
+    pause: RangeInclusive<Duration>,
+    mut condition: impl FnMut() -> Result<T, String>,
+) -> T {
+    let started = Instant::now();
     loop {
+        let checked = Instant::now();
         match condition() {
             Ok(value) => return value,
-            Err(reason) if Instant::now() >= end => panic!("{what}: not within {deadline:?}; {reason}"),
-            Err(_) => std::thread::sleep(POLL),
+            Err(reason) if started.elapsed() >= deadline => panic!("{what}: not within {deadline:?}; {reason}"),
+            Err(_) => {
+                let wanted = (checked.elapsed() * 10).min(started.elapsed() / 4);
+                std::thread::sleep(wanted.clamp(*pause.start(), *pause.end()));
+            }
         }
     }
 }
@@ -77,7 +112,7 @@ pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut
 pub fn eventually_exceeds(what: &str, target: u64, mut counter: impl FnMut() -> Result<u64, String>) {
     let mut last = 0;
     while last <= target {
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_MAX);
         last = eventually(what, Duration::from_secs(60), || match counter()? {
             now if now > last => Ok(now),
             now => Err(format!("stalled at {now} of {target}")),
@@ -188,13 +223,32 @@ impl TestCluster {
         Self::start_with(TestClusterOptions { nodes, env: Vec::new() })
     }
 
+    /// Like [`Self::up`], for tests in which each node must lead several shards.
+    pub fn up_with_default_shards(nodes: u16) -> Self {
+        Self::start_with_shards(DEFAULT_SHARDS, TestClusterOptions { nodes, env: Vec::new() })
+    }
+
     pub fn start_with(plan: TestClusterOptions) -> Self {
+        Self::start_with_shards(shard_count(plan.nodes), plan)
+    }
+
+    pub fn start_with_shards(shards: u16, plan: TestClusterOptions) -> Self {
         let mut cluster = Self::allocate(plan);
         let (nodes, base) = (
             cluster.file.nodes.len().to_string(),
             cluster.file.nodes[0].mqtt.port().to_string(),
         );
-        cluster.command(&["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"]);
+        let shards = format!("--shards={shards}");
+        cluster.command(&[
+            "cluster",
+            "up",
+            "--nodes",
+            &nodes,
+            &shards,
+            "--base-port",
+            &base,
+            "--detach",
+        ]);
         cluster.reload();
         cluster
     }
@@ -515,7 +569,7 @@ impl TestCluster {
         self.ids().into_iter().max_by_key(led).expect("a cluster has nodes")
     }
 
-    /// Checks that every shard has a running leader and that no node leads more than an even share plus one.
+    /// Checks that every shard has a running leader and that each node leads from one to an even share plus one.
     ///
     /// # Errors
     /// The number of leaders per node.
@@ -524,7 +578,8 @@ impl TestCluster {
         let led = |id: u64| leaders.iter().filter(|shard| shard.leader == Some(id)).count();
         let counts: BTreeMap<u64, usize> = running.iter().map(|id| (*id, led(*id))).collect();
         let share = usize::from(self.file.shards).div_ceil(running.len());
-        let fair = counts.values().all(|count| *count <= share + 1) && counts.values().sum::<usize>() == leaders.len();
+        let fair = counts.values().all(|count| (1..=share + 1).contains(count))
+            && counts.values().sum::<usize>() == leaders.len();
         fair.then_some(())
             .ok_or_else(|| format!("leaders per node: {counts:?}"))
     }

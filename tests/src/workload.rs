@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{eventually, TestCluster};
+use crate::harness::{eventually, is_soak, TestCluster};
 use crate::witness::{
     read_back, FleetConfig, ReadBackConfig, WitnessFindings, WitnessFleet, WitnessLedger, WitnessLoad, WitnessProgress,
     WitnessTiming, WitnessVerdict,
@@ -33,7 +33,7 @@ pub struct WorkloadPlan {
 }
 
 impl WorkloadPlan {
-    /// 48 devices (three per shard of a local cluster) in a closed loop with a window of four.
+    /// 48 devices in a closed loop with a window of four.
     pub fn busy(prefix: &str) -> Self {
         Self {
             prefix: prefix.to_owned(),
@@ -42,6 +42,16 @@ impl WorkloadPlan {
             payload_bytes: 128,
             twin_interval: Some(Duration::from_millis(500)),
         }
+    }
+
+    /// 200 messages per second, for tests that mostly wait for the cluster. `make soak` runs them with [`Self::busy`].
+    pub fn paced(prefix: &str) -> Self {
+        let mut plan = Self::busy(prefix);
+        if !is_soak() {
+            plan.load = WitnessLoad::open(200.0, plan.devices, 4);
+            plan.twin_interval = Some(Duration::from_secs(2));
+        }
+        plan
     }
 }
 

@@ -120,6 +120,7 @@ fn drill_killed_during_cluster_loss_cleans_up() {
 }
 
 #[test]
+#[ignore = "part of make soak"]
 fn missing_full_backups_are_repaired_before_cluster_loss() {
     let fixture = DisasterFixture::new();
     let ran = fixture.run(Path::new("damaged-backup")).output().unwrap();

@@ -427,8 +427,8 @@ fn concurrent_drills_use_different_ports() {
 #[test]
 fn drill_by_url_runs_alongside_other_traffic() {
     let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
-    let own = Workload::start(&cluster, WorkloadPlan::busy("own"));
-    own.wait_for_acks(500);
+    let own = Workload::start(&cluster, WorkloadPlan::paced("own"));
+    own.wait_for_acks(200);
     let drill = fixture.drill("kind = \"operator.drain\"\non = \"busiest\"\nat = \"1s\"\nfor = \"4s\"");
     let url = format!("http://{}", cluster.http()[0]);
     let (output, code) = fixture.verdict(&drill, &["--url", &url], &cluster.file.token);

@@ -78,6 +78,7 @@ fn observe_during(
             let nodes = cluster.status_of(other).map(|status| status.nodes).unwrap_or_default();
             let draining = nodes.iter().filter(|node| node.state == "draining");
             observed.drained.extend(draining.map(|node| node.id));
+            std::thread::sleep(Duration::from_millis(50));
         }
         (injected.join().unwrap(), observed)
     })

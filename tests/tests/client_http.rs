@@ -130,12 +130,17 @@ fn etags_guard_writes() {
     two.get(path).problem(404);
 }
 
-/// Paging through 2,500 devices with a filter returns each once, ordered by id.
+/// More than the largest page.
+fn paged_rows() -> usize {
+    usize::try_from(holdfast_tests::harness::count("PAGED_ROWS", 1_100, 2_500)).unwrap()
+}
+
+/// Paging through devices with a filter returns each once, ordered by id.
 #[test]
 fn devices_are_listed_in_pages() {
     let cluster = DevCluster::up(1);
     let http = cluster.http(1);
-    let expected: BTreeSet<String> = (0..2500).map(|n| format!("page-{n:04}")).collect();
+    let expected: BTreeSet<String> = (0..paged_rows()).map(|n| format!("page-{n:04}")).collect();
     for id in &expected {
         http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}")
             .expect(201);
@@ -160,7 +165,7 @@ fn devices_are_listed_in_pages() {
     }
 }
 
-/// 2,500 rows of telemetry in pages and ranges; a repeated Idempotency-Key is stored once.
+/// Telemetry in pages and ranges; a repeated Idempotency-Key is stored once.
 #[test]
 fn telemetry_is_read_in_pages_and_stored_once() {
     let cluster = DevCluster::shared(3);
@@ -168,7 +173,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
     let path = "/api/v1/devices/rows/telemetry";
     nodes[0].send("PUT", "/api/v1/devices/rows", &[], "{}").expect(201);
     let mut receipt = String::new();
-    for n in 0..2500 {
+    for n in 0..paged_rows() {
         let key = format!("key-{n}");
         let response = nodes[n % 3]
             .send("POST", path, &[("Idempotency-Key", &key)], n.to_string())
@@ -184,10 +189,10 @@ fn telemetry_is_read_in_pages_and_stored_once() {
     }
     let rows = nodes[1].telemetry("rows");
     let bodies: Vec<_> = rows.iter().map(|row| row["body"].as_u64().unwrap()).collect();
-    assert_eq!(bodies, (0..2500).collect::<Vec<_>>());
+    assert_eq!(bodies, (0..paged_rows() as u64).collect::<Vec<_>>());
     let (from, to) = (
-        rows[1000]["enqueued_at"].as_str().unwrap(),
-        rows[1500]["enqueued_at"].as_str().unwrap(),
+        rows[500]["enqueued_at"].as_str().unwrap(),
+        rows[1050]["enqueued_at"].as_str().unwrap(),
     );
     let range = nodes[2]
         .get(&format!("{path}?from={from}&to={to}&limit=1000"))

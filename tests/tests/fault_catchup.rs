@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, eventually, eventually_exceeds, TestCluster};
+use holdfast_tests::harness::{count, eventually, eventually_exceeds, TestCluster, TestClusterOptions};
 use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -39,11 +39,12 @@ fn restarted_node_catches_up_under_load() {
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
 }
 
-/// The other nodes have flushed their state and purged the missing entries (they retain 500 entries and flush every 30
-/// s), so they must send snapshots.
+/// The other nodes have flushed their state and purged the missing entries (they retain 500), so they must send
+/// snapshots.
 #[test]
 fn restarted_node_catches_up_by_snapshot_under_load() {
-    let mut cluster = TestCluster::up(3);
+    let env = vec![("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "2s".to_owned())];
+    let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
     let work = Workload::start(&cluster, plan("past", 1));
     work.wait_for_acks(ACKS_PER_STEP);
     let offline = cluster.busiest_leader();

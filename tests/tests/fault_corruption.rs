@@ -14,7 +14,7 @@ use holdfast_tests::harness::{
 };
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const ACKS_PER_STEP: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 400;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 const VICTIM: u64 = 2;
@@ -104,7 +104,7 @@ fn wait_for_state(cluster: &TestCluster, state: &str) -> HarnessNodeStatus {
 #[test]
 fn corrupt_state_is_rebuilt_automatically() {
     let mut cluster = cluster();
-    let work = Workload::start(&cluster, plan("state"));
+    let work = Workload::start(&cluster, WorkloadPlan::paced("state"));
     work.wait_for_acks(ACKS_PER_STEP);
     wait_log_purged(&cluster, &work);
     let state = data(&cluster, VICTIM).join("state");
@@ -237,7 +237,7 @@ fn corrupt_log_quarantines_the_node() {
 #[test]
 fn incomplete_data_directory_quarantines_the_node() {
     let mut cluster = cluster();
-    let work = Workload::start(&cluster, plan("older"));
+    let work = Workload::start(&cluster, WorkloadPlan::paced("older"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(VICTIM);
     let data = data(&cluster, VICTIM);
@@ -358,7 +358,7 @@ fn wiped_first_node_does_not_bootstrap_again() {
     let mut cluster = TestCluster::up(1);
     cluster.command(&["cluster", "add", "--nodes", "2"]);
     cluster.reload();
-    let work = Workload::start(&cluster, plan("first"));
+    let work = Workload::start(&cluster, WorkloadPlan::paced("first"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(1);
     fs::remove_dir_all(data(&cluster, 1)).unwrap();
@@ -412,7 +412,7 @@ fn disk_copy_from_before_scale_out_acknowledges_nothing() {
     cluster.resume(1);
     cluster.command(&["cluster", "add", "--nodes", "2"]);
     cluster.reload();
-    let work = Workload::start(&cluster, plan("grown"));
+    let work = Workload::start(&cluster, WorkloadPlan::paced("grown"));
     work.wait_for_acks(ACKS_PER_STEP);
     for older in [snapshot, stopped] {
         println!("copy: {}", older.display());

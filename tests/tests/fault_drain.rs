@@ -10,16 +10,16 @@ use holdfast_tests::harness::{count, eventually, eventually_exceeds, is_soak, Te
 use holdfast_tests::register::RegisterWorkload;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const ACKS_PER_STEP: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 400;
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Operators write to and read from all nodes, the draining one included; devices are connected
 /// to all of them.
 #[test]
 fn drain_and_undrain_keep_serving_and_lose_nothing() {
-    let cluster = TestCluster::up(3);
+    let cluster = TestCluster::up_with_default_shards(3);
     eventually("leaders are spread", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
-    let work = Workload::start(&cluster, WorkloadPlan::busy("drain"));
+    let work = Workload::start(&cluster, WorkloadPlan::paced("drain"));
     for round in 0..count("DRAIN_ROUNDS", 1, 10) {
         let victim = cluster.ids()[round as usize % 3];
         let operators = RegisterWorkload::start(&cluster, &format!("twin-{round}"), 32, 6);
@@ -56,7 +56,7 @@ fn drain_and_undrain(cluster: &TestCluster, work: &Workload, victim: u64) {
 /// Leadership is rebalanced after a node restarts.
 #[test]
 fn leaders_are_spread_evenly_after_a_restart() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     eventually("leaders are spread", REBALANCE_TIMEOUT, || cluster.leaders_are_spread());
     let victim = cluster.busiest_leader();
     cluster.kill(victim);

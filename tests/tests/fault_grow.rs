@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, eventually, HarnessClusterStatus, HarnessRebalanceStatus, TestCluster};
+use holdfast_tests::harness::{
+    as_soon_as, count, eventually, HarnessClusterStatus, HarnessRebalanceStatus, TestCluster,
+};
 use holdfast_tests::witness::{FleetConfig, WitnessFleet, WitnessLoad};
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -100,7 +102,7 @@ fn longest_pause(pulse: &WitnessFleet, change: impl FnOnce()) -> Duration {
 
 #[test]
 fn scales_from_three_to_five_and_back_under_load() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let work = Workload::start(&cluster, plan("grow"));
     let pulse = pulse(&cluster);
     // Write enough data that copying replicas takes time.
@@ -158,7 +160,7 @@ fn scales_from_three_to_five_and_back_under_load() {
 /// After scaling from one replica per shard to three, any node can fail.
 #[test]
 fn single_node_scales_to_three_and_tolerates_any_failure() {
-    let mut cluster = TestCluster::up(1);
+    let mut cluster = TestCluster::up_with_default_shards(1);
     let work = Workload::start(&cluster, plan("single"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "add", "--nodes", "2"]);
@@ -203,7 +205,7 @@ fn wait_healthy(cluster: &TestCluster) {
 
 #[test]
 fn stepwise_scale_out_reports_replication() {
-    let mut cluster = TestCluster::up(1);
+    let mut cluster = TestCluster::up_with_default_shards(1);
     let work = Workload::start(&cluster, plan("steps"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "add"]);
@@ -227,7 +229,7 @@ fn stepwise_scale_out_reports_replication() {
 /// The same process holds a shard's only replica and coordinates its move.
 #[test]
 fn scale_out_survives_killing_the_only_replica() {
-    let mut cluster = TestCluster::up(1);
+    let mut cluster = TestCluster::up_with_default_shards(1);
     let work = Workload::start(&cluster, plan("middle"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "add", "--nodes", "2", "--no-rebalance"]);
@@ -235,7 +237,7 @@ fn scale_out_survives_killing_the_only_replica() {
     cluster.command(&["cluster", "rebalance", "--no-wait"]);
     // Kill once at the start and once after some progress, when the rebalance may already be complete.
     for min in [0, 1] {
-        let coordinator = eventually(
+        let coordinator = as_soon_as(
             "the rebalance has a coordinator and enough progress",
             SETTLE_TIMEOUT,
             || {
@@ -260,13 +262,13 @@ fn scale_out_survives_killing_the_only_replica() {
 
 #[test]
 fn rebalance_survives_coordinator_failure() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let work = Workload::start(&cluster, plan("drive"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.command(&["cluster", "add", "--no-rebalance"]);
     cluster.reload();
     cluster.command(&["cluster", "rebalance", "--no-wait"]);
-    let coordinator = eventually("some replicas are moved, not all", SETTLE_TIMEOUT, || {
+    let coordinator = as_soon_as("some replicas are moved, not all", SETTLE_TIMEOUT, || {
         let status = cluster.status()?;
         let moving = status.rebalance.as_ref().ok_or("no rebalance is running")?;
         let middle = moving.replicas_done > 0 && moving.replicas_done < moving.replicas_total;
@@ -284,7 +286,7 @@ fn rebalance_survives_coordinator_failure() {
 
 #[test]
 fn a_dead_node_is_replaced_by_a_new_one() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let work = Workload::start(&cluster, plan("dead"));
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.kill(2);

@@ -25,7 +25,7 @@ fn rounds() -> u64 {
 /// Any one of three nodes can be killed and restarted under load.
 #[test]
 fn nothing_is_lost_when_one_node_is_killed() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let work = Workload::start(&cluster, WorkloadPlan::busy("one"));
     let sender = MessageWorkload::start(&cluster, "one");
     for round in 0..rounds() {
@@ -49,7 +49,7 @@ fn nothing_is_lost_when_one_node_is_killed() {
 /// writes must be on the other nodes.
 #[test]
 fn acked_messages_survive_their_leader() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     for round in 0..rounds() {
         let work = Workload::start(&cluster, WorkloadPlan::busy(&format!("leader-{round}")));
         work.wait_for_acks(ACKS_PER_STEP);
@@ -66,7 +66,7 @@ fn acked_messages_survive_their_leader() {
 /// Two nodes are killed in turn; the first catches up before the second is killed.
 #[test]
 fn nothing_is_lost_when_two_nodes_are_killed_in_turn() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let work = Workload::start(&cluster, WorkloadPlan::busy("turn"));
     for _ in 0..rounds() {
         let first = cluster.busiest_leader();
@@ -90,7 +90,7 @@ fn nothing_is_lost_when_two_nodes_are_killed_in_turn() {
 /// All three nodes are killed together and restarted, so acknowledged writes must be on disk.
 #[test]
 fn nothing_is_lost_when_all_nodes_are_killed_at_once() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let work = Workload::start(&cluster, WorkloadPlan::busy("all"));
     let sender = MessageWorkload::start(&cluster, "all");
     for _ in 0..rounds() {
@@ -110,7 +110,7 @@ fn nothing_is_lost_when_all_nodes_are_killed_at_once() {
 /// redelivered in order, and each is settled once.
 #[test]
 fn messages_survive_their_leader_and_their_gateway() {
-    let mut cluster = TestCluster::up(3);
+    let mut cluster = TestCluster::up_with_default_shards(3);
     let (device, ids) = ("patient", ["a", "b", "c", "d", "e", "f"]);
     let path = format!("/api/v1/devices/{device}");
     let http = |cluster: &TestCluster, id: u64| TestHttpClient::new(cluster.node(id).http, &cluster.file.token);
@@ -189,7 +189,7 @@ fn messages_survive_their_leader_and_their_gateway() {
 /// Negative control: the checker reports losses after a single-node cluster's data is deleted.
 #[test]
 fn checker_reports_loss_after_data_is_deleted() {
-    let mut cluster = TestCluster::up(1);
+    let mut cluster = TestCluster::up_with_default_shards(1);
     let work = Workload::start(&cluster, WorkloadPlan::busy("gone"));
     work.wait_for_acks(ACKS_PER_STEP);
     let ledger = work.abandon();

@@ -130,7 +130,7 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
 #[test]
 fn partitioned_leader_is_replaced_and_rejoins() {
     let cluster = start_with_drills(3);
-    let work = Workload::start(&cluster, Load::busy("leases"));
+    let work = Workload::start(&cluster, Load::paced("leases"));
     work.wait_for_acks(500);
     let victim = cluster.busiest_leader();
     let other = cluster.ids().into_iter().find(|id| *id != victim).unwrap();

@@ -140,10 +140,13 @@ fn check_speed(checks: &[(&str, bool)]) {
 #[test]
 fn overload_preserves_goodput_leaders_and_memory_limit() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
-    let cluster = TestCluster::start_with(TestClusterOptions {
-        nodes: 3,
-        env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],
-    });
+    let cluster = TestCluster::start_with_shards(
+        16,
+        TestClusterOptions {
+            nodes: 3,
+            env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],
+        },
+    );
     if is_soak() {
         overload(&cluster, 2.0);
     }
@@ -211,7 +214,7 @@ fn overload(cluster: &TestCluster, factor: f64) {
         ),
         ("the cluster recovered within ten seconds", recovered),
     ];
-    assert!(measured.goodput > 0.0, "nothing was acknowledged under overload");
+    assert!(measured.goodput > max.goodput / 10.0, "goodput collapsed");
     assert_eq!(reconnects, 0, "devices reconnected");
     assert_eq!(terms(cluster), before, "a leader changed");
     check_speed(&checks);
@@ -338,7 +341,7 @@ fn raise_file_limit() {
 fn connect_storm_does_not_affect_connected_devices() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     raise_file_limit();
-    let cluster = TestCluster::up(3);
+    let cluster = TestCluster::up_with_default_shards(3);
     storm(&cluster);
 }
 
@@ -527,7 +530,7 @@ fn non_reading_clients_are_evicted_under_memory_pressure() {
 fn clients_that_never_acknowledge_cost_bounded_memory() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     const CLIENTS: usize = 20;
-    let cluster = TestCluster::up(1);
+    let cluster = TestCluster::up_with_default_shards(1);
     let address = cluster.mqtt()[0];
     let mut clients: Vec<RawMqttClient> = (0..CLIENTS)
         .map(|number| {

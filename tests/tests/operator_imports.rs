@@ -36,6 +36,7 @@ fn an_import_survives_the_loss_of_its_node_and_its_export_imports_unchanged() {
         eventually("the import has started", || {
             (http.get("/api/v1/devices/d00000").status == 200).then_some(())
         });
+        assert!(!running.is_finished(), "the import finished before the kill");
         cluster.kill(1);
         running.join().unwrap()
     });

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::harness::count;
 use holdfast_tests::sim::{drive, drive_connected_and, evaluate, operations};
 use simulator::drive::tls::{TlsClientFactory, TlsSpec};
 use simulator::history::{SimOpKind, SimOpOutcome};
@@ -223,11 +224,11 @@ fn untrusted_server_gives_a_clear_error() {
     assert_eq!(code, 0, "{output}");
 }
 
-/// 1,000 devices publish on three nodes through a full root CA rotation. None is disconnected, and afterwards the
+/// Devices publish on three nodes through a full root CA rotation. None is disconnected, and afterwards the
 /// nodes' certificates chain only to the new root.
 #[test]
-fn root_rotation_keeps_1000_devices_connected() {
-    const DEVICES: u32 = 1_000;
+fn root_rotation_keeps_devices_connected() {
+    let devices = u32::try_from(count("ROTATION_DEVICES", 100, 1_000)).unwrap();
     let cluster = DevCluster::up(3);
     let dir = tempfile::tempdir().unwrap();
     let (old, both) = (dir.path().join("old.pem"), dir.path().join("both.pem"));
@@ -280,11 +281,11 @@ fn root_rotation_keeps_1000_devices_connected() {
         assert!(trusted(&bundle).is_ok());
     };
     let out = dir.path().join("run");
-    let fleets = fleet("tls-rotating", DEVICES, "").replace("500ms", "5s");
+    let fleets = fleet("tls-rotating", devices, "").replace("500ms", "5s");
     // The run is stopped when the rotation is complete.
     let phases = "[[phase]]\nkind = \"ramp\"\nduration = \"10s\"\n[[phase]]\nkind = \"steady\"\nduration = \"10m\"\n";
     let text = scenario(&cluster, "tls = {}", &fleets, phases);
-    drive_connected_and(&text, &out, DEVICES, "root rotated", rotate);
+    drive_connected_and(&text, &out, devices, "root rotated", rotate);
     let report = evaluate(&out);
     assert_eq!(
         report.verdict,
@@ -296,10 +297,10 @@ fn root_rotation_keeps_1000_devices_connected() {
     let counts = &report.counts;
     assert_eq!(
         (counts.connects, counts.lost, counts.left),
-        (u64::from(DEVICES), 0, 0),
+        (u64::from(devices), 0, 0),
         "{counts:?}"
     );
-    assert!(counts.acked > u64::from(DEVICES), "{counts:?}");
+    assert!(counts.acked > u64::from(devices), "{counts:?}");
     assert!(report.run.notes.iter().any(|note| note.text == "root rotated"));
     cluster.assert_no_panic();
 }

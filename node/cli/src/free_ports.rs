@@ -51,11 +51,9 @@ mod tests {
         assert_ne!(scratch_base_port(100).unwrap(), scratch_base_port(200).unwrap());
     }
 
-    /// Ports in use are skipped.
     #[test]
-    fn base_port_is_free() {
-        let base = free_base_port(3).unwrap();
-        let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 21)).unwrap();
-        assert_ne!(free_base_port(3).unwrap(), base);
+    fn a_base_is_not_free_if_any_port_is_in_use() {
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        assert!(!are_ports_free(taken.local_addr().unwrap().port() - 21, 3));
     }
 }

@@ -23,17 +23,17 @@ const LENGTH_MAX: usize = 8 * 1024;
 
 /// Passes mutations of the valid `seeds` to `target`.
 fn fuzz(seeds: &[&str], mut target: impl FnMut(&[u8])) {
-    let seconds = std::env::var("HOLDFAST_FUZZ_SECONDS")
-        .ok()
-        .and_then(|text| text.parse().ok());
-    let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    let until = number("HOLDFAST_FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
+    let first_seed = number("PROPTEST_RNG_SEED").unwrap_or(1);
     let mut round = 0;
     while until.map_or(round < INPUTS, |until| Instant::now() < until) {
-        let mut rng = SmallRng::seed_from_u64(round);
+        let seed = first_seed.wrapping_add(round);
+        let mut rng = SmallRng::seed_from_u64(seed);
         let input = mutate(seeds, &mut rng);
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| target(&input)));
         if let Err(panic) = result {
-            eprintln!("seed {round}: {}", input.escape_ascii());
+            eprintln!("PROPTEST_RNG_SEED={seed}: {}", input.escape_ascii());
             std::panic::resume_unwind(panic);
         }
         round += 1;

@@ -133,13 +133,8 @@ impl DevCluster {
     /// # Panics
     /// As [`Self::up`].
     pub fn up_with(nodes: u16, env: &[(&str, &str)]) -> Self {
-        // Every node still leads a shard, and the cluster starts in half the time of the default.
-        let shards = if nodes <= 3 && !crate::harness::is_soak() {
-            "4"
-        } else {
-            "16"
-        };
-        Self::up_with_options(nodes, &["--shards", shards], env)
+        let shards = crate::harness::shard_count(nodes).to_string();
+        Self::up_with_options(nodes, &["--shards", &shards], env)
     }
 
     /// Like [`Self::up_with`], with additional `cluster up` options.

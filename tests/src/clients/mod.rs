@@ -19,7 +19,7 @@ pub mod store;
 pub mod tls_cluster;
 pub mod tools;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Timeout for a condition to become true. No test asserts on speed.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,12 +29,5 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Panics
 /// After [`WAIT_TIMEOUT`], with `what` describing the expected condition.
 pub fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        if let Some(found) = probe() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}");
-        std::thread::sleep(Duration::from_millis(30));
-    }
+    crate::harness::eventually(what, WAIT_TIMEOUT, || probe().ok_or_else(|| "no result".to_owned()))
 }
