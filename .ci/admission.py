@@ -13,7 +13,7 @@ from pathlib import Path
 
 # Long enough for the job that started last to show its load.
 SAMPLE_SECONDS = 1.0
-IDLE_CPUS_MIN = 0.35
+IDLE_CPUS_MIN = 0.2
 
 
 def busy_cpu_seconds() -> float:
@@ -23,7 +23,7 @@ def busy_cpu_seconds() -> float:
 
 
 class Admission:
-    """Always admits one job more than there are CPUs, and one further job per sample in which CPUs were idle."""
+    """Always admits two jobs more than there are CPUs, and one further job per sample in which CPUs were idle."""
 
     def __init__(
         self, cpus: int, busy: Callable[[], float] = busy_cpu_seconds, clock: Callable[[], float] = time.monotonic
@@ -32,10 +32,11 @@ class Admission:
         self.sampled_at, self.sampled_busy = clock(), busy()
 
     def admits(self, running: int) -> bool:
+        is_guaranteed = running < self.cpus + 2
         elapsed = self.clock() - self.sampled_at
-        if running > self.cpus and elapsed < SAMPLE_SECONDS:
+        if not is_guaranteed and elapsed < SAMPLE_SECONDS:
             return False
         used = self.busy() - self.sampled_busy
         self.sampled_at += elapsed
         self.sampled_busy += used
-        return running <= self.cpus or self.cpus - used / elapsed >= IDLE_CPUS_MIN
+        return is_guaranteed or self.cpus - used / elapsed >= IDLE_CPUS_MIN

@@ -26,4 +26,6 @@ elif [[ $* == *" -C opt-level="* ]]; then
   # Every codegen unit optimizes its own copy of each inlined function, but a single unit needs much more memory.
   [ ${#incremental[@]} -gt 0 ] || command+=(-C codegen-units=4)
 fi
+# The tests start thousands of commands. Without relocations, each needs a third less CPU time.
+[ -z "${CARGO_BIN_NAME:-}" ] || command+=(-C relocation-model=static)
 exec "${command[@]}" "${incremental[@]}"

@@ -50,6 +50,7 @@ fn azures_sdk_uses_an_edge_as_its_gateway() {
 }
 
 #[test]
+#[ignore = "part of make soak"]
 fn the_offline_drill_passes() {
     drill("edge-offline");
 }

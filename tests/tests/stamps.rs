@@ -98,6 +98,7 @@ fn the_switchover_drill_passes() {
 }
 
 #[test]
+#[ignore = "part of make soak"]
 fn the_loss_drill_passes() {
     drill("stamp-loss");
 }
