@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::harness::{
-    count, eventually, eventually_true, is_soak, HarnessShardStatus, TestCluster, TestClusterOptions,
+    count, eventually, eventually_true, is_soak, HarnessShardStatus, TestCluster, TestClusterOptions, DEFAULT_SHARDS,
 };
 use holdfast_tests::witness::{FleetConfig, FleetReport, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
@@ -141,7 +141,7 @@ fn check_speed(checks: &[(&str, bool)]) {
 fn overload_preserves_goodput_leaders_and_memory_limit() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
     let cluster = TestCluster::start_with_shards(
-        16,
+        DEFAULT_SHARDS,
         TestClusterOptions {
             nodes: 3,
             env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],

@@ -490,7 +490,7 @@ fn file_check_bypasses_page_cache() {
     let read = read_from_disk() - before;
     let is_in_memory = nix::sys::statfs::statfs(dir.path()).unwrap().filesystem_type() == nix::sys::statfs::TMPFS_MAGIC;
     if is_in_memory {
-        return eprintln!("skipped: the files are on a tmpfs");
+        return eprintln!("not tested: the files are on a tmpfs");
     }
     assert!(read >= (MIB << 20) as u64, "{read} bytes were read from the disk");
 }

@@ -1,13 +1,14 @@
-//! A local cluster of real processes for one test. It is started with the release binary, observed through its HTTP
+//! A local cluster of real processes for one test. It is started with the product binary, observed through its HTTP
 //! API, disrupted with signals, and removed however the test ends.
 //!
 //! The harness treats the product as a black box. Every wait is for a condition and has a deadline. Harness failures
 //! panic with their reason, because the test cannot continue without its cluster.
 
+mod wait;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
@@ -20,14 +21,14 @@ use serde::de::DeserializeOwned;
 use serde::Deserialize;
 use tempfile::TempDir;
 
+use self::wait::POLL;
+pub use self::wait::{as_soon_as, eventually, eventually_exceeds, eventually_true};
 use crate::clients::dev::free_ports;
 
 /// `cluster up` and `cluster start` have shorter deadlines of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(120);
-const POLL: Duration = Duration::from_millis(30);
-const POLL_MAX: Duration = Duration::from_millis(500);
 /// The default of `cluster up`.
-const DEFAULT_SHARDS: u16 = 16;
+pub const DEFAULT_SHARDS: u16 = 16;
 const PORTS_PER_NODE: u16 = 10;
 /// Leaves ports for nodes that are added later.
 const PORTS_PER_CLUSTER: u16 = 100;
@@ -50,7 +51,7 @@ pub fn count(name: &str, quick: u64, soak: u64) -> u64 {
     }
 }
 
-/// Whether this is `make soak`, which runs one test at a time on the optimized build. Only then may a test assert speed.
+/// Whether this is `make soak`, which runs one job at a time on the optimized build. Only then may a test assert speed.
 pub fn is_soak() -> bool {
     std::env::var("HOLDFAST_SOAK").as_deref() == Ok("1")
 }
@@ -61,62 +62,6 @@ pub fn shard_count(nodes: u16) -> u16 {
         4
     } else {
         DEFAULT_SHARDS
-    }
-}
-
-/// Waits until `condition` returns a value. On timeout, panics with its last error.
-///
-/// An expensive condition, such as one that runs a command, is checked less often.
-#[track_caller]
-pub fn eventually<T>(what: &str, deadline: Duration, condition: impl FnMut() -> Result<T, String>) -> T {
-    poll(what, deadline, POLL..=POLL_MAX, condition)
-}
-
-/// Like [`eventually`], for a state that lasts only briefly.
-#[track_caller]
-pub fn as_soon_as<T>(what: &str, deadline: Duration, condition: impl FnMut() -> Result<T, String>) -> T {
-    poll(what, deadline, Duration::ZERO..=Duration::from_millis(10), condition)
-}
-
-#[track_caller]
-fn poll<T>(
-    what: &str,
-    deadline: Duration,
-    pause: RangeInclusive<Duration>,
-    mut condition: impl FnMut() -> Result<T, String>,
-) -> T {
-    let started = Instant::now();
-    loop {
-        let checked = Instant::now();
-        match condition() {
-            Ok(value) => return value,
-            Err(reason) if started.elapsed() >= deadline => panic!("{what}: not within {deadline:?}; {reason}"),
-            Err(_) => {
-                let wanted = (checked.elapsed() * 10).min(started.elapsed() / 4);
-                std::thread::sleep(wanted.clamp(*pause.start(), *pause.end()));
-            }
-        }
-    }
-}
-
-/// Like [`eventually`], for a boolean condition.
-#[track_caller]
-pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
-    eventually(what, deadline, || {
-        condition().then_some(()).ok_or_else(|| "still false".to_owned())
-    });
-}
-
-/// Waits until a counter exceeds `target`, at any rate. Panics if it stops increasing for a minute.
-#[track_caller]
-pub fn eventually_exceeds(what: &str, target: u64, mut counter: impl FnMut() -> Result<u64, String>) {
-    let mut last = 0;
-    while last <= target {
-        std::thread::sleep(POLL_MAX);
-        last = eventually(what, Duration::from_secs(60), || match counter()? {
-            now if now > last => Ok(now),
-            now => Err(format!("stalled at {now} of {target}")),
-        });
     }
 }
 
