@@ -35,8 +35,9 @@ ALONE = (
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
     "tests::fault_overload::overload_preserves_goodput_leaders_and_memory_limit",
 )
-# Each test in these modules has its own cluster and runs in its own process. Tests that share a cluster share a process.
+# Each test in these modules runs in its own process, because it has its own cluster or measures its process.
 APART = (
+    "simulator::measuring",
     "tests::chaos_*",
     "tests::client_console",
     "tests::edges",

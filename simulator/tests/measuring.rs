@@ -426,19 +426,17 @@ fn memory_is_flat_over_five_million_operations() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("run");
     let text = scenario(&stub, "", "count = 500\nrate = 40000\nwindow = 16", 130);
-    let samples = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
-    let (sink, publishes) = (samples.clone(), stub.publishes.clone());
-    let watcher = std::thread::spawn(move || loop {
-        let done = publishes.load(Ordering::Relaxed);
-        sink.lock().unwrap().push((done, support::resident_bytes()));
-        if done >= 5_000_000 {
-            return;
+    let mut samples = Vec::new();
+    std::thread::scope(|scope| {
+        let run = scope.spawn(|| {
+            run_scenario(&text, &out, &mut SilentWatcher::default());
+        });
+        while !run.is_finished() {
+            samples.push((stub.publishes.load(Ordering::Relaxed), support::resident_bytes()));
+            std::thread::sleep(Duration::from_millis(200));
         }
-        std::thread::sleep(Duration::from_millis(200));
     });
-    run_scenario(&text, &out, &mut SilentWatcher::default());
-    watcher.join().unwrap();
-    let samples = samples.lock().unwrap();
+    assert!(report(&out).counts.acked >= 5_000_000);
     // Other load on the machine makes the fleet catch up in bursts, so use the median of many samples.
     let median = |from: u64, to: u64| {
         let mut inside: Vec<u64> = samples
@@ -457,5 +455,4 @@ fn memory_is_flat_over_five_million_operations() {
     );
     // A leak of three bytes per operation would exceed this.
     assert!(late < early + (8 << 20), "grew from {early} to {late} bytes");
-    assert!(report(&out).counts.acked >= 5_000_000);
 }
