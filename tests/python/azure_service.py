@@ -89,7 +89,8 @@ def fleet():
     assert created.connection_state == "Disconnected" and created.status == "enabled", created
     refused(409, "DeviceAlreadyExists", lambda: other.create_device_with_sas("service-pump", "", "", "enabled"))
 
-    # Otherwise the SDK would be reconnecting the disabled device while it is shut down.
+    # The SDK can deadlock in shutdown() while it reconnects a disabled device: the disconnect event clears the inbox
+    # of the method handler, including the request to stop.
     device = client("service-pump", created.authentication.symmetric_key.primary_key, connection_retry=False)
     patches, messages = queue.Queue(), queue.Queue()
 
