@@ -155,16 +155,20 @@ chaos: build ## run a brief version of every built-in drill; write the results t
 	    || failed="$$failed $$drill"; \
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
+# One selection of packages for all steps, because each selection compiles the dependencies again.
+FUZZED := actors cluster dtdl $(addprefix node-,amqp auth backup config est http kafka mqtt oidc)
+FUZZ := $(CARGO) test $(FLAGS) $(addprefix -p ,$(FUZZED))
+
 fuzz: export PROPTEST_RNG_SEED ?= $(NEW_SEED)
+fuzz: export HOLDFAST_SEED ?= $(PROPTEST_RNG_SEED)
 fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
 	@echo "PROPTEST_RNG_SEED=$$PROPTEST_RNG_SEED"
-	HOLDFAST_FUZZ_SECONDS=60 $(CARGO) test $(FLAGS) -p node-config --test fuzz_parsers -- --nocapture
-	PROPTEST_CASES=200000 $(CARGO) test $(FLAGS) -p node-mqtt --lib proto
-	PROPTEST_CASES=500000 $(CARGO) test $(FLAGS) -p node-amqp -p node-kafka --lib wire::tests
-	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p cluster --lib transport::tests::bad_input
-	PROPTEST_CASES=100000 $(CARGO) test $(FLAGS) -p cluster -p node-auth -p node-backup -p node-est -p node-oidc -p node-http --lib fuzzed_
-	PROPTEST_CASES=100000 $(CARGO) test $(FLAGS) -p actors -p dtdl --lib fuzzed_
-	PROPTEST_CASES=20000 $(CARGO) test $(FLAGS) -p actors --test properties
+	HOLDFAST_FUZZ_SECONDS=60 $(FUZZ) --test fuzz_parsers -- --nocapture
+	PROPTEST_CASES=200000 $(FUZZ) --lib proto::
+	PROPTEST_CASES=500000 $(FUZZ) --lib wire::tests -- --skip fuzzed_
+	PROPTEST_CASES=20000 $(FUZZ) --lib transport::tests::bad_input
+	PROPTEST_CASES=100000 $(FUZZ) --lib fuzzed_
+	PROPTEST_CASES=20000 $(FUZZ) --test properties
 
 bench: build ## run the benchmark and print the results
 	bin/holdfast bench

@@ -10,6 +10,10 @@ if ! [[ "$seed $count" =~ ^[1-9][0-9]{0,17}\ [1-9][0-9]{0,8}$ ]]; then
   echo "explore: SEED and COUNT must be positive integers, not '$seed' and '$count'" >&2
   exit 2
 fi
+if ! command -v python3 >/dev/null; then
+  echo 'explore: the test runner needs python3' >&2
+  exit 2
+fi
 failures=explore-failures/$seed
 mkdir -p "$failures"
 status=0
