@@ -8,7 +8,10 @@ cd "$(dirname "$0")/../.."
 packages=$("${CARGO:-cargo}" tree --quiet --color never --locked -p node-mqtt -e normal --prefix none -f '{p}')
 {
   cat Cargo.lock
-  awk '/^\[/ { is_release = /^\[profile\.release/ } is_release && /^[^#]/' Cargo.toml
+  awk -F '[. ]' -v names=" \"*\" $(cut -d ' ' -f 1 <<<"$packages" | xargs) " '
+    /^\[/ { table = $0 }
+    table == "[profile.release.package]" && !index(names, " " $1 " ") { next }
+    table ~ /^\[profile\.release/ && /^[^#]/' Cargo.toml
   sed -n 's|^[^(]*(\(/.*\))$|\1/src|p' <<<"${packages// (\*)/}" | sort -u | while read -r sources; do
     find "$sources" \( -name '*tests' -o -name '*tests.rs' \) -prune -o -name '*.rs' -print0 | sort -z | xargs -0 cat
   done
