@@ -110,6 +110,7 @@ demo: ## run three nodes under load, kill one (kill -9) and verify the data
 	@bin/holdfast demo
 
 check: export CLIPPY := 1
+check: export EDIT_LOOP := 1
 check: fmt setup-build ## check formatting and lints, and run the unit tests of changed crates
 	$(TESTS) --changed
 

@@ -13,8 +13,9 @@ for argument; do
   previous=$argument
 done
 
-# Incremental compilation slows the first build, which for the demo and CI is the only one. It starts with the second.
-[ -e "${directory:-}/${CARGO_CRATE_NAME:-}${suffix:-}.d" ] || incremental=()
+# Incremental compilation slows the first build, which for the demo and CI is the only one. It starts with the second,
+# except in `make check`, which is always followed by edits.
+[[ -n ${EDIT_LOOP:-} || -e ${directory:-}/${CARGO_CRATE_NAME:-}${suffix:-}.d ]] || incremental=()
 
 # Test binaries are not optimized. A Cargo profile cannot distinguish a library from its unit tests, which compile the
 # entire crate again and run for only seconds. Exceptions: `encoding` recurses deeply, and `properties` is CPU-bound.
