@@ -334,10 +334,6 @@ impl CatalogAdmin {
                 shard: ShardId::CATALOG,
                 leader,
             }),
-            Err(ProposeError::LeaseExpired) => Err(CallError::NotLeader {
-                shard: ShardId::CATALOG,
-                leader: None,
-            }),
             Err(ProposeError::Unknown) => Err(CallError::Unknown),
         }
     }

@@ -108,7 +108,7 @@ impl Freshness {
     /// Renews the lease: every change committed before `requested` is in effect here.
     pub fn confirm(&self, requested: Instant) {
         self.required().take_if(|(_, since)| *since <= requested);
-        self.confirmed.send_replace(Some(requested));
+        self.confirmed.send_modify(|at| *at = Some(requested).max(*at));
     }
 
     /// Whether every change committed before `instant` is known to be in effect here.
@@ -245,6 +245,8 @@ mod tests {
         freshness.confirm(Instant::now());
         assert_eq!(freshness.update(true), CatalogState::Current);
         freshness.confirm(Instant::now() - LEASE);
+        assert!(freshness.is_current(), "an earlier renewal may finish later");
+        freshness.confirmed.send_replace(Some(Instant::now() - LEASE));
         assert!(!freshness.is_current(), "the lease expires without an update");
         assert_eq!(freshness.update(false), CatalogState::Unconfirmed);
         assert!(freshness.serves_devices());

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 use actors::shell::supervisor::{StopSignal, TaskError};
+use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use super::peers::PeerRegistry;
@@ -19,7 +20,7 @@ use crate::requests::catalog::{GetCatalogReadIndex, ReportFreshness};
 use crate::requests::RpcClient;
 
 const RENEW_EVERY: Duration = Duration::from_secs(1);
-const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(4);
 /// Minimum time between renewals, however many requests with unknown tokens trigger one.
 const RENEW_PAUSE: Duration = Duration::from_millis(50);
 /// Time between two updates of the state, and between two queries of the peers.
@@ -57,13 +58,23 @@ impl CatalogMonitor {
         &self.peers.service.freshness
     }
 
+    /// A renewal counts from its start and takes up to three round trips, so on slow links renewals overlap.
     async fn keep_lease(&self) {
+        let mut renewals = FuturesUnordered::new();
         loop {
             let requested = Instant::now();
-            if tokio::time::timeout(LEASE, self.catch_up()).await == Ok(true) {
-                self.freshness().confirm(requested);
-                self.set_ahead(None);
-                self.update();
+            renewals.push(self.renew(requested));
+            let all_done = async {
+                let mut is_renewed = false;
+                while let Some(outcome) = renewals.next().await {
+                    is_renewed = outcome;
+                }
+                is_renewed
+            };
+            let Ok(is_renewed) = tokio::time::timeout(RENEW_EVERY, all_done).await else {
+                continue;
+            };
+            if is_renewed {
                 tokio::select! {
                     () = aligned_tick::sleep(RENEW_EVERY) => {}
                     () = self.freshness().renewal_requested() => {}
@@ -75,6 +86,16 @@ impl CatalogMonitor {
             };
             tokio::time::sleep_until(requested + pause).await;
         }
+    }
+
+    async fn renew(&self, requested: Instant) -> bool {
+        let is_renewed = tokio::time::timeout(LEASE, self.catch_up()).await == Ok(true);
+        if is_renewed {
+            self.freshness().confirm(requested);
+            self.set_ahead(None);
+            self.update();
+        }
+        is_renewed
     }
 
     /// Whether every change committed before the call is in effect here.

@@ -10,7 +10,6 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::watch;
 
 use super::peers::PeerRegistry;
-use super::slow_links::SlowLinks;
 use super::stall::{DiskStall, STALLED_AFTER};
 use crate::catalog::Catalog;
 use crate::disk::DiskGuard;
@@ -89,7 +88,6 @@ pub struct HealthMonitor {
     pub disk: Arc<DiskGuard>,
     pub log: Arc<dyn LogStore>,
     pub disk_stall: Mutex<DiskStall>,
-    pub slow_links: Mutex<SlowLinks>,
     /// How often peers have rejected this node as a non-member, and when they last did.
     pub rejections: Mutex<(u64, Option<u64>)>,
     /// The shards and peers for which metrics were last exported.
@@ -183,8 +181,6 @@ impl HealthMonitor {
             &unreachable_detail,
         );
         health.report(UnhealthyReason::Link, self.broken_links());
-        let slow_links = self.distant_majority(&catalog).or_else(|| self.expiring_lease());
-        health.report(UnhealthyReason::SlowLinks, slow_links);
         note(
             UnhealthyReason::Leaderless,
             has_started && !self.reaches_a_leader(&catalog),
@@ -239,27 +235,6 @@ impl HealthMonitor {
         let others = catalog.members().map(|(id, _)| id);
         let is_silent = |id: &NodeId| !self.peers.is_connected(*id) && !self.peers.is_gone(*id);
         others.filter(is_silent).collect()
-    }
-
-    fn distant_majority(&self, catalog: &Catalog) -> Option<String> {
-        let (peers, transport) = (&self.peers, self.peers.router.transport()?);
-        let reached = catalog.members().filter(|(id, _)| peers.link(*id).is_some());
-        let times: Vec<Duration> = reached.map(|(id, _)| transport.round_trip(id)).collect();
-        let (members, now_ms) = (catalog.members().count(), peers.clock.monotonic_ms());
-        let mut links = self.slow_links.lock().expect("lock is not poisoned");
-        let is_slow = links.observe(members, &times, peers.lag.is_overloaded(), now_ms);
-        let limit = links.limit.as_millis();
-        is_slow
-            .then(|| format!("the latency is {limit} ms or more; raise raft.election_min_ms and raft.election_max_ms"))
-    }
-
-    fn expiring_lease(&self) -> Option<String> {
-        let is_rejecting = self.peers.groups().iter().any(|group| group.fails_to_renew_lease());
-        is_rejecting.then(|| {
-            "writes fail because the leader's lease expires before a majority responds; check the nodes' CPU load and \
-             the network latency, or raise raft.election_min_ms and raft.election_max_ms"
-                .to_owned()
-        })
     }
 
     /// Names the peers that are reached through a relay only.

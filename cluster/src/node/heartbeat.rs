@@ -1,5 +1,4 @@
-//! The node heartbeat task: confirms this node's leaderships to its peers, and controls which local replicas may start
-//! an election.
+//! The node heartbeat task: confirms this node's leaderships to its peers, and runs the timeouts of its replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +10,6 @@ use super::peers::PeerRegistry;
 use crate::aligned_tick;
 use crate::raft::heartbeat;
 use crate::transport::Transport;
-
-/// How long an overloaded node waits for a connected leader before it starts an election.
-const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 pub struct Heartbeat {
     pub peers: Arc<PeerRegistry>,
@@ -37,13 +33,7 @@ impl Heartbeat {
         let (peers, groups) = (&self.peers, self.peers.groups());
         let is_overloaded = peers.lag.is_overloaded();
         for group in &groups {
-            let leader = || group.role().leader.filter(|leader| *leader != peers.me.node);
-            // A connection is not enough: the leader may have restarted, or the group's thread there may be blocked.
-            let is_leader_alive = || {
-                leader().is_some_and(|leader| peers.is_connected(leader))
-                    && group.has_leader_contact_within(LEADER_SILENCE_MAX)
-            };
-            group.allow_election(!(is_overloaded && is_leader_alive()));
+            group.tick(is_overloaded);
         }
         if peers.router.level.get() >= Level::HEARTBEAT {
             heartbeat::beat(&self.transport, &groups, peers.lag.running());

@@ -1,5 +1,5 @@
 //! Measures how late the arbiters' timers fire. A CPU-starved process receives heartbeats late, which says nothing
-//! about its leaders, so it starts no election while it is connected to the leader. Node heartbeats also exclude
+//! about its leaders, so it waits longer for a connected leader. Node heartbeats also exclude
 //! replicas whose arbiter is stalled.
 //!
 //! Heartbeats share the arbiters with all other work, so they are delayed under overload, and elections would turn a

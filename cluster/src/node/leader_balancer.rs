@@ -22,8 +22,6 @@ const SETTLED_MS: u64 = 3_000;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum lag of a successor, in log entries.
 const LAG_MAX: u64 = 64;
-/// Timeout for a catalog leadership transfer.
-const CATALOG_DEADLINE_MS: u64 = 2_000;
 /// How long a leader without a quorum stays in office. Longer than a brief overload.
 const NO_QUORUM_TIMEOUT_MS: u64 = 5_000;
 /// Maximum non-urgent transfers started per tick.
@@ -33,7 +31,7 @@ pub struct LeaderBalancer {
     pub peers: Arc<PeerRegistry>,
     pub catalog: watch::Receiver<Arc<Catalog>>,
     /// Leadership does not return to a preferred leader whose round trips take this long. Such a node is distant or
-    /// starved of CPU, and might fail to renew its lease.
+    /// starved of CPU.
     pub round_trip_limit: Duration,
     /// This node is marked as draining.
     pub draining: AtomicBool,
@@ -41,8 +39,6 @@ pub struct LeaderBalancer {
     pub drained: AtomicBool,
     /// The process is stopping, so leadership is transferred as for a drain.
     pub leaving: AtomicBool,
-    /// The target and start time of the pending catalog leadership transfer.
-    pub catalog_transfer: Mutex<Option<(NodeId, u64)>>,
     /// Since when each locally led group has lacked a quorum while blocking the election of another leader.
     pub obstructed: Mutex<BTreeMap<ShardId, u64>>,
 }
@@ -116,34 +112,15 @@ impl LeaderBalancer {
         for (group, silent) in due {
             tracing::warn!(shard = %group.shard, silent, "leader has lost its quorum; stepping down");
             // Stepping down stores a vote, and the disk may be stalled.
-            let _ = tokio::time::timeout(TICK, group.step_down(silent)).await;
+            let _ = tokio::time::timeout(TICK, group.resign(silent)).await;
         }
     }
 
     async fn transfer(&self, group: &RaftGroup, to: NodeId) {
         match self.peers.router.handle(group.shard) {
             Some(handle) => handle.send(ShardMsg::Transfer { to }),
-            None => self.transfer_catalog(group, to).await,
+            None => group.start_transfer(to).await,
         }
-    }
-
-    /// Transfers catalog leadership. There are no devices to flush, but a transfer that times out must be cancelled so
-    /// that writes can resume.
-    async fn transfer_catalog(&self, group: &RaftGroup, to: NodeId) {
-        let now = self.peers.clock.monotonic_ms();
-        let pending = *self.catalog_transfer.lock().expect("lock is not poisoned");
-        let next = match pending {
-            Some((_, since)) if now.saturating_sub(since) < CATALOG_DEADLINE_MS => return,
-            Some((former, since)) if now.saturating_sub(since) < 2 * CATALOG_DEADLINE_MS => {
-                group.end_transfer(former).await;
-                None
-            }
-            _ => {
-                group.start_transfer(to).await;
-                Some((to, now))
-            }
-        };
-        *self.catalog_transfer.lock().expect("lock is not poisoned") = next;
     }
 
     fn is_eligible(&self, catalog: &Catalog, group: &RaftGroup, node: NodeId) -> bool {

@@ -11,7 +11,6 @@ use actors::wire::codec;
 use bytes::Bytes;
 
 use super::downlink_counters::DownlinkCounters;
-use super::failover;
 use super::health_monitor::PeerHealth;
 use super::lag_monitor::LagMonitor;
 use crate::admin::CatalogAdmin;
@@ -214,6 +213,14 @@ impl PeerRegistry {
         }
     }
 
+    /// Starts elections in the groups that `dead` led, without waiting for their timeouts.
+    fn replace_leader(&self, dead: NodeId) {
+        let groups = self.groups().iter().filter(|group| group.on_peer_exit(dead)).count();
+        if groups > 0 {
+            tracing::info!(dead, groups, "leader process died; starting elections");
+        }
+    }
+
     fn serve_raft(&self, from: NodeId, kind: u8, body: Bytes, answer: PeerResponder) {
         let Some((shard, body)) = rpc::open_envelope(body) else {
             return;
@@ -394,7 +401,7 @@ impl TransportHandler for PeerHandler {
                 drop(links);
                 self.0.router.on_peer_exit(peer);
                 let peers = self.0.clone();
-                self.0.spawn(async move { failover::take_over(&peers, peer).await });
+                self.0.spawn(async move { peers.replace_leader(peer) });
             }
         }
     }

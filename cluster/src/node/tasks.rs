@@ -20,7 +20,6 @@ use super::reachability::ReachabilityMonitor;
 use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, ReplicaManager};
 use super::scrub::ScrubTask;
-use super::slow_links::SlowLinks;
 use super::stagger::own_limit;
 use super::start::StartupEnv;
 use super::tombstone_purger::TombstonePurger;
@@ -196,7 +195,6 @@ fn leader_balancer(context: &TaskContext<'_>) -> Arc<LeaderBalancer> {
         draining: AtomicBool::new(false),
         drained: AtomicBool::new(false),
         leaving: AtomicBool::new(false),
-        catalog_transfer: Mutex::default(),
         obstructed: Mutex::default(),
     })
 }
@@ -208,7 +206,6 @@ fn health_monitor(context: &TaskContext<'_>) -> Arc<HealthMonitor> {
         disk: context.disk.guard.clone(),
         log: context.disk.log.clone(),
         disk_stall: Mutex::default(),
-        slow_links: Mutex::new(SlowLinks::new(HeartbeatTiming::from_config(&context.env.config))),
         rejections: Mutex::default(),
         reported: Mutex::default(),
     })

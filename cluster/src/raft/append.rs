@@ -9,14 +9,14 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::RPCError;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use openraft::OptionalSend;
 
 use super::network::GroupLink;
-use super::types::{LogId, TypeConfig};
+use super::types::TypeConfig;
 
 type RaftAppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendOutcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 pub(super) type AppendResponseStream<'s> = BoxFuture<'s, Result<BoxStream<'s, AppendOutcome>, RPCError<TypeConfig>>>;
 
 struct AppendStreamState<'s, S> {
@@ -88,23 +88,9 @@ impl<S: Stream<Item = RaftAppendRequest> + Unpin> AppendStreamState<'_, S> {
 
     async fn send(&mut self, request: RaftAppendRequest) -> (AppendOutcome, bool) {
         self.sent_entries |= !request.entries.is_empty();
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
-        match RaftNetworkV2::append_entries(self.link, request, self.option.clone()).await {
-            Ok(response) => {
-                let complete = is_complete(&response, last);
-                let result = response.into_stream_result(prev, last);
-                let should_continue = result.is_ok() && complete;
-                (Ok(result), should_continue)
-            }
-            Err(error) => (Err(error), false),
-        }
-    }
-}
-
-fn is_complete(response: &AppendEntriesResponse<TypeConfig>, last: Option<LogId>) -> bool {
-    match response {
-        AppendEntriesResponse::PartialSuccess(until) => *until == last,
-        _ => true,
+        let last = request.last_log_id();
+        let outcome = RaftNetworkV2::append_entries(self.link, request, self.option.clone()).await;
+        let is_complete = matches!(&outcome, Ok(Ok(stored)) if *stored == last);
+        (outcome, is_complete)
     }
 }

@@ -1,107 +1,224 @@
-//! Prevents two voters from starting an election in the same term, and tracks the last contact with the leader.
+//! Starts elections and answers candidates, as the replica's [`ElectionTimer`] decides (`docs/adr/0110`).
 //!
-//! Pre-votes are not binding, so two voters whose pre-votes cross both succeed and then split the vote. This becomes
-//! likelier with longer round trips. A voter that grants a pre-vote to a better candidate therefore briefly ignores
-//! grants for its own. It yields only once per term, because the better candidate may not reach a majority.
+//! openraft's election timer is off, and its leader lease never expires by itself. No read relies on that lease, so a
+//! voter may drop it at any time.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use actors::id::NodeId;
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::group::RaftGroup;
-use super::runtime::allowance;
-use super::types::TypeConfig;
+use super::election_timer::ElectionTimer;
+use super::group::{seeded, RaftGroup};
+use super::leader_liveness::allowance;
+use super::quorum::ANSWERED_WITHIN;
+use super::rpc::WireVoteRequest;
+use super::types::{RaftVote, TypeConfig};
 
-/// How long a voter yields, plus the round-trip allowance.
+/// Delay between the candidacies of a group's voters, plus half a round trip.
+const STAGGER: Duration = Duration::from_millis(60);
+/// First delay before a pre-vote is repeated, plus a round trip. Other voters may not have detected the failure yet.
+const RETRY_FIRST: Duration = Duration::from_millis(10);
+/// How long a voter yields to a better candidate, plus the round-trip allowance.
 const YIELD_TIME: Duration = Duration::from_millis(50);
+/// Added to the timeout of a connected leader while this node is overloaded, and receives messages late.
+const OVERLOAD_ALLOWANCE: Duration = Duration::from_secs(2);
+/// A timer that fires this late indicates overload.
+const LATE: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
 pub(super) struct ElectionState {
-    /// Whether a leader's message has arrived since the last call of [`RaftGroup::has_leader_contact_within`].
-    leader_message: AtomicBool,
-    times: Mutex<ElectionTimes>,
-}
-
-#[derive(Default)]
-struct ElectionTimes {
-    last_leader_contact: Option<Instant>,
-    /// The last term in which this voter yielded, and until when.
-    yielded: Option<(u64, Instant)>,
+    timer: Mutex<ElectionTimer>,
+    is_overloaded: AtomicBool,
+    has_task: AtomicBool,
+    /// Wakes the campaign task.
+    peer_exited: Notify,
 }
 
 impl ElectionState {
-    fn lock(&self) -> MutexGuard<'_, ElectionTimes> {
-        self.times.lock().expect("lock is not poisoned")
-    }
-
-    pub fn record_leader_message(&self) {
-        self.leader_message.store(true, Relaxed);
-    }
-
-    fn yield_until(&self, term: u64, until: Instant) {
-        let mut times = self.lock();
-        if times.yielded.is_none_or(|(last, _)| last < term) {
-            times.yielded = Some((term, until));
+    pub fn new(timer: ElectionTimer) -> Self {
+        Self {
+            timer: Mutex::new(timer),
+            is_overloaded: AtomicBool::new(false),
+            has_task: AtomicBool::new(false),
+            peer_exited: Notify::new(),
         }
     }
 
-    /// Whether grants for this voter's own pre-vote are ignored.
-    pub fn is_yielding(&self, now: Instant) -> bool {
-        self.lock().yielded.is_some_and(|(_, until)| now < until)
+    /// Lock order: after openraft's metrics, never before.
+    pub fn timer(&self) -> MutexGuard<'_, ElectionTimer> {
+        self.timer.lock().expect("lock is not poisoned")
     }
 }
 
 impl RaftGroup {
-    /// Handles a pre-vote from `candidate`. Returns `None` if the group has stopped.
-    pub(super) async fn pre_vote(
+    /// Runs the replica's timeouts. Must be called with every node heartbeat.
+    pub fn tick(&self, is_overloaded: bool) {
+        self.election.is_overloaded.store(is_overloaded, Relaxed);
+        self.check_leadership();
+        self.schedule_campaign();
+    }
+
+    /// Campaigns without waiting for a timeout if `peer` was the leader or candidate. Returns whether it was.
+    pub fn on_peer_exit(&self, peer: NodeId) -> bool {
+        let was_awaited = self.current_timer().record_exit(peer, Instant::now());
+        if was_awaited {
+            self.election.peer_exited.notify_waiters();
+            self.schedule_campaign();
+        }
+        was_awaited
+    }
+
+    pub(super) fn durable_vote(&self) -> RaftVote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
+    fn current_timer(&self) -> MutexGuard<'_, ElectionTimer> {
+        let vote = self.durable_vote();
+        let mut timer = self.election.timer();
+        timer.observe(vote, Instant::now());
+        timer
+    }
+
+    /// The task exists only while a campaign is near, so that an idle group has no timer of its own.
+    fn schedule_campaign(&self) {
+        if self.next_campaign().is_some() && !self.election.has_task.swap(true, Relaxed) {
+            let group = self.clone();
+            tokio::spawn(seeded(self.node, async move {
+                group.campaign().await;
+                group.election.has_task.store(false, Relaxed);
+            }));
+        }
+    }
+
+    /// When this replica campaigns, if the timer expires before the next tick.
+    fn next_campaign(&self) -> Option<Instant> {
+        let now = Instant::now();
+        let (awaited, silence) = {
+            let timer = self.current_timer();
+            (timer.awaited(), timer.silence(now))
+        };
+        if self.role().leading || self.has_stopped() || !self.is_restored() {
+            return None;
+        }
+        if silence.is_none() && self.voters() == [self.node] {
+            return Some(now);
+        }
+        let mut extra = self.allowance_for(awaited);
+        if self.election.is_overloaded.load(Relaxed) && silence.is_some() && self.transport.boot_of(awaited).is_some() {
+            extra = extra.max(OVERLOAD_ALLOWANCE);
+        }
+        let expires_at = self.election.timer().expires_at(extra);
+        (expires_at <= now + self.quiescence.timing.node_interval()).then(|| {
+            let ahead = self.successors(awaited).into_iter().take_while(|id| *id != self.node);
+            let ahead = ahead.filter(|id| self.transport.boot_of(*id).is_some());
+            expires_at
+                + ahead
+                    .map(|id| STAGGER + self.transport.round_trip(id) / 2)
+                    .sum::<Duration>()
+        })
+    }
+
+    fn allowance_for(&self, awaited: NodeId) -> Duration {
+        allowance(match awaited == self.node {
+            true => self.transport.round_trip_max(),
+            false => self.transport.round_trip(awaited),
+        })
+    }
+
+    /// The order in which the voters succeed `former`. It varies by group to spread the new leaders.
+    fn successors(&self, former: NodeId) -> Vec<NodeId> {
+        let mut voters = self.voters();
+        voters.retain(|id| *id != former);
+        // Shards with the same leader are one node count apart, so the quotient distinguishes them.
+        let turn = usize::from(self.shard.0) / (voters.len() + 1) % voters.len().max(1);
+        voters.rotate_left(turn);
+        voters
+    }
+
+    /// Repeats a pre-vote for as long as the timer stays expired. A failed pre-vote does not change the term.
+    async fn campaign(&self) {
+        let mut pause = RETRY_FIRST;
+        // Unlike the metrics, this waits for a vote that is being synced.
+        while let Ok(vote) = self.raft.with_raft_state(|state| *state.vote_ref()).await {
+            self.election.timer().observe(vote, Instant::now());
+            let Some(mut wake_at) = self.next_campaign() else {
+                return;
+            };
+            if wake_at <= Instant::now() {
+                self.election.timer().start_campaign();
+                self.drop_lease(vote).await;
+                let _ = self.raft.trigger().elect(true).await;
+                wake_at = Instant::now() + pause + self.transport.round_trip_max();
+                pause = (pause * 2).min(self.quiescence.timing.election_min);
+            }
+            let _ = tokio::time::timeout_at(wake_at, self.election.peer_exited.notified()).await;
+            self.election.is_overloaded.fetch_or(wake_at.elapsed() > LATE, Relaxed);
+            if self.has_stopped() {
+                return;
+            }
+        }
+    }
+
+    /// A transfer to another node only ends the local lease, and only if `vote` is still current.
+    async fn drop_lease(&self, vote: RaftVote) {
+        let no_node = 0;
+        let _ = self
+            .raft
+            .handle_transfer_leader(TransferLeaderRequest::new(vote, no_node, None))
+            .await;
+    }
+
+    /// Answers a vote or pre-vote request. Returns `None` if the group has stopped.
+    pub(super) async fn answer_candidate(
         &self,
-        candidate: NodeId,
-        request: VoteRequest<TypeConfig>,
+        request: WireVoteRequest,
+        is_pre_vote: bool,
     ) -> Option<VoteResponse<TypeConfig>> {
-        let (term, last_log) = (request.vote.leader_id.term, request.last_log_id);
-        let response = self.raft.pre_vote(request).await.ok()?;
-        // With equal logs, the priority varies by group to spread leadership.
+        let (term, candidate) = (request.vote.leader_id.term, request.vote.leader_id.voted_for);
+        let vote = self.durable_vote();
+        if !request.is_transfer {
+            if self.rejects_candidate(request.vote, is_pre_vote) {
+                let last_log = self.raft.data_metrics().borrow_watched().last_log;
+                return Some(VoteResponse::new(vote, last_log, false));
+            }
+            match self.role().leading {
+                true => self.step_down(candidate).await,
+                false => self.drop_lease(vote).await,
+            }
+        }
+        if !is_pre_vote {
+            let response = self.raft.vote(request.for_voter_with(vote)).await.ok()?;
+            self.election.timer().observe(response.vote, Instant::now());
+            return Some(response);
+        }
+        let response = self.raft.pre_vote(request.for_voter_with(vote)).await.ok()?;
+        // Pre-votes are not binding, so two voters whose pre-votes cross would both succeed and split the vote. Their
+        // views of the former leader can differ, so the tie-breaker must not depend on it.
         let priority = |node: NodeId| node ^ u64::from(self.shard.0);
-        if response.vote_granted && (last_log, priority(candidate)) > (response.last_log_id, priority(self.node)) {
+        if response.vote_granted
+            && (request.last_log_id, priority(candidate)) > (response.last_log_id, priority(self.node))
+        {
             let until = Instant::now() + YIELD_TIME + allowance(self.transport.round_trip_max());
-            self.quiescence.election.yield_until(term, until);
+            self.election.timer().yield_until(term, until);
         }
         Some(response)
     }
 
-    /// Whether this replica has received a leader's message within `age`. A message is timestamped by the first call
-    /// after its arrival.
-    pub fn has_leader_contact_within(&self, age: Duration) -> bool {
-        let election = &self.quiescence.election;
-        let mut times = election.lock();
-        if election.leader_message.swap(false, Relaxed) {
-            times.last_leader_contact = Some(Instant::now());
+    fn rejects_candidate(&self, requested: RaftVote, is_pre_vote: bool) -> bool {
+        let (role, leads, now) = (self.role(), self.leads(), Instant::now());
+        let timer = self.current_timer();
+        let extra = self.allowance_for(timer.awaited());
+        if role.leading {
+            let is_new = timer
+                .silence(now)
+                .is_some_and(|tenure| tenure < ANSWERED_WITHIN + extra);
+            return leads || is_new || requested.leader_id.term <= role.term;
         }
-        times.last_leader_contact.is_some_and(|at| at.elapsed() <= age)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn voter_yields_once_per_term() {
-        let (state, start) = (ElectionState::default(), Instant::now());
-        let at = |steps: u32| start + YIELD_TIME * steps;
-        assert!(!state.is_yielding(at(0)));
-        state.yield_until(5, at(1));
-        assert!(state.is_yielding(at(0)) && !state.is_yielding(at(1)));
-        state.yield_until(5, at(3));
-        assert!(
-            !state.is_yielding(at(2)),
-            "a candidate that cannot win must not block the others"
-        );
-        state.yield_until(6, at(3));
-        assert!(state.is_yielding(at(2)));
+        timer.rejects(requested.leader_id.voted_for, is_pre_vote, extra, now)
     }
 }

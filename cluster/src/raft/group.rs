@@ -1,7 +1,4 @@
 //! A local replica of a Raft group, with openraft's types translated to plain ones.
-//!
-//! All tasks of a group must run on the arbiter that opens it: on multiple threads, this version of openraft can lose
-//! committed entries (ADR 0003).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -14,14 +11,17 @@ use actors::id::{NodeId, ShardId, TenantId};
 use actors::wire::codec;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{Fatal as RaftFatal, ForwardReason};
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::errors::Fatal as RaftFatal;
 use openraft::Instant as _;
 use openraft::{Config, LinearizerOption, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
+use openraft_rt_tokio::TokioRuntime;
 use serde::Serialize;
+use tokio::time::Instant;
 
-use super::leader_liveness::HeartbeatTiming;
+use super::election::ElectionState;
+use super::election_timer::ElectionTimer;
+use super::leader_liveness::{allowance, HeartbeatTiming};
 use super::log::GroupLog;
 use super::machine::{
     GroupApplication, GroupMachine, GroupShared, RaftPosition, PAYLOAD_BARRIER, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST,
@@ -29,13 +29,13 @@ use super::machine::{
 };
 use super::network::GroupNetworkFactory;
 use super::quiescence::Quiescence;
+use super::quorum::LeadershipState;
 use super::retire::{retired, RetiredReplica};
-use super::rpc;
-use super::runtime::{allowance, RaftRuntime};
+use super::rpc::{self, WireAppendResponse, WireVoteRequest};
 use super::snapshot::{SnapshotReceiver, SnapshotSender, SnapshotTarget, TransferError};
 use super::types::{
-    term_of, ClientWriteError, CompletionCallback, EntryPayload, RaftEntry, RaftHandle, RaftPayload, TypeConfig,
-    WriteResult,
+    term_of, ClientWriteError, CompletionCallback, EntryPayload, RaftEntry, RaftHandle, RaftPayload, RaftVote,
+    TypeConfig, WriteResult,
 };
 use crate::config::ClusterConfig;
 use crate::fatal::FatalError;
@@ -54,9 +54,13 @@ const LOG_READER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum log entries retained for a learner that is catching up. Beyond that, it needs a new snapshot.
 const LOG_HELD_MAX: u64 = 100_000;
 
+/// openraft's leader lease, which never expires in practice. A leader whose lease has expired rejects writes, which would
+/// turn a slow majority into an outage (ADR 0110).
+const LEASE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
+
 /// Runs a task with its own seed for openraft's random number generator.
 pub fn seeded<F: Future>(seed: u64, task: F) -> impl Future<Output = F::Output> {
-    DeterministicRng::<RaftRuntime>::scope(seed, task)
+    DeterministicRng::<TokioRuntime>::scope(seed, task)
 }
 
 /// A handle to the local replica of a Raft group.
@@ -82,6 +86,9 @@ pub struct RaftGroupInner {
     receiver: SnapshotReceiver,
     pub(super) transport: Transport,
     pub(super) quiescence: Arc<Quiescence>,
+    pub(super) election: Arc<ElectionState>,
+    pub(super) leadership: LeadershipState,
+    is_shut_down: AtomicBool,
     /// The record of an earlier removal of this replica; see [`super::retire`].
     retired: Option<RetiredReplica>,
     /// Whether the log has caught up with the point at which it was removed, if it was.
@@ -103,8 +110,6 @@ pub struct RaftRole {
 pub enum ProposeError {
     /// Never appended: nothing was committed.
     Rejected { leader: Option<NodeId> },
-    /// Never appended, because the leader has no recent contact with a quorum. Safe to retry.
-    LeaseExpired,
     /// Appended, then leadership was lost: it may commit.
     Unknown,
 }
@@ -159,12 +164,12 @@ pub enum GroupError {
 
 fn raft_config(config: &ClusterConfig) -> Config {
     let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-    let election_max = ms(config.election_max);
     Config {
         cluster_name: config.cluster_id.clone(),
         heartbeat_interval: ms(config.heartbeat),
         election_timeout_min: ms(config.election_min),
-        election_timeout_max: election_max,
+        election_timeout_max: ms(LEASE),
+        enable_elect: false,
         heartbeat_min_interval: Some(ms(config.heartbeat) / 2),
         enable_pre_vote: Some(true),
         // Disabled: with probing, a leader whose responses are late would pause its heartbeats and turn a load spike
@@ -187,7 +192,7 @@ fn raft_config(config: &ClusterConfig) -> Config {
         // had not written, and would write different entries at the same (term, index).
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
-        backoff: "20ms 40ms ...400ms".to_owned(),
+        backoff: Some("20ms 40ms ...400ms".to_owned()),
         ..Config::default()
     }
 }
@@ -204,13 +209,16 @@ impl RaftGroup {
         let retired = retired(&*parts.log, shard).map_err(disk)?;
         let log = GroupLog::open(shard, parts.log).map_err(disk)?;
         let restored = has_caught_up(&log, retired.as_ref());
-        let settings = Config {
-            enable_elect: restored,
-            ..raft_config(config)
-        };
-        let settings = settings.validate().map_err(|e| raft_error(e.to_string()))?;
+        let settings = raft_config(config).validate().map_err(|e| raft_error(e.to_string()))?;
         let quiescence = Quiescence::new(HeartbeatTiming::from_config(config));
+        let vote = log.vote().unwrap_or(RaftVote::new(0, config.node_id));
+        let election = Arc::new(ElectionState::new(ElectionTimer::new(
+            quiescence.timing,
+            vote,
+            Instant::now(),
+        )));
         let network = GroupNetworkFactory {
+            election: election.clone(),
             quiescence: quiescence.clone(),
             transport: parts.transport.clone(),
             shared: parts.shared.clone(),
@@ -229,6 +237,9 @@ impl RaftGroup {
             receiver,
             transport: parts.transport,
             quiescence,
+            election,
+            leadership: LeadershipState::default(),
+            is_shut_down: AtomicBool::new(false),
             retired,
             restored: AtomicBool::new(restored),
             log_entries_retained: config.log_entries_retained,
@@ -260,13 +271,12 @@ impl RaftGroup {
         // A stopping Raft core drops pending responders.
         let done = with_drop_guard(done);
         let open = self.quiescence.track_operation();
-        if let Err(leader) = self.renew_lease().await {
-            return done(Err(ProposeError::Rejected { leader }));
+        if self.is_shut_down.load(Ordering::Relaxed) || self.lacks_quorum() {
+            return done(Err(ProposeError::Rejected { leader: None }));
         }
         let responder = CompletionCallback::new(move |result: WriteResult| {
-            let result = translate(result);
-            open.finish_proposal(&result);
-            done(result);
+            drop(open);
+            done(translate(result));
         });
         if let Err(error) = self.raft.client_write_ff(RaftPayload(payload), Some(responder)).await {
             tracing::warn!(shard = %self.shard, %error, "proposal failed: the Raft group has stopped");
@@ -359,7 +369,7 @@ impl RaftGroup {
     }
 
     /// A read index waits for the heartbeat in flight and then for its own.
-    pub(super) fn read_index_option(&self) -> LinearizerOption {
+    fn read_index_option(&self) -> LinearizerOption {
         let timeout = self.quiescence.timing.election_max + allowance(self.transport.round_trip_max());
         LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout)
     }
@@ -374,17 +384,11 @@ impl RaftGroup {
         }
     }
 
-    /// Controls whether this replica may start an election after a timeout. Must be called periodically, because a
-    /// previously removed replica only qualifies once it has caught up.
-    pub fn allow_election(&self, allowed: bool) {
-        self.raft.runtime_config().elect(allowed && self.is_restored());
-    }
-
     /// Whether this replica has all entries that it had before it was removed.
     ///
     /// Until then, its log may end in an old membership. If that contains only this node, it could elect itself and
     /// commit conflicting entries.
-    fn is_restored(&self) -> bool {
+    pub(super) fn is_restored(&self) -> bool {
         if !self.restored.load(Ordering::Relaxed) && has_caught_up(&self.log, self.retired.as_ref()) {
             self.restored.store(true, Ordering::Relaxed);
         }
@@ -407,41 +411,6 @@ impl RaftGroup {
             if metrics.changed().await.is_err() {
                 return;
             }
-        }
-    }
-
-    /// Drops the lease of a dead leader and, with `elect`, starts a pre-vote immediately. The pre-vote keeps a voter
-    /// with a shorter log from using up the term that the next candidate needs.
-    pub async fn abandon_leader(&self, dead: NodeId, elect: bool) {
-        let vote = self.raft.metrics().borrow_watched().vote;
-        if vote.leader_id.voted_for != dead {
-            return;
-        }
-        self.quiescence.release();
-        // A transfer to another node only ends the local lease. Votes still guarantee safety.
-        let request = TransferLeaderRequest::new(vote, dead, None);
-        let mut done = self.raft.handle_transfer_leader(request).await.map(drop);
-        if done.is_ok() && elect && self.is_restored() {
-            done = self.raft.trigger().elect(true).await;
-        }
-        if let Err(error) = done {
-            tracing::warn!(shard = %self.shard, %error, "failed to start an election");
-        }
-    }
-
-    /// Starts a leadership transfer to `to`. Returns immediately; watch the role for the result.
-    pub async fn start_transfer(&self, to: NodeId) {
-        self.quiescence.record_transfer(self.role().term);
-        let _ = self.raft.trigger().transfer_leader(to).await;
-    }
-
-    /// Cancels a failed leadership transfer. openraft rejects writes for the rest of the term once a transfer has
-    /// started, so this leader steps down and starts a new election.
-    pub async fn end_transfer(&self, other: NodeId) {
-        let leader = self.raft.metrics().borrow_watched().vote.leader_id.voted_for;
-        if leader == self.node && other != self.node {
-            self.step_down(other).await;
-            let _ = self.raft.trigger().elect(false).await;
         }
     }
 
@@ -514,7 +483,7 @@ impl RaftGroup {
             .borrow_watched()
             .membership_config
             .membership()
-            .learner_ids()
+            .non_write_voter_ids()
             .collect()
     }
 
@@ -634,20 +603,15 @@ impl RaftGroup {
         let answer = match kind {
             rpc::KIND_APPEND => {
                 let request = rpc::decode_append(body)?;
-                self.quiescence.election.record_leader_message();
-                codec::encode(&self.raft.append_entries(request).await.ok()?)
+                self.election.timer().record_message(request.vote, Instant::now());
+                codec::encode(&WireAppendResponse::of(&self.raft.append_entries(request).await.ok()?))
             }
             rpc::KIND_VOTE | rpc::KIND_PRE_VOTE => {
                 let request = self.decode_vote_request(&body)?;
-                codec::encode(&match self.reject_candidate(&request) {
-                    Some(refusal) => refusal,
-                    None if kind == rpc::KIND_VOTE => self.raft.vote(request).await.ok()?,
-                    None => self.pre_vote(from, request).await?,
-                })
+                codec::encode(&Box::pin(self.answer_candidate(request, kind == rpc::KIND_PRE_VOTE)).await?)
             }
             rpc::KIND_TRANSFER if self.is_restored() => {
                 let request = codec::decode(&body).ok()?;
-                self.quiescence.release();
                 codec::encode(&self.raft.handle_transfer_leader(request).await.ok()?)
             }
             rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END => {
@@ -687,8 +651,12 @@ impl RaftGroup {
         Some((metrics.vote.leader_id.term, at))
     }
 
-    /// Whether `node` has responded to this leader within `age`.
+    /// Whether `node` has responded to this leader within `age`, plus the round-trip allowance, and is still connected.
     pub fn has_contact_with(&self, node: NodeId, age: Duration) -> bool {
+        if self.transport.boot_of(node).is_none() {
+            return false;
+        }
+        let age = age + allowance(self.transport.round_trip(node));
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last_contact = metrics
@@ -703,13 +671,18 @@ impl RaftGroup {
 
     /// Decodes a vote request. Returns `None` if the candidate lacks entries that this replica had before it was
     /// removed.
-    fn decode_vote_request(&self, body: &[u8]) -> Option<VoteRequest<TypeConfig>> {
-        let request: VoteRequest<TypeConfig> = codec::decode(body).ok()?;
+    fn decode_vote_request(&self, body: &[u8]) -> Option<WireVoteRequest> {
+        let request: WireVoteRequest = codec::decode(body).ok()?;
         let floor = self.retired.as_ref().and_then(|retired| retired.floor);
         (request.last_log_id >= floor).then_some(request)
     }
 
+    pub(super) fn has_stopped(&self) -> bool {
+        self.is_shut_down.load(Ordering::Relaxed) || self.raft.metrics().borrow_watched().running_state.is_err()
+    }
+
     pub async fn shutdown(&self) {
+        self.is_shut_down.store(true, Ordering::Relaxed);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(shard = %self.shard, %error, "group did not stop cleanly");
         }
@@ -732,9 +705,6 @@ fn translate(result: WriteResult) -> ProposeResult {
             mismatched: done.data.mismatched,
             quarantined: done.data.quarantined,
         }),
-        Err(ClientWriteError::ForwardToLeader(forward)) if forward.reason == ForwardReason::LeaseExpired => {
-            Err(ProposeError::LeaseExpired)
-        }
         Err(ClientWriteError::ForwardToLeader(forward)) => Err(ProposeError::Rejected {
             leader: forward.leader_id,
         }),

@@ -11,10 +11,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::group::RaftGroup;
-use super::leader_liveness::{FollowerAck, LeaderTerm};
+use super::leader_liveness::{allowance, FollowerAck, LeaderTerm};
 use super::quiescence::LeaderClaim;
 use super::rpc::KIND_HEARTBEAT;
-use super::runtime::allowance;
 use crate::transport::{SendError, TrafficClass, Transport};
 
 type NodeHeartbeatRequest = Vec<(ShardId, u64)>;

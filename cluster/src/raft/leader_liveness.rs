@@ -1,6 +1,6 @@
 //! Tracks what node heartbeats have confirmed about one Raft group, and decides whether the group may stay quiescent.
 //!
-//! No wake-up is needed: a liveness confirmation expires unless it is repeated, and the group's own timers then take
+//! No wake-up is needed: a liveness confirmation expires unless it is repeated, and the group's own heartbeats then take
 //! over (`docs/adr/0066`). Confirmations never count towards a commit or a read. The module is pure: the caller
 //! supplies evidence and time.
 
@@ -18,6 +18,11 @@ const STALLED_HEARTBEATS_MAX: u8 = 3;
 /// Upper limit of the extended heartbeat interval. A check for contact within the last second must not depend on a
 /// single response.
 const NODE_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+/// The amount added to a timeout for a peer with this round-trip time.
+pub fn allowance(round_trip: Duration) -> Duration {
+    2 * round_trip
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct HeartbeatTiming {
@@ -58,35 +63,6 @@ pub struct FollowerAck {
     pub committed: u64,
     /// Whether a reader is tailing the follower's log.
     pub has_readers: bool,
-}
-
-/// A follower's record of the last node heartbeat that confirmed its leader.
-#[derive(Clone, Copy, Debug)]
-pub struct LeaderLease {
-    pub leader_term: LeaderTerm,
-    pub at: Instant,
-    /// False if the leader has since failed or is transferring leadership.
-    pub is_active: bool,
-}
-
-impl LeaderLease {
-    fn expires_at(&self, timing: HeartbeatTiming) -> Instant {
-        match self.is_active {
-            true => self.at + timing.election_max,
-            false => self.at,
-        }
-    }
-
-    /// Whether the follower rejects candidates.
-    pub fn rejects_candidates(&self, timing: HeartbeatTiming, now: Instant) -> bool {
-        now < self.expires_at(timing)
-    }
-
-    /// Whether the voter with this rank in the election order must postpone its election.
-    pub fn defers_election(&self, rank: u32, timing: HeartbeatTiming, now: Instant) -> bool {
-        let spacing = timing.election_max.saturating_sub(timing.election_min);
-        now < self.expires_at(timing) + timing.election_min + spacing * rank
-    }
 }
 
 /// A leader's record of its followers' responses to node heartbeats in one term.
@@ -149,36 +125,6 @@ mod tests {
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(600),
     };
-
-    #[test]
-    fn lease_expires_for_voters_in_rank_order() {
-        let at = Instant::now();
-        let leader_term = LeaderTerm { leader: 1, term: 1 };
-        // Columns: lease active; elapsed milliseconds; [rejects candidates, first voter waits, second voter waits].
-        for (is_active, ms, expected) in [
-            (true, 599, [true, true, true]),
-            (true, 600, [false, true, true]),
-            (true, 1_000, [false, false, true]),
-            (true, 1_200, [false, false, false]),
-            (false, 0, [false, true, true]),
-            (false, 400, [false, false, true]),
-        ] {
-            let (lease, now) = (
-                LeaderLease {
-                    leader_term,
-                    at,
-                    is_active,
-                },
-                at + Duration::from_millis(ms),
-            );
-            let found = [
-                lease.rejects_candidates(TIMING, now),
-                lease.defers_election(0, TIMING, now),
-                lease.defers_election(1, TIMING, now),
-            ];
-            assert_eq!(found, expected, "{is_active}, {ms} ms");
-        }
-    }
 
     #[test]
     fn several_node_heartbeats_fit_in_one_lease() {

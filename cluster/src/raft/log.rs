@@ -92,6 +92,10 @@ impl GroupLog {
         self.shared.lock().expect("lock is not poisoned")
     }
 
+    pub fn vote(&self) -> Option<RaftVote> {
+        self.lock().vote
+    }
+
     /// Queues `op` and waits until it is on disk.
     async fn durable(&self, op: LogOp) -> io::Result<()> {
         let (tx, rx) = tokio::sync::oneshot::channel();
@@ -353,12 +357,19 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
             self.lock().vote = Some(*vote);
             return Ok(());
         }
-        self.durable(LogOp::Put {
+        let op = LogOp::Put {
             shard: self.shard,
             record: LogRecord::Vote,
             value,
-        })
-        .await?;
+        };
+        // Safety depends on the term and the candidate. That the candidate has won can share the fsync of its first
+        // entry, which saves a failover two fsyncs in sequence.
+        if self.vote().is_some_and(|stored| stored.leader_id == vote.leader_id) {
+            self.queue(op);
+            self.wake_soon();
+        } else {
+            self.durable(op).await?;
+        }
         self.lock().vote = Some(*vote);
         Ok(())
     }

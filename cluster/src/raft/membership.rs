@@ -8,7 +8,8 @@ use std::time::Duration;
 use actors::id::{NodeId, ShardId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, RaftError};
-use openraft::{ChangeMembers, Precondition};
+use openraft::impls::ChangeMembers;
+use openraft::Precondition;
 use serde::{Deserialize, Serialize};
 
 use super::group::RaftGroup;
@@ -79,7 +80,7 @@ impl RaftGroup {
             },
             committed: metrics.cluster_committed.is_some_and(|committed| committed >= at),
             voters: stored.membership().get_joint_config().clone(),
-            learners: stored.membership().learner_ids().collect(),
+            learners: stored.membership().non_write_voter_ids().collect(),
             lag: matched.map(|(id, progress)| (id, progress.lag)).collect(),
         })
     }
@@ -102,9 +103,9 @@ impl RaftGroup {
             last_membership_log_id: Some(super::log::log_id(from.term, from.index)),
         };
         let _open = self.quiescence.track_operation();
-        self.renew_lease()
-            .await
-            .map_err(|leader| StepError::NotLeader { leader })?;
+        if self.lacks_quorum() {
+            return Err(StepError::NotLeader { leader: None });
+        }
         match self.raft.change_membership_if(changes, retain, [unchanged]).await {
             Ok(_) => Ok(()),
             Err(error) => Err(to_step_error(error)),

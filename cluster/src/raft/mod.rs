@@ -5,10 +5,10 @@
 
 mod append;
 mod election;
+mod election_timer;
 pub mod group;
 pub mod heartbeat;
 pub mod leader_liveness;
-mod lease_rejections;
 pub mod log;
 pub mod machine;
 pub mod membership;
@@ -17,7 +17,6 @@ mod quiescence;
 mod quorum;
 pub mod retire;
 pub mod rpc;
-pub mod runtime;
 pub mod snapshot;
 mod tail;
 #[cfg(test)]

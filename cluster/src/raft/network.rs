@@ -12,19 +12,21 @@ use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::OptionalSend;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::append;
+use super::election::ElectionState;
+use super::leader_liveness::allowance;
 use super::machine::GroupShared;
 use super::quiescence::Quiescence;
-use super::rpc;
-use super::runtime::allowance;
+use super::rpc::{self, WireAppendResponse, WireVoteRequest};
 use super::snapshot::{describe, RaftSnapshotPayload, SnapshotSender, TransferError};
 use super::types::{RaftVote, TypeConfig};
 use crate::transport::{SendError, TrafficClass, Transport};
@@ -36,6 +38,7 @@ const VOTE_SYNC_ALLOWANCE: Duration = Duration::from_millis(1_500);
 /// Creates the connections of one group.
 pub struct GroupNetworkFactory {
     pub(super) quiescence: Arc<Quiescence>,
+    pub(super) election: Arc<ElectionState>,
     pub transport: Transport,
     pub shared: Arc<GroupShared>,
 }
@@ -44,6 +47,7 @@ impl GroupNetworkFactory {
     fn link(&self, target: NodeId, class: TrafficClass) -> GroupLink {
         GroupLink {
             quiescence: self.quiescence.clone(),
+            election: self.election.clone(),
             transport: self.transport.clone(),
             shared: self.shared.clone(),
             target,
@@ -71,6 +75,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetworkFactory {
 /// A group's connection to one replica. `class` is the traffic class of its appends.
 pub struct GroupLink {
     quiescence: Arc<Quiescence>,
+    election: Arc<ElectionState>,
     transport: Transport,
     shared: Arc<GroupShared>,
     target: NodeId,
@@ -126,7 +131,7 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let body = rpc::encode_append(self.shared.shard, &rpc);
         // An append without entries is a heartbeat and must not queue behind other appends.
         let class = if rpc.entries.is_empty() {
@@ -136,13 +141,17 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         };
         // Allow extra time, because the follower may be waiting for its disk.
         let ttl = if rpc.entries.is_empty() {
-            option.hard_ttl()
+            self.quiescence.timing.election_min
         } else {
             // Large entries, such as tables, must also get through slow links.
             option.hard_ttl().max(APPEND_DEADLINE) + APPEND_DEADLINE_PER_MIB * (body.len() >> 20) as u32
         };
         let response = self.send(class, rpc::KIND_APPEND, body, ttl).await?;
-        codec::decode(&response).map_err(|e| RPCError::Network(NetworkError::new(&e)))
+        let response = codec::decode::<WireAppendResponse>(&response).ok();
+        let invalid = || RPCError::Network(NetworkError::new(&std::io::Error::other("invalid append response")));
+        response
+            .and_then(|response| response.into_result(&rpc))
+            .ok_or_else(invalid)
     }
 
     fn stream_append<'s, S>(&'s mut self, requests: S, option: RPCOption) -> append::AppendResponseStream<'s>
@@ -158,7 +167,8 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let timeout = option.hard_ttl() + VOTE_SYNC_ALLOWANCE;
-        self.control(rpc::KIND_VOTE, &rpc, timeout).await
+        self.election.timer().record_message(rpc.vote, Instant::now());
+        self.control(rpc::KIND_VOTE, &WireVoteRequest::of(&rpc), timeout).await
     }
 
     async fn pre_vote(
@@ -166,8 +176,13 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut response: VoteResponse<TypeConfig> = self.control(rpc::KIND_PRE_VOTE, &rpc, option.hard_ttl()).await?;
-        response.vote_granted &= !self.quiescence.election.is_yielding(tokio::time::Instant::now());
+        let mut response: VoteResponse<TypeConfig> = self
+            .control(rpc::KIND_PRE_VOTE, &WireVoteRequest::of(&rpc), option.hard_ttl())
+            .await?;
+        response.vote_granted &= self
+            .election
+            .timer()
+            .seeks_term(rpc.vote.leader_id.term, Instant::now());
         Ok(response)
     }
 

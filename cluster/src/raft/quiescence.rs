@@ -1,5 +1,5 @@
-//! Quiescence of Raft groups. openraft's timers are paused while the [node heartbeat](super::heartbeat) replaces them,
-//! and this module tracks the liveness information that openraft's own heartbeats would provide.
+//! Quiescence of Raft groups. A group's heartbeats are paused while the [node heartbeat](super::heartbeat) replaces
+//! them, and this module tracks the liveness information that they would provide.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -7,15 +7,11 @@ use std::time::Duration;
 
 use actors::id::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::{VoteRequest, VoteResponse};
-use openraft::{Instant as _, RaftMetrics, ServerState};
+use openraft::{RaftMetrics, ServerState};
 use tokio::time::Instant;
 
-use super::election::ElectionState;
-use super::group::{ProposeResult, RaftGroup};
-use super::leader_liveness::{FollowerAck, FollowerResponses, HeartbeatTiming, LeaderLease, LeaderTerm};
-use super::lease_rejections::LeaseRejections;
+use super::group::RaftGroup;
+use super::leader_liveness::{FollowerAck, FollowerResponses, HeartbeatTiming, LeaderTerm};
 use super::types::TypeConfig;
 
 /// A replica counts as having readers for this long after a read.
@@ -26,7 +22,6 @@ type GroupRaftMetrics = RaftMetrics<TypeConfig>;
 /// Shared by all handles of a replica.
 pub(super) struct Quiescence {
     pub timing: HeartbeatTiming,
-    pub election: ElectionState,
     /// Counters of started and finished proposals and reads.
     started: AtomicU64,
     finished: AtomicU64,
@@ -35,27 +30,19 @@ pub(super) struct Quiescence {
 
 #[derive(Default)]
 struct QuiescenceState {
-    leader_heartbeat: Option<LeaderLease>,
+    /// When a node heartbeat last confirmed this replica's leader.
+    claimed_at: Option<Instant>,
     /// Heartbeat responses for the last term that this replica led.
     responses: (u64, FollowerResponses),
-    /// The term in which a leadership transfer was started.
-    transfer_term: Option<u64>,
     /// The count of started operations at the previous heartbeat.
     started: u64,
     /// The first and latest read of the current read period.
     read: Option<(Instant, Instant)>,
-    lease_rejections: LeaseRejections,
     is_quiesced: bool,
 }
 
 /// Guard for a proposal or read in flight.
 pub(super) struct InFlightGuard(Arc<Quiescence>);
-
-impl InFlightGuard {
-    pub fn finish_proposal(self, result: &ProposeResult) {
-        self.0.lock().lease_rejections.record(result, Instant::now);
-    }
-}
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
@@ -74,7 +61,6 @@ impl Quiescence {
     pub fn new(timing: HeartbeatTiming) -> Arc<Self> {
         Arc::new(Self {
             timing,
-            election: ElectionState::default(),
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
             state: Mutex::default(),
@@ -89,17 +75,6 @@ impl Quiescence {
     pub fn track_operation(self: &Arc<Self>) -> InFlightGuard {
         self.started.fetch_add(1, Relaxed);
         InFlightGuard(self.clone())
-    }
-
-    /// Allows votes for other candidates, because the leader died or is transferring leadership.
-    pub fn release(&self) {
-        if let Some(leader_heartbeat) = &mut self.lock().leader_heartbeat {
-            leader_heartbeat.is_active = false;
-        }
-    }
-
-    pub fn record_transfer(&self, term: u64) {
-        self.lock().transfer_term = Some(term);
     }
 
     /// Whether `node` has responded to a node heartbeat for `term` within `age`.
@@ -131,16 +106,10 @@ impl QuiescenceState {
             .filter(|(_, last)| now < *last + READER_TTL)
             .map(|(since, _)| since)
     }
-
-    /// The last heartbeat from the replica's current leader.
-    fn leader_heartbeat(&self, metrics: &GroupRaftMetrics) -> Option<LeaderLease> {
-        self.leader_heartbeat
-            .filter(|leader_heartbeat| Some(leader_heartbeat.leader_term) == followed_leader(metrics))
-    }
 }
 
 impl RaftGroup {
-    /// Whether openraft's timers are paused.
+    /// Whether node heartbeats replace the group's own.
     pub fn is_quiesced(&self) -> bool {
         self.quiescence.lock().is_quiesced
     }
@@ -163,7 +132,7 @@ impl RaftGroup {
         }
     }
 
-    /// Called once per heartbeat. Pauses or resumes the timers and returns this replica's leader claim, if any. `runs`
+    /// Called once per heartbeat. Pauses or resumes its own and returns this replica's leader claim, if any. `runs`
     /// is whether its thread is responsive.
     pub(super) fn beat(&self, runs: bool) -> Option<LeaderClaim> {
         let metrics = self.raft.metrics();
@@ -172,7 +141,7 @@ impl RaftGroup {
         // A leader that makes no progress must prove its liveness with its own heartbeats.
         let started = std::mem::replace(&mut state.started, self.quiescence.started.load(Relaxed));
         let keeps_up = runs && self.quiescence.finished.load(Relaxed) >= started;
-        let may_claim = keeps_up && state.transfer_term != Some(metrics.current_term);
+        let may_claim = keeps_up && !self.leadership.is_transferring(metrics.current_term);
         let claim = claim(&metrics).filter(|_| may_claim);
         let timing = self.quiescence.timing;
         let is_quiesced = match &claim {
@@ -184,28 +153,15 @@ impl RaftGroup {
                 };
                 claim.followers.iter().all(is_served) && state.has_quorum_contact(&metrics, recent)
             }
-            None => state.leader_heartbeat(&metrics).is_some_and(|leader_heartbeat| {
-                let rank = self.successor_rank(leader_heartbeat.leader_term.leader, &metrics);
-                leader_heartbeat.defers_election(rank, timing, Instant::now())
-            }),
+            None => state.claimed_at.is_some_and(|at| at.elapsed() < timing.election_max),
         };
-        if std::mem::replace(&mut state.is_quiesced, is_quiesced) != is_quiesced {
-            self.raft.runtime_config().tick(!is_quiesced);
+        state.is_quiesced = is_quiesced;
+        // Setting this wakes the group, even if the value is the same.
+        let (settings, sends_heartbeats) = (self.raft.runtime_config(), !(is_quiesced && claim.is_some()));
+        if settings.is_tick_enabled() != sends_heartbeats {
+            settings.tick(sends_heartbeats);
         }
         claim
-    }
-
-    /// This replica's rank as a successor. The order varies by group to spread the new leaders.
-    fn successor_rank(&self, leader: NodeId, metrics: &GroupRaftMetrics) -> u32 {
-        let voters = metrics.membership_config.membership().get_joint_config().last();
-        let others = || voters.into_iter().flatten().filter(|id| **id != leader);
-        let Some(rank) = others().position(|id| *id == self.node) else {
-            return 0;
-        };
-        let count = others().count();
-        // Shards with the same leader are one node count apart, so the quotient distinguishes them.
-        let turn = usize::from(self.shard.0) / (count + 1);
-        u32::try_from((rank + turn) % count).unwrap_or(0)
     }
 
     /// Handles a leader's claim in a node heartbeat. Returns `None` if this replica does not follow that leader.
@@ -215,13 +171,10 @@ impl RaftGroup {
         if followed_leader(&metrics) != Some(leader_term) {
             return None;
         }
-        self.quiescence.election.record_leader_message();
-        let (mut state, at) = (self.quiescence.lock(), Instant::now());
-        state.leader_heartbeat = Some(LeaderLease {
-            leader_term,
-            at,
-            is_active: true,
-        });
+        let at = Instant::now();
+        self.election.timer().record_message(metrics.vote, at);
+        let mut state = self.quiescence.lock();
+        state.claimed_at = Some(at);
         let committed = metrics.local_committed.min(metrics.cluster_committed);
         Some(FollowerAck {
             committed: committed.map_or(0, |id| id.index),
@@ -252,60 +205,6 @@ impl RaftGroup {
         if *term == claim.term {
             responses.record(node, answer, claim.committed, sent);
         }
-    }
-
-    /// Rejects a candidate while node heartbeats confirm the leader. openraft's own leases expire during quiescence.
-    pub(super) fn reject_candidate(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
-        let last = self.raft.data_metrics().borrow_watched().last_log;
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let (state, timing) = (self.quiescence.lock(), self.quiescence.timing);
-        let has_live_leader = match metrics.state {
-            ServerState::Leader => state.has_quorum_contact(&metrics, timing.election_max),
-            _ => state
-                .leader_heartbeat(&metrics)
-                .is_some_and(|leader_heartbeat| leader_heartbeat.rejects_candidates(timing, Instant::now())),
-        };
-        (has_live_leader && !request.leadership_transfer).then(|| VoteResponse::new(metrics.vote, last, false))
-    }
-
-    /// Renews the leader lease before a write. After a long quiescence, openraft accepts no writes until a majority has
-    /// responded to the group's own heartbeat.
-    ///
-    /// # Errors
-    /// Fails if leadership was lost, with the new leader if known.
-    pub(super) async fn renew_lease(&self) -> Result<(), Option<NodeId>> {
-        let Some(term) = self.expired_lease_term() else {
-            return Ok(());
-        };
-        // Boxed, so that it does not enlarge the future of every write.
-        let confirmed = Box::pin(self.raft.get_read_linearizer(self.read_index_option())).await;
-        match confirmed {
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => Err(forward.leader_id),
-            _ if self.role().term != term => Err(None),
-            // Without a majority, the write is rejected in the usual way.
-            _ => Ok(()),
-        }
-    }
-
-    /// Whether this leader reaches a majority, but too late to renew its lease, so that it has long rejected all writes.
-    pub fn fails_to_renew_lease(&self) -> bool {
-        let is_sustained = self.quiescence.lock().lease_rejections.is_sustained(Instant::now());
-        is_sustained && self.leads()
-    }
-
-    /// The current term if this leader still has a quorum but its lease has expired or is about to.
-    fn expired_lease_term(&self) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let timing = self.quiescence.timing;
-        let is_good = |age: Duration| age + timing.heartbeat < timing.election_max;
-        if metrics.state != ServerState::Leader || metrics.last_quorum_acked.is_some_and(|at| is_good(at.elapsed())) {
-            return None;
-        }
-        let has_others = metrics.membership_config.voter_ids().nth(1).is_some();
-        (has_others && self.quiescence.lock().has_quorum_contact(&metrics, timing.election_max))
-            .then_some(metrics.current_term)
     }
 }
 

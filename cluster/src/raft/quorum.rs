@@ -1,23 +1,89 @@
-//! Detects a leader that has lost contact with its quorum, and makes it step down.
+//! Detects a leader that has lost contact with its quorum or failed to transfer its leadership, and makes it step down.
 //!
 //! openraft's own probe is not used, because it also silences a leader whose responses are merely late (see
 //! `raft_config`).
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use actors::id::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
+use tokio::time::Instant;
 
-use super::group::RaftGroup;
+use super::group::{seeded, RaftGroup};
+use super::leader_liveness::allowance;
 use super::log::log_id;
 use super::types::RaftVote;
 
 /// How recently a majority must have responded for a leader to count as able to commit.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout of a leadership transfer, plus the round-trip allowance.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct LeadershipState {
+    /// As of the last tick.
+    lacks_quorum: AtomicBool,
+    transfer: Mutex<Option<LeadershipTransfer>>,
+}
+
+struct LeadershipTransfer {
+    term: u64,
+    to: NodeId,
+    /// `None` once the leader is stepping down.
+    deadline: Option<Instant>,
+}
+
+impl LeadershipState {
+    fn transfer(&self) -> MutexGuard<'_, Option<LeadershipTransfer>> {
+        self.transfer.lock().expect("lock is not poisoned")
+    }
+
+    pub fn is_transferring(&self, term: u64) -> bool {
+        self.transfer().as_ref().is_some_and(|transfer| transfer.term == term)
+    }
+}
 
 impl RaftGroup {
+    /// Starts a leadership transfer to `to`, unless one is in progress. Returns immediately; watch the role for the
+    /// result. openraft rejects writes for the rest of the term, so the leader steps down if the transfer fails.
+    pub async fn start_transfer(&self, to: NodeId) {
+        let term = self.role().term;
+        if self.leadership.is_transferring(term) {
+            return;
+        }
+        let deadline = Some(Instant::now() + TRANSFER_TIMEOUT + allowance(self.transport.round_trip(to)));
+        *self.leadership.transfer() = Some(LeadershipTransfer { term, to, deadline });
+        let _ = self.raft.trigger().transfer_leader(to).await;
+    }
+
+    pub(super) fn check_leadership(&self) {
+        let role = self.role();
+        self.leadership
+            .lacks_quorum
+            .store(role.leading && !self.leads(), Relaxed);
+        let mut transfer = self.leadership.transfer();
+        let Some(transfer) = transfer.as_mut().filter(|it| role.leading && it.term == role.term) else {
+            return;
+        };
+        if transfer
+            .deadline
+            .take_if(|deadline| *deadline <= Instant::now())
+            .is_some()
+        {
+            let (group, to) = (self.clone(), transfer.to);
+            tokio::spawn(seeded(to, async move { group.resign(to).await }));
+        }
+    }
+
+    /// Whether a proposal could not commit. Rejecting it gives the client a definite outcome.
+    pub(super) fn lacks_quorum(&self) -> bool {
+        self.leadership.lacks_quorum.load(Relaxed) && !self.leads()
+    }
+
     /// Whether this replica is the leader and has recent contact with a quorum. The role alone is not enough: an
     /// isolated leader keeps it until it learns of a new one.
     pub fn leads(&self) -> bool {
@@ -53,16 +119,28 @@ impl RaftGroup {
         unresponsive.first().copied().filter(|_| blocks_election)
     }
 
+    /// Steps down in favour of a voter that is not campaigning. The followers would wait for their timeouts, so this
+    /// replica campaigns without one: it wins if a quorum has become reachable.
+    pub async fn resign(&self, other: NodeId) {
+        let (role, now) = (self.role(), Instant::now());
+        if role.leading {
+            let mut timer = self.election.timer();
+            timer.observe(RaftVote::new(role.term.saturating_add(1), other), now);
+            timer.record_exit(other, now);
+        }
+        self.step_down(other).await;
+    }
+
     /// Steps down by granting the next term's vote to `other`, which is always safe. A no-op on a non-leader.
-    pub async fn step_down(&self, other: NodeId) {
-        let vote = self.raft.metrics().borrow_watched().vote;
+    pub(super) async fn step_down(&self, other: NodeId) {
+        let vote = self.durable_vote();
         if vote.leader_id.voted_for != self.node || other == self.node {
             return;
         }
         let term = vote.leader_id.term.saturating_add(1);
         // The log id is only compared with the local one and need not exist.
         let mut request = VoteRequest::new(RaftVote::new(term, other), Some(log_id(term, u64::MAX)));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from = Some(vote);
         if let Err(error) = self.raft.vote(request).await {
             tracing::warn!(shard = %self.shard, %error, "failed to step down");
         }

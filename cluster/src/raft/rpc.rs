@@ -3,7 +3,7 @@
 use actors::id::ShardId;
 use actors::wire::codec;
 use bytes::{Bytes, BytesMut};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use serde::{Deserialize, Serialize};
 
 use super::log::{decode_entry, entry_body, put_entry, ENTRY_HEADER_LEN};
@@ -25,6 +25,66 @@ struct AppendHead {
     prev_log_id: Option<LogId>,
     leader_commit: Option<LogId>,
     entries: u32,
+}
+
+/// A vote or pre-vote request, in the encoding of all released versions.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct WireVoteRequest {
+    pub vote: RaftVote,
+    pub last_log_id: Option<LogId>,
+    /// The leader has asked the candidate to take over.
+    pub is_transfer: bool,
+}
+
+impl WireVoteRequest {
+    pub fn of(request: &VoteRequest<TypeConfig>) -> Self {
+        Self {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            is_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+
+    /// The encoding does not name the transferring leader, so a transfer overrides the lease of the voter's leader.
+    pub fn for_voter_with(self, current: RaftVote) -> VoteRequest<TypeConfig> {
+        VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: self.is_transfer.then_some(current),
+        }
+    }
+}
+
+/// The response to an append, in the encoding of all released versions.
+#[derive(Serialize, Deserialize)]
+pub(super) enum WireAppendResponse {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(RaftVote),
+}
+
+impl WireAppendResponse {
+    pub fn of(result: &AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(*vote),
+        }
+    }
+
+    /// Returns `None` if this is not a possible response to `request`.
+    pub fn into_result(self, request: &AppendEntriesRequest<TypeConfig>) -> Option<AppendResult<TypeConfig>> {
+        Some(match self {
+            Self::Success => Ok(request.last_log_id()),
+            Self::PartialSuccess(last) => Ok(last),
+            Self::Conflict => Err(AppendError::Conflict {
+                log_id: request.prev_log_id?,
+                hint: None,
+            }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
+    }
 }
 
 /// `shard u16 LE | body`
@@ -95,4 +155,46 @@ fn take_chunk(body: &mut Bytes) -> Option<Bytes> {
     }
     let mut chunk = body.split_to(4 + len);
     Some(chunk.split_off(4))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::raft::{TransferLeaderRequest, VoteResponse};
+
+    use super::*;
+    use crate::raft::log::log_id;
+
+    /// Released versions encode each message as this sequence of fields.
+    #[test]
+    fn encodings_match_the_released_versions() {
+        let (vote, last) = (RaftVote::new(7, 2), Some(log_id(6, 300)));
+        let (vote_fields, last_fields) = ((7u64, Some(2u64), false), Some((6u64, 300u64)));
+        let request = WireVoteRequest {
+            vote,
+            last_log_id: last,
+            is_transfer: true,
+        };
+        for (actual, expected) in [
+            (
+                codec::encode(&request),
+                codec::encode(&(vote_fields, last_fields, true)),
+            ),
+            (
+                codec::encode(&VoteResponse::<TypeConfig>::new(vote, last, true)),
+                codec::encode(&(vote_fields, true, last_fields)),
+            ),
+            (
+                codec::encode(&TransferLeaderRequest::<TypeConfig>::new(vote, 3, last)),
+                codec::encode(&(vote_fields, 3u64, last_fields)),
+            ),
+            (codec::encode(&WireAppendResponse::Success), codec::encode(&0u32)),
+            (codec::encode(&WireAppendResponse::Conflict), codec::encode(&2u32)),
+            (
+                codec::encode(&WireAppendResponse::HigherVote(vote)),
+                codec::encode(&(3u32, vote_fields)),
+            ),
+        ] {
+            assert_eq!(actual, expected);
+        }
+    }
 }

@@ -5,9 +5,8 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft_rt::deterministic_rng::DeterministicRng;
+use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
-
-use super::runtime::RaftRuntime;
 
 /// Standard Raft (one leader per term), so that (term, index) permanently identifies an entry.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
@@ -21,9 +20,11 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<RaftPayload, u64, ()>;
-    type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = DeterministicRng<RaftRuntime>;
+    type Membership = RaftMembership;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, ()>;
+    type Payload = EntryPayload;
+    type Entry = openraft::impls::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
+    type AsyncRuntime = DeterministicRng<TokioRuntime>;
     type Responder<T>
         = CompletionCallback<T>
     where
@@ -38,8 +39,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub type RaftVote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub type RaftEntry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub type EntryPayload = openraft::EntryPayload<RaftPayload, u64, ()>;
-pub type RaftMembership = openraft::Membership<u64, ()>;
+pub type EntryPayload = openraft::impls::EntryPayload<RaftPayload, RaftMembership>;
+pub type RaftMembership = openraft::impls::Membership<u64, ()>;
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub type RaftHandle = openraft::Raft<TypeConfig, super::machine::GroupMachine>;

@@ -33,7 +33,6 @@ impl NodeRequest for ChangeDeadLetters {
         let change = FeedChange::DeadLetters { route, change };
         let committed = handle.group.change_feeds(&change).await.map_err(|error| match error {
             ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-            ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
             ProposeError::Unknown => CallError::Unknown,
         })?;
         Ok(match committed.mismatched.is_empty() {

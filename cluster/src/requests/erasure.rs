@@ -173,7 +173,6 @@ impl NodeRequest for PurgeFiles {
 fn call_error(shard: ShardId, error: ProposeError) -> CallError {
     match error {
         ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-        ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
         ProposeError::Unknown => CallError::Unknown,
     }
 }

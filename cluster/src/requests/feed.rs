@@ -152,7 +152,6 @@ pub(super) async fn propose(replica: &RaftGroup, change: &FeedChange) -> Result<
     let shard = replica.shard;
     let committed = replica.change_feeds(change).await.map_err(|error| match error {
         ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-        ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
         ProposeError::Unknown => CallError::Unknown,
     })?;
     if committed.mismatched.is_empty() {

@@ -30,7 +30,6 @@ impl NodeRequest for MarkDigest {
         match service.group(shard)?.digest_marker().await {
             Ok(committed) => Ok(committed.at.index),
             Err(ProposeError::Rejected { leader }) => Err(CallError::NotLeader { shard, leader }),
-            Err(ProposeError::LeaseExpired) => Err(CallError::NotLeader { shard, leader: None }),
             Err(ProposeError::Unknown) => Err(CallError::Unknown),
         }
     }

@@ -8,7 +8,6 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actors::device::{CommandResponse, Refusal};
 use actors::id::{DeviceKey, NodeId};
@@ -31,11 +30,6 @@ const IN_FLIGHT_MAX: usize = 1;
 /// Item and byte limits of one proposal.
 const BATCH_ITEMS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-
-/// A leader without recent contact to a quorum accepts no proposals. They are retried at this interval until the
-/// timeout below. They were not appended, so no state needs reloading.
-const NO_QUORUM_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of barriers waiting for one proposal.
 const BARRIERS_MAX: usize = 1024;
@@ -83,8 +77,6 @@ struct InFlightProposal {
     id: u64,
     batch: JournalBatch,
     proposed: tokio::time::Instant,
-    /// `None` for reads.
-    payload: Option<Bytes>,
     result: Option<ProposeResult>,
     /// Permit of the round in which this batch was proposed.
     _permit: ProposalPermit,
@@ -240,9 +232,9 @@ impl ShardJournal {
             tokio::select! {
                 biased;
                 Some((id, result)) = results.recv() => {
-                    self.record_result(id, result, &tx);
+                    self.record_result(id, result);
                     while let Ok((id, result)) = results.try_recv() {
-                        self.record_result(id, result, &tx);
+                        self.record_result(id, result);
                     }
                     self.settle();
                 }
@@ -316,7 +308,6 @@ impl ShardJournal {
             id,
             batch,
             proposed,
-            payload: payload.clone(),
             result: None,
             _permit: permit,
         });
@@ -355,7 +346,7 @@ impl ShardJournal {
     fn ack_before_quorum(&self, id: u64, tx: mpsc::UnboundedSender<(u64, ProposeResult)>) {
         let group = self.group.clone();
         tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
-            tokio::time::sleep(Duration::from_millis(150)).await;
+            tokio::time::sleep(std::time::Duration::from_millis(150)).await;
             let at = crate::raft::machine::RaftPosition {
                 term: group.role().term,
                 index: group.applied_index() + 1,
@@ -372,42 +363,10 @@ impl ShardJournal {
         }));
     }
 
-    fn record_result(
-        self: &Rc<Self>,
-        id: u64,
-        result: ProposeResult,
-        tx: &mpsc::UnboundedSender<(u64, ProposeResult)>,
-    ) {
-        let mut in_flight = self.in_flight.borrow_mut();
-        let Some(flight) = in_flight.iter_mut().find(|f| f.id == id) else {
-            return;
-        };
-        match &flight.payload {
-            Some(payload)
-                if result == Err(ProposeError::LeaseExpired)
-                    && !self.failed.get()
-                    && flight.proposed.elapsed() < NO_QUORUM_TIMEOUT =>
-            {
-                self.retry_proposal(id, payload.clone(), tx.clone());
-            }
-            _ => flight.result = Some(result),
+    fn record_result(&self, id: u64, result: ProposeResult) {
+        if let Some(flight) = self.in_flight.borrow_mut().iter_mut().find(|flight| flight.id == id) {
+            flight.result = Some(result);
         }
-    }
-
-    /// Retries after a short pause, unless leadership is lost by then: events decided in one term must not be proposed
-    /// in the next.
-    fn retry_proposal(self: &Rc<Self>, id: u64, payload: Bytes, tx: mpsc::UnboundedSender<(u64, ProposeResult)>) {
-        let journal = self.clone();
-        tokio::task::spawn_local(crate::raft::group::seeded(id, async move {
-            tokio::time::sleep(NO_QUORUM_RETRY_INTERVAL).await;
-            let done = move |result| {
-                let _ = tx.send((id, result));
-            };
-            match journal.failed.get() {
-                true => done(Err(ProposeError::Rejected { leader: None })),
-                false => journal.group.propose(payload, done).await,
-            }
-        }));
     }
 
     /// Completes, in order, the proposals whose results are known.
@@ -509,7 +468,7 @@ impl ShardJournal {
     fn reply_failed(&self, batch: JournalBatch, error: &ProposeError) {
         let leader = match error {
             ProposeError::Rejected { leader } => *leader,
-            ProposeError::LeaseExpired | ProposeError::Unknown => None,
+            ProposeError::Unknown => None,
         };
         // A failed read-only batch implies nothing about writes, so it does not fail the journal.
         if batch.fence_entry.is_some() || batch.pending.iter().any(|pending| pending.position.is_some()) {

@@ -49,7 +49,7 @@ const SWEEP_SLOTS: u32 = 20;
 const IDLE_SWEEP_SLOTS: u32 = 5;
 /// Maximum number of messages received per batch.
 const TAKE_MAX: usize = 256;
-/// Timeout of a leadership transfer, after which this node resumes leading.
+/// How long a leadership transfer waits for the proposal in flight.
 const TRANSFER_DEADLINE_MS: u64 = 2_000;
 
 /// How long a new leader may take to commit its barrier before calls are rejected.
@@ -604,22 +604,15 @@ impl ShardRuntime {
         self.advance_transfer();
     }
 
-    /// Starts the transfer once no proposal is in flight. Resumes leading if the successor does not take over in time.
+    /// Starts the transfer once no proposal is in flight. Resumes leading if that takes too long.
     fn advance_transfer(&mut self) {
         let (Some(transfer), LeaderPhase::ServingState(serving)) = (&mut self.transfer, &self.phase) else {
             return;
         };
         let now = self.env.clock.monotonic_ms();
-        if now.saturating_sub(transfer.since_ms) > TRANSFER_DEADLINE_MS {
-            tracing::warn!(shard = %self.group.shard, to = transfer.to, "leadership transfer timed out; remaining leader");
-            let (is_started, to) = (transfer.is_started, transfer.to);
+        if !transfer.is_started && now.saturating_sub(transfer.since_ms) > TRANSFER_DEADLINE_MS {
             self.transfer = None;
-            serving.journal.set_paused(false);
-            if is_started {
-                let group = self.group.clone();
-                tokio::task::spawn_local(seeded(now, async move { group.end_transfer(to).await }));
-            }
-            return;
+            return serving.journal.set_paused(false);
         }
         if !transfer.is_started && serving.journal.is_idle() {
             transfer.is_started = true;

@@ -333,6 +333,7 @@ impl TestReplicaSet {
 async fn heartbeat_loop(transport: Transport, group: RaftGroup, is_running: Arc<AtomicBool>) {
     loop {
         tokio::time::sleep(HeartbeatTiming::from_config(&cluster_config(group.node)).node_interval()).await;
+        group.tick(false);
         heartbeat::beat(&transport, [&group], |_| is_running.load(Ordering::Relaxed));
     }
 }

@@ -17,24 +17,16 @@ fn lagging_successor_does_not_increment_term() {
         let dead = replicas.leader().await;
         let followers: Vec<&TestReplica> = replicas.followers(dead).collect();
         let (lagging, current) = (followers[0], followers[1]);
-        for follower in &followers {
-            follower.group.allow_election(false);
-        }
         replicas.net.partition(dead.id, lagging.id);
         let done = propose(&dead.group, TestFleet::default().report("lamp", vec![1])).await;
         done.await.unwrap().unwrap();
         replicas.net.isolate(dead.id);
         let term = dead.group.role().term;
 
-        current.group.abandon_leader(dead.id, false).await;
-        let asked = || current.requests_received.load(std::sync::atomic::Ordering::Relaxed);
-        let before = asked();
-        lagging.group.abandon_leader(dead.id, true).await;
-        eventually("the lagging voter has sent a request", || asked() > before).await;
-        assert_eq!(lagging.group.role().term, term);
-
-        crate::node::failover::elect(&current.group, dead.id, 1, Duration::ZERO).await;
+        lagging.group.on_peer_exit(dead.id);
+        current.group.on_peer_exit(dead.id);
         assert_eq!(replicas.leader().await.id, current.id);
+        assert_eq!(current.group.role().term, term + 1);
     });
 }
 

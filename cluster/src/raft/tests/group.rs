@@ -80,7 +80,7 @@ fn acknowledged_writes_survive_leader_loss() {
         for outcome in outcomes {
             match outcome.await.unwrap() {
                 Ok(_) => acknowledged += 1,
-                Err(ProposeError::Rejected { .. } | ProposeError::LeaseExpired | ProposeError::Unknown) => {}
+                Err(ProposeError::Rejected { .. } | ProposeError::Unknown) => {}
             }
         }
         let next = replicas.leader().await;
@@ -206,13 +206,13 @@ fn voter_takes_over_immediately_on_leader_failure() {
         let dead = replicas.leader().await;
         replicas.net.isolate(dead.id);
         let alive: Vec<_> = replicas.followers(dead).collect();
-        alive[1].group.abandon_leader(dead.id, false).await;
-        alive[0].group.abandon_leader(dead.id, true).await;
+        alive[1].group.on_peer_exit(dead.id);
+        alive[0].group.on_peer_exit(dead.id);
         let next = replicas.leader().await;
         assert_ne!(next.id, dead.id);
         // Evidence about a node that is not the leader has no effect.
         let term = next.group.role().term;
-        next.group.abandon_leader(dead.id, true).await;
+        next.group.on_peer_exit(dead.id);
         next.group.barrier().await.unwrap();
         assert_eq!(next.group.role().term, term);
     });

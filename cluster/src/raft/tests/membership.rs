@@ -226,7 +226,7 @@ fn recovering_replica_does_not_lead_under_obsolete_membership() {
         assert!(reopened.serve(2, rpc::KIND_APPEND, append(10)).await.is_some());
         // Simulates the node's periodic tick for longer than any election takes.
         for _ in 0..40 {
-            reopened.allow_election(true);
+            reopened.tick(false);
             assert!(
                 !reopened.role().leading,
                 "the replica leads under an obsolete membership"
@@ -243,7 +243,7 @@ fn recovering_replica_does_not_lead_under_obsolete_membership() {
             .await
             .is_some());
         eventually("the replica campaigns once it has caught up", || {
-            reopened.allow_election(true);
+            reopened.tick(false);
             reopened.role().leader != Some(leader)
         })
         .await;

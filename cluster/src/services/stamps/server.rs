@@ -230,7 +230,6 @@ pub(super) async fn propose(group: &RaftGroup, tenant: TenantId, mut command: Re
         .await
         .map_err(|error| match error {
             ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-            ProposeError::LeaseExpired => CallError::NotLeader { shard, leader: None },
             ProposeError::Unknown => CallError::Unknown,
         })?;
     Ok(committed.mismatched.is_empty())
