@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// | 0 | the formats of commit `2ebfd92` |
 /// | 1 | graceful session close, the model reported by a device, per-device message counts, reserved ids, device lists and counts by any [expression](crate::expr), jobs and configurations, firmware images, feeds, rules and alarms, one heartbeat for all Raft groups |
 /// | 2 | additions after commit `85a7ab0b`: each constant below with this level describes one |
+/// | 3 | additions after commit `25e49866`, likewise |
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Level(pub u16);
 
@@ -107,8 +108,10 @@ impl Level {
     pub const SHARED_PACKS: Self = Self(2);
     /// Shard leaders compress large log entries.
     pub const COMPRESSED_ENTRIES: Self = Self(2);
+    /// Snapshots are compressed, and contain the rows as they are stored.
+    pub const STORED_SNAPSHOTS: Self = Self(3);
     /// The highest level that this binary supports.
-    pub const MAX_SUPPORTED: Self = Self(2);
+    pub const MAX_SUPPORTED: Self = Self(3);
 
     /// Appends the level to the version string that a node advertises. Level 0 uses the bare version.
     pub fn tag_version(self, version: &str) -> String {

@@ -63,6 +63,7 @@ pub struct ClusterConfig {
     pub flush_interval: Duration,
     /// Log entries that each group retains below its flushed state, for slightly lagging followers.
     pub log_entries_retained: u64,
+    pub catch_up: CatchUpSettings,
     /// Interval between scrubs of all stored data. 1 min..=30 days.
     pub scrub_interval: Duration,
     /// Skips fsync of the log. Exists only to show that the power-cut test detects this.
@@ -75,6 +76,24 @@ pub struct ClusterConfig {
     pub peer_tls: Option<Arc<PeerTls>>,
     /// Set if this node is an edge, which is a cluster of one node and one shard.
     pub edge: Option<Arc<crate::edge_admission::EdgeAdmission>>,
+}
+
+/// What a node spends on replicas that are behind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CatchUpSettings {
+    /// Disk space for log entries that a lagging replica still needs.
+    pub log_retention_bytes: u64,
+    /// Rate limit for all snapshots that the node sends.
+    pub snapshot_bytes_per_second: u64,
+}
+
+impl Default for CatchUpSettings {
+    fn default() -> Self {
+        Self {
+            log_retention_bytes: 2 << 30,
+            snapshot_bytes_per_second: 32 << 20,
+        }
+    }
 }
 
 /// Feed retention limits.

@@ -161,6 +161,11 @@ impl DiskGuard {
         self.level() == DiskLevel::Ample && self.watermarks.level(DiskLevel::Ample, left) == DiskLevel::Ample
     }
 
+    /// The size of the disk in bytes, or the maximum if it is unknown.
+    pub fn size(&self) -> u64 {
+        self.space.size(&self.dir).unwrap_or(u64::MAX)
+    }
+
     /// Whether the pending bytes fit on the disk.
     pub fn can_flush(&self) -> bool {
         self.free() >= self.pending.load(Ordering::Relaxed)

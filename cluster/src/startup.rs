@@ -91,7 +91,8 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
     let transport = start::connect_peers(&env, &disk, &peers, nonces.clone(), &arbiter_handles[0]).await?;
 
     let (stop, stopped) = watch::channel(false);
-    let (network, workers) = ((&peers, &rpc, &transport), (&threads.background, threads.hashing));
+    let network = (&peers, &rpc, &transport);
+    let workers = [threads.background.clone(), threads.hashing, threads.catch_up];
     let replicas = start::replica_manager(&env, &disk, network, workers, &arbiter_handles, stopped);
     let watches = start::read_catalog(config, &replicas)?;
     let installer = start::install_policy(config, &service, &watches);

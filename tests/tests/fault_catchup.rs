@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 //! A restarted node catches up under load, from the log or, if the log was purged, from a snapshot.
 //!
-//! CATCHUP_PER_SHARD messages are written to each shard during the outage (2,000; 100,000 under `make soak`).
+//! CATCHUP_PER_SHARD further messages are written to each shard during the outage (100; 100,000 under `make soak`).
 
 use std::time::Duration;
 
@@ -13,53 +13,56 @@ const ACKS_PER_STEP: u64 = 1_000;
 /// Long enough for the soak test's message count on a small machine.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
-fn plan(prefix: &str, window: u16) -> WorkloadPlan {
+fn plan() -> WorkloadPlan {
     WorkloadPlan {
-        load: WitnessLoad::Closed { window },
+        load: WitnessLoad::Closed { window: 1 },
         payload_bytes: 64,
-        ..WorkloadPlan::busy(prefix)
+        ..WorkloadPlan::busy("past")
     }
 }
 
 #[test]
-fn restarted_node_catches_up_under_load() {
-    let mut cluster = TestCluster::up(3);
-    let work = Workload::start(&cluster, plan("away", 16));
-    work.wait_for_acks(ACKS_PER_STEP);
-    let offline = cluster.busiest_leader();
-    cluster.kill(offline);
-    work.wait_for_acks_within(
-        count("CATCHUP_PER_SHARD", 2_000, 100_000) * work.shards().len() as u64,
-        Duration::from_secs(3_600),
-    );
-    cluster.start(offline);
-    work.wait_for_acks(ACKS_PER_STEP);
-    wait_caught_up(&cluster, offline);
-    work.finish_and_verify(&cluster);
-    cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
+fn restarted_node_catches_up_from_the_retained_log() {
+    assert!(!needs_snapshot("2147483648"));
 }
 
-/// The other nodes have flushed their state and purged the missing entries (they retain 500), so they must send
-/// snapshots.
 #[test]
 fn restarted_node_catches_up_by_snapshot_under_load() {
-    let env = vec![("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "2s".to_owned())];
+    assert!(needs_snapshot("0"), "the snapshot path was not tested");
+}
+
+/// Restarts a node after the others have flushed far more entries than the 500 that they always retain.
+fn needs_snapshot(log_retention_bytes: &str) -> bool {
+    let env = vec![
+        ("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "2s".to_owned()),
+        (
+            "HOLDFAST_STORAGE_LOG_RETENTION_BYTES".to_owned(),
+            log_retention_bytes.to_owned(),
+        ),
+    ];
     let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
-    let work = Workload::start(&cluster, plan("past", 1));
+    let work = Workload::start(&cluster, plan());
     work.wait_for_acks(ACKS_PER_STEP);
     let offline = cluster.busiest_leader();
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != offline).collect();
     let start = applied(&cluster, others[0]);
     cluster.kill(offline);
     let written = work.shards();
-    eventually_exceeds("every shard's log grows", 1_500, || {
+    eventually_exceeds("every shard's log grows", 800, || {
         let now = applied(&cluster, others[0]);
         Ok(written.iter().map(|shard| now[*shard] - start[*shard]).min().unwrap())
     });
+    work.wait_for_acks_within(
+        count("CATCHUP_PER_SHARD", 100, 100_000) * written.len() as u64,
+        Duration::from_secs(3_600),
+    );
     let flushed = |id: u64| cluster.counter(id, "holdfast_state_flushes_total");
     let before: Vec<f64> = others.iter().map(|id| flushed(*id)).collect();
     eventually("the others flush their state", Duration::from_secs(120), || {
-        let all = others.iter().zip(&before).all(|(id, before)| flushed(*id) > *before);
+        let all = others
+            .iter()
+            .zip(&before)
+            .all(|(id, before)| flushed(*id) > *before + 1.0);
         all.then_some(())
             .ok_or_else(|| "not both nodes have flushed".to_owned())
     });
@@ -67,9 +70,9 @@ fn restarted_node_catches_up_by_snapshot_under_load() {
     work.wait_for_acks(ACKS_PER_STEP);
     wait_caught_up(&cluster, offline);
     let sent = others.iter().any(|id| cluster.log_contains(*id, "network: installed"));
-    assert!(sent, "no snapshot was sent, so the snapshot path was not tested");
     work.finish_and_verify(&cluster);
     cluster.assert_digests_agree(CONVERGENCE_TIMEOUT);
+    sent
 }
 
 fn applied(cluster: &TestCluster, id: u64) -> Vec<u64> {

@@ -185,16 +185,11 @@ impl Flusher {
             })
             .await??;
         metrics::counter!("holdfast_state_flushes_total").increment(1);
-        let level = self.disk.level();
-        let free: Vec<_> = groups.iter().filter(|group| !group.must_retain_log(level)).collect();
-        for group in &free {
+        for group in &groups {
             let note = applied.get(&group.shard).cloned().flatten();
             if group.shared.set_durable(note) {
                 group.snapshot_metadata().await;
             }
-        }
-        for group in free {
-            group.purge_excess().await;
         }
         Ok(())
     }

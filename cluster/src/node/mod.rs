@@ -14,6 +14,7 @@ pub mod leader_announcer;
 pub mod leader_balancer;
 mod ledger;
 pub mod levels;
+mod log_retention;
 pub mod peers;
 #[cfg(feature = "planted")]
 mod planted;
@@ -23,6 +24,7 @@ pub mod rebalancer;
 pub mod rebuild;
 mod replica_removal;
 pub mod replicas;
+pub mod reports;
 pub mod running;
 mod schema_cache;
 pub mod scrub;

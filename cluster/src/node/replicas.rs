@@ -22,6 +22,7 @@ use crate::api::ClusterStartError;
 use crate::background::BackgroundWorker;
 use crate::catalog::{Catalog, CatalogApply, CatalogCommand, CatalogWatches, NodeRecord, NodeStage, Placement};
 use crate::fatal::FatalError;
+use crate::raft::catch_up::CatchUpLimits;
 use crate::raft::group::{seeded, GroupError, RaftGroup, RaftGroupDeps};
 use crate::raft::machine::{GroupApplication, GroupShared};
 use crate::raft::{log, retire};
@@ -54,6 +55,7 @@ pub struct ReplicaManager {
     pub state: Arc<dyn StateStore>,
     pub background: Arc<BackgroundWorker>,
     pub hashing: Arc<BackgroundWorker>,
+    pub catch_up: Arc<CatchUpLimits>,
     pub arbiters: Vec<actix_rt::ArbiterHandle>,
     pub rpc: Arc<RpcClient>,
     pub node_uuid: u128,
@@ -163,6 +165,7 @@ impl ReplicaManager {
             shared,
             transport: self.transport.clone(),
             app,
+            catch_up: self.catch_up.clone(),
             has_space: self.snapshot_space_check(shard),
         };
         let env = self.env.clone();

@@ -30,6 +30,7 @@ use crate::freshness::CatalogState;
 use crate::images::ImageStore;
 use crate::metrics_history::MetricsHistory;
 use crate::quota::{Meters, Resource};
+use crate::raft::catch_up::CatchUpLimits;
 use crate::requests::{RequestService, RpcClient, SNAPSHOT_SENDS_MAX};
 use crate::router::Router;
 use crate::shard::runtime::ShardEnv;
@@ -89,6 +90,7 @@ impl StartupEnv {
 pub struct WorkerThreads {
     pub background: Arc<BackgroundWorker>,
     pub hashing: Arc<BackgroundWorker>,
+    pub catch_up: Arc<BackgroundWorker>,
     pub scans: BackgroundWorker,
     pub feeds: BackgroundWorker,
 }
@@ -105,6 +107,7 @@ impl WorkerThreads {
         Ok(Self {
             background: Arc::new(thread("holdfast-background", WorkerPriority::Normal)?),
             hashing: Arc::new(thread("holdfast-hashing", WorkerPriority::Normal)?),
+            catch_up: Arc::new(thread("holdfast-catch-up", WorkerPriority::Normal)?),
             // Device traffic takes priority over large queries.
             scans: thread("holdfast-scans", WorkerPriority::Low)?,
             feeds: thread("holdfast-feeds", WorkerPriority::Normal)?,
@@ -203,7 +206,7 @@ pub fn replica_manager(
     env: &StartupEnv,
     disk: &Stores,
     (peers, rpc, transport): (&Arc<PeerRegistry>, &Arc<RpcClient>, &Transport),
-    (background, hashing): (&Arc<BackgroundWorker>, Arc<BackgroundWorker>),
+    [background, hashing, catch_up]: [Arc<BackgroundWorker>; 3],
     arbiters: &[actix_rt::ArbiterHandle],
     stopped: watch::Receiver<bool>,
 ) -> Arc<ReplicaManager> {
@@ -216,12 +219,17 @@ pub fn replica_manager(
         stopped,
     );
     Arc::new(ReplicaManager {
+        catch_up: CatchUpLimits::new(
+            catch_up,
+            disk.level.clone(),
+            env.config.catch_up.snapshot_bytes_per_second,
+        ),
         env,
         peers: peers.clone(),
         transport: transport.clone(),
         log: disk.log.clone(),
         state: disk.state.clone(),
-        background: background.clone(),
+        background,
         hashing,
         arbiters: arbiters.to_vec(),
         rpc: rpc.clone(),

@@ -14,6 +14,7 @@ use super::heartbeat::Heartbeat;
 use super::leader_announcer::LeaderAnnouncer;
 use super::leader_balancer::LeaderBalancer;
 use super::levels::FeatureLevelTask;
+use super::log_retention::LogRetention;
 use super::peers::PeerRegistry;
 use super::policy_installer::PolicyInstaller;
 use super::reachability::ReachabilityMonitor;
@@ -100,6 +101,7 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
     tasks.extend([
         supervised!("heartbeat", heartbeat(context)),
         supervised!("leader_balancer", handles.leader_balancer.clone()),
+        supervised!("log_retention", log_retention(context)),
         supervised!("scrub", scrub(context)),
         supervised!("fitness_monitor", handles.health_monitor.clone()),
         supervised!("rebalancer", rebalancer),
@@ -224,6 +226,16 @@ fn flusher(context: &TaskContext<'_>) -> Arc<Flusher> {
         pending_watermarks: Arc::default(),
         state: context.disk.state.clone(),
         background: context.background.clone(),
+    })
+}
+
+fn log_retention(context: &TaskContext<'_>) -> Arc<LogRetention> {
+    Arc::new(LogRetention {
+        peers: context.peers.clone(),
+        rpc: context.rpc.clone(),
+        log: context.disk.log.clone(),
+        disk: context.disk.guard.clone(),
+        budget_bytes: context.env.config.catch_up.log_retention_bytes,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actors::device::JobId;
@@ -19,6 +19,7 @@ use openraft_rt_tokio::TokioRuntime;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::catch_up::CatchUpLimits;
 use super::election::ElectionState;
 use super::election_timer::ElectionTimer;
 use super::leader_liveness::{allowance, HeartbeatTiming};
@@ -28,6 +29,7 @@ use super::machine::{
     PAYLOAD_FEED,
 };
 use super::network::GroupNetworkFactory;
+use super::purge::LogHolds;
 use super::quiescence::Quiescence;
 use super::quorum::LeadershipState;
 use super::retire::{retired, RetiredReplica};
@@ -40,19 +42,8 @@ use super::types::{
 use crate::config::ClusterConfig;
 use crate::fatal::FatalError;
 use crate::storage::disk_space::HasSpace;
-use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
 use crate::transport::Transport;
-
-/// [`ClusterConfig::log_entries_retained`] as a limit in bytes, used while no replica needs more. Under load an entry holds hundreds of messages, and 500
-/// entries per group total half a gigabyte.
-const LOG_BYTES_TO_KEEP: usize = 2 * 1024 * 1024;
-
-/// A log reader that has been inactive for this long no longer delays purging.
-const LOG_READER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum log entries retained for a learner that is catching up. Beyond that, it needs a new snapshot.
-const LOG_HELD_MAX: u64 = 100_000;
 
 /// openraft's leader lease, which never expires in practice. A leader whose lease has expired rejects writes, which would
 /// turn a slow majority into an outage (ADR 0110).
@@ -81,8 +72,8 @@ pub struct RaftGroupInner {
     pub node: NodeId,
     pub shared: Arc<GroupShared>,
     pub(super) raft: RaftHandle,
-    log: GroupLog,
-    log_entries_retained: u64,
+    pub(super) log: GroupLog,
+    pub(super) log_entries_retained: u64,
     receiver: SnapshotReceiver,
     pub(super) transport: Transport,
     pub(super) quiescence: Arc<Quiescence>,
@@ -93,8 +84,8 @@ pub struct RaftGroupInner {
     retired: Option<RetiredReplica>,
     /// Whether the log has caught up with the point at which it was removed, if it was.
     restored: AtomicBool,
-    /// The position and last activity of a reader that needs the whole log.
-    log_reader: Mutex<Option<(u64, tokio::time::Instant)>>,
+    pub(super) holds: Arc<LogHolds>,
+    catch_up: Arc<CatchUpLimits>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,6 +143,7 @@ pub struct RaftGroupDeps {
     pub app: Box<dyn GroupApplication>,
     /// Whether the disk has space to receive a snapshot.
     pub has_space: HasSpace,
+    pub catch_up: Arc<CatchUpLimits>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -177,14 +169,8 @@ fn raft_config(config: &ClusterConfig) -> Config {
         quorum_loss_probe_interval: None,
         // The flusher triggers snapshots after each flush.
         snapshot_policy: SnapshotPolicy::Never,
-        #[cfg(not(feature = "planted"))]
-        max_in_snapshot_log_to_keep: config.log_entries_retained,
-        #[cfg(feature = "planted")]
-        max_in_snapshot_log_to_keep: match actors::planted::is(actors::planted::Planted::PurgeTooFar) {
-            true => 0,
-            false => config.log_entries_retained,
-        },
-        purge_batch_size: 64,
+        // Only explicit triggers purge the log.
+        max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 10_000,
         // Followers fsync while the leader does.
         broadcast_submitted_on_append: Some(true),
@@ -208,6 +194,7 @@ impl RaftGroup {
         let raft_error = |reason: String| GroupError::Raft { shard, reason };
         let retired = retired(&*parts.log, shard).map_err(disk)?;
         let log = GroupLog::open(shard, parts.log).map_err(disk)?;
+        let log = log.reading_on(parts.catch_up.worker.clone());
         let restored = has_caught_up(&log, retired.as_ref());
         let settings = raft_config(config).validate().map_err(|e| raft_error(e.to_string()))?;
         let quiescence = Quiescence::new(HeartbeatTiming::from_config(config));
@@ -217,7 +204,10 @@ impl RaftGroup {
             vote,
             Instant::now(),
         )));
+        let holds = Arc::<LogHolds>::default();
         let network = GroupNetworkFactory {
+            holds: holds.clone(),
+            catch_up: parts.catch_up.clone(),
             election: election.clone(),
             quiescence: quiescence.clone(),
             transport: parts.transport.clone(),
@@ -243,7 +233,8 @@ impl RaftGroup {
             retired,
             restored: AtomicBool::new(restored),
             log_entries_retained: config.log_entries_retained,
-            log_reader: Mutex::default(),
+            holds,
+            catch_up: parts.catch_up,
         })))
     }
 
@@ -420,54 +411,6 @@ impl RaftGroup {
         self.log.evict_unused();
     }
 
-    /// Lets openraft purge the log up to the durable index.
-    pub async fn snapshot_metadata(&self) {
-        let _ = self.raft.trigger().snapshot().await;
-    }
-
-    /// Records that a log reader has read up to `index` and needs the entries after it.
-    pub fn record_log_reader(&self, index: u64) {
-        *self.log_reader.lock().expect("lock is not poisoned") = Some((index, tokio::time::Instant::now()));
-    }
-
-    /// The position of the active log reader, if any.
-    pub(super) fn log_reader_position(&self) -> Option<u64> {
-        let log_reader = *self.log_reader.lock().expect("lock is not poisoned");
-        log_reader
-            .filter(|(_, at)| at.elapsed() < LOG_READER_TIMEOUT)
-            .map(|(index, _)| index)
-    }
-
-    /// Purges durable entries older than the newest [`LOG_BYTES_TO_KEEP`], unless another replica still needs them.
-    pub async fn purge_excess(&self) {
-        let Some(first_kept) = self.log.newest_within(LOG_BYTES_TO_KEEP) else {
-            return;
-        };
-        let first_kept = self
-            .log_reader_position()
-            .map_or(first_kept, |read| first_kept.min(read + 1));
-        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let needs_more = last.saturating_sub(first_kept)..=self.log_entries_retained;
-        if self.learners().is_empty() && !self.lag().values().any(|lag| needs_more.contains(lag)) {
-            let _ = self.raft.trigger().purge_log(first_kept.saturating_sub(1)).await;
-        }
-    }
-
-    /// Starts to purge the entries before `index`, unless the log reader still needs them. Returns `false` if the state
-    /// must be flushed first.
-    pub async fn purge_before(&self, index: u64) -> bool {
-        let last = index.saturating_sub(1);
-        let flushed = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index);
-        if flushed < Some(last) {
-            self.snapshot_metadata().await;
-            return false;
-        }
-        if self.log_reader_position().is_none_or(|read| read >= last) {
-            let _ = self.raft.trigger().purge_log(last).await;
-        }
-        true
-    }
-
     pub fn voters(&self) -> Vec<NodeId> {
         self.raft
             .metrics()
@@ -519,26 +462,6 @@ impl RaftGroup {
             (*id, progress)
         });
         progress.collect()
-    }
-
-    /// Whether a learner or log reader still needs entries that a purge would delete. Always `false` when disk space is
-    /// low; the learner then gets a new snapshot.
-    pub fn must_retain_log(&self, disk: DiskLevel) -> bool {
-        if disk > DiskLevel::Ample {
-            return false;
-        }
-        let learners = self.learners();
-        let lag = self.lag();
-        let behind = |id: &NodeId| lag.get(id).is_some_and(|lag| *lag > self.log_entries_retained);
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let purged = metrics.purged.map_or(0, |id| id.index);
-        let held = metrics.last_log_index.unwrap_or(0).saturating_sub(purged);
-        let applied = self.applied_index();
-        let is_followed_behind = self
-            .log_reader_position()
-            .is_some_and(|read| read + self.log_entries_retained < applied);
-        held < LOG_HELD_MAX && (is_followed_behind || learners.iter().any(behind))
     }
 
     /// The payload of a log entry, unless it has been purged.
@@ -614,13 +537,38 @@ impl RaftGroup {
                 let request = codec::decode(&body).ok()?;
                 codec::encode(&self.raft.handle_transfer_leader(request).await.ok()?)
             }
-            rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END => {
-                // Boxed, so that it does not enlarge the future of every append.
-                return Some(Box::pin(self.receiver.serve(SnapshotTarget::Raft(&self.raft), from, kind, body)).await);
-            }
+            // Boxed, so that it does not enlarge the future of every append.
+            kind if rpc::is_snapshot(kind) => return Box::pin(self.receive_snapshot(from, kind, body)).await,
             _ => return None,
         };
         Some(Bytes::from(answer))
+    }
+
+    async fn receive_snapshot(&self, from: NodeId, kind: u8, body: Bytes) -> Option<Bytes> {
+        if kind == rpc::KIND_SNAPSHOT_END {
+            let reply = self
+                .receiver
+                .serve(SnapshotTarget::Raft(&self.raft), from, kind, body)
+                .await;
+            self.catch_up.finish_incoming(self.shard);
+            return Some(reply);
+        }
+        if !(self.receiver.has_space)() {
+            self.catch_up.record_low_space();
+        }
+        if !self
+            .catch_up
+            .admit_incoming(self.shard, kind == rpc::KIND_SNAPSHOT_BEGIN)
+        {
+            return Some(SnapshotReceiver::busy());
+        }
+        // Chunks are pipelined, so they must be queued before the first await to stay in order.
+        let group = self.clone();
+        self.catch_up
+            .worker
+            .call(move || group.receiver.store(from, kind, body))
+            .await
+            .ok()
     }
 
     /// Streams this replica's state to a node that is rebuilding its replica.
@@ -634,6 +582,8 @@ impl RaftGroup {
         let sender = SnapshotSender {
             transport: &self.transport,
             shared: &self.shared,
+            limits: &self.catch_up,
+            holds: &self.holds,
             target: to,
         };
         sender.send(vote, snapshot).await.map(|_| ())

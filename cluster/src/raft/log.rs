@@ -18,6 +18,7 @@ use openraft::{OptionalSend, RaftLogReader};
 
 use super::tail::LogTailCache;
 use super::types::{payload_len, EntryPayload, LogId, RaftEntry, RaftMembership, RaftPayload, RaftVote, TypeConfig};
+use crate::background::BackgroundWorker;
 use crate::storage::compression;
 use crate::storage::shard_watermarks::{ShardWatermark, ShardWatermarks};
 use crate::storage::{LogOp, LogRecord, LogStore};
@@ -25,6 +26,8 @@ use crate::storage::{LogOp, LogRecord, LogStore};
 /// Event loop turns between the first queued append and waking the writer: enough for a peer's append to trigger and
 /// queue this node's own proposal round.
 const WAKE_TURNS: usize = 6;
+/// So few entries are read without waiting for another thread, as for the probe of a new leader.
+const INLINE_READS_MAX: u64 = 4;
 /// Maximum bytes per read for replication or apply.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 
@@ -34,6 +37,7 @@ pub struct GroupLog {
     shard: ShardId,
     store: Arc<dyn LogStore>,
     shared: Arc<Mutex<GroupLogState>>,
+    reader: Option<Arc<BackgroundWorker>>,
 }
 
 thread_local! {
@@ -85,7 +89,31 @@ impl GroupLog {
             shard,
             store,
             shared: Arc::new(Mutex::new(shared)),
+            reader: None,
         })
+    }
+
+    /// Reads the entries for a lagging follower on `worker`. Each is a random read, which would block the arbiter.
+    #[must_use]
+    pub fn reading_on(self, worker: Arc<BackgroundWorker>) -> Self {
+        Self {
+            reader: Some(worker),
+            ..self
+        }
+    }
+
+    async fn read_for_follower(&self, from: u64, to: u64) -> io::Result<Vec<RaftEntry>> {
+        if let Some(cached) = self.lock().tail.range(from, to, READ_BYTES_MAX) {
+            return Ok(cached);
+        }
+        if let Some(reader) = self.reader.as_ref().filter(|_| to > from + INLINE_READS_MAX) {
+            let (log, vote) = (self.clone(), self.vote());
+            if let Ok(found) = reader.call(move || log.read(from, to, READ_BYTES_MAX)).await {
+                // A later leader may have replaced the entries meanwhile.
+                return if self.vote() == vote { found } else { Ok(Vec::new()) };
+            }
+        }
+        self.read(from, to, READ_BYTES_MAX)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, GroupLogState> {
@@ -315,7 +343,7 @@ impl RaftLogReader<TypeConfig> for GroupLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
-        let found = self.read(start, end, READ_BYTES_MAX)?;
+        let found = self.read_for_follower(start, end).await?;
         // A concurrent purge may have removed the first entries, and a follower must not be sent a gap. An empty result
         // is sent as a heartbeat and retried.
         let is_contiguous = found.first().is_some_and(|first| first.log_id.index == start);

@@ -4,6 +4,7 @@
 //! through [`machine::GroupApplication`].
 
 mod append;
+pub mod catch_up;
 mod election;
 mod election_timer;
 pub mod group;
@@ -13,6 +14,7 @@ pub mod log;
 pub mod machine;
 pub mod membership;
 pub mod network;
+mod purge;
 mod quiescence;
 mod quorum;
 pub mod retire;

@@ -19,12 +19,15 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::OptionalSend;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::append;
+use super::catch_up::{CatchUpLimits, PeerCatchUp};
 use super::election::ElectionState;
 use super::leader_liveness::allowance;
 use super::machine::GroupShared;
+use super::purge::LogHolds;
 use super::quiescence::Quiescence;
 use super::rpc::{self, WireAppendResponse, WireVoteRequest};
 use super::snapshot::{describe, RaftSnapshotPayload, SnapshotSender, TransferError};
@@ -39,6 +42,8 @@ const VOTE_SYNC_ALLOWANCE: Duration = Duration::from_millis(1_500);
 pub struct GroupNetworkFactory {
     pub(super) quiescence: Arc<Quiescence>,
     pub(super) election: Arc<ElectionState>,
+    pub(super) holds: Arc<LogHolds>,
+    pub catch_up: Arc<CatchUpLimits>,
     pub transport: Transport,
     pub shared: Arc<GroupShared>,
 }
@@ -50,6 +55,10 @@ impl GroupNetworkFactory {
             election: self.election.clone(),
             transport: self.transport.clone(),
             shared: self.shared.clone(),
+            holds: self.holds.clone(),
+            catch_up: self.catch_up.clone(),
+            peer: self.catch_up.peer(target),
+            snapshot_slot: None,
             target,
             class,
         }
@@ -78,6 +87,11 @@ pub struct GroupLink {
     election: Arc<ElectionState>,
     transport: Transport,
     shared: Arc<GroupShared>,
+    holds: Arc<LogHolds>,
+    catch_up: Arc<CatchUpLimits>,
+    peer: PeerCatchUp,
+    /// Reserved for the next attempt to send a snapshot.
+    snapshot_slot: Option<OwnedSemaphorePermit>,
     target: NodeId,
     class: TrafficClass,
 }
@@ -92,6 +106,21 @@ impl GroupLink {
         match self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
             true => self.quiescence.timing.heartbeat,
             false => COMMIT_LINGER,
+        }
+    }
+
+    fn is_connected(&self) -> bool {
+        self.transport.boot_of(self.target).is_some()
+    }
+
+    async fn wait_for_snapshot_slot(&self) -> Option<OwnedSemaphorePermit> {
+        while !self.is_connected() {
+            crate::aligned_tick::sleep(self.quiescence.timing.node_interval()).await;
+        }
+        // A node needs the catalog before it can receive any shard.
+        match self.shared.shard {
+            ShardId::CATALOG => None,
+            _ => self.peer.snapshots.clone().acquire_owned().await.ok(),
         }
     }
 
@@ -139,12 +168,27 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         } else {
             self.class
         };
+        // No commit waits for entries that are committed already.
+        let is_catch_up = !rpc.entries.is_empty() && rpc.last_log_id() <= rpc.leader_commit;
+        if is_catch_up
+            && self
+                .holds
+                .blocks_purge(rpc.prev_log_id.map_or(0, |id| id.index), Instant::now())
+        {
+            return Err(RPCError::Network(NetworkError::new(&std::io::Error::other(
+                "the entries are being purged",
+            ))));
+        }
+        let _window = match is_catch_up {
+            true => Some(self.peer.reserve(body.len()).await),
+            false => None,
+        };
         // Allow extra time, because the follower may be waiting for its disk.
         let ttl = if rpc.entries.is_empty() {
             self.quiescence.timing.election_min
         } else {
             // Large entries, such as tables, must also get through slow links.
-            option.hard_ttl().max(APPEND_DEADLINE) + APPEND_DEADLINE_PER_MIB * (body.len() >> 20) as u32
+            option.hard_ttl().max(APPEND_DEADLINE) + self.peer.transmit_time_max(body.len())
         };
         let response = self.send(class, rpc::KIND_APPEND, body, ttl).await?;
         let response = codec::decode::<WireAppendResponse>(&response).ok();
@@ -158,6 +202,11 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        // Otherwise every retry would read the entries from disk first.
+        if !self.is_connected() {
+            let error = Unreachable::new(&std::io::Error::from(std::io::ErrorKind::NotConnected));
+            return Box::pin(async move { Err(RPCError::Unreachable(error)) });
+        }
         append::stream(self, requests, option)
     }
 
@@ -193,7 +242,24 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let slot = self
+            .snapshot_slot
+            .take()
+            .or_else(|| self.peer.snapshots.clone().try_acquire_owned().ok());
+        if !self.is_connected() || (slot.is_none() && self.shared.shard != ShardId::CATALOG) {
+            // A waiting snapshot would pin files and the log. openraft takes a new one after the error.
+            drop((snapshot, slot));
+            self.snapshot_slot = tokio::select! {
+                biased;
+                closed = cancel => return Err(StreamingError::Closed(closed)),
+                slot = self.wait_for_snapshot_slot() => slot,
+            };
+            let outdated = std::io::Error::other("the snapshot was queued, and is replaced by a current one");
+            return Err(StreamingError::Network(NetworkError::new(&outdated)));
+        }
         let sender = SnapshotSender {
+            limits: &self.catch_up,
+            holds: &self.holds,
             transport: &self.transport,
             shared: &self.shared,
             target: self.target,
@@ -245,4 +311,3 @@ async fn send(
 
 /// How long a follower may take to fsync an append before the leader sends it again.
 const APPEND_DEADLINE: Duration = Duration::from_secs(2);
-const APPEND_DEADLINE_PER_MIB: Duration = Duration::from_secs(10);

@@ -18,6 +18,15 @@ pub const KIND_SNAPSHOT_CHUNK: u8 = 6;
 pub const KIND_SNAPSHOT_END: u8 = 7;
 /// The node heartbeat, which has no envelope. See [`super::heartbeat`].
 pub const KIND_HEARTBEAT: u8 = 8;
+/// A chunk with rows as they are stored. Requires [`actors::level::Level::STORED_SNAPSHOTS`].
+pub const KIND_SNAPSHOT_STORED_CHUNK: u8 = 9;
+
+pub fn is_snapshot(kind: u8) -> bool {
+    matches!(
+        kind,
+        KIND_SNAPSHOT_BEGIN | KIND_SNAPSHOT_CHUNK | KIND_SNAPSHOT_STORED_CHUNK | KIND_SNAPSHOT_END
+    )
+}
 
 #[derive(Serialize, Deserialize)]
 struct AppendHead {

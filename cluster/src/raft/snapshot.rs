@@ -1,21 +1,26 @@
-//! Snapshot transfer. The sender reads a pinned view and streams it in bounded chunks, waiting for each to be
-//! acknowledged. The receiver writes the rows under a new generation.
+//! Snapshot transfer. The sender reads a pinned view and streams it in pipelined, rate-limited chunks.
+//! The receiver writes the rows under a new generation.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
+use actors::level::Level;
 use actors::wire::codec;
 use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
 
+use super::catch_up::CatchUpLimits;
 use super::machine::{GroupMeta, GroupShared};
+use super::purge::{LogHolds, TransferProgress};
 use super::rpc;
 use super::types::{RaftHandle, RaftVote, SnapshotMeta, TypeConfig};
+use crate::storage::compression::{self, ValueCompressor};
 use crate::storage::disk_space::HasSpace;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
@@ -23,6 +28,10 @@ use crate::transport::{SendError, TrafficClass, Transport};
 
 /// Bytes of rows in one chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// Unacknowledged chunks of one snapshot.
+const CHUNKS_IN_FLIGHT_MAX: usize = 8;
+/// Precedes a chunk of stored rows before compression, so that it cannot start with the compression marker.
+const STORED_CHUNK_PREFIX: u8 = 0;
 /// How long a receiver may take to store one chunk.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a receiver may take to switch generations and flush.
@@ -79,10 +88,14 @@ pub enum TransferError {
     Read(#[from] io::Error),
     #[error("the receiver rejected the snapshot: {0}")]
     Refused(String),
+    #[error("the log was purged beyond the snapshot, for an erasure or for lack of space")]
+    Outdated,
 }
 
 /// Streams one snapshot to one follower.
-pub struct SnapshotSender<'a> {
+pub(super) struct SnapshotSender<'a> {
+    pub limits: &'a CatchUpLimits,
+    pub holds: &'a LogHolds,
     pub transport: &'a Transport,
     pub shared: &'a GroupShared,
     pub target: NodeId,
@@ -106,6 +119,9 @@ impl SnapshotSender<'_> {
         };
         // The receiver identifies a transfer by this session and the sender's id.
         let session = self.shared.next_session();
+        let progress = self
+            .holds
+            .start_transfer(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         let begin = SnapshotHeader {
             session,
             vote,
@@ -113,7 +129,7 @@ impl SnapshotSender<'_> {
             terms,
         };
         self.request(rpc::KIND_SNAPSHOT_BEGIN, &begin, CHUNK_DEADLINE).await?;
-        let (chunks, digest) = self.send_rows(session, view, generation).await?;
+        let (chunks, digest) = self.send_rows(session, view, generation, &progress).await?;
         match self
             .request(
                 rpc::KIND_SNAPSHOT_END,
@@ -138,33 +154,45 @@ impl SnapshotSender<'_> {
         session: u64,
         mut view: Box<dyn StateView>,
         generation: u32,
+        progress: &TransferProgress<'_>,
     ) -> Result<(u64, u64), TransferError> {
         let KeyRange { mut from, to } = KeySpace {
             shard: self.shared.shard,
             generation,
         }
         .all();
-        let mut hasher = xxhash_rust::xxh3::Xxh3::new();
-        let mut number = 0;
+        let is_stored = self.limits.level.get() >= Level::STORED_SNAPSHOTS;
+        let kind = if is_stored {
+            rpc::KIND_SNAPSHOT_STORED_CHUNK
+        } else {
+            rpc::KIND_SNAPSHOT_CHUNK
+        };
+        let mut hasher = Box::new(xxhash_rust::xxh3::Xxh3::new());
+        let (mut number, mut in_flight) = (0, VecDeque::new());
         loop {
-            let end = to.clone();
-            let (returned, read) = self
-                .shared
-                .background
-                .call(move || {
-                    let read = read_chunk(&*view, &from, &end);
-                    (view, read)
-                })
-                .await?;
-            let (rows, next) = read?;
-            view = returned;
-            let chunk = SnapshotChunk { session, number, rows };
-            let body = codec::encode(&chunk);
-            hasher.update(&body);
-            self.request_bytes(rpc::KIND_SNAPSHOT_CHUNK, &body, CHUNK_DEADLINE)
-                .await?;
+            let to = to.clone();
+            let read = self.limits.worker.call(move || {
+                let (rows, next) = read_chunk(&*view, &from, &to, is_stored)?;
+                let mut body = codec::encode(&SnapshotChunk { session, number, rows });
+                hasher.update(&body);
+                if is_stored {
+                    body.insert(0, STORED_CHUNK_PREFIX);
+                    body = ValueCompressor::default().compress(body);
+                }
+                io::Result::Ok((view, hasher, body, next))
+            });
+            let (body, next);
+            (view, hasher, body, next) = read.await??;
             number += 1;
+            tokio::time::sleep_until(self.limits.schedule_chunk(body.len())).await;
+            in_flight.push_back((body.len() as u64, self.start_request(kind, &body, CHUNK_DEADLINE).await));
+            let pending_max = if next.is_some() { CHUNKS_IN_FLIGHT_MAX - 1 } else { 0 };
+            for (bytes, response) in in_flight.drain(..in_flight.len().saturating_sub(pending_max)) {
+                self.reply(response).await?;
+                progress.advance(bytes);
+            }
             match next {
+                Some(_) if progress.is_outdated() => return Err(TransferError::Outdated),
                 Some(key) => from = key,
                 None => return Ok((number, hasher.digest())),
             }
@@ -177,15 +205,24 @@ impl SnapshotSender<'_> {
         value: &T,
         deadline: Duration,
     ) -> Result<SnapshotReply, TransferError> {
-        self.request_bytes(kind, &codec::encode(value), deadline).await
+        self.reply(self.start_request(kind, &codec::encode(value), deadline).await)
+            .await
     }
 
-    async fn request_bytes(&self, kind: u8, body: &[u8], deadline: Duration) -> Result<SnapshotReply, TransferError> {
-        let body = rpc::envelope(self.shared.shard, body);
-        let bytes = self
-            .transport
-            .request(self.target, TrafficClass::Snapshot, kind, body, deadline)
-            .await?;
+    /// Sends a request as soon as the peer's window has room for it.
+    async fn start_request(&self, kind: u8, body: &[u8], deadline: Duration) -> PendingSnapshotReply {
+        let (peer, body) = (self.limits.peer(self.target), rpc::envelope(self.shared.shard, body));
+        let window = peer.reserve(body.len()).await;
+        let deadline = deadline + peer.transmit_time_max(body.len());
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |response| drop((sender.send(response), window)));
+        self.transport
+            .request_with(self.target, TrafficClass::Snapshot, kind, body, deadline, done);
+        receiver
+    }
+
+    async fn reply(&self, response: PendingSnapshotReply) -> Result<SnapshotReply, TransferError> {
+        let bytes = response.await.unwrap_or(Err(SendError::NoResponse(self.target)))?;
         match codec::decode(&bytes) {
             Ok(SnapshotReply::Refused(reason)) => Err(TransferError::Refused(reason)),
             Ok(reply) => Ok(reply),
@@ -194,14 +231,25 @@ impl SnapshotSender<'_> {
     }
 }
 
+type PendingSnapshotReply = tokio::sync::oneshot::Receiver<Result<Bytes, SendError>>;
 type ChunkRows = Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>;
 
 /// Reads one chunk starting at `from`, with keys relative to the generation. Also returns the key to resume at.
-fn read_chunk(view: &dyn StateView, from: &[u8], to: &[u8]) -> io::Result<(ChunkRows, Option<Vec<u8>>)> {
+fn read_chunk(
+    view: &dyn StateView,
+    from: &[u8],
+    to: &[u8],
+    is_stored: bool,
+) -> io::Result<(ChunkRows, Option<Vec<u8>>)> {
     let mut rows = ChunkRows::new();
     let mut bytes = 0;
     let mut next = None;
-    view.scan(from, to, &mut |key, value| {
+    let scan = if is_stored {
+        <dyn StateView>::scan_stored
+    } else {
+        <dyn StateView>::scan
+    };
+    scan(view, from, to, &mut |key, value| {
         if bytes >= CHUNK_BYTES {
             next = Some(key.to_vec());
             return false;
@@ -222,7 +270,7 @@ fn read_chunk(view: &dyn StateView, from: &[u8], to: &[u8]) -> io::Result<(Chunk
 pub struct SnapshotReceiver {
     shared: Arc<GroupShared>,
     /// Whether the disk has space for a snapshot.
-    has_space: HasSpace,
+    pub(super) has_space: HasSpace,
     incoming: Mutex<Option<IncomingSnapshot>>,
     /// The last generation assigned to a snapshot. Never reused, because an earlier snapshot may still be installing.
     last_generation: AtomicU32,
@@ -262,13 +310,24 @@ impl SnapshotReceiver {
 
     /// Handles one snapshot message and returns the encoded response.
     pub async fn serve(&self, into: SnapshotTarget<'_>, from: NodeId, kind: u8, body: Bytes) -> Bytes {
-        let result = match kind {
+        match kind {
+            rpc::KIND_SNAPSHOT_END => encode_reply(self.end(into, from, &body).await),
+            _ => self.store(from, kind, body),
+        }
+    }
+
+    /// Like [`Self::serve`], for all messages but the last. Blocks.
+    pub(super) fn store(&self, from: NodeId, kind: u8, body: Bytes) -> Bytes {
+        encode_reply(match kind {
             rpc::KIND_SNAPSHOT_BEGIN => self.begin(from, &body),
-            rpc::KIND_SNAPSHOT_CHUNK => self.chunk(from, &body),
-            _ => self.end(into, from, &body).await,
-        };
-        let reply = result.unwrap_or_else(SnapshotReply::Refused);
-        Bytes::from(codec::encode(&reply))
+            rpc::KIND_SNAPSHOT_STORED_CHUNK => self.stored_chunk(from, body),
+            _ => self.chunk(from, &body),
+        })
+    }
+
+    /// The response to a snapshot that must wait for others.
+    pub(super) fn busy() -> Bytes {
+        encode_reply(Err("it is receiving other shards first".into()))
     }
 
     pub fn bytes_received(&self) -> u64 {
@@ -321,6 +380,24 @@ impl SnapshotReceiver {
     }
 
     fn chunk(&self, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
+        self.write(self.accept_chunk(from, body)?)?;
+        Ok(SnapshotReply::Ok)
+    }
+
+    fn stored_chunk(&self, from: NodeId, body: Bytes) -> Result<SnapshotReply, String> {
+        let body = compression::decompress(body).map_err(|e| e.to_string())?;
+        let body = body
+            .strip_prefix(&[STORED_CHUNK_PREFIX])
+            .ok_or("the chunk has an unknown format")?;
+        let ops = self.accept_chunk(from, body)?;
+        self.shared
+            .write_stored(StateBatch { ops })
+            .map_err(|e| e.to_string())?;
+        Ok(SnapshotReply::Ok)
+    }
+
+    /// Returns the rows of the next chunk, under the new generation.
+    fn accept_chunk(&self, from: NodeId, body: &[u8]) -> Result<Vec<StateOp>, String> {
         let chunk: SnapshotChunk = codec::decode(body).map_err(|e| e.to_string())?;
         let generation = {
             let mut slot = self.lock();
@@ -351,15 +428,14 @@ impl SnapshotReceiver {
                 value: value.into_vec(),
             }
         });
-        self.write(ops.collect())?;
-        Ok(SnapshotReply::Ok)
+        Ok(ops.collect())
     }
 
     async fn end(&self, into: SnapshotTarget<'_>, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
         let end: SnapshotTrailer = codec::decode(body).map_err(|e| e.to_string())?;
         let incoming = {
             let mut slot = self.lock();
-            slot.take().filter(|i| i.from == from && i.begin.session == end.session)
+            slot.take_if(|i| i.from == from && i.begin.session == end.session)
         };
         let incoming = incoming.ok_or("superseded by another snapshot")?;
         if incoming.next != end.chunks || incoming.hasher.digest() != end.digest {
@@ -418,6 +494,10 @@ impl SnapshotReceiver {
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<IncomingSnapshot>> {
         self.incoming.lock().expect("lock is not poisoned")
     }
+}
+
+fn encode_reply(result: Result<SnapshotReply, String>) -> Bytes {
+    Bytes::from(codec::encode(&result.unwrap_or_else(SnapshotReply::Refused)))
 }
 
 /// Describes a transfer for logs and errors.

@@ -60,7 +60,7 @@ async fn sent(from: &mut GroupMachine) -> (SnapshotHeader, Vec<Vec<u8>>) {
     .all();
     let (mut chunks, mut from) = (Vec::new(), range.from);
     loop {
-        let (rows, next) = read_chunk(&*view, &from, &range.to).unwrap();
+        let (rows, next) = read_chunk(&*view, &from, &range.to, false).unwrap();
         let number = chunks.len() as u64;
         chunks.push(codec::encode(&SnapshotChunk {
             session: 100,

@@ -80,11 +80,7 @@ impl RebuildRegistry {
         kind: u8,
         body: Bytes,
     ) -> Option<impl std::future::Future<Output = Bytes> + Send + 'static> {
-        let snapshot = matches!(
-            kind,
-            rpc::KIND_SNAPSHOT_BEGIN | rpc::KIND_SNAPSHOT_CHUNK | rpc::KIND_SNAPSHOT_END
-        );
-        let rebuild = self.lock().get(&shard).filter(|_| snapshot).cloned()?;
+        let rebuild = self.lock().get(&shard).filter(|_| rpc::is_snapshot(kind)).cloned()?;
         Some(async move { rebuild.receiver.serve(SnapshotTarget::Store, from, kind, body).await })
     }
 

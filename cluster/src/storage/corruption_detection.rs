@@ -58,6 +58,10 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.write(batch), &self.on_corruption)
     }
 
+    fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
+        checked(self.store.write_stored(batch), &self.on_corruption)
+    }
+
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         checked(self.store.get(key), &self.on_corruption)
     }
@@ -119,6 +123,10 @@ impl StateView for CorruptionDetectingView {
         checked(self.view.get(key), &self.on_corruption)
     }
 
+    fn scan_stored(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        checked(self.view.scan_stored(from, to, each), &self.on_corruption)
+    }
+
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
         checked(self.view.scan(from, to, each), &self.on_corruption)
     }
@@ -164,6 +172,14 @@ impl LogStore for CorruptionDetectingLog {
 
     fn is_rewriting(&self) -> bool {
         self.store.is_rewriting()
+    }
+
+    fn usage(&self) -> super::LogUsage {
+        self.store.usage()
+    }
+
+    fn shrink(&self) {
+        self.store.shrink();
     }
 
     fn durable_changes(&self) -> u64 {

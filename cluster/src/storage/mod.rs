@@ -26,6 +26,7 @@ pub mod segments;
 pub mod shard_watermarks;
 pub mod shared_packs;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -174,6 +175,13 @@ pub trait LogStore: Send + Sync + 'static {
         false
     }
 
+    fn usage(&self) -> LogUsage {
+        LogUsage::default()
+    }
+
+    /// Starts to move all entries to the newest file and to delete the others. Counts as [`Self::is_rewriting`].
+    fn shrink(&self) {}
+
     /// Number of changes known to be on disk. It only increases, also across restarts, so a lower value indicates data
     /// loss.
     fn durable_changes(&self) -> u64;
@@ -207,6 +215,14 @@ pub struct LogCounters {
     pub sync_us: u64,
 }
 
+#[derive(Clone, Debug, Default)]
+pub struct LogUsage {
+    /// An estimate of the disk space that each shard's entries need.
+    pub bytes: BTreeMap<ShardId, u64>,
+    /// Whether [`LogStore::shrink`] would free most of the files.
+    pub has_excess_files: bool,
+}
+
 /// One atomic change of the state store.
 #[derive(Clone, Debug, Default)]
 pub struct StateBatch {
@@ -235,6 +251,14 @@ pub trait StateStore: Send + Sync + 'static {
     /// # Errors
     /// The disk is full or failed; the batch was not written.
     fn write(&self, batch: StateBatch) -> io::Result<()>;
+
+    /// Writes rows that [`StateView::scan_stored`] returned, under any generation.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
+        self.write(batch)
+    }
 
     /// # Errors
     /// `InvalidData` if the data is corrupt.
@@ -312,6 +336,14 @@ pub trait StateView: Send + 'static {
     /// # Errors
     /// `InvalidData` if the data is corrupt.
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()>;
+
+    /// Like [`Self::scan`], but with the rows as they are stored. Only a whole generation is meaningful in this form.
+    ///
+    /// # Errors
+    /// `InvalidData` if the data is corrupt.
+    fn scan_stored(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        self.scan(from, to, each)
+    }
 
     /// The first pair of `from..to`.
     ///

@@ -14,6 +14,7 @@ use super::{rows_of, SHARD};
 use crate::background::BackgroundWorker;
 use crate::config::{ClusterConfig, ClusterSecret, FeedLimits};
 use crate::faults::Faults;
+use crate::raft::catch_up::CatchUpLimits;
 use crate::raft::group::{seeded, ProposeResult, RaftGroup, RaftGroupDeps};
 use crate::raft::leader_liveness::HeartbeatTiming;
 use crate::raft::machine::GroupShared;
@@ -102,6 +103,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
     ClusterConfig {
         flush_interval: std::time::Duration::from_secs(30),
         scrub_interval: Duration::from_secs(86_400),
+        catch_up: Default::default(),
         seed: [0; 32],
         cluster_id: "test".into(),
         secret: ClusterSecret(b"between us".to_vec()),
@@ -175,10 +177,19 @@ impl TestReplica {
         let shared = &self.group.shared;
         let note = shared.checkpoint().unwrap();
         self.state_flush();
-        if shared.set_durable(note) {
-            self.group.snapshot_metadata().await;
-        }
-        self.group.purge_excess().await;
+        shared.set_durable(note);
+        self.purge().await;
+    }
+
+    /// Purges the log without regard to other replicas.
+    pub async fn purge(&self) {
+        let purged = async {
+            while let Some(index) = self.group.purgeable_index() {
+                self.group.purge_through(index).await;
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), purged).await.unwrap();
     }
 
     fn state_flush(&self) {
@@ -239,6 +250,7 @@ impl TestReplicaSet {
                 transport: transport.clone(),
                 app: Box::new(ShardApply::new(&shared).unwrap()),
                 has_space: unmonitored(),
+                catch_up: CatchUpLimits::new(shared.background.clone(), Arc::default(), u64::MAX),
             };
             let group = seeded(id, RaftGroup::open(&cluster_config(id), parts)).await.unwrap();
             *handler.group.lock().unwrap() = Some(group.clone());
@@ -280,6 +292,7 @@ impl TestReplicaSet {
             transport: replica.transport.clone(),
             app: Box::new(ShardApply::new(&shared).unwrap()),
             has_space: unmonitored(),
+            catch_up: CatchUpLimits::new(shared.background.clone(), Arc::default(), u64::MAX),
         };
         seeded(replica.id, RaftGroup::open(&cluster_config(replica.id), parts))
             .await

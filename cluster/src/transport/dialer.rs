@@ -4,7 +4,7 @@
 //! the handler.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(super) fn start(shared: Arc<TransportShared>, peer: Arc<PeerState>, class: T
         class,
         liveness: PeerLiveness::default(),
         failures: 0,
-        is_behind: AtomicBool::new(false),
+        version_min: AtomicU16::new(0),
     };
     runtime.spawn(async move { closed.run_until_cancelled(dialer.run()).await });
 }
@@ -58,9 +58,9 @@ struct Dialer {
     liveness: PeerLiveness,
     /// Attempts since the last stable connection.
     failures: u32,
-    /// The peer requires the latest protocol version, because the cluster has moved to a level that this node does not
-    /// know about yet.
-    is_behind: AtomicBool,
+    /// The peer has rejected lower protocol versions, because the cluster has moved to a level that this node does not
+    /// know about yet. It may not support the latest one either.
+    version_min: AtomicU16,
 }
 
 /// The reason why a connection attempt failed.
@@ -125,10 +125,7 @@ impl Dialer {
             }
             Err(_) => return Err(DialFailure::Unreachable),
         };
-        let version = match self.is_behind.load(Relaxed) {
-            true => PROTOCOL_VERSION,
-            false => version_at(shared.config.level.get()),
-        };
+        let version = version_at(shared.config.level.get()).max(self.version_min.load(Relaxed));
         let handshaking = handshake::dial(
             &mut stream,
             &shared.config,
@@ -141,14 +138,11 @@ impl Dialer {
             Ok(established) => Ok((stream, established)),
             Err(error) => {
                 if matches!(error, HandshakeError::RefusedByPeer(HandshakeRejection::Version)) {
-                    self.is_behind.fetch_not(Relaxed);
+                    self.version_min.store((version + 1) % (PROTOCOL_VERSION + 1), Relaxed);
                     if version < PROTOCOL_VERSION {
                         // Expected while this node has not learned the cluster's feature level.
                         count(&shared.counters.refused_by_peer[HandshakeRejection::Version.index()]);
-                        debug!(
-                            peer = self.peer.id,
-                            version, "retrying with the latest protocol version"
-                        );
+                        debug!(peer = self.peer.id, version, "retrying with the next protocol version");
                         return Err(DialFailure::Unreachable);
                     }
                 }

@@ -269,6 +269,8 @@ pub struct Storage {
     pub block_cache_bytes: usize,
     /// Maximum time before applied state is flushed to disk.
     pub flush_interval: Duration,
+    pub log_retention_bytes: usize,
+    pub snapshot_bytes_per_second: usize,
     pub scrub_interval: Duration,
     pub unsafe_skip_log_fsync: bool,
     pub unsafe_skip_vote_fsync: bool,
@@ -576,6 +578,10 @@ impl NodeConfig {
             encryption: self.storage_encryption(),
             flush_interval: self.storage.flush_interval,
             log_entries_retained: cluster::config::LOG_ENTRIES_RETAINED,
+            catch_up: cluster::config::CatchUpSettings {
+                log_retention_bytes: self.storage.log_retention_bytes as u64,
+                snapshot_bytes_per_second: self.storage.snapshot_bytes_per_second as u64,
+            },
             scrub_interval: self.storage.scrub_interval,
             unsafe_skip_log_fsync: self.storage.unsafe_skip_log_fsync,
             unsafe_skip_vote_fsync: self.storage.unsafe_skip_vote_fsync,

@@ -57,6 +57,8 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
             encryption: reader.optional_boolean("storage", "encryption"),
             block_cache_bytes: size(reader, "storage", "block_cache_bytes", 128 * MIB, MIB, 1 << 40),
             flush_interval: reader.duration("storage", "flush_interval", secs(30), secs(1)..=secs(600)),
+            log_retention_bytes: size(reader, "storage", "log_retention_bytes", 2048 * MIB, 0, 16_384 * MIB),
+            snapshot_bytes_per_second: size(reader, "storage", "snapshot_bytes_per_second", 32 * MIB, MIB, 1 << 40),
             scrub_interval: reader.duration("storage", "scrub_interval", secs(DAY), secs(60)..=secs(30 * DAY)),
             unsafe_skip_log_fsync: reader.boolean("storage", "unsafe_skip_log_fsync", false),
             unsafe_skip_vote_fsync: reader.boolean("storage", "unsafe_skip_vote_fsync", false),

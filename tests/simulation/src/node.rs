@@ -123,6 +123,10 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         block_cache_bytes: 0,
         flush_interval: Duration::from_millis(settings.flush_interval_ms),
         log_entries_retained: settings.log_entries_retained,
+        catch_up: cluster::config::CatchUpSettings {
+            log_retention_bytes: settings.log_retention_bytes,
+            ..Default::default()
+        },
         scrub_interval: Duration::from_secs(24 * 3600),
         unsafe_skip_log_fsync: false,
         unsafe_skip_vote_fsync: false,

@@ -137,12 +137,24 @@ impl GroupShared {
     /// # Errors
     /// Fails on a disk error or if the replica has been closed.
     pub fn write(&self, batch: StateBatch) -> io::Result<()> {
+        self.unless_closed(|| self.store.write(batch))
+    }
+
+    /// See [`StateStore::write_stored`].
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
+        self.unless_closed(|| self.store.write_stored(batch))
+    }
+
+    fn unless_closed(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         // Held during the write, so that no write is in flight once `close` returns.
         let closed = self.closed.read().unwrap_or_else(PoisonError::into_inner);
         if *closed {
             return Err(io::Error::other("this replica was removed"));
         }
-        self.store.write(batch)
+        write()
     }
 
     /// Runs a full pass of [`StateStore::reclaim`] on the background thread.
@@ -357,6 +369,15 @@ impl GroupShared {
             *durable = checkpoint;
         }
         newer
+    }
+
+    /// The last entry whose effects have been flushed.
+    pub fn durable_index(&self) -> u64 {
+        self.durable
+            .lock()
+            .expect("lock is not poisoned")
+            .as_ref()
+            .map_or(0, |(id, _)| id.index)
     }
 
     pub(super) fn durable(&self) -> Option<(LogId, StoredMembership)> {

@@ -140,7 +140,7 @@ fn purged_entries_were_durable_and_replay_matches() {
         one.state.flush().unwrap();
         write(one, &mut fleet, ENTRIES_TO_FORCE_PURGE, 10).await;
         assert!(one.group.shared.set_durable(checkpoint));
-        one.group.snapshot_metadata().await;
+        one.purge().await;
         write(one, &mut fleet, 20, 10).await;
         eventually("the log is purged", || purges(&one.log.recorder.events()) > 0).await;
         assert!(check_every_crash_of(one, |_| true).await > 20);

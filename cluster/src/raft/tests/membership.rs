@@ -12,7 +12,6 @@ use crate::raft::membership::{GroupMembership, MembershipStep, StepError};
 use crate::raft::retire;
 use crate::raft::rpc;
 use crate::raft::types::{RaftVote, TypeConfig};
-use crate::storage::reserve::DiskLevel;
 use crate::storage::{LogRecord, LogStore, StateStore};
 use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
@@ -76,24 +75,24 @@ fn learner_catches_up_and_replaces_voter() {
     });
 }
 
-/// When disk space is low, the log is not retained for a learner: a snapshot can be sent again, but a full disk is not
-/// recoverable.
 #[test]
-fn log_is_retained_for_learner_only_with_free_disk() {
+fn a_snapshot_holds_the_log_until_its_receiver_has_caught_up() {
     run(async {
         let replicas = TestReplicaSet::start_voting(2, 1).await;
-        let leader = replicas.leader().await;
-        replicas.net.isolate(2);
-        let mut fleet = TestFleet::default();
-        for _ in 0..3 {
-            write(leader, &mut fleet, 200).await;
-        }
+        let (leader, mut fleet) = (replicas.leader().await, TestFleet::default());
+        let index = leader.group.applied_index();
+        let transfer = leader.group.holds.start_transfer(2, index);
+        transfer.advance(70);
+        assert_eq!(leader.group.snapshots_in_progress(), [(2, 70)]);
+        write(leader, &mut fleet, 20).await;
+        leader.flush().await;
+        drop(transfer);
+        assert_eq!(
+            (leader.group.held_index(), leader.group.snapshots_in_progress()),
+            (Some(index), vec![])
+        );
         step(leader, MembershipStep::AddLearner(2)).await;
-        eventually("the learner is known to lag", || {
-            leader.group.must_retain_log(DiskLevel::Ample)
-        })
-        .await;
-        assert!(!leader.group.must_retain_log(DiskLevel::Low));
+        eventually("the log is released", || leader.group.held_index().is_none()).await;
     });
 }
 

@@ -10,6 +10,9 @@ use super::batch::{EntryLocation, SegmentBatch, SegmentChange, SegmentPosition};
 use crate::storage::extent::LogExtent;
 use crate::storage::{sealed, LogRecord};
 
+/// The least that an entry counts against a disk budget, so that the budget also limits the memory of this index.
+const ENTRY_COST_MIN: u64 = 1024;
+
 /// Placeholder for an entry that is known to exist but has not been located yet.
 const UNLOCATED: EntryLocation = EntryLocation {
     at: SegmentPosition { segment: 0, offset: 0 },
@@ -27,6 +30,7 @@ pub struct SegmentIndex {
 struct ShardIndex {
     /// Consecutive, except temporarily during recovery.
     entries: BTreeMap<u64, EntryLocation>,
+    bytes: u64,
     records: BTreeMap<LogRecord, Bytes>,
 }
 
@@ -38,10 +42,12 @@ impl SegmentIndex {
                 first_index,
                 locations,
             } => {
-                let entries = &mut self.shards.entry(shard).or_default().entries;
+                let ShardIndex { entries, bytes, .. } = self.shards.entry(shard).or_default();
                 for (index, location) in (first_index..).zip(locations) {
                     *self.live.entry(location.at.segment).or_default() += u64::from(location.len);
+                    *bytes += u64::from(location.len);
                     if let Some(previous) = entries.insert(index, location) {
+                        *bytes -= u64::from(previous.len);
                         release(&mut self.live, previous);
                     }
                 }
@@ -78,6 +84,7 @@ impl SegmentIndex {
         let mut removed = shard.entries.split_off(&range.start);
         shard.entries.append(&mut removed.split_off(&range.end));
         for location in removed.into_values() {
+            shard.bytes -= u64::from(location.len);
             release(&mut self.live, location);
         }
     }
@@ -132,6 +139,15 @@ impl SegmentIndex {
 
     pub fn live(&self) -> u64 {
         self.live.values().sum()
+    }
+
+    /// See [`crate::storage::LogUsage::bytes`]. Segments are compacted only when half of their space is unused.
+    pub fn bytes_by_shard(&self) -> BTreeMap<ShardId, u64> {
+        let bytes = |stored: &ShardIndex| (2 * stored.bytes).max(ENTRY_COST_MIN * stored.entries.len() as u64);
+        self.shards
+            .iter()
+            .map(|(shard, stored)| (*shard, bytes(stored)))
+            .collect()
     }
 
     /// The entries stored in `segment`.

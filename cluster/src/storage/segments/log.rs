@@ -20,14 +20,14 @@ use super::files::{LogDirectory, SegmentDirectory, SegmentFile};
 use super::overlay::{self, PendingOverlay};
 use super::queue::{LogQueueState, LogWriteQueue};
 use super::recover::{self, RecoveredLog};
-use super::roll::RelocationQueue;
+use super::roll::{RelocationQueue, SEGMENT_SLACK};
 use super::shredder::{SegmentDeleter, SPENT};
 use super::writer::{LogFailureHandler, SegmentWriter};
 use crate::storage::corruption_detection::unreadable;
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::encryption::{self, ValueCipher};
 use crate::storage::fault::DiskFaults;
-use crate::storage::{sealed, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StorageOpenError};
+use crate::storage::{sealed, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, LogUsage, StorageOpenError};
 
 #[derive(Clone)]
 pub struct LogOptions {
@@ -65,6 +65,7 @@ pub struct SegmentLog {
     queue: Arc<LogWriteQueue>,
     cipher: ValueCipher,
     salt: u32,
+    segment_bytes: u64,
     faults: Option<Arc<dyn DiskFaults>>,
     writer: Mutex<Option<JoinHandle<()>>>,
     shredder: Option<SegmentDeleter>,
@@ -119,6 +120,7 @@ impl SegmentLog {
         }
         let log = Self {
             queue: writer.queue.clone(),
+            segment_bytes: dir.segment_bytes() as u64,
             salt: options.salt,
             cipher: options.cipher.clone(),
             faults: options.faults,
@@ -247,6 +249,19 @@ impl LogStore for SegmentLog {
                 .shredder
                 .as_ref()
                 .is_some_and(|shredder| shredder.has_segment_below(below))
+    }
+
+    fn usage(&self) -> LogUsage {
+        let state = self.queue.lock();
+        let filled = state.index.live().div_ceil(self.segment_bytes);
+        LogUsage {
+            bytes: state.index.bytes_by_shard(),
+            has_excess_files: state.files.len() as u64 > SEGMENT_SLACK + 4 * filled,
+        }
+    }
+
+    fn shrink(&self) {
+        self.queue.request_shrink();
     }
 
     fn durable_changes(&self) -> u64 {

@@ -159,6 +159,14 @@ impl LogWriteQueue {
         self.notify_writer();
     }
 
+    /// Like [`Self::request_rewrite`], but keeps the newest file.
+    pub fn request_shrink(&self) {
+        let mut state = self.lock();
+        state.rewrite_below = state.files.keys().copied().fold(state.rewrite_below, u32::max);
+        drop(state);
+        self.notify_writer();
+    }
+
     fn notify_writer(&self) {
         match self.task_work.get() {
             Some(work) => work.notify_one(),

@@ -27,7 +27,7 @@ pub type RelocationQueue = VecDeque<(ShardId, u64)>;
 /// Number of obsolete segments retained for reuse, in addition to the next one.
 const SPARE_MAX: usize = 2;
 /// Number of segments allowed beyond twice the live data before the oldest is compacted.
-const SEGMENT_SLACK: u64 = 4;
+pub(super) const SEGMENT_SLACK: u64 = 4;
 /// A segment is always compacted if at most one part in this many is live.
 const COMPACT_DIVISOR: u64 = 16;
 /// Bytes of entries relocated per write.

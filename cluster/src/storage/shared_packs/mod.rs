@@ -1,7 +1,7 @@
 //! Stores telemetry once, although a shard writes it both to a device's pack and to the feed (`docs/adr/0107`).
 //!
 //! [`SharedPackState`] wraps a state store. It moves a large pack to an internal row, and replaces the pack and its
-//! feed records with references. Readers get back exactly the rows that were written, so snapshots, digests, backups
+//! feed records with references. Readers get back exactly the rows that were written, so digests, backups
 //! and replication do not depend on this layout.
 //!
 //! Writers must delete a pack before they overwrite it. A deleted range must lie within one kind of row of one tenant,
@@ -62,6 +62,10 @@ impl StateStore for SharedPackState {
         sharing::share(&*self.store, &mut batch.ops)?;
         // First, so that the batch overrides the feed rows that they rewrite.
         batch.ops.splice(..0, releases);
+        self.store.write(batch)
+    }
+
+    fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
         self.store.write(batch)
     }
 

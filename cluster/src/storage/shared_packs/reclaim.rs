@@ -11,7 +11,7 @@ use actors::wire::codec;
 
 use super::references::{corrupt, is_reference, ReferenceRow};
 use super::view::ResolvingView;
-use crate::storage::keys::{KeyRange, KeySpace, SharedPackId, TelemetrySpace};
+use crate::storage::keys::{KeyRange, KeySpace, SharedPackId, TelemetrySpace, GENERATION_PREFIX_LEN};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
 /// Packs checked per write. The shard's other writes wait meanwhile.
@@ -140,6 +140,9 @@ fn step(store: &dyn StateStore, entry: &[u8]) -> io::Result<()> {
         return Ok(());
     };
     let (from, to): (Vec<u8>, Vec<u8>) = codec::decode(&remaining).map_err(|_| corrupt())?;
+    // A snapshot may have copied the row from another generation.
+    let rebase = |key: Vec<u8>| Some([entry.get(..GENERATION_PREFIX_LEN)?, key.get(GENERATION_PREFIX_LEN..)?].concat());
+    let (from, to) = rebase(from).zip(rebase(to)).ok_or_else(corrupt)?;
     let mut found = Vec::new();
     view.scan(&from, &to, &mut |key, _| {
         found.push(key.to_vec());

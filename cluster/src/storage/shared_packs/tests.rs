@@ -245,3 +245,45 @@ fn a_missing_pack_is_reported_as_corruption() {
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }
+
+#[test]
+fn stored_rows_can_be_copied_to_another_generation() {
+    let mut source = Fixture::new(Level::SHARED_PACKS);
+    let ops = source.ingest(&[(1, 3_000), (2, 3_000)]);
+    source.shared.write(StateBatch { ops }).unwrap();
+    let feed = StateOp::Delete {
+        key: SPACE.feed_records(feed_id(), 2),
+    };
+    let ops = vec![feed, delete_range(SPACE.telemetry_of(&key(1)))];
+    source.shared.write(StateBatch { ops }).unwrap();
+
+    let space = KeySpace {
+        generation: SPACE.generation + 1,
+        ..SPACE
+    };
+    let (copy, all, mut ops) = (Fixture::new(Level::SHARED_PACKS), SPACE.all(), Vec::new());
+    let mut rename = |key: &[u8], value: &[u8]| {
+        ops.push(StateOp::Put {
+            key: [&space.all().from, &key[all.from.len()..]].concat(),
+            value: value.to_vec(),
+        });
+        true
+    };
+    source
+        .shared
+        .view()
+        .scan_stored(&all.from, &all.to, &mut rename)
+        .unwrap();
+    copy.shared.write_stored(StateBatch { ops }).unwrap();
+    assert_eq!(payloads(&*copy.inner).len(), 2);
+    assert_eq!(copy.shared.reclaim(space, &[]).unwrap(), None);
+    assert_eq!(
+        payloads(&*copy.inner).len(),
+        1,
+        "the queued deletion must take effect in the copy"
+    );
+    assert_eq!(
+        copy.shared.get(&space.telemetry(&key(2), 1)).unwrap(),
+        source.shared.get(&SPACE.telemetry(&key(2), 1)).unwrap()
+    );
+}

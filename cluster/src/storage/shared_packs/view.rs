@@ -15,6 +15,10 @@ impl StateView for ResolvingView {
         }
     }
 
+    fn scan_stored(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        self.0.scan(from, to, each)
+    }
+
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
         let mut resolver = ReferenceResolver::new(&*self.0);
         let mut next = Some(from.to_vec());

@@ -80,6 +80,10 @@ metrics_table! {
         "Latency of one write and sync of the log store.";
     LOG_UNSYNCED_AGE Gauge "holdfast_log_unsynced_age_seconds" [] "seconds"
         "Age of the oldest log store write that is not yet synced to disk; 0 if there is none.";
+    LOG_RETAINED_BYTES Gauge "holdfast_log_retained_bytes" [] "bytes"
+        "Size of the logs that are retained for lagging replicas, snapshots and backups.";
+    SNAPSHOT_SENT_BYTES Counter "holdfast_snapshot_sent_bytes_total" [] "bytes"
+        "Bytes of snapshots sent to other replicas, after compression.";
     STATE_UNFLUSHED_BYTES Gauge "holdfast_state_unflushed_bytes" [] "bytes"
         "Bytes of in-memory state not yet flushed to disk.";
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"

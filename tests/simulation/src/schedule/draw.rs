@@ -64,6 +64,7 @@ impl Schedule {
             replication: one_of(rng, [3, nodes as u8]),
             flush_interval_ms: one_of(rng, [1_000, 1_000, 3_000, 30_000]),
             log_entries_retained: one_of(rng, [1, 20, 500]),
+            log_retention_bytes: one_of(&mut Seeds(seed).rng("log retention"), [0, 0, 200 << 10, 2 << 30]),
             passivate_after_ms: one_of(rng, [1_000, 300_000]),
             gateway_grace_ms: one_of(rng, [2_000, 10_000]),
         };

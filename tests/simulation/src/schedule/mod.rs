@@ -44,6 +44,8 @@ pub struct ClusterSettings {
     pub replication: u8,
     pub flush_interval_ms: u64,
     pub log_entries_retained: u64,
+    #[serde(default)]
+    pub log_retention_bytes: u64,
     pub passivate_after_ms: u64,
     pub gateway_grace_ms: u64,
 }
