@@ -110,6 +110,9 @@ impl Level {
     pub const COMPRESSED_ENTRIES: Self = Self(2);
     /// Snapshots are compressed, and contain the rows as they are stored.
     pub const STORED_SNAPSHOTS: Self = Self(3);
+    /// Nodes report in-sync replicas and commit latencies. Nothing is stored, so this depends only on the level that
+    /// the queried node supports.
+    pub const PROGRESS_REPORTS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

@@ -359,6 +359,22 @@ pub struct ShardGroupStatus {
     pub fault: Option<String>,
     /// The target voters, with the preferred leader first.
     pub target: Vec<NodeId>,
+    /// `None` without a leader, or if it runs an earlier version. Fetched with a separate request.
+    #[serde(skip)]
+    pub progress: Option<ShardProgress>,
+}
+
+/// The progress of a group, as its leader measures it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ShardProgress {
+    /// The voters that have recently stored all committed entries, including the leader.
+    pub in_sync: Vec<NodeId>,
+    /// Connected voters that have been out of sync for several seconds.
+    pub lagging: Vec<NodeId>,
+    /// `None` without recent commits.
+    pub commit_latency_ms: Option<u32>,
+    /// The receiver of each snapshot in progress, and the bytes sent to it.
+    pub snapshots: Vec<(NodeId, u64)>,
 }
 
 impl ShardGroupStatus {
@@ -375,6 +391,7 @@ impl ShardGroupStatus {
             lag: Vec::new(),
             fault: None,
             target: Vec::new(),
+            progress: None,
         }
     }
 }

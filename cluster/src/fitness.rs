@@ -34,6 +34,7 @@ pub enum UnhealthyReason {
     Stopping,
     Draining,
     Starting,
+    CatchingUp,
     Isolated,
     Leaderless,
     CatalogBehind,
@@ -66,12 +67,13 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
         Self::Draining,
         Self::Starting,
+        Self::CatchingUp,
         Self::Isolated,
         Self::Leaderless,
         Self::CatalogBehind,
@@ -101,6 +103,12 @@ impl UnhealthyReason {
             Self::Stopping => ("stopping", "the node is stopping", false, No),
             Self::Draining => ("draining", "the node is draining", false, No),
             Self::Starting => ("starting", "the node has just started and is catching up", true, No),
+            Self::CatchingUp => (
+                "catching_up",
+                "the node's replicas are catching up after its start",
+                false,
+                Elsewhere,
+            ),
             Self::Archive => ("archive", "the node cannot write to the archive", true, Welcome),
             Self::Replication => (
                 "replication",
@@ -127,7 +135,7 @@ impl UnhealthyReason {
                 "slow_links",
                 "round-trip times to most other nodes are too high",
                 false,
-                No,
+                Welcome,
             ),
             Self::DiskStalled => ("disk_stalled", "disk writes on the node are stalled", false, No),
             Self::WorkerStalled => ("worker_stalled", "a worker thread of the node is blocked", false, No),

@@ -110,7 +110,7 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
     };
     let (supervised, handles) = supervised_tasks(&context, installer);
     let supervisor = tasks::start_supervisor(&env, supervised, &arbiter_handles[0]).await?;
-    start::report_startup_health(&peers, &arbiter_handles[0]);
+    start::report_startup_health(&replicas, &watches, &arbiter_handles[0]);
     start::start_stall_detection(&*env.machine, &peers, &handles.health_monitor, &arbiter_handles);
 
     Ok(RunningNode {

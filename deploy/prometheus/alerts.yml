@@ -26,13 +26,22 @@ groups:
 
       - alert: HoldfastNodeUnfit
         # Excludes reasons that have their own alert or that an operator requested.
-        expr: holdfast_node_unfit{reason!~"draining|stopping|leaderless|quarantined|certificate|peer_certificate|link|archive|replication"} == 1
+        expr: holdfast_node_unfit{reason!~"draining|stopping|catching_up|leaderless|quarantined|certificate|peer_certificate|link|archive|replication"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} is unhealthy: {{ $labels.reason }}"
           description: Its shards and devices should fail over to other nodes. Another node failure could cause an outage.
           runbook: docs/operations.md#holdfastnodeunfit
+
+      - alert: HoldfastUnderReplicated
+        expr: sum by (job) (holdfast_shards_under_replicated) > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value }} shards have a replica that is not in sync"
+          description: Another node failure could make these shards unavailable. Stop no other node.
+          runbook: docs/operations.md#holdfastunderreplicated
 
       - alert: HoldfastStaleCatalog
         # HoldfastNodeUnfit pages for the cause; this alert reports the effect on rules and tenants.

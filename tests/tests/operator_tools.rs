@@ -383,6 +383,19 @@ fn assert_no_secrets(cluster: &TestCluster, files: &[(String, Vec<u8>)]) {
 }
 
 #[test]
+fn a_drain_is_refused_unless_the_other_nodes_are_an_in_sync_majority() {
+    let mut cluster = TestCluster::up(3);
+    let (url, token) = (format!("http://{}", cluster.node(1).http), cluster.file.token.clone());
+    let drain =
+        |more: &[&str]| holdfast(&[&["cluster", "drain", "2", "--url", &url, "--token", &token], more].concat());
+    cluster.kill(3);
+    expect_exit(&drain(&[]), 69);
+    expect_exit(&drain(&["--force", "--wait", "60s"]), 0);
+    cluster.start(3);
+    expect_exit(&drain(&["--wait", "60s"]), 0);
+}
+
+#[test]
 fn a_node_is_drained_by_address() {
     let cluster = TestCluster::up(3);
     let url = format!("http://{}", cluster.node(1).http);

@@ -1,7 +1,6 @@
 //! Builds the cluster status from the local catalog and the replica reports of all reachable nodes.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use actors::id::{NodeId, ShardId, ShardMap};
 use actors::level::Level;
@@ -12,11 +11,9 @@ use crate::catalog::{Catalog, NodeRecord, NodeStage};
 use crate::fitness::unready;
 use crate::node::bootstrap::initial_record;
 use crate::node::replicas::own_version;
+use crate::node::reports;
 use crate::node::running::RunningNode;
-use crate::requests::node::{status_of, GetNodeReport, NodeCondition, NodeReport};
-
-/// How long the status waits for one peer.
-const REPORT_DEADLINE: Duration = Duration::from_millis(800);
+use crate::requests::node::{status_of, NodeCondition, NodeReport};
 
 pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
     let catalog = running.catalog.borrow().clone();
@@ -27,20 +24,19 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
         nodes.sort_unstable();
         nodes.dedup();
     }
-    let requests = nodes.into_iter().map(|id| {
-        running
-            .rpc
-            .node(id, GetNodeReport, REPORT_DEADLINE + running.transport.round_trip(id))
-    });
-    let reports: BTreeMap<NodeId, NodeReport> = futures::future::join_all(requests)
-        .await
-        .into_iter()
-        .flatten()
-        .map(|report| (report.node, report))
-        .collect();
+    let (reports, progress) = tokio::join!(
+        reports::fetch(&running.rpc, nodes.into_iter().collect()),
+        reports::fetch_progress(&running.rpc, &catalog)
+    );
+    let with_progress = |status: ShardGroupStatus| ShardGroupStatus {
+        progress: status
+            .leader
+            .and_then(|leader| progress.get(&leader)?.groups.get(&status.id).cloned()),
+        ..status
+    };
     let shards: Vec<ShardGroupStatus> = ShardMap::new(running.config.shards)
         .shards()
-        .map(|shard| merge_shard(running.me.node, shard, &catalog, &reports))
+        .map(|shard| with_progress(merge_shard(running.me.node, shard, &catalog, &reports)))
         .collect();
     let nodes = known
         .iter()
@@ -65,7 +61,7 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
             lag: led.map(|l| l.lag).unwrap_or_default(),
             fault: first_fault(faults),
             target: catalog.group.target.clone(),
-            ..own
+            ..with_progress(own)
         }
     });
     ClusterStatus {

@@ -269,6 +269,13 @@ impl HealthMonitor {
                 metrics::gauge!("holdfast_devices_registered", "shard" => shard).set(devices as f64);
             }
         }
+        let (mut under_replicated, mut latency_ms) = (0, 0);
+        for (group, progress) in groups.iter().filter_map(|group| Some((group, group.progress()?))) {
+            under_replicated += u32::from(progress.in_sync.len() < group.voters().len());
+            latency_ms = latency_ms.max(progress.commit_latency_ms.unwrap_or(0));
+        }
+        metrics::gauge!("holdfast_shards_under_replicated").set(under_replicated);
+        metrics::gauge!("holdfast_commit_latency_seconds").set(f64::from(latency_ms) / 1e3);
         metrics::gauge!("holdfast_raft_resting").set(groups.iter().filter(|group| group.is_quiesced()).count() as f64);
         let peers = self.peers.router.transport().map(Transport::peers).unwrap_or_default();
         for peer in &peers {

@@ -11,6 +11,7 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::sync::watch;
 
 use super::peers::PeerRegistry;
+use super::slow_node::is_much_slower;
 use crate::catalog::Catalog;
 use crate::raft::group::RaftGroup;
 use crate::shard::runtime::ShardMsg;
@@ -130,21 +131,26 @@ impl LeaderBalancer {
             // The node may be connected while this replica is being rebuilt.
             && group.has_contact_with(node, ANSWERED_WITHIN)
             && group.lag().get(&node).is_some_and(|lag| *lag <= LAG_MAX)
+            && group.progress().is_some_and(|progress| progress.in_sync.contains(&node))
+    }
+
+    /// Whether another voter responds much faster than `node`.
+    fn is_slow(&self, group: &RaftGroup, node: NodeId) -> bool {
+        let Some(transport) = self.peers.router.transport() else {
+            return false;
+        };
+        let mut others = group.voters().into_iter().filter(|id| self.peers.link(*id).is_some());
+        others.any(|other| is_much_slower(transport.round_trip(node), transport.round_trip(other)))
     }
 
     fn successor(&self, catalog: &Catalog, group: &RaftGroup, leave: bool) -> Option<NodeId> {
         let planned = catalog.placement(group.shard).map(|placement| &placement.target[..]);
         let successors = successors(planned.unwrap_or_default(), &group.voters(), leave);
-        let eligible = || {
-            successors
-                .iter()
-                .copied()
-                .filter(|node| self.is_eligible(catalog, group, *node))
-        };
-        // Fall back to an unhealthy successor if there is no healthy one.
-        eligible()
-            .find(|node| self.peers.may_lead(*node))
-            .or_else(|| eligible().next())
+        let eligible = successors
+            .into_iter()
+            .filter(|node| self.is_eligible(catalog, group, *node));
+        // An unhealthy or slow successor is the last resort.
+        eligible.min_by_key(|node| (!self.peers.may_lead(*node), self.is_slow(group, *node)))
     }
 
     /// A healthy successor for an unhealthy leader.
@@ -165,8 +171,11 @@ impl LeaderBalancer {
             .link(preferred)
             .is_some_and(|link| now.saturating_sub(link.since_ms) >= SETTLED_MS);
         let is_fast = self.peers.router.transport()?.round_trip(preferred) < self.round_trip_limit;
-        let eligible =
-            settled && is_fast && self.peers.may_lead(preferred) && self.is_eligible(catalog, group, preferred);
+        let eligible = settled
+            && is_fast
+            && !self.is_slow(group, preferred)
+            && self.peers.may_lead(preferred)
+            && self.is_eligible(catalog, group, preferred);
         eligible.then_some(preferred)
     }
 }

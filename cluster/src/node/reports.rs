@@ -1,19 +1,21 @@
-//! Fetches the replica reports of other nodes. Every released version answers this request.
+//! Fetches the replica reports of other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
+use actors::level::Level;
 
 use crate::api::ShardGroupStatus;
+use crate::catalog::Catalog;
 use crate::raft::leader_liveness::allowance;
-use crate::requests::node::{GetNodeReport, NodeReport};
+use crate::requests::node::{GetNodeReport, GetProgressReport, NodeProgressReport, NodeReport};
 use crate::requests::RpcClient;
 
 const TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long to wait for a report from `node`.
-pub fn timeout(rpc: &RpcClient, node: NodeId) -> Duration {
+fn timeout(rpc: &RpcClient, node: NodeId) -> Duration {
     TIMEOUT
         + allowance(
             rpc.router
@@ -29,6 +31,20 @@ pub async fn fetch(rpc: &RpcClient, nodes: BTreeSet<NodeId>) -> BTreeMap<NodeId,
         .map(|node| rpc.node(node, GetNodeReport, timeout(rpc, node)));
     let reports = futures::future::join_all(requests).await.into_iter().flatten();
     reports.map(|report| (report.node, report)).collect()
+}
+
+/// The progress reports of the nodes that support them and respond.
+pub async fn fetch_progress(rpc: &RpcClient, catalog: &Catalog) -> BTreeMap<NodeId, NodeProgressReport> {
+    let nodes = catalog
+        .present()
+        .filter(|(_, record)| Level::split_version(&record.version).1 >= Level::PROGRESS_REPORTS);
+    let nodes: Vec<NodeId> = nodes.map(|(node, _)| node).collect();
+    let fetch = |node| async move { Some((node, rpc.node(node, GetProgressReport, timeout(rpc, node)).await.ok()?)) };
+    futures::future::join_all(nodes.into_iter().map(fetch))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The status of each group according to its leader with the highest term.

@@ -14,6 +14,7 @@ use super::health_monitor::HealthMonitor;
 use super::peers::{PeerHandler, PeerRegistry};
 use super::policy_installer::PolicyInstaller;
 use super::replicas::{run_on, ReplicaManager};
+use super::startup_catch_up::StartupCatchUp;
 use crate::address::NodeAddress;
 use crate::admin::CatalogAdmin;
 use crate::api::ClusterStartError;
@@ -312,7 +313,13 @@ pub fn enable_admin(env: &StartupEnv, peers: &Arc<PeerRegistry>, watches: &Catal
 }
 
 /// Reports the node as quarantined, or as starting until it has a catalog and the shards have elected leaders.
-pub fn report_startup_health(peers: &Arc<PeerRegistry>, arbiter: &actix_rt::ArbiterHandle) {
+pub fn report_startup_health(replicas: &ReplicaManager, watches: &CatalogWatches, arbiter: &actix_rt::ArbiterHandle) {
+    let peers = &replicas.peers;
+    let catch_up = StartupCatchUp {
+        peers: peers.clone(),
+        rpc: replicas.rpc.clone(),
+        catalog: watches.catalog.clone(),
+    };
     let service = &peers.service;
     let mut catalog_state = service.freshness.state_changes();
     let starting = peers.clone();
@@ -328,7 +335,7 @@ pub fn report_startup_health(peers: &Arc<PeerRegistry>, arbiter: &actix_rt::Arbi
         if tokio::time::timeout(STARTUP_ELECTION_TIMEOUT, all_led).await.is_err() {
             tracing::warn!("not every shard has a leader");
         }
-        starting.health.report(UnhealthyReason::Starting, None);
+        catch_up.run().await;
     });
 }
 

@@ -21,6 +21,7 @@ use super::reachability::ReachabilityMonitor;
 use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, ReplicaManager};
 use super::scrub::ScrubTask;
+use super::slow_node::SlowNodeDetector;
 use super::stagger::own_limit;
 use super::start::StartupEnv;
 use super::tombstone_purger::TombstonePurger;
@@ -87,6 +88,11 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         ahead: Mutex::default(),
     });
     let rebalancer = Arc::new(Rebalancer::new(catalog.clone(), peers.clone(), rpc.clone()));
+    let slow_node = Arc::new(SlowNodeDetector {
+        peers: peers.clone(),
+        rpc: rpc.clone(),
+        catalog: catalog.clone(),
+    });
     let handles = TaskHandles {
         quotas: quota_tracker(context),
         leader_balancer: leader_balancer(context),
@@ -104,6 +110,7 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         supervised!("log_retention", log_retention(context)),
         supervised!("scrub", scrub(context)),
         supervised!("fitness_monitor", handles.health_monitor.clone()),
+        supervised!("slow_node", slow_node),
         supervised!("rebalancer", rebalancer),
         supervised!("leader_announcer", leader_announcer(context)),
         supervised!("quotas", handles.quotas.clone()),

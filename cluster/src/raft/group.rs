@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::catch_up::CatchUpLimits;
 use super::election::ElectionState;
 use super::election_timer::ElectionTimer;
+use super::in_sync::ProgressMeter;
 use super::leader_liveness::{allowance, HeartbeatTiming};
 use super::log::GroupLog;
 use super::machine::{
@@ -79,6 +80,7 @@ pub struct RaftGroupInner {
     pub(super) quiescence: Arc<Quiescence>,
     pub(super) election: Arc<ElectionState>,
     pub(super) leadership: LeadershipState,
+    pub(super) progress: Arc<ProgressMeter>,
     is_shut_down: AtomicBool,
     /// The record of an earlier removal of this replica; see [`super::retire`].
     retired: Option<RetiredReplica>,
@@ -229,6 +231,7 @@ impl RaftGroup {
             quiescence,
             election,
             leadership: LeadershipState::default(),
+            progress: Arc::default(),
             is_shut_down: AtomicBool::new(false),
             retired,
             restored: AtomicBool::new(restored),
@@ -265,8 +268,12 @@ impl RaftGroup {
         if self.is_shut_down.load(Ordering::Relaxed) || self.lacks_quorum() {
             return done(Err(ProposeError::Rejected { leader: None }));
         }
+        let (progress, proposed_at) = (self.progress.clone(), Instant::now());
         let responder = CompletionCallback::new(move |result: WriteResult| {
             drop(open);
+            if result.is_ok() {
+                progress.record_commit(proposed_at.elapsed());
+            }
             done(translate(result));
         });
         if let Err(error) = self.raft.client_write_ff(RaftPayload(payload), Some(responder)).await {

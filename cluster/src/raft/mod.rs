@@ -9,6 +9,7 @@ mod election;
 mod election_timer;
 pub mod group;
 pub mod heartbeat;
+mod in_sync;
 pub mod leader_liveness;
 pub mod log;
 pub mod machine;

@@ -1,16 +1,18 @@
 //! Node-level requests: status reports and operator actions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
 use super::{NodeRequest, RequestService};
-use crate::api::{ListenerAddresses, ScrubReport, ShardGroupStatus};
+use crate::api::{ListenerAddresses, ScrubReport, ShardGroupStatus, ShardProgress};
 use crate::metrics_history::{HistoryTier, MetricsSample, ResourceSample};
 use crate::quota::NodeUsage;
 use crate::raft::group::RaftGroup;
+use crate::transport::Transport;
 
 /// The shard leaders that this node is connected to. Sent from [`actors::level::Level::REACHABLE_LEADERS`] on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -101,7 +103,41 @@ pub fn status_of(group: &RaftGroup) -> ShardGroupStatus {
         },
         fault: group.failure(),
         target: Vec::new(),
+        progress: None,
     }
+}
+
+/// Returns the progress of the groups that the node leads. See [`actors::level::Level::PROGRESS_REPORTS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetProgressReport;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeProgressReport {
+    pub groups: BTreeMap<ShardId, ShardProgress>,
+    pub majority_round_trip: Option<Duration>,
+}
+
+impl NodeRequest for GetProgressReport {
+    type Response = NodeProgressReport;
+
+    async fn handle(self, service: &RequestService) -> Result<NodeProgressReport, CallError> {
+        let groups = service.groups().into_iter();
+        Ok(NodeProgressReport {
+            groups: groups
+                .filter_map(|group| Some((group.shard, group.progress()?)))
+                .collect(),
+            majority_round_trip: service.router.transport().and_then(majority_round_trip),
+        })
+    }
+}
+
+/// The time in which this node reaches a majority of the cluster. `None` if it cannot, or has no peers.
+pub fn majority_round_trip(transport: &Transport) -> Option<Duration> {
+    let peers = transport.peers();
+    let connected = peers.iter().filter(|peer| transport.boot_of(**peer).is_some());
+    let mut times: Vec<Duration> = connected.map(|peer| transport.round_trip(*peer)).collect();
+    times.sort_unstable();
+    times.get(peers.len().checked_sub(1)? / 2).copied()
 }
 
 /// Starts a scrub of all stored data and returns immediately. Progress appears in the node's [`GetNodeReport`].

@@ -41,8 +41,8 @@ use super::jobs::{
     DriverReport, ListJobExecutions, LowestRolloutPositions, RolloutPositions, TallyForDriver, TallyJobs,
 };
 use super::node::{
-    GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetResourceSamples, GetTenantUsage, NodeReport,
-    ReachableLeaders, StartFlush, StartScrub,
+    GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetProgressReport, GetResourceSamples, GetTenantUsage,
+    NodeProgressReport, NodeReport, ReachableLeaders, StartFlush, StartScrub,
 };
 use super::replicas::{
     AckedEntry, ApplyMembershipStep, GetDigest, ListAckedEntries, ListMemberships, MarkDigest, SendState,
@@ -177,6 +177,7 @@ requests! {
     ReadSloStatus,
     ReadDeviceUsage,
     GetResourceSamples,
+    GetProgressReport,
 }
 
 one_of! {
@@ -243,6 +244,7 @@ one_of! {
         UsageByDevice(BTreeMap<actors::id::DeviceId, actors::usage::DeviceUsage>),
         SloStatuses(BTreeMap<SloKey, SloStatus>),
         ResourceSamples(Vec<ResourceSample>),
+        Progress(NodeProgressReport),
     }
 }
 

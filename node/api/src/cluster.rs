@@ -168,6 +168,23 @@ pub struct ClusterShardView {
     pub lag: Vec<(u64, u64)>,
     /// The faulty replica and the reason, if there is one, such as `node 2: rebuilding …`.
     pub fault: Option<String>,
+    /// Null without a leader, or if the leader runs an earlier version.
+    #[serde(default)]
+    pub progress: Option<ShardProgressView>,
+}
+
+/// The progress of a group, as its leader measures it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct ShardProgressView {
+    /// The voters that have recently stored all committed entries, including the leader.
+    pub in_sync: Vec<u64>,
+    /// Connected voters that have been out of sync for several seconds.
+    pub lagging: Vec<u64>,
+    /// Null without recent commits.
+    pub commit_latency_ms: Option<u32>,
+    /// Pairs of receiving node and bytes sent, for the snapshots in progress.
+    #[schema(value_type = Vec<Vec<u64>>)]
+    pub snapshots: Vec<(u64, u64)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]

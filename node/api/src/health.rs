@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Replication lag, in log entries, above which a health issue is reported.
+/// Replication lag, in log entries, above which a health issue is reported for a leader of an earlier version.
 pub const LAG_THRESHOLD: u64 = 10_000;
 
 /// A health issue.
@@ -72,6 +72,8 @@ pub struct ShardRow {
     pub leader: Option<u64>,
     pub term: u64,
     pub applied: u64,
+    pub voters: Vec<u64>,
+    pub progress: Option<crate::cluster::ShardProgressView>,
     pub lag_max: u64,
     pub lags: Vec<(u64, u64)>,
     pub faults: Vec<(u64, String)>,
@@ -103,6 +105,7 @@ impl HealthInput<'_> {
         for shard in self.shards {
             self.shard(shard, &mut issues);
         }
+        issues.0.extend(crate::in_sync::issues(self.nodes, self.shards));
         self.unknown(&mut issues);
         self.check_leader_balance(&mut issues);
         self.check_replication(&mut issues);
@@ -239,7 +242,11 @@ impl HealthInput<'_> {
             true => "the catalog".to_owned(),
             false => format!("shard {}", shard.id),
         };
-        for (node, lag) in shard.lags.iter().filter(|(_, lag)| *lag > LAG_THRESHOLD) {
+        for (node, lag) in shard
+            .lags
+            .iter()
+            .filter(|(_, lag)| *lag > LAG_THRESHOLD && shard.progress.is_none())
+        {
             let runs = self.nodes.iter().any(|row| row.id == *node && !is_offline(row));
             let advice = match runs {
                 true => "it catches up automatically; check in a minute that the lag is decreasing".to_owned(),
@@ -388,13 +395,14 @@ impl HealthIssueList {
             _ if unfit.reason == "disk_stalled" => {
                 "it is not ready, and a shard stops if the disks of most of its replicas stall"
             }
+            _ if unfit.reason == "catching_up" => "stop no other node until it has caught up",
             (_, "no") => "it is not ready; the other nodes keep serving",
             (false, _) => "it is transferring its leaderships; the other nodes keep serving",
             (true, "elsewhere") => "devices should be sent to other nodes",
             (true, _) => "it is still serving",
         };
         self.add(
-            unfit.devices == "no",
+            unfit.devices == "no" || unfit.reason == "catching_up",
             format!("node {node}: {says}{detail}"),
             format!("{impact}; see HoldfastNodeUnfit in docs/operations"),
         );

@@ -5,12 +5,14 @@ use actors::id::{NodeId, ShardId};
 use actors::wire::receipt::Receipt;
 use cluster::api::{
     ClusterNodeStatus, ClusterStatus, NodeState, ReceiptState, ReplicaStateDigest, ScrubReport, ShardGroupStatus,
+    ShardProgress,
 };
 use cluster::fitness::{DeviceAdmission, NodeHealthIssue};
 use cluster::requests::node::{StartFlush, StartScrub};
 use node_api::cluster::{
     ClusterNodeView, ClusterShardView, ClusterView, DigestParams, DigestView, DrainView, FeatureLevelView,
     FlushStartedView, RaisedLevelView, RebalanceProgressView, ReceiptView, ReplicaMoveView, ScrubView, ShardDigestView,
+    ShardProgressView,
 };
 use node_api::health::{HealthInput, HealthIssue, NodeHealthIssueView, NodeRow, ShardRow};
 use node_base::clock::now;
@@ -109,6 +111,8 @@ fn shard_row(id: String, shard: &ShardGroupStatus) -> ShardRow {
         applied: shard.applied,
         lag_max: shard.lag.iter().map(|(_, lag)| *lag).max().unwrap_or(0),
         lags: shard.lag.clone(),
+        voters: shard.voters.clone(),
+        progress: shard.progress.clone().map(progress_view),
         faults: fault.into_iter().collect(),
     }
 }
@@ -200,6 +204,22 @@ fn shard_view(shard: ShardGroupStatus) -> ClusterShardView {
         committed: shard.committed,
         lag: shard.lag,
         fault: shard.fault,
+        progress: shard.progress.map(progress_view),
+    }
+}
+
+fn progress_view(progress: ShardProgress) -> ShardProgressView {
+    let ShardProgress {
+        in_sync,
+        lagging,
+        commit_latency_ms,
+        snapshots,
+    } = progress;
+    ShardProgressView {
+        in_sync,
+        lagging,
+        commit_latency_ms,
+        snapshots,
     }
 }
 

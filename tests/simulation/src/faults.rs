@@ -45,9 +45,9 @@ impl FaultEffects {
         affects_a_node || !self.blocked.is_empty() || !self.latency_ms.is_empty()
     }
 
-    /// Whether messages may be relayed over two delayed links.
-    pub fn has_slow_relay(&self) -> bool {
-        !self.blocked.is_empty() && !self.latency_ms.is_empty()
+    /// The longest injected round trip.
+    pub fn round_trip_ms(&self) -> u64 {
+        2 * self.latency_ms.values().max().unwrap_or(&0)
     }
 
     /// Whether two nodes have a direct link in both directions.

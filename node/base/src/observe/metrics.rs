@@ -80,6 +80,10 @@ metrics_table! {
         "Latency of one write and sync of the log store.";
     LOG_UNSYNCED_AGE Gauge "holdfast_log_unsynced_age_seconds" [] "seconds"
         "Age of the oldest log store write that is not yet synced to disk; 0 if there is none.";
+    SHARDS_UNDER_REPLICATED Gauge "holdfast_shards_under_replicated" [] "shards"
+        "Groups that this node leads in which a voter is not in sync.";
+    COMMIT_LATENCY Gauge "holdfast_commit_latency_seconds" [] "seconds"
+        "Recent commit latency of the slowest group that this node leads; 0 without recent commits.";
     LOG_RETAINED_BYTES Gauge "holdfast_log_retained_bytes" [] "bytes"
         "Size of the logs that are retained for lagging replicas, snapshots and backups.";
     SNAPSHOT_SENT_BYTES Counter "holdfast_snapshot_sent_bytes_total" [] "bytes"
@@ -632,6 +636,7 @@ mod tests {
                 metric.kind == MetricKind::Histogram
                     || [
                         names::PROCESS_START,
+                        names::COMMIT_LATENCY,
                         names::DEVICE_CA_EXPIRY,
                         names::SLO_EVALUATED,
                         names::CLOCK_OFFSET,

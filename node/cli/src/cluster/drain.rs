@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::directory::ClusterDirectory;
 use super::survey::ClusterSurvey;
-use super::view;
+use super::{stop_check, view};
 use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -25,9 +25,18 @@ pub struct DrainArgs {
     pub id: u64,
     #[command(flatten)]
     pub target: ClusterTarget,
-    /// Retry for this long while the cluster is unavailable, such as 30s or 5m
+    /// Retry for this long while the cluster is unavailable or not in sync, such as 30s or 5m
     #[arg(long, value_name = "TIME", value_parser = actors::wire::duration::parse)]
     pub wait: Option<Duration>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct CheckedDrainArgs {
+    #[command(flatten)]
+    node: DrainArgs,
+    /// Drain even if a shard has no in-sync majority without this node
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -88,7 +97,16 @@ pub(super) async fn undrain_node(target: &ClusterTarget, id: u64) -> Result<(), 
     send_with_retry(&DrainArgs::for_node(target, id), DrainAction::Undrain).await
 }
 
-pub async fn drain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
+pub async fn drain(
+    CheckedDrainArgs { node: args, force }: CheckedDrainArgs,
+    output: OutputMode,
+) -> Result<(), CliError> {
+    if args.target.url.is_none() {
+        args.check_node_exists(&ClusterDirectory::open(&args.target.dir)?)?;
+    }
+    if !force {
+        stop_check::wait_until_safe(&args.target, args.id, args.wait.unwrap_or_default()).await?;
+    }
     wait_drained(&args).await?;
     print_result(
         output,

@@ -27,6 +27,7 @@ mod shared_settings;
 mod status;
 mod status_args;
 mod stop;
+mod stop_check;
 mod survey;
 mod token;
 mod up;
@@ -93,9 +94,10 @@ pub enum ClusterCommand {
              /tmp/hf\n  holdfast cluster drain 2 --url http://127.0.0.1:8080 --token \"$TOKEN\"     through any node\n\
              \nReturns once the node leads no shard, or after 60 s. A drain persists across restarts of\n\
              the node; end it with `undrain`.\n\n\
-             Exit codes: 0 drained; 69 no node is reachable, or no other replica can take over yet."
+             Exit codes: 0 drained; 69 no node is reachable, a shard would have no in-sync majority without the\n\
+             node, or no other replica can take over yet."
     )]
-    Drain(drain::DrainArgs),
+    Drain(drain::CheckedDrainArgs),
     /// Let a drained node lead and accept connections again
     #[command(
         after_help = "Example:\n  holdfast cluster undrain 2 --dir /tmp/hf",

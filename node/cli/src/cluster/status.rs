@@ -62,8 +62,12 @@ fn moving(view: &ClusterView) -> Option<String> {
 /// Selects the rows to print: all shards of a small cluster, otherwise the unhealthy ones and the catalog. Also returns
 /// the number omitted.
 fn listed(shards: &[ShardRow]) -> (Vec<&ShardRow>, usize) {
-    let is_healthy =
-        |shard: &ShardRow| shard.leader.is_some() && shard.lag_max <= LAG_THRESHOLD && shard.faults.is_empty();
+    let is_healthy = |shard: &ShardRow| {
+        shard.leader.is_some()
+            && shard.lag_max <= LAG_THRESHOLD
+            && shard.faults.is_empty()
+            && shard.progress.as_ref().is_none_or(|it| it.lagging.is_empty())
+    };
     let is_listed = |shard: &&ShardRow| shards.len() <= SHARDS_LISTED || shard.id == "catalog" || !is_healthy(shard);
     let listed: Vec<&ShardRow> = shards.iter().filter(is_listed).collect();
     let omitted = shards.len() - listed.len();
@@ -107,9 +111,18 @@ fn print_table(
             shard.term.to_string(),
             shard.applied.to_string(),
             shard.lag_max.to_string(),
+            format!("{}/{}", shard.in_sync(nodes).len(), shard.voters.len()),
+            shard
+                .progress
+                .as_ref()
+                .and_then(|it| it.commit_latency_ms)
+                .map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms")),
         ]
     });
-    output::table(&["shard", "leader", "term", "applied", "lag"], rows.collect());
+    output::table(
+        &["shard", "leader", "term", "applied", "lag", "in sync", "commit"],
+        rows.collect(),
+    );
     if omitted > 0 {
         output::line(&format!("{omitted} more shards, all healthy; --output json lists them"));
     }
@@ -170,7 +183,7 @@ fn print_json(
             .map(|(node, fault)| json!({"node": node, "fault": fault}));
         json!({
             "id": shard.id, "leader": shard.leader, "term": shard.term, "applied": shard.applied,
-            "lag": lag.collect::<Vec<_>>(), "faults": faults.collect::<Vec<_>>(),
+            "lag": lag.collect::<Vec<_>>(), "faults": faults.collect::<Vec<_>>(), "progress": shard.progress,
         })
     });
     let listed: Vec<_> = issues

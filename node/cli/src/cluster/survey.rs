@@ -215,6 +215,8 @@ fn shard_row(id: String, reported: &[(u64, &ClusterShardView)]) -> ShardRow {
         applied: reported.iter().map(|(_, shard)| shard.applied).max().unwrap_or(0),
         lag_max: lags.iter().map(|(_, lag)| *lag).max().unwrap_or(0),
         lags,
+        voters: newest.map(|(_, shard)| shard.voters.clone()).unwrap_or_default(),
+        progress: newest.and_then(|(_, shard)| shard.progress.clone()),
         faults: faults(reported),
     }
 }

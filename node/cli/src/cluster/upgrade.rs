@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::survey::ClusterSurvey;
-use super::{drain, process, stop, up, view};
+use super::{drain, process, stop, stop_check, up, view};
 use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -33,6 +33,9 @@ pub struct UpgradeArgs {
     /// Enable the new features of the version that all nodes run; rollback is impossible afterwards
     #[arg(long)]
     finish: bool,
+    /// Restart nodes even if the cluster is unhealthy or a shard would have no in-sync majority
+    #[arg(long, conflicts_with = "finish")]
+    force: bool,
 }
 
 pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliError> {
@@ -71,12 +74,17 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         {
             continue;
         }
-        wait_until_healthy(&args.target, &mut progress).await?;
+        if !args.force {
+            wait_until_healthy(&args.target, &mut progress).await?;
+            stop_check::wait_until_safe(&args.target, node.id, HEALTHY_DEADLINE).await?;
+        }
         restart_node(&args.target, node, running, (&program, &mut progress)).await?;
         upgraded.push(node.id);
         progress.note(&format!("node {} runs {}", node.id, program.display()));
     }
-    wait_until_healthy(&args.target, &mut progress).await?;
+    if !args.force {
+        wait_until_healthy(&args.target, &mut progress).await?;
+    }
     drop(progress);
     let survey = ClusterSurvey::collect(&args.target).await?;
     match output {
@@ -121,17 +129,20 @@ async fn restart_node(
     Ok(())
 }
 
-/// Waits until there is no serious health issue and no high replication lag, so that one node can safely stop.
+/// Waits until there is no serious health issue. The deadline starts again whenever another replica catches up.
 async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine) -> Result<(), CliError> {
-    let deadline = Instant::now() + HEALTHY_DEADLINE;
+    let mut in_sync_max = 0;
+    let mut deadline = Instant::now() + HEALTHY_DEADLINE;
     loop {
         let survey = ClusterSurvey::collect(target).await?;
         let shards = survey.shard_rows();
-        let issues = survey.health_issues(&survey.node_rows(&shards), &shards);
-        let lagging = shards
-            .iter()
-            .any(|shard| shard.lag_max > node_api::health::LAG_THRESHOLD);
-        let Some(issue) = issues.iter().find(|issue| issue.serious || lagging) else {
+        let nodes = survey.node_rows(&shards);
+        let issues = survey.health_issues(&nodes, &shards);
+        let in_sync: usize = shards.iter().map(|shard| shard.in_sync(&nodes).len()).sum();
+        if in_sync > in_sync_max {
+            (in_sync_max, deadline) = (in_sync, Instant::now() + HEALTHY_DEADLINE);
+        }
+        let Some(issue) = issues.iter().find(|issue| issue.serious) else {
             return Ok(());
         };
         progress.set_status(&format!("waiting until the cluster is healthy: {}", issue.what));

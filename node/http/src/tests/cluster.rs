@@ -26,7 +26,14 @@ async fn the_cluster_shows_its_nodes_and_shards() {
     );
     assert_eq!((&shard["voters"], &shard["learners"]), (&json!([1, 2, 3]), &json!([])));
     let status: ClusterStatus = serde_json::from_str(&response.text).unwrap();
-    let status = serde_json::to_value(status).unwrap();
+    let mut status = serde_json::to_value(status).unwrap();
+    // The cluster's own encoding is frozen, and omits this field.
+    status["shards"]
+        .as_array_mut()
+        .unwrap()
+        .iter_mut()
+        .for_each(|shard| shard["progress"] = json!(null));
+    status["catalog"]["progress"] = json!(null);
     for part in ["epoch", "nodes", "shards", "catalog", "replication", "next_node"] {
         assert_eq!(status[part], body[part], "{part}");
     }

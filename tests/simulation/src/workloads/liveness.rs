@@ -6,7 +6,6 @@ use std::time::Duration;
 use actors::device::TwinSection;
 use actors::id::{DeviceKey, NodeId, ShardId};
 use actors::ports::CallError;
-use cluster::fitness::UnhealthyReason;
 use cluster::Cluster;
 use futures::future::select_ok;
 use futures::FutureExt;
@@ -28,10 +27,8 @@ const MQTT_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Long enough for a group to quiesce between probes.
 const PROBE_INTERVAL_MS: u64 = 5_000;
 const POLL_MS: u64 = 250;
-/// A node that gets turns less often than this may be too slow for the default Raft timers.
-const TOLERATED_TURN_PERIOD_MS: u64 = 100;
-/// With turns this rare, elections and transfers alone can take 10 s, and no health issue covers that.
-const EXCUSED_TURN_PERIOD_MS: u64 = 300;
+/// A request needs several turns on each node, so with rarer turns a round trip can exceed one second.
+const TURN_PERIOD_MAX_MS: u64 = 250;
 /// The catalog commits a change to this node and then rejects it.
 const UNKNOWN_NODE: NodeId = 250;
 
@@ -89,34 +86,32 @@ async fn probe_over_mqtt(world: &World, node: NodeId, shard: ShardId) -> Result<
             _ => Err(ConnectionLost),
         }
     };
-    timeout(MQTT_PROBE_TIMEOUT, exchange)
+    // CONNECT and PUBLISH are each forwarded, wait up to two round trips for a read in flight, and are committed.
+    let round_trips = Duration::from_millis(8 * world.effects.borrow().round_trip_ms());
+    timeout(MQTT_PROBE_TIMEOUT.max(round_trips), exchange)
         .await
         .unwrap_or(Err(ConnectionLost))
 }
 
-/// Whether progress is not required, because the faults exceed what the default Raft timers tolerate. Except for severe
-/// starvation, a node must report the consequence.
-fn is_slowness_excused(world: &World) -> bool {
-    let (nodes, effects) = (world.clusters(), world.effects.borrow());
-    let longest_period_ms = nodes.iter().filter_map(|(id, _)| effects.on(*id).turn_period_ms).max();
-    let has_starved_node = longest_period_ms > Some(TOLERATED_TURN_PERIOD_MS);
-    let is_reported = |reason| nodes.iter().any(|(_, node)| node.health().has(reason));
-    if (has_starved_node || effects.has_slow_relay()) && is_reported(UnhealthyReason::SlowLinks) {
-        coverage::count("liveness: excused by slow_links");
-        return true;
-    }
-    longest_period_ms > Some(EXCUSED_TURN_PERIOD_MS) || has_starved_node && is_reported(UnhealthyReason::Leaderless)
+/// Whether every connected majority of the group includes a node that is slower than Holdfast tolerates.
+fn has_only_starved_majorities(world: &World, group: ShardId) -> bool {
+    connected_majority(world, group, u64::MAX).is_some()
+        && connected_majority(world, group, TURN_PERIOD_MAX_MS).is_none()
 }
 
 /// A majority of the group's voters that run, have working disks and are all linked to each other. `None` also while
 /// the group's membership changes.
-fn connected_majority(world: &World, group: ShardId) -> Option<Vec<NodeId>> {
+fn connected_majority(world: &World, group: ShardId, turn_period_max_ms: u64) -> Option<Vec<NodeId>> {
     let (catalog, effects) = (world.catalog()?, world.effects.borrow());
     let voters = &catalog
         .placement(group)
         .filter(|placement| placement.is_settled())?
         .voters;
-    let works = |node: &NodeId| world.is_running(*node) && !effects.on(*node).has_hung_disk;
+    let works = |node: &NodeId| {
+        world.is_running(*node)
+            && !effects.on(*node).has_hung_disk
+            && effects.on(*node).turn_period_ms <= Some(turn_period_max_ms)
+    };
     let subset = |mask: u32| -> Vec<NodeId> {
         let chosen = voters.iter().enumerate().filter(|(at, _)| mask >> at & 1 == 1);
         chosen.map(|(_, node)| *node).collect()
@@ -134,7 +129,7 @@ async fn check_majority_commits(world: Rc<World>, group: ShardId) {
     while world.phase.get() < Phase::Audit {
         sleep_ms(rng.random_range(1..2 * POLL_MS)).await;
         let is_due = committed_ms < world.last_change_ms.get() || now_ms() > committed_ms + PROBE_INTERVAL_MS;
-        let Some(majority) = connected_majority(&world, group).filter(|_| is_due) else {
+        let Some(majority) = connected_majority(&world, group, TURN_PERIOD_MAX_MS).filter(|_| is_due) else {
             required_since_ms = now_ms();
             continue;
         };
@@ -142,9 +137,6 @@ async fn check_majority_commits(world: Rc<World>, group: ShardId) {
         let probes = majority.iter().map(|node| probe(&world, *node, group).boxed_local());
         let error = select_ok(probes).await.err();
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        if is_slowness_excused(&world) {
-            required_since_ms = now_ms();
-        }
         if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
             let detail = format!(
                 "group {group} committed nothing through the connected nodes {majority:?} from {required_since_ms} to \
@@ -172,7 +164,10 @@ async fn check_ready_node_serves(world: Rc<World>, node: NodeId) {
             .call(node, async |node: Cluster| Ok(node.unready().is_empty()))
             .await;
         required_since_ms = required_since_ms.max(world.last_change_ms.get());
-        if !world.is_running(node) || !is_ready.unwrap_or(false) || is_slowness_excused(&world) {
+        let is_excused = shards(&world)
+            .shards()
+            .all(|shard| has_only_starved_majorities(&world, shard));
+        if !world.is_running(node) || !is_ready.unwrap_or(false) || is_excused {
             required_since_ms = now_ms();
         } else if now_ms() > required_since_ms + COMMIT_WITHIN_MS {
             let detail = format!(

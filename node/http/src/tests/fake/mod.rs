@@ -431,6 +431,7 @@ impl FakeClusterState {
 
     fn status(&self) -> ClusterStatus {
         let shard = |id| ShardGroupStatus {
+            progress: None,
             id,
             leader: Some(1),
             term: 1,

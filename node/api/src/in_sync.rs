@@ -1,0 +1,168 @@
+//! Evaluates the in-sync replicas of a cluster: which nodes are behind, and whether a node can be stopped.
+
+use crate::health::{HealthIssue, NodeRow, ShardRow};
+
+/// Leaders of earlier versions report only the lag. An in-sync replica is at most this many entries behind.
+const LAG_IN_SYNC_MAX: u64 = 8;
+/// Commit latency from which a health issue is reported.
+const SLOW_COMMIT_MS: u32 = 500;
+
+impl NodeRow {
+    fn can_write(&self) -> bool {
+        let is_blocked = |reason: &str| matches!(reason, "disk_stalled" | "disk_full" | "worker_stalled" | "stopping");
+        matches!(
+            self.state.as_str(),
+            "up" | "draining" | "drained" | "leaving" | "rebuilding"
+        ) && !self.unfit.iter().any(|issue| is_blocked(&issue.reason))
+    }
+}
+
+impl ShardRow {
+    /// The voters that have the committed entries and can store new ones. Empty without a leader.
+    pub fn in_sync(&self, nodes: &[NodeRow]) -> Vec<u64> {
+        let is_current = |id: u64| match &self.progress {
+            Some(progress) => progress.in_sync.contains(&id),
+            None => {
+                self.leader == Some(id)
+                    || self
+                        .lags
+                        .iter()
+                        .any(|(node, lag)| *node == id && *lag <= LAG_IN_SYNC_MAX)
+            }
+        };
+        let works = |id: u64| {
+            nodes.iter().any(|row| row.id == id && row.can_write()) && self.faults.iter().all(|(node, _)| *node != id)
+        };
+        self.voters
+            .iter()
+            .copied()
+            .filter(|id| self.leader.is_some() && is_current(*id) && works(*id))
+            .collect()
+    }
+
+    /// Whether the shard has no in-sync majority without `node`. False for a node that is already out of service.
+    pub fn depends_on(&self, node: u64, nodes: &[NodeRow]) -> bool {
+        let others = self.in_sync(nodes).into_iter().filter(|id| *id != node).count();
+        // A node that missed one status request may still be part of the quorum.
+        let is_serving = self.progress.as_ref().is_some_and(|it| it.in_sync.contains(&node))
+            || nodes.iter().any(|row| row.id == node && row.can_write());
+        is_serving && self.voters.contains(&node) && 2 * others <= self.voters.len()
+    }
+}
+
+/// One issue for each running node with replicas that are out of sync, and one for slow commits.
+pub(crate) fn issues(nodes: &[NodeRow], shards: &[ShardRow]) -> Vec<HealthIssue> {
+    let measured = || {
+        shards
+            .iter()
+            .filter_map(|shard| Some((shard, shard.progress.as_ref()?)))
+    };
+    let mut issues = Vec::new();
+    for id in nodes.iter().filter(|row| row.can_write()).map(|row| row.id) {
+        let behind: Vec<_> = measured().filter(|(_, it)| it.lagging.contains(&id)).collect();
+        if behind.is_empty() {
+            continue;
+        }
+        let lags = behind.iter().flat_map(|(shard, _)| &shard.lags);
+        let entries: u64 = lags.filter(|(node, _)| *node == id).map(|(_, lag)| lag).sum();
+        let mut what = format!(
+            "node {id} is not in sync in {} of {} groups, by up to {entries} entries",
+            behind.len(),
+            shards.len()
+        );
+        for (shard, progress) in behind {
+            for (_, bytes) in progress.snapshots.iter().filter(|(node, _)| *node == id) {
+                what += &format!("; it has received {} MiB of shard {}", bytes >> 20, shard.id);
+            }
+        }
+        let advice =
+            "stop no other node until it has caught up; see HoldfastUnderReplicated in docs/operations".to_owned();
+        issues.push(HealthIssue {
+            serious: true,
+            what,
+            advice,
+            since: None,
+        });
+    }
+    let slow = || {
+        measured()
+            .filter_map(|(_, it)| it.commit_latency_ms)
+            .filter(|ms| *ms >= SLOW_COMMIT_MS)
+    };
+    issues.extend(slow().max().map(|ms| HealthIssue {
+        serious: false,
+        what: format!(
+            "commits are slow in {} of {} groups: up to {ms} ms",
+            slow().count(),
+            shards.len()
+        ),
+        advice: "check the network latency between the nodes, their CPU load and their disks".to_owned(),
+        since: None,
+    }));
+    issues
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::ShardProgressView;
+
+    fn nodes(third: &str) -> Vec<NodeRow> {
+        let row = |(id, state): (u64, &str)| NodeRow {
+            id,
+            state: state.to_owned(),
+            ..NodeRow::default()
+        };
+        (1..).zip(["up", "up", third, "up"]).map(row).collect()
+    }
+
+    fn shard(in_sync: Option<&[u64]>, lag_of_third: u64) -> ShardRow {
+        ShardRow {
+            id: "7".into(),
+            leader: Some(1),
+            voters: vec![1, 2, 3],
+            lags: vec![(2, 0), (3, lag_of_third)],
+            progress: in_sync.map(|ids| ShardProgressView {
+                in_sync: ids.to_vec(),
+                ..ShardProgressView::default()
+            }),
+            ..ShardRow::default()
+        }
+    }
+
+    #[test]
+    fn a_node_is_needed_unless_the_others_are_an_in_sync_majority() {
+        for (shard, third, needed) in [
+            (shard(Some(&[1, 2, 3]), 500), "up", &[][..]),
+            (shard(Some(&[1, 2]), 1), "up", &[1, 2]),
+            (shard(Some(&[1, 2, 3]), 0), "stopped", &[1, 2]),
+            (shard(Some(&[1, 3]), 0), "down", &[1, 2, 3]),
+            (shard(None, 2), "up", &[]),
+            (shard(None, 700), "up", &[1, 2]),
+            (
+                ShardRow {
+                    leader: None,
+                    ..shard(None, 0)
+                },
+                "down",
+                &[1, 2],
+            ),
+        ] {
+            let found: Vec<u64> = (1..=4).filter(|id| shard.depends_on(*id, &nodes(third))).collect();
+            assert_eq!(found, needed, "{shard:?}, {third}");
+        }
+    }
+
+    #[test]
+    fn a_lagging_node_is_a_serious_issue_with_its_progress() {
+        let mut shard = shard(Some(&[1, 2]), 700);
+        let progress = shard.progress.as_mut().expect("set above");
+        (progress.lagging, progress.snapshots) = (vec![3], vec![(3, 5 << 20)]);
+        let found = issues(&nodes("up"), &[shard]);
+        assert!(found.len() == 1 && found[0].serious);
+        assert!(
+            found[0].what.ends_with("700 entries; it has received 5 MiB of shard 7"),
+            "{found:?}"
+        );
+    }
+}

@@ -1,0 +1,81 @@
+//! Checks that every shard keeps an in-sync majority without a node, before `cluster drain` or `cluster upgrade` takes
+//! it out of service.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use super::survey::ClusterSurvey;
+use crate::device::ClusterTarget;
+use crate::failure::{CliError, Exit};
+use crate::output::ProgressLine;
+
+/// Covers an election or a leadership transfer, after which the in-sync replicas are briefly unknown.
+const WAIT_MIN: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// With fewer replicas, no node can stop without an outage, so waiting is pointless.
+const REPLICAS_MIN: usize = 3;
+
+/// # Errors
+/// Fails if a shard still depends on the node after `wait`.
+pub(super) async fn wait_until_safe(target: &ClusterTarget, id: u64, wait: Duration) -> Result<(), CliError> {
+    let (start, mut progress) = (Instant::now(), ProgressLine::new());
+    loop {
+        let failure = match ClusterSurvey::collect(target).await {
+            Ok(survey) => match check(&survey, id, &mut progress) {
+                Ok(()) => return Ok(()),
+                Err(failure) => failure,
+            },
+            Err(failure) if failure.exit == Exit::Unavailable && start.elapsed() < wait => failure,
+            Err(failure) => return Err(failure),
+        };
+        if start.elapsed() >= wait.max(WAIT_MIN) {
+            return Err(failure);
+        }
+        progress.set_status(&format!("waiting until node {id} can be stopped: {}", failure.cause));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn check(survey: &ClusterSurvey, id: u64, progress: &mut ProgressLine) -> Result<(), CliError> {
+    let shards = survey.shard_rows();
+    if shards.is_empty() {
+        return Err(CliError::new(Exit::Unavailable, "no node is reachable").advise("see `holdfast status`"));
+    }
+    let nodes = survey.node_rows(&shards);
+    let dependent = shards.iter().filter(|shard| shard.depends_on(id, &nodes));
+    let (at_risk, unprotected): (Vec<_>, Vec<_>) = dependent.partition(|shard| shard.voters.len() >= REPLICAS_MIN);
+    if at_risk.is_empty() {
+        for other in nodes
+            .iter()
+            .filter(|row| row.id != id && row.state.starts_with("drain"))
+        {
+            progress.note(&format!(
+                "warning: node {} is drained too; stop only one node at a time",
+                other.id
+            ));
+        }
+        if !unprotected.is_empty() {
+            progress.note(&format!(
+                "warning: groups with fewer than {REPLICAS_MIN} replicas are unavailable while node {id} is stopped"
+            ));
+        }
+        return Ok(());
+    }
+    let mut causes = BTreeSet::new();
+    for shard in &at_risk {
+        let in_sync = shard.in_sync(&nodes);
+        let behind = shard.voters.iter().filter(|voter| !in_sync.contains(voter));
+        match shard.leader {
+            Some(_) => causes.extend(behind.map(|voter| format!("node {voter} is not in sync"))),
+            None => causes.extend(["a group has no leader".to_owned()]),
+        }
+    }
+    let summary = format!(
+        "without node {id}, {} of {} groups would have no in-sync majority",
+        at_risk.len(),
+        shards.len()
+    );
+    Err(CliError::new(Exit::Unavailable, summary)
+        .because(Vec::from_iter(causes).join("; "))
+        .advise("try again when `holdfast status` reports no serious issue, or accept the outage with --force"))
+}
