@@ -610,6 +610,11 @@ impl Cluster {
         self.running.router.leader(shard)
     }
 
+    /// The longest round-trip time to a reachable node.
+    pub fn round_trip_max(&self) -> Duration {
+        self.running.transport.round_trip_max()
+    }
+
     /// The groups in which this node's replica considers itself the leader, with their terms.
     pub fn leaderships(&self) -> Vec<(ShardId, u64)> {
         let roles = self

@@ -225,9 +225,19 @@ impl Router {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
+        let transport = self.transport().cloned();
         runtime.spawn(async move {
+            // A leader that was replaced for its silence has had its grace period.
+            let is_silent = |peer| {
+                transport
+                    .as_ref()
+                    .is_some_and(|it| it.is_silent_for(peer, FORMER_LEADER_GRACE))
+            };
+            for reply in take_calls(&outstanding, shard, last, |peer| peer != leader && is_silent(peer)) {
+                reply.send(Err(CallError::Unknown));
+            }
             tokio::time::sleep(FORMER_LEADER_GRACE).await;
-            for reply in take_former_leader_calls(&outstanding, shard, leader, last) {
+            for reply in take_calls(&outstanding, shard, last, |peer| peer != leader) {
                 reply.send(Err(CallError::Unknown));
             }
         });
@@ -303,18 +313,18 @@ impl Router {
     }
 }
 
-/// Removes and returns the calls up to ID `last` that were sent to a node other than `leader`.
-fn take_former_leader_calls(
+/// Removes and returns the calls up to ID `last` that were sent to a matching node.
+fn take_calls(
     outstanding: &Mutex<OutstandingCalls>,
     shard: ShardId,
-    leader: NodeId,
     last: u64,
+    was_sent_to: impl Fn(NodeId) -> bool,
 ) -> Vec<ReplyTo> {
     let mut outstanding = outstanding.lock().expect("lock is not poisoned");
     let ids: Vec<_> = outstanding
         .calls
         .range((shard, 0)..=(shard, last))
-        .filter(|(_, (peer, _))| *peer != leader)
+        .filter(|(_, (peer, _))| was_sent_to(*peer))
         .map(|(id, _)| *id)
         .collect();
     ids.into_iter()

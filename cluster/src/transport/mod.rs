@@ -407,6 +407,13 @@ impl Transport {
         reachable.map(|peer| peer.round_trip()).max().unwrap_or_default()
     }
 
+    /// Whether nothing has been received from `peer` for `time`.
+    pub fn is_silent_for(&self, peer: NodeId, time: Duration) -> bool {
+        let now_ms = self.shared.config.clock.monotonic_ms();
+        self.last_received_ms(peer)
+            .is_none_or(|at| Duration::from_millis(now_ms.saturating_sub(at)) >= time)
+    }
+
     /// When data was last received from `peer`, in monotonic milliseconds. `None` if nothing was received since
     /// startup.
     pub fn last_received_ms(&self, peer: NodeId) -> Option<u64> {

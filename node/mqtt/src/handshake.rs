@@ -567,7 +567,8 @@ async fn open_until(
     let connect_id = open.connect_id;
     let command = Command::OpenSession(open);
     let limits = &shared.limits;
-    let deadline = Instant::now() + limits.open_timeout;
+    // The command is forwarded, waits for the proposal or read in flight, and is then committed.
+    let deadline = Instant::now() + limits.open_timeout + 4 * shared.devices.round_trip_max();
     let mut pause = limits.retry_min;
     let mut in_doubt = false;
     let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));

@@ -1,7 +1,7 @@
 //! Paces new connections, and the closes of broken ones, so that a reconnect storm does not delay connected devices.
 //!
-//! A storm starts at `limits.connect_rate_min`. The rate rises while the latency of commands stays near its level before
-//! the storm, and falls when it does not. A node without traffic has nothing to protect, and paces nothing.
+//! Pacing starts only when a storm has raised the latency of commands above both an absolute limit and its earlier level.
+//! The rate then halves, down to `limits.connect_rate_min`, and rises again once the latency has recovered.
 //! Devices that fail over from another node or stamp are not paced either, because that would prolong their outage.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 /// The rate rises while the mean latency is at most this multiple of the baseline.
 const LATENCY_RATIO_MAX: f64 = 1.2;
+/// Up to this mean latency, the node has spare capacity.
+const SLOW_LATENCY_US: f64 = 50_000.0;
 /// A storm that lasts longer doubles the minimum rate every [`DOUBLING_TIME`], which bounds the wait of its devices.
 const PROTECTION_TIME: Duration = Duration::from_secs(12);
 const DOUBLING_TIME: Duration = Duration::from_secs(3);
@@ -82,7 +84,9 @@ impl PacerState {
 
     /// Returns when a broken connection may be released. Once all turns are taken, they are assigned again.
     fn reserve_teardown(&mut self, now: Instant) -> Instant {
-        let is_paced = self.rate.is_some() && (now..now + TEARDOWN_WAIT_MAX).contains(&self.next_teardown_at);
+        let is_paced = self.baseline.is_some()
+            && now >= self.suspended_until
+            && (now..now + TEARDOWN_WAIT_MAX).contains(&self.next_teardown_at);
         let due = if is_paced { self.next_teardown_at } else { now };
         self.next_teardown_at = due + TEARDOWN_INTERVAL;
         due
@@ -97,18 +101,19 @@ impl PacerState {
         if demand < self.rate_min * 0.7 {
             self.storm_since = None;
             self.baseline = latency.map(|latency| self.baseline.map_or(latency, |old| old * 0.75 + latency * 0.25));
-            self.rate = self.baseline.map(|_| self.rate_min);
-        } else if let Some((rate, baseline)) = self.rate.zip(self.baseline) {
+            self.rate = None;
+        } else if let Some(baseline) = self.baseline {
             let overdue = self
                 .storm_since
                 .map(|since| (now - since).saturating_sub(PROTECTION_TIME));
             let floor = self.rate_min * overdue.unwrap_or_default().div_duration_f64(DOUBLING_TIME).exp2();
-            let factor = match latency {
-                None => 4.0,
-                Some(latency) if latency <= baseline * LATENCY_RATIO_MAX => 1.5,
-                Some(_) => 0.5,
+            let is_delaying =
+                latency.is_some_and(|latency| latency > SLOW_LATENCY_US.max(baseline * LATENCY_RATIO_MAX));
+            let rate = match is_delaying {
+                true => Some(self.rate.unwrap_or(RATE_MAX).min(demand) / 2.0),
+                false => self.rate.map(|rate| rate * 2.0),
             };
-            self.rate = Some(floor.max(rate * factor));
+            self.rate = rate.map(|rate| rate.max(floor));
         }
         self.rate = self.rate.filter(|rate| *rate < RATE_MAX && now >= self.suspended_until);
     }
@@ -243,19 +248,18 @@ mod tests {
     fn a_storm_that_delays_devices_is_paced_for_a_bounded_time() {
         let mut node = Node::new();
         node.run(4, 0, Some(2_000));
-        assert!(node
-            .run(24, 9_000, Some(3_000))
+        assert!(node.run(24, 9_000, Some(90_000))[8..]
             .iter()
             .all(|count| (45..=75).contains(count)));
-        node.run(42, 9_000, Some(3_000));
+        node.run(44, 9_000, Some(90_000));
         assert_eq!(
-            node.run(30, 9_000, Some(3_000)),
+            node.run(30, 9_000, Some(90_000)),
             [9_000; 30],
             "sustained churn stays unpaced"
         );
         node.run(2, 0, Some(2_000));
         assert!(
-            node.run(1, 9_000, Some(3_000))[0] <= 75,
+            node.run(9, 9_000, Some(90_000))[8] <= 75,
             "the next storm is paced again"
         );
     }
@@ -266,9 +270,9 @@ mod tests {
         node.run(4, 0, Some(2_000));
         node.state.suspend(node.now);
         node.run(4, 0, Some(2_000));
-        assert_eq!(node.run(3, 9_000, Some(9_000)), [9_000; 3]);
+        assert_eq!(node.run(3, 9_000, Some(90_000)), [9_000; 3]);
         node.run(120, 0, Some(2_000));
-        assert!(node.run(1, 9_000, Some(9_000))[0] <= 75, "a later storm is paced");
+        assert!(node.run(9, 9_000, Some(90_000))[8] <= 75, "a later storm is paced");
     }
 
     #[test]
@@ -285,9 +289,15 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_rises_while_the_latency_holds() {
+    fn a_node_with_spare_capacity_is_not_paced() {
         let mut node = Node::new();
         node.run(4, 0, Some(2_000));
-        assert_eq!(node.run(13, 9_000, Some(2_200))[12], 9_000);
+        assert_eq!(node.run(3, 9_000, Some(40_000)), [9_000; 3]);
+        node.run(9, 9_000, Some(90_000));
+        assert_eq!(
+            node.run(9, 9_000, Some(40_000))[8],
+            9_000,
+            "the rate recovers with the latency"
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, TenantId};
@@ -25,6 +26,10 @@ pub trait DevicePort: Send + Sync + 'static {
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo);
     fn shard_of(&self, device: &DeviceKey) -> ShardId;
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
+    /// The longest round-trip time to another node.
+    fn round_trip_max(&self) -> Duration {
+        Duration::ZERO
+    }
     /// The nodes that lead at least one shard.
     fn leading_nodes(&self) -> BTreeSet<NodeId> {
         BTreeSet::new()
@@ -91,6 +96,9 @@ impl DevicePort for cluster::Cluster {
     }
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
         cluster::Cluster::leader(self, shard)
+    }
+    fn round_trip_max(&self) -> Duration {
+        cluster::Cluster::round_trip_max(self)
     }
     fn leading_nodes(&self) -> BTreeSet<NodeId> {
         self.shard_map()
