@@ -40,6 +40,7 @@ pub enum UnhealthyReason {
     CatalogBehind,
     CatalogUnconfirmed,
     ShardUnreachable,
+    ReplicaHalted,
     SlowLinks,
     DiskStalled,
     WorkerStalled,
@@ -67,7 +68,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -79,6 +80,7 @@ impl UnhealthyReason {
         Self::CatalogBehind,
         Self::CatalogUnconfirmed,
         Self::ShardUnreachable,
+        Self::ReplicaHalted,
         Self::SlowLinks,
         Self::DiskStalled,
         Self::WorkerStalled,
@@ -109,6 +111,7 @@ impl UnhealthyReason {
                 false,
                 Elsewhere,
             ),
+            Self::ReplicaHalted => ("replica_halted", "a replica on the node has halted", true, Welcome),
             Self::Archive => ("archive", "the node cannot write to the archive", true, Welcome),
             Self::Replication => (
                 "replication",

@@ -61,7 +61,7 @@ use rows::read;
 use crate::address::NodeAddress;
 use crate::api::ErasureStep;
 use crate::audit::chains::AuditChains;
-use crate::raft::machine::{GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter};
+use crate::raft::machine::{undecodable, GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter};
 use crate::raft::types::ApplyResult;
 use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore};
@@ -339,6 +339,20 @@ impl CatalogApply {
         self.shared.clone()
     }
 
+    /// Keeps the watches open for as long as the result exists, even after the state machine has stopped.
+    pub fn keep_watches_open(&self) -> Box<dyn Send + Sync> {
+        Box::new((
+            self.published.clone(),
+            self.access_published.clone(),
+            self.tenants_published.clone(),
+            self.images_published.clone(),
+            self.root_published.clone(),
+            self.level_published.clone(),
+            self.jobs_published.clone(),
+            self.definitions_published.clone(),
+        ))
+    }
+
     /// Applies a command to the document that it targets. Returns whether it was accepted.
     fn change(&mut self, command: CatalogCommand, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         let tenant = command.tenant(&self.tenants, &self.access);
@@ -491,7 +505,7 @@ pub fn command_time(payload: &[u8]) -> Option<Timestamp> {
 const REJECTED: u32 = 0;
 
 impl GroupApplication for CatalogApply {
-    fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+    fn apply(&mut self, _at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
         let mut applied = ApplyResult::default();
         match codec::decode::<CatalogCommand>(payload) {
             Ok(CatalogCommand::Audited {
@@ -508,7 +522,7 @@ impl GroupApplication for CatalogApply {
                     applied.mismatched.push(REJECTED);
                 }
             }
-            Err(error) => tracing::error!(index = at.index, %error, "failed to decode catalog command"),
+            Err(error) => return Err(undecodable(error)),
         }
         Ok(applied)
     }

@@ -15,6 +15,11 @@ use crate::raft::machine::PAYLOAD_APP;
 pub async fn write_catalog(group: &RaftGroup, command: &CatalogCommand) -> Result<bool, ProposeError> {
     let mut payload = vec![PAYLOAD_APP];
     codec::encode_into(&mut payload, command);
+    // Decoding also validates, and an undecodable entry would halt the catalog.
+    if let Err(error) = codec::decode::<CatalogCommand>(&payload[1..]) {
+        tracing::error!(%error, "failed to encode a valid catalog command");
+        return Ok(false);
+    }
     let (tx, rx) = oneshot::channel();
     let done = move |result| {
         let _ = tx.send(result);

@@ -180,6 +180,12 @@ impl HealthMonitor {
             has_started && is_isolated,
             &unreachable_detail,
         );
+        let halted = self
+            .peers
+            .groups()
+            .iter()
+            .find_map(|group| group.shared.halt.reason().map(str::to_owned));
+        health.report(UnhealthyReason::ReplicaHalted, halted);
         health.report(UnhealthyReason::Link, self.broken_links());
         note(
             UnhealthyReason::Leaderless,

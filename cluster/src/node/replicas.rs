@@ -130,6 +130,12 @@ impl ReplicaManager {
             self.rebuild(&rebuild, &self.transport.peers()).await?;
             app.on_snapshot_installed(shared.space().generation)?;
         }
+        // A closed watch is fatal for the node's tasks, but they must outlive a halted catalog.
+        let (watches, mut stop) = (app.keep_watches_open(), self.env.stop.clone());
+        tokio::spawn(async move {
+            let _ = stop.wait_for(|is_stopped| *is_stopped).await;
+            drop(watches);
+        });
         let group = self.open(shared, Box::new(app)).await?;
         let _ = self.rpc.service.catalog.set(group.clone());
         Ok(group)
@@ -514,7 +520,7 @@ impl ReplicaManager {
                     true
                 })
                 .await;
-            if !*stop.borrow() {
+            if !*stop.borrow() && !group.is_halted() {
                 fatal(group.fatal_error("the catalog's Raft task has ended"));
             }
         });

@@ -216,9 +216,14 @@ impl RaftGroup {
             shared: parts.shared.clone(),
         };
         let machine = GroupMachine::new(parts.shared.clone(), parts.app);
+        parts.shared.halt.set_replaying(true);
         let raft = RaftHandle::new(config.node_id, Arc::new(settings), network, log.clone(), machine)
             .await
             .map_err(|e| raft_error(e.to_string()))?;
+        parts.shared.halt.set_replaying(false);
+        if parts.shared.halt.reason().is_some() {
+            raft.shutdown().await.map_err(|e| raft_error(e.to_string()))?;
+        }
         let receiver = SnapshotReceiver::new(parts.shared.clone(), parts.has_space);
         Ok(Self(Arc::new(RaftGroupInner {
             shard,
@@ -265,7 +270,7 @@ impl RaftGroup {
         // A stopping Raft core drops pending responders.
         let done = with_drop_guard(done);
         let open = self.quiescence.track_operation();
-        if self.is_shut_down.load(Ordering::Relaxed) || self.lacks_quorum() {
+        if self.is_shut_down.load(Ordering::Relaxed) || self.is_halted() || self.lacks_quorum() {
             return done(Err(ProposeError::Rejected { leader: None }));
         }
         let (progress, proposed_at) = (self.progress.clone(), Instant::now());
@@ -375,10 +380,11 @@ impl RaftGroup {
     pub fn role(&self) -> RaftRole {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader.filter(|_| !self.is_halted());
         RaftRole {
-            leader: metrics.current_leader,
+            leader,
             term: metrics.vote.leader_id.term,
-            leading: metrics.state == ServerState::Leader && metrics.current_leader == Some(self.node),
+            leading: metrics.state == ServerState::Leader && leader == Some(self.node),
         }
     }
 
@@ -407,6 +413,9 @@ impl RaftGroup {
                 last = Some(role);
             }
             if metrics.changed().await.is_err() {
+                if self.is_halted() {
+                    each(self.role());
+                }
                 return;
             }
         }
@@ -504,8 +513,16 @@ impl RaftGroup {
         }
     }
 
+    /// Whether the replica has stopped at an undecodable entry. Unlike other failures, that does not stop the process.
+    pub fn is_halted(&self) -> bool {
+        self.shared.halt.reason().is_some()
+    }
+
     /// The error that stopped the group, if any.
     pub fn failure(&self) -> Option<String> {
+        if let Some(reason) = self.shared.halt.reason() {
+            return Some(format!("halted: {reason}"));
+        }
         self.raft
             .metrics()
             .borrow_watched()
@@ -531,6 +548,7 @@ impl RaftGroup {
     /// Handles a peer's message. Returns `None` if it is invalid or the group has stopped.
     pub async fn serve(&self, from: NodeId, kind: u8, body: Bytes) -> Option<Bytes> {
         let answer = match kind {
+            _ if self.is_halted() => return None,
             rpc::KIND_APPEND => {
                 let request = rpc::decode_append(body)?;
                 self.election.timer().record_message(request.vote, Instant::now());
@@ -635,7 +653,9 @@ impl RaftGroup {
     }
 
     pub(super) fn has_stopped(&self) -> bool {
-        self.is_shut_down.load(Ordering::Relaxed) || self.raft.metrics().borrow_watched().running_state.is_err()
+        self.is_shut_down.load(Ordering::Relaxed)
+            || self.is_halted()
+            || self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
     pub async fn shutdown(&self) {

@@ -38,7 +38,9 @@ use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::dead_letters::DeadLetters;
 use crate::feed::manifests::ManifestStore;
 use crate::feed::{erase_offsets, ConsumerGroupStore, FeedChange, FeedWriter};
-use crate::raft::machine::{CanonicalScan, FeedEnd, GroupApplication, GroupShared, RaftPosition, RowWriter};
+use crate::raft::machine::{
+    undecodable, CanonicalScan, FeedEnd, GroupApplication, GroupShared, RaftPosition, RowWriter,
+};
 use crate::raft::types::ApplyResult;
 use crate::skip_index::SkipIndex;
 use crate::storage::keys::{KeyRange, KeySpace};
@@ -537,11 +539,7 @@ impl GroupApplication for ShardApply {
                         outcome
                     }
                 },
-                Err(error) => {
-                    // The entry passed the log's checksums, so every replica skips the same bytes.
-                    tracing::error!(index = at.index, %error, "failed to decode the rest of a batch");
-                    ItemOutcome::Mismatch
-                }
+                Err(error) => return Err(undecodable(error)),
             };
             match outcome {
                 ItemOutcome::Applied => {}
@@ -618,13 +616,7 @@ impl GroupApplication for ShardApply {
     }
 
     fn change_feeds(&mut self, payload: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        let change: FeedChange = match codec::decode(payload) {
-            Ok(change) => change,
-            Err(error) => {
-                tracing::error!(shard = %self.shard, %error, "failed to decode a feed change");
-                return Ok(false);
-            }
-        };
+        let change: FeedChange = codec::decode(payload).map_err(undecodable)?;
         let Some(tenant) = change
             .replicated_tenant()
             .filter(|tenant| self.logs.get(*tenant).is_some())
@@ -651,7 +643,7 @@ impl GroupApplication for ShardApply {
     }
 
     fn replicate(&mut self, at: RaftPosition, command: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        let (tenant, command) = codec::decode(command).map_err(rows::invalid)?;
+        let (tenant, command) = codec::decode(command).map_err(undecodable)?;
         self.apply_replication(at, tenant, command, rows)
     }
 

@@ -331,7 +331,7 @@ impl ShardRuntime {
                     self.recover();
                 }
             }
-            RuntimeEvent::GroupEnded if !*self.env.stop.borrow() => {
+            RuntimeEvent::GroupEnded if !*self.env.stop.borrow() && !self.group.is_halted() => {
                 let what = format!("shard {}: its Raft task has exited", self.group.shard);
                 (self.env.fatal)(self.group.fatal_error(&what));
             }
@@ -625,6 +625,9 @@ impl ShardRuntime {
         self.tick_at = None;
         self.refresh_roles();
         self.advance_transfer();
+        if self.group.is_halted() {
+            return self.step_down();
+        }
         if self.group.failure().is_some() {
             let what = format!("shard {} has stopped", self.group.shard);
             (self.env.fatal)(self.group.fatal_error(&what));

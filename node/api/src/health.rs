@@ -254,7 +254,7 @@ impl HealthInput<'_> {
             };
             issues.warning(format!("{name} on node {node} is {lag} entries behind"), advice);
         }
-        for (node, fault) in &shard.faults {
+        for (node, fault) in shard.faults.iter().filter(|(_, fault)| !fault.starts_with("halted")) {
             issues.warning(
                 format!("{name} on node {node} is out of service: {fault}"),
                 "the other replicas keep serving; a rebuilding replica recovers automatically",
@@ -396,13 +396,14 @@ impl HealthIssueList {
                 "it is not ready, and a shard stops if the disks of most of its replicas stall"
             }
             _ if unfit.reason == "catching_up" => "stop no other node until it has caught up",
+            _ if unfit.reason == "replica_halted" => "its other replicas keep running",
             (_, "no") => "it is not ready; the other nodes keep serving",
             (false, _) => "it is transferring its leaderships; the other nodes keep serving",
             (true, "elsewhere") => "devices should be sent to other nodes",
             (true, _) => "it is still serving",
         };
         self.add(
-            unfit.devices == "no" || unfit.reason == "catching_up",
+            unfit.devices == "no" || matches!(unfit.reason.as_str(), "catching_up" | "replica_halted"),
             format!("node {node}: {says}{detail}"),
             format!("{impact}; see HoldfastNodeUnfit in docs/operations"),
         );

@@ -63,7 +63,8 @@ pub struct FeedEnd {
     pub buffered: Option<FeedRun>,
 }
 
-/// Applies a group's payloads. Must be total and deterministic: an error means that the disk failed.
+/// Applies a group's payloads. Must be total and deterministic: an error means that the disk failed, or that
+/// the payload is [`super::undecodable`].
 pub trait GroupApplication: Send + Sync + 'static {
     /// Adds the effect of `payload` (without its first byte) to `rows`, or buffers it until [`Self::drain`].
     fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult>;

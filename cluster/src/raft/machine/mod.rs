@@ -6,6 +6,7 @@
 
 mod application;
 mod digests;
+mod halt;
 mod meta;
 mod mismatched;
 mod replay;
@@ -20,6 +21,7 @@ pub use application::{
 };
 pub use application::{StoreAccess, CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_REPLICATION};
 pub use digests::{hash_rows, DigestStatus};
+pub use halt::undecodable;
 pub use meta::{GroupMeta, RaftPosition};
 pub use shared::GroupShared;
 pub use state_machine::GroupMachine;

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 
 use super::application::{CanonicalScan, FeedEnd};
 use super::digests::DigestStatus;
+use super::halt::ReplicaHalt;
 use super::meta::GroupMeta;
 use super::mismatched::MismatchedItems;
 use super::write_back::{lock, MachineCore};
@@ -39,6 +40,7 @@ pub struct GroupShared {
     durable: Mutex<Option<(LogId, StoredMembership)>>,
     pub(super) digests: Arc<Mutex<BTreeMap<u64, DigestStatus>>>,
     sessions: AtomicU64,
+    pub halt: ReplicaHalt,
     pub(super) mismatched: Mutex<MismatchedItems>,
     /// Set when the replica is being removed. Blocks further writes.
     closed: RwLock<bool>,
@@ -78,6 +80,7 @@ impl GroupShared {
             durable: Mutex::new(durable),
             digests: Arc::default(),
             sessions: AtomicU64::new(0),
+            halt: ReplicaHalt::default(),
             mismatched: Mutex::default(),
             closed: RwLock::new(false),
             role_changes: Arc::default(),
@@ -179,7 +182,7 @@ impl GroupShared {
     fn is_stopped(&self) -> bool {
         let core = self.core.lock().expect("lock is not poisoned");
         let ended = core.strong_count() == 0 && !core.ptr_eq(&Weak::new());
-        ended || *self.closed.read().unwrap_or_else(PoisonError::into_inner)
+        ended || self.halt.reason().is_some() || *self.closed.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns a view of all applied state and the key prefix of its active generation.

@@ -62,7 +62,10 @@ impl GroupMachine {
         {
             let mut core = lock(&self.core);
             for (entry, responder) in entries {
-                let (applied, digest) = core.apply(&self.shared, entry.log_id, &entry.payload)?;
+                let (applied, digest) = match core.apply(&self.shared, entry.log_id, &entry.payload) {
+                    Err(error) if self.shared.halt.hides(&error) => break,
+                    outcome => outcome?,
+                };
                 self.shared.record_mismatched(entry.log_id.index, &applied);
                 if let Some(responder) = responder {
                     responses.push((responder, applied));

@@ -12,6 +12,7 @@ use super::application::{
     PAYLOAD_DIGEST, PAYLOAD_FEED,
 };
 use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_ERASURE, PAYLOAD_RENUMBER};
+use super::halt::{is_undecodable, undecodable};
 use super::meta::{GroupMeta, RaftPosition};
 use super::shared::GroupShared;
 use crate::api::ErasureStep;
@@ -49,6 +50,25 @@ impl MachineCore {
         id: LogId,
         payload: &EntryPayload,
     ) -> io::Result<(ApplyResult, bool)> {
+        if let Some(reason) = shared.halt.reason() {
+            return Err(undecodable(reason));
+        }
+        self.apply_payload(shared, id, payload)
+            .map_err(|error| match is_undecodable(&error) {
+                true => shared.halt.set(format!(
+                    "log entry {} of shard {} cannot be decoded ({error}); use the version that wrote it",
+                    id.index, shared.shard
+                )),
+                false => error,
+            })
+    }
+
+    fn apply_payload(
+        &mut self,
+        shared: &GroupShared,
+        id: LogId,
+        payload: &EntryPayload,
+    ) -> io::Result<(ApplyResult, bool)> {
         let mut applied = ApplyResult::default();
         let mut digest = false;
         let shard = shared.shard;
@@ -68,8 +88,8 @@ impl MachineCore {
                     applied = self.app.apply(at, &payload.0.slice(1..), &mut rows)?;
                 }
                 Some(&PAYLOAD_COMPRESSED) => {
-                    let original = RaftPayload(compression::decompress(payload.0.clone())?);
-                    return self.apply(shared, id, &EntryPayload::Normal(original));
+                    let original = RaftPayload(compression::decompress(payload.0.clone()).map_err(undecodable)?);
+                    return self.apply_payload(shared, id, &EntryPayload::Normal(original));
                 }
                 Some(&PAYLOAD_DIGEST) => digest = true,
                 Some(&PAYLOAD_CATALOG_VERSION) => {
@@ -84,7 +104,7 @@ impl MachineCore {
                         space: self.space(shard),
                         buffered: &mut self.buffered,
                     };
-                    let now = codec::decode(&payload.0[1..]).map_err(io::Error::other)?;
+                    let now = codec::decode(&payload.0[1..]).map_err(undecodable)?;
                     if !self.app.renumber(now, &mut rows)? {
                         applied.mismatched.push(0);
                     }
@@ -94,10 +114,8 @@ impl MachineCore {
                         space: self.space(shard),
                         buffered: &mut self.buffered,
                     };
-                    match codec::decode(&payload.0[1..]) {
-                        Ok(job) => self.app.delete_job(job, &mut rows),
-                        Err(error) => tracing::error!(%shard, %error, "failed to decode the job to delete"),
-                    }
+                    self.app
+                        .delete_job(codec::decode(&payload.0[1..]).map_err(undecodable)?, &mut rows);
                 }
                 Some(&PAYLOAD_FEED) => {
                     let mut rows = RowWriter {
@@ -115,7 +133,7 @@ impl MachineCore {
                     return Ok((applied, false));
                 }
                 Some(&PAYLOAD_ERASURE) => {
-                    let step = codec::decode(&payload.0[1..]).map_err(io::Error::other)?;
+                    let step = codec::decode(&payload.0[1..]).map_err(undecodable)?;
                     if !self.erase(shared, step)? {
                         applied.mismatched.push(0);
                     }
@@ -124,14 +142,7 @@ impl MachineCore {
                     return self.write_back(shared).map(|()| (applied, false));
                 }
                 Some(&PAYLOAD_BARRIER) | None => {}
-                // Skipping the entry would leave this replica with other data than those that can apply it.
-                Some(kind) => {
-                    let index = id.index;
-                    let reason = format!(
-                        "log entry {index} of shard {shard} has the unknown kind {kind}; use the version that wrote it"
-                    );
-                    return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
-                }
+                Some(kind) => return Err(undecodable(format!("unknown kind {kind}"))),
             },
         }
         self.meta.advance(id);
@@ -140,7 +151,9 @@ impl MachineCore {
 
     /// Applies the entry `id` completely, and returns whether its command was accepted.
     fn replicate(&mut self, shared: &GroupShared, id: LogId, payload: &[u8]) -> io::Result<bool> {
-        let (&access, command) = payload.split_first().ok_or(io::ErrorKind::InvalidData)?;
+        let (&access, command) = payload
+            .split_first()
+            .ok_or_else(|| undecodable("empty replication command"))?;
         if access != StoreAccess::Buffered as u8 {
             self.write_back(shared)?;
         }
@@ -179,7 +192,8 @@ impl MachineCore {
         if self.write_failed {
             return Err(io::Error::other("an earlier write of applied state failed"));
         }
-        if self.written == self.meta.applied {
+        // A halted replica may have applied a part of an entry.
+        if self.written == self.meta.applied || shared.halt.reason().is_some() {
             return Ok(());
         }
         let mut rows = RowWriter {

@@ -3,6 +3,7 @@
 mod crashes;
 mod elections;
 mod group;
+mod halt;
 mod log;
 mod membership;
 mod quiescence;

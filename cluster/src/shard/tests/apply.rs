@@ -36,7 +36,8 @@ async fn replica(entries: &[RaftEntry], chunk_sizes: &[usize]) -> (Arc<GroupShar
         let cut = (*chunk_sizes.next().unwrap()).clamp(1, rest.len());
         let (chunk, after) = rest.split_at(cut);
         let chunk: Vec<_> = chunk.iter().cloned().map(|entry| Ok((entry, None))).collect();
-        machine.apply(futures::stream::iter(chunk)).await.unwrap();
+        let applied = machine.apply(futures::stream::iter(chunk)).await;
+        assert_eq!(applied.is_err(), shared.halt.reason().is_some(), "{applied:?}");
         rest = after;
         if cut % 5 == 0 {
             // A restarted replica has nothing cached.
@@ -162,16 +163,17 @@ proptest! {
         })?;
     }
 
-    /// Apply is total: every replica handles arbitrary log bytes identically.
+    /// Every replica handles arbitrary log bytes identically.
     #[test]
-    fn invalid_batches_are_skipped_deterministically(bytes in proptest::collection::vec(any::<u8>(), 0..60), good in any::<bool>()) {
+    fn invalid_batches_halt_all_replicas_alike(bytes in proptest::collection::vec(any::<u8>(), 0..60), good in any::<bool>()) {
         run(async {
             let mut fleet = TestFleet::default();
             let mut payload = if good { fleet.report("a", vec![1]).to_vec() } else { vec![PAYLOAD_APP] };
             payload.extend(bytes);
             let entries = vec![normal(1, 1, payload.into()), normal(1, 2, fleet.report("b", vec![2]))];
-            let (_, first) = replica(&entries, &[1]).await;
-            let (_, second) = replica(&entries, &[2]).await;
+            let (one, first) = replica(&entries, &[1]).await;
+            let (other, second) = replica(&entries, &[2]).await;
+            prop_assert_eq!(one.halt.reason(), other.halt.reason());
             prop_assert_eq!(rows_of(&*first, 0), rows_of(&*second, 0));
             Ok(())
         })?;
