@@ -30,10 +30,14 @@ impl NodeRequest for ReadTelemetry {
     type Response = TelemetryPage;
 
     async fn handle(self, service: &RequestService) -> Result<TelemetryPage, CallError> {
-        let Self { key, query } = self;
+        let Self { key, mut query } = self;
         // `ReadDevice` orders the read after all acknowledged writes and confirms that the device exists. The rows are
         // read once it completes.
-        let rows = service.call_then_read(key, Command::ReadDevice, move |shared, key, _| {
+        let rows = service.call_then_read(key, Command::ReadDevice, move |shared, key, response| {
+            // Expired messages may still be stored.
+            if let CommandResponse::Device(device) = response {
+                query.after_seq = query.after_seq.max(device.first_seq.saturating_sub(1));
+            }
             reads::telemetry(shared, key, &query)
         });
         rows.await

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
-use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::DeviceKey;
 use actors::rules::RuleRequest;
-use actors::time::{ClockSteps, Timestamp};
+use actors::time::Timestamp;
 
-use super::{packs, rows};
+use super::expiry::TelemetryExpiry;
 use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::keys::{self, DueKind, KeyRange, KeySpace};
 use crate::storage::StateView;
@@ -21,9 +20,9 @@ use crate::storage::StateView;
 const SWEEP_MAX: usize = 256;
 /// The limit for rule timers, which is higher because many windows end at the same time.
 const RULES_SWEEP_MAX: usize = 4_096;
-/// Maximum number of telemetry rows scanned per device and sweep.
-const TRIM_ROWS_MAX: usize = 10_000;
-
+/// A sweep trims no further device after this many messages, unless trimming has fallen behind. Devices that started
+/// together become due together.
+const TRIMMED_MESSAGES_MAX: usize = 2_000;
 /// Maximum number of rows of skipped tenants that are passed per kind and sweep.
 const SKIPPED_ROWS_MAX: usize = 20_000;
 /// Lookahead of an idle shard.
@@ -51,25 +50,13 @@ pub struct DueSweeper {
     skipped: BTreeSet<TenantId>,
 }
 
-/// The current time and the earlier clock corrections.
-#[derive(Clone, Copy)]
-pub struct SweepTime {
-    pub now: Timestamp,
-    pub steps: ClockSteps,
-}
-
 impl DueSweeper {
     /// Returns the commands that may be due. Each device makes the final decision.
     ///
     /// # Errors
     /// A disk read failed or the data is corrupt.
-    pub fn sweep(
-        &mut self,
-        shared: &GroupShared,
-        time: SweepTime,
-        telemetry_age_max: Duration,
-    ) -> io::Result<Vec<(DeviceKey, Command)>> {
-        let (now, applied) = (time.now, shared.with_meta(GroupMeta::applied_index));
+    pub fn sweep(&mut self, shared: &GroupShared, expiry: TelemetryExpiry) -> io::Result<Vec<(DeviceKey, Command)>> {
+        let (now, applied) = (expiry.now, shared.with_meta(GroupMeta::applied_index));
         let is_unchanged = std::mem::replace(&mut self.applied, applied) == applied;
         let mut due = Vec::new();
         if is_unchanged
@@ -85,11 +72,19 @@ impl DueSweeper {
             let keys = self.due_before(space, &*view, kind, now)?;
             due.extend(keys.into_iter().map(|key| (key, command.clone())));
         }
-        let age_ms = u64::try_from(telemetry_age_max.as_millis()).unwrap_or(u64::MAX);
-        for key in self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))? {
-            if let Some(command) = trim(space, &*view, &key, (time, age_ms))? {
-                due.push((key, command));
+        let age_ms = expiry.trim_age_ms();
+        let (devices, mut scanned) = (
+            self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))?,
+            0,
+        );
+        let overdue = space.due_until(DueKind::Telemetry, expiry.overdue_before());
+        for key in devices {
+            if scanned >= TRIMMED_MESSAGES_MAX && view.first(&overdue.from, &overdue.to)?.is_none() {
+                break;
             }
+            let (command, messages) = expiry.trim(space, &*view, &key)?;
+            due.extend(command.map(|command| (key, command)));
+            scanned += messages;
         }
         self.nothing_due = None;
         if is_unchanged {
@@ -155,30 +150,4 @@ fn next_due(space: KeySpace, view: &dyn StateView, now: Timestamp, telemetry_age
         })?;
     }
     Ok(next)
-}
-
-/// Returns the command that trims a device's telemetry older than `age_ms`, if needed.
-fn trim(
-    space: KeySpace,
-    view: &dyn StateView,
-    key: &DeviceKey,
-    (SweepTime { now, steps }, age_ms): (SweepTime, u64),
-) -> io::Result<Option<Command>> {
-    let state = rows::load(view, space, key)?;
-    let first = state.telemetry.first_seq;
-    let (mut before_seq, mut oldest_at, mut scanned) = (first, None, 0);
-    packs::messages(view, space, key, first, &mut |message| {
-        if steps.elapsed_ms(message.enqueued_at, now) > age_ms && scanned < TRIM_ROWS_MAX {
-            (before_seq, scanned) = (message.seq + 1, scanned + 1);
-            return true;
-        }
-        oldest_at = Some(message.enqueued_at);
-        false
-    })?;
-    if oldest_at.is_none() {
-        // The newest messages may have been erased.
-        before_seq = before_seq.max(state.telemetry.last_seq.saturating_add(1));
-    }
-    Ok((before_seq > first || oldest_at != state.telemetry.oldest_at)
-        .then_some(Command::TrimTelemetry { before_seq, oldest_at }))
 }

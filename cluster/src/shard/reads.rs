@@ -2,13 +2,16 @@
 //! barrier.
 
 use std::io;
+use std::sync::Arc;
 
 use actors::device::{answer, Command, CommandResponse};
 use actors::id::DeviceKey;
+use actors::ports::{CallError, ReplyTo};
 use actors::time::Timestamp;
 use actors::wire::codec;
 use actors::wire::receipt::Receipt;
 
+use super::expiry::TelemetryExpiry;
 use super::rows::invalid;
 use super::search::{self, DeviceSearch, SearchContext};
 use super::{messages, packs, rows};
@@ -41,8 +44,8 @@ pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) 
     };
     let (mut bytes, mut scanned, mut last) = (0, 0, 0);
     let mut start = query.after_seq.saturating_add(1).max(retained.first_seq);
-    if let Some(from) = query.from {
-        start = first_since(&*view, space, key, (start, retained.last_seq), from)?;
+    if let Some(from) = query.from.map(|from| from.minus_millis(CLOCK_SKEW_MAX_MS)) {
+        start = skip_older(&*view, space, key, (start, retained.last_seq), &|at| at < from)?;
     }
     let end = query.to.map(|to| to.plus_millis(CLOCK_SKEW_MAX_MS));
     packs::messages(&*view, space, key, start, &mut |row| {
@@ -64,16 +67,33 @@ pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) 
     Ok(page)
 }
 
-/// Finds, by binary search, the first seq in `first..=last` whose time may be `since` or later. Timestamps increase
+/// Advances the `first_seq` in the response to `ReadDevice` past the messages that have expired but are still stored.
+pub fn hide_expired(shared: Arc<GroupShared>, key: DeviceKey, expiry: TelemetryExpiry, reply: ReplyTo) -> ReplyTo {
+    ReplyTo::new(move |result| {
+        reply.send(result.and_then(|mut response| {
+            match &mut response.answer {
+                CommandResponse::Device(device) if expiry.has_expired(device.created_at) => {
+                    // No write-back is needed: the sweep writes messages to the store before they can expire.
+                    let (view, seqs) = (shared.store.view(), (device.first_seq, device.last_seq));
+                    let first = skip_older(&*view, shared.space(), &key, seqs, &|at| expiry.has_expired(at));
+                    device.first_seq = first.map_err(|_| CallError::Unknown)?;
+                }
+                _ => {}
+            }
+            Ok(response)
+        }));
+    })
+}
+
+/// Finds, by binary search, the first seq in `first..=last` whose time is not too old. Timestamps increase
 /// with seq except for clock skew between leaders.
-fn first_since(
+fn skip_older(
     view: &dyn StateView,
     space: KeySpace,
     key: &DeviceKey,
     (first, last): (u64, u64),
-    since: Timestamp,
+    is_too_old: &dyn Fn(Timestamp) -> bool,
 ) -> io::Result<u64> {
-    let since = Timestamp(since.0.saturating_sub(CLOCK_SKEW_MAX_MS));
     let (mut low, mut high) = (first, last.saturating_add(1).max(first));
     while low < high {
         let middle = low + (high - low) / 2;
@@ -83,7 +103,7 @@ fn first_since(
             false
         })?;
         (low, high) = match at {
-            Some(at) if at < since => (middle + 1, high),
+            Some(at) if is_too_old(at) => (middle + 1, high),
             _ => (low, middle),
         };
     }

@@ -24,6 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::due;
+use super::expiry::TelemetryExpiry;
 use super::fence::CatalogFence;
 use super::journal::{BarrierCallback, ShardJournal};
 use super::outages::OutageTracker;
@@ -36,6 +37,7 @@ use crate::fatal::{FatalError, OnFatal};
 use crate::freshness::Freshness;
 use crate::raft::group::{seeded, RaftGroup, RaftRole};
 use crate::raft::machine::GroupShared;
+use crate::storage::reserve::DiskLevel;
 use crate::{aligned_tick, feed};
 
 /// Timer interval while the runtime has work in progress.
@@ -537,6 +539,15 @@ impl ShardRuntime {
                     reply,
                     queued,
                 } => {
+                    let is_device_read = matches!(command.without_audit(), Command::ReadDevice);
+                    let expiry = is_device_read
+                        .then(|| TelemetryExpiry::current(&*self.env.clock, self.env.config.telemetry_age_max));
+                    let reply = match expiry.flatten() {
+                        Some(expiry) => {
+                            super::reads::hide_expired(self.group.shared.clone(), key.clone(), expiry, reply)
+                        }
+                        None => reply,
+                    };
                     let access = self.tenants.access(key.tenant);
                     let reply = match access {
                         WriteAccess::Open | WriteAccess::Leased => self.tenants.guard(key.tenant, access, reply),
@@ -697,13 +708,12 @@ impl ShardRuntime {
         let shared = &self.group.shared;
         let clock = &self.env.clock;
         let mut due = Vec::new();
-        if clock.is_settled() {
-            let time = due::SweepTime {
-                now: clock.now(),
-                steps: clock.steps(),
-            };
+        if let Some(mut expiry) = TelemetryExpiry::current(&**clock, config.telemetry_age_max) {
+            if self.env.disk.level() > DiskLevel::Ample {
+                expiry = expiry.without_delay();
+            }
             serving.sweeps.skip_tenants(self.tenants.inactive());
-            due = serving.sweeps.sweep(shared, time, config.telemetry_age_max)?;
+            due = serving.sweeps.sweep(shared, expiry)?;
             let rules = config.policy.get().rules;
             due.retain(|(key, command)| !matches!(command, Command::Rules(_)) || !rules.disabled.contains(&key.tenant));
         }

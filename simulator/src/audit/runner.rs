@@ -340,16 +340,25 @@ async fn compare_device(
     let is_deleted = first_acked_us.is_some_and(|at_us| {
         registration.is_none_or(|registration| registration.created_us > at_us.saturating_add(CLOCK_SKEW_US))
     });
-    let first_seq = match scope.is_final {
+    let mut first_seq = match scope.is_final {
         true => first_retained_seq,
         false => ledger.first_seq().unwrap_or(1).max(first_retained_seq),
     };
+    let mut page = Vec::new();
+    if registration.is_some() && !ledger.messages.is_empty() {
+        page = source.telemetry(device_ref, first_seq - 1).await?;
+        let found = page.first().map_or(u64::MAX, |stored| stored.seq);
+        if found > first_seq {
+            // More messages may have expired since the registration was read.
+            let current = source.registration(device_ref).await?;
+            first_seq = current.map_or(first_seq, |current| current.first_seq.clamp(first_seq, found));
+        }
+    }
     let name = device_ref.to_string();
     let mut comparison =
         TelemetryChecker::new(&name, ledger, scope.runs, scope.is_complete, first_seq).restored(scope.restored);
     let mut after = first_seq - 1;
-    while registration.is_some() && !ledger.messages.is_empty() {
-        let page = source.telemetry(device_ref, after).await?;
+    loop {
         scope.read.fetch_add(page.len() as u64, Ordering::Relaxed);
         page.iter().for_each(|stored| comparison.stored(stored));
         match page.last() {
@@ -357,6 +366,7 @@ async fn compare_device(
             Some(last) if last.seq > after => after = last.seq,
             _ => break,
         }
+        page = source.telemetry(device_ref, after).await?;
     }
     let mut findings = comparison.finish();
     if is_deleted {

@@ -17,6 +17,7 @@ use crate::api::{CountQuery, DeviceCount, DeviceQuery, TelemetryQuery, GROUPS_MA
 use crate::background::BackgroundWorker;
 use crate::raft::machine::{GroupMachine, GroupShared};
 use crate::shard::apply::ShardApply;
+use crate::shard::expiry::TelemetryExpiry;
 use crate::shard::reads::{count as count_of, devices, find, receipt_of, receipt_state, search_context, telemetry};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, register, TestFleet};
@@ -345,6 +346,38 @@ fn time_range_query_tolerates_clock_skew() {
             let expected = (1..=400).filter(|seq| (from..to).contains(&times[*seq as usize]));
             let found: Vec<u64> = page.rows.iter().map(|row| row.seq).collect();
             assert_eq!((found, page.next), (expected.collect(), None), "{from}..{to}");
+        }
+    });
+}
+
+#[test]
+fn expired_messages_are_hidden_before_they_are_trimmed() {
+    use actors::device::{answer, Command, CommandResponse};
+    use actors::ports::{CallReply, ReplyTo};
+
+    run(async {
+        let ((shared, mut machine), mut fleet, lamp) = (replica(), TestFleet::default(), device("lamp"));
+        for seq in 1..=50 {
+            fleet.now = Timestamp(seq * 1_000);
+            apply(&mut machine, vec![((1, seq), fleet.report("lamp", vec![0; 4_000]))]).await;
+        }
+        let state = crate::testing::stored(&shared, &lamp);
+        for (now_ms, first) in [(60_500, 1), (90_500, 31), (200_000, 51)] {
+            let expiry = TelemetryExpiry::new(
+                Timestamp(now_ms),
+                Default::default(),
+                std::time::Duration::from_secs(60),
+            );
+            let (sender, receiver) = tokio::sync::oneshot::channel();
+            let reply = ReplyTo::new(move |result| drop(sender.send(result)));
+            let answer = answer(&lamp.device, &state, &state, &Command::ReadDevice, &[]);
+            crate::shard::reads::hide_expired(shared.clone(), lamp.clone(), expiry, reply)
+                .send(Ok(CallReply { answer, receipt: None }));
+            let answer = receiver.await.unwrap().unwrap().answer;
+            assert!(
+                matches!(&answer, CommandResponse::Device(view) if view.first_seq == first),
+                "{answer:?}"
+            );
         }
     });
 }

@@ -10,7 +10,8 @@ use actors::time::{ClockSteps, Timestamp};
 use crate::background::BackgroundWorker;
 use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
 use crate::shard::apply::ShardApply;
-use crate::shard::due::{DueSweeper, SweepTime};
+use crate::shard::due::DueSweeper;
+use crate::shard::expiry::TelemetryExpiry;
 use crate::shard::presence::{GatewayLiveness, GatewayLossDetector};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
@@ -79,11 +80,8 @@ impl SweepFixture {
 
     /// Returns the devices that are due `second` seconds after the start.
     fn due(&self, sweeps: &mut DueSweeper, second: u64) -> Vec<String> {
-        let time = SweepTime {
-            now: START.plus_millis(second * 1_000),
-            steps: ClockSteps::default(),
-        };
-        names(sweeps.sweep(&self.shared, time, TELEMETRY_AGE).unwrap())
+        let expiry = TelemetryExpiry::new(START.plus_millis(second * 1_000), ClockSteps::default(), TELEMETRY_AGE);
+        names(sweeps.sweep(&self.shared, expiry).unwrap())
     }
 
     /// Sweeps every second until something is due. Returns the time, the devices and whether the shard was idle.
@@ -125,7 +123,7 @@ fn idle_shard_finds_due_timers_on_time() {
     shard.commit("meter", &register());
     shard.commit("meter", &telemetry(vec![1]));
     let found = shard.first_due(&mut DueSweeper::default(), 0);
-    assert_eq!(found, (TELEMETRY_AGE.as_secs() + 1, vec!["meter".into()], true));
+    assert_eq!(found, (TELEMETRY_AGE.as_secs() + 60, vec!["meter".into()], true));
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //! Writers must delete a pack before they overwrite it. A deleted range must lie within one kind of row of one tenant,
 //! or cover whole generations.
 
+mod point_deletes;
 mod reclaim;
 mod references;
 mod sharing;
@@ -62,6 +63,7 @@ impl StateStore for SharedPackState {
         sharing::share(&*self.store, &mut batch.ops)?;
         // First, so that the batch overrides the feed rows that they rewrite.
         batch.ops.splice(..0, releases);
+        batch.ops = point_deletes::expand(batch.ops);
         self.store.write(batch)
     }
 

@@ -1,0 +1,96 @@
+//! The age limit of telemetry. Reads hide a message as soon as it expires, but a device is trimmed only when a part of
+//! its retention period has expired, because each trim costs a state load and a log entry.
+
+use std::io;
+use std::time::Duration;
+
+use actors::device::Command;
+use actors::id::DeviceKey;
+use actors::time::{Clock, ClockSteps, Timestamp};
+
+use super::{packs, rows};
+use crate::storage::keys::KeySpace;
+use crate::storage::StateView;
+
+/// Expired messages are stored for up to one part in this many of the retention period.
+const DELAY_DIVISOR: u64 = 16;
+/// The least delay, unless the retention period itself is shorter.
+const DELAY_MIN_MS: u64 = 60_000;
+/// Maximum number of messages scanned per trim.
+const TRIM_MESSAGES_MAX: usize = 10_000;
+
+/// The age limit at one moment.
+#[derive(Clone, Copy)]
+pub struct TelemetryExpiry {
+    pub now: Timestamp,
+    steps: ClockSteps,
+    age_ms: u64,
+    delay_ms: u64,
+}
+
+impl TelemetryExpiry {
+    pub fn new(now: Timestamp, steps: ClockSteps, age_max: Duration) -> Self {
+        let age_ms = u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            now,
+            steps,
+            age_ms,
+            delay_ms: (age_ms / DELAY_DIVISOR).max(DELAY_MIN_MS.min(age_ms)),
+        }
+    }
+
+    /// Returns `None` while the clock cannot be trusted.
+    pub fn current(clock: &dyn Clock, age_max: Duration) -> Option<Self> {
+        clock
+            .is_settled()
+            .then(|| Self::new(clock.now(), clock.steps(), age_max))
+    }
+
+    /// For a disk that is nearly full.
+    #[must_use]
+    pub fn without_delay(self) -> Self {
+        Self { delay_ms: 0, ..self }
+    }
+
+    /// A device is trimmed when its oldest message has this age.
+    pub fn trim_age_ms(&self) -> u64 {
+        self.age_ms.saturating_add(self.delay_ms)
+    }
+
+    /// If a message is older than this, trimming has fallen behind.
+    pub fn overdue_before(&self) -> Timestamp {
+        self.now.minus_millis(self.trim_age_ms().saturating_add(self.delay_ms))
+    }
+
+    pub fn has_expired(&self, stored_at: Timestamp) -> bool {
+        self.steps.elapsed_ms(stored_at, self.now) > self.age_ms
+    }
+
+    /// Returns the command that trims a device's expired telemetry, if needed, and the number of messages scanned.
+    pub(super) fn trim(
+        &self,
+        space: KeySpace,
+        view: &dyn StateView,
+        key: &DeviceKey,
+    ) -> io::Result<(Option<Command>, usize)> {
+        let stored = rows::load(view, space, key)?.telemetry;
+        let (mut before_seq, mut oldest_at, mut scanned) = (stored.first_seq, None, 0);
+        packs::messages(view, space, key, stored.first_seq, &mut |message| {
+            if self.has_expired(message.enqueued_at) && scanned < TRIM_MESSAGES_MAX {
+                (before_seq, scanned) = (message.seq + 1, scanned + 1);
+                return true;
+            }
+            oldest_at = Some(message.enqueued_at);
+            false
+        })?;
+        if oldest_at.is_none() {
+            // The newest messages may have been erased.
+            before_seq = before_seq.max(stored.last_seq.saturating_add(1));
+        }
+        let is_needed = before_seq > stored.first_seq || oldest_at != stored.oldest_at;
+        Ok((
+            is_needed.then_some(Command::TrimTelemetry { before_seq, oldest_at }),
+            scanned,
+        ))
+    }
+}
