@@ -33,6 +33,8 @@ pub struct DiskGuard {
     level: AtomicU8,
     /// Bytes accepted but not yet written, as of the last poll.
     pending: AtomicU64,
+    /// Free space that the next compaction may need.
+    compaction_space: AtomicU64,
     state: Mutex<ReserveState>,
 }
 
@@ -100,6 +102,7 @@ impl DiskGuard {
             faults: None,
             level: AtomicU8::new(0),
             pending: AtomicU64::new(0),
+            compaction_space: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
@@ -111,6 +114,26 @@ impl DiskGuard {
             2 => DiskLevel::Critical,
             _ => DiskLevel::Full,
         }
+    }
+
+    pub fn set_compaction_space(&self, bytes: u64) {
+        self.compaction_space.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Telemetry is rejected while a compaction still fits, because only a compaction frees the space of deleted data.
+    fn current_watermarks(&self) -> DiskWatermarks {
+        let needed = self.watermarks.critical + self.compaction_space.load(Ordering::Relaxed);
+        DiskWatermarks {
+            low: self.watermarks.low.max(needed),
+            ..self.watermarks
+        }
+    }
+
+    /// Whether a compaction of deleted data, whose output is smaller than its input, is likely to fit.
+    pub fn can_compact(&self) -> bool {
+        let needed = self.pending.load(Ordering::Relaxed)
+            + self.compaction_space.load(Ordering::Relaxed).min(self.watermarks.low) / 2;
+        self.free() >= needed + self.watermarks.full
     }
 
     /// Checks free space and updates the level. Call many times per second. `pending` is the number of bytes accepted
@@ -133,7 +156,7 @@ impl DiskGuard {
         let free = self.free().saturating_sub(pending);
         metrics::gauge!("holdfast_disk_free_bytes").set(free as f64);
         let was = self.level();
-        let mut is = self.watermarks.level(was, free);
+        let mut is = self.current_watermarks().level(was, free);
         if !state.allocated && state.reserve.is_some() {
             // Space is only available because the reserve was released.
             is = is.max(DiskLevel::Low);
@@ -158,7 +181,7 @@ impl DiskGuard {
     pub fn has_space_for(&self, bytes: u64) -> bool {
         let taken = self.pending.load(Ordering::Relaxed).saturating_add(bytes);
         let left = self.free().saturating_sub(taken);
-        self.level() == DiskLevel::Ample && self.watermarks.level(DiskLevel::Ample, left) == DiskLevel::Ample
+        self.level() == DiskLevel::Ample && self.current_watermarks().level(DiskLevel::Ample, left) == DiskLevel::Ample
     }
 
     /// The size of the disk in bytes, or the maximum if it is unknown.

@@ -298,6 +298,11 @@ fn open_log(
     let config = context.config;
     let dir = config.data_dir.join("log");
     let options = LogOptions {
+        disk_bytes: context
+            .machine
+            .disk_space()
+            .size(&context.config.data_dir)
+            .unwrap_or(u64::MAX),
         must_exist: !fresh,
         salt: log_salt(identity.node_uuid),
         cipher: cipher.clone(),
@@ -366,6 +371,7 @@ fn open_state(
         has_space: has_space.clone(),
         faults: context.faults.clone(),
         cipher: cipher.clone(),
+        disk_bytes: context.machine.disk_space().size(data_dir).unwrap_or(u64::MAX),
         ..StateOptions::new(cache.clone())
     };
     let found = match damage.state.clone() {

@@ -29,6 +29,8 @@ const SHED_MEMORY_INTERVAL: Duration = Duration::from_secs(10);
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The same interval while the node is idle and space is ample. The log checks space itself before writing.
 const IDLE_DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// With less space than this, a compaction backlog could outgrow the disk within one tick.
+const BYTES_PER_TICK_MAX: u64 = 1 << 30;
 /// Upper limit for the unflushed bytes that trigger a flush. Each node uses a slightly different limit.
 pub const FLUSH_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -132,6 +134,9 @@ impl Flusher {
                 DISK_POLL_INTERVAL
             })
             .await;
+            if !is_idle && !self.disk.has_space_for(BYTES_PER_TICK_MAX) {
+                self.disk.set_compaction_space(self.state.compaction_load().space_bytes);
+            }
             self.disk.poll(self.state.unflushed_bytes());
             let is_disk_low = self.disk.level() > DiskLevel::Ample;
             self.peers.service.scrubbing.set_disk_low(is_disk_low);
@@ -140,6 +145,10 @@ impl Flusher {
 
     fn report(&self, unflushed: u64) {
         metrics::gauge!("holdfast_state_unflushed_bytes").set(unflushed as f64);
+        let compaction = self.state.compaction_load();
+        self.disk.set_compaction_space(compaction.space_bytes);
+        metrics::gauge!("holdfast_state_compaction_debt_bytes").set(compaction.debt_bytes as f64);
+        metrics::gauge!("holdfast_state_write_stalled").set(u8::from(compaction.is_stalling_writes));
         let log = self.log.counters();
         metrics::counter!("holdfast_log_fsyncs_total").absolute(log.fsyncs);
         metrics::counter!("holdfast_log_bytes_total").absolute(log.bytes);

@@ -67,7 +67,8 @@ impl LogRetention {
             } else {
                 0
             };
-            if excess_ticks >= EXCESS_TICKS && !self.log.is_rewriting() {
+            let is_urgent = excess_ticks > 0 && !self.disk.has_space_for(0);
+            if (is_urgent || excess_ticks >= EXCESS_TICKS) && !self.log.is_rewriting() {
                 self.log.shrink();
             }
         }

@@ -19,6 +19,9 @@ use crate::storage::{LogStore, StateStore, StateView};
 /// Bytes per step. With the pause after each step, this limits the rate to 16 MiB/s.
 const STEP_BYTES: usize = 1 << 20;
 const STEP_PAUSE: Duration = Duration::from_millis(60);
+/// How long one view is read. It pins deleted files and delays erasures, which proceed during the pause that follows.
+const VIEW_TIME_MAX: Duration = Duration::from_secs(60);
+const VIEW_PAUSE: Duration = Duration::from_secs(3);
 /// Maximum log entries per step.
 const STEP_ENTRIES: u64 = 65_536;
 
@@ -133,15 +136,19 @@ impl RowsOnDisk<'_> {
                 .await
                 .map_err(io::Error::other)?;
             from = self.read_from(key).await?;
+            if from.is_some() {
+                tokio::time::sleep(VIEW_PAUSE).await;
+            }
         }
         Ok(())
     }
 
-    /// Reads from `from` onwards. If the disk becomes nearly full, releases the view, which pins deleted files, and
+    /// Reads from `from` onwards. After [`VIEW_TIME_MAX`], or if the disk becomes nearly full, releases the view and
     /// returns the key to resume at.
     async fn read_from(&self, mut from: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         let state = self.state.clone();
         let mut view = self.background.call(move || state.on_disk()).await??;
+        let opened_at = tokio::time::Instant::now();
         loop {
             let (returned, read) = self
                 .background
@@ -155,7 +162,7 @@ impl RowsOnDisk<'_> {
             throttle(self.scrubbing, bytes).await;
             let disk_low = *self.scrubbing.disk_low.borrow();
             match next {
-                Some(key) if !disk_low => from = key,
+                Some(key) if !disk_low && opened_at.elapsed() < VIEW_TIME_MAX => from = key,
                 rest => return self.background.call(move || drop(view)).await.map(|()| rest),
             }
         }

@@ -22,6 +22,7 @@ use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, ReplicaManager};
 use super::scrub::ScrubTask;
 use super::slow_node::SlowNodeDetector;
+use super::space_reclaimer::SpaceReclaimer;
 use super::stagger::own_limit;
 use super::start::StartupEnv;
 use super::tombstone_purger::TombstonePurger;
@@ -93,6 +94,11 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         rpc: rpc.clone(),
         catalog: catalog.clone(),
     });
+    let space_reclaimer = Arc::new(SpaceReclaimer {
+        peers: peers.clone(),
+        state: context.disk.state.clone(),
+        disk: context.disk.guard.clone(),
+    });
     let handles = TaskHandles {
         quotas: quota_tracker(context),
         leader_balancer: leader_balancer(context),
@@ -108,6 +114,7 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         supervised!("heartbeat", heartbeat(context)),
         supervised!("leader_balancer", handles.leader_balancer.clone()),
         supervised!("log_retention", log_retention(context)),
+        supervised!("space_reclaimer", space_reclaimer),
         supervised!("scrub", scrub(context)),
         supervised!("fitness_monitor", handles.health_monitor.clone()),
         supervised!("slow_node", slow_node),

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use actors::id::ShardId;
 use bytes::Bytes;
 
-use super::keys::KeySpace;
-use super::{DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView};
+use super::keys::{KeyRange, KeySpace};
+use super::{
+    CompactionLoad, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView,
+};
 use crate::fatal::is_corruption;
 
 /// Called with the error, possibly repeatedly and from any thread. Must not read the store.
@@ -90,6 +92,14 @@ impl StateStore for CorruptionDetectingState {
 
     fn reclaim(&self, space: KeySpace, cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
         checked(self.store.reclaim(space, cursor), &self.on_corruption)
+    }
+
+    fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
+        self.store.take_deleted(only_generations)
+    }
+
+    fn compaction_load(&self) -> CompactionLoad {
+        self.store.compaction_load()
     }
 
     fn uses_only_active_key(&self) -> io::Result<bool> {

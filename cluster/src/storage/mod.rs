@@ -223,6 +223,15 @@ pub struct LogUsage {
     pub has_excess_files: bool,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CompactionLoad {
+    /// Bytes that compactions have yet to rewrite.
+    pub debt_bytes: u64,
+    pub is_stalling_writes: bool,
+    /// Free disk space that the next compaction may need.
+    pub space_bytes: u64,
+}
+
 /// One atomic change of the state store.
 #[derive(Clone, Debug, Default)]
 pub struct StateBatch {
@@ -297,6 +306,16 @@ pub trait StateStore: Send + Sync + 'static {
     /// The disk is full or failed.
     fn compact(&self, _from: &[u8], _to: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
+    }
+
+    /// The large key ranges in which rows were deleted since they were last returned. With `only_generations`, only
+    /// deleted generations.
+    fn take_deleted(&self, _only_generations: bool) -> Vec<keys::KeyRange> {
+        Vec::new()
+    }
+
+    fn compaction_load(&self) -> CompactionLoad {
+        CompactionLoad::default()
     }
 
     /// Whether every file has the active data key, or is unencrypted if there is none. Blocks.

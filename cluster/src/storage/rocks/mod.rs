@@ -2,6 +2,7 @@
 
 mod on_disk;
 mod properties;
+mod space;
 mod state;
 mod table_keys;
 

@@ -15,6 +15,7 @@ use rocksdb::{
 use self_cell::self_cell;
 
 use super::on_disk::{self, CheckpointView};
+use super::space::{DeletedRanges, LevelSizes};
 use super::table_keys;
 use super::{
     base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io, BlockCache,
@@ -22,10 +23,13 @@ use super::{
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::encryption::ValueCipher;
 use crate::storage::fault::DiskFaults;
-use crate::storage::{sealed, StateBatch, StateOp, StateStore, StateView, StorageOpenError};
+use crate::storage::keys::KeyRange;
+use crate::storage::{sealed, CompactionLoad, StateBatch, StateOp, StateStore, StateView, StorageOpenError};
 
 /// Bytes of files that start within one part of a manual compaction. A part cannot be cancelled.
 const COMPACTION_PART_BYTES: usize = 256 << 20;
+/// A smaller range is not worth rewriting the files around it.
+const DELETED_RANGE_BYTES_MIN: u64 = 128 << 10;
 
 #[derive(Clone)]
 pub struct StateOptions {
@@ -34,6 +38,8 @@ pub struct StateOptions {
     pub must_exist: bool,
     /// Bytes of one memtable; up to four are held. Default 64 MiB, 1 MiB..=1 GiB.
     pub memtable_bytes: usize,
+    /// The size of the disk, which limits the size of compactions.
+    pub disk_bytes: u64,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
     pub cipher: ValueCipher,
@@ -45,6 +51,7 @@ impl StateOptions {
             cache,
             must_exist: false,
             memtable_bytes: 64 << 20,
+            disk_bytes: u64::MAX,
             faults: None,
             has_space: disk_space::unmonitored(),
             cipher: ValueCipher::default(),
@@ -55,6 +62,8 @@ impl StateOptions {
 pub struct RocksState {
     db: Arc<DB>,
     dir: PathBuf,
+    sizes: LevelSizes,
+    deleted: DeletedRanges,
     faults: Option<Arc<dyn DiskFaults>>,
     has_space: HasSpace,
     cipher: ValueCipher,
@@ -76,6 +85,8 @@ impl RocksState {
         let db = DB::open(&rocks_options(&options, dir), dir).map_err(|e| open_error(dir, &e))?;
         Ok(Self {
             db: Arc::new(db),
+            sizes: LevelSizes::for_disk_of(options.disk_bytes),
+            deleted: DeletedRanges::default(),
             dir: dir.to_owned(),
             faults: options.faults,
             has_space: options.has_space,
@@ -96,7 +107,7 @@ impl StateStore for RocksState {
             match self.db.write_opt(rows(&batch), &options).map_err(|e| io_error(&e)) {
                 // A flush ran out of space. RocksDB rejects writes until it has recovered.
                 Err(error) if disk_space::is_full(&error) => waiting.pause(),
-                outcome => return outcome,
+                outcome => return outcome.map(|()| self.deleted.record(&batch.ops)),
             }
             while !(self.has_space)() {
                 waiting.pause();
@@ -167,6 +178,20 @@ impl StateStore for RocksState {
             true => Ok(next),
             false => Err(io::Error::other("a compaction of the state store failed")),
         }
+    }
+
+    fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
+        let mut ranges = self.deleted.take(only_generations);
+        let bytes = |range: &KeyRange| {
+            self.db
+                .get_approximate_sizes(&[rocksdb::Range::new(&range.from, &range.to)])[0]
+        };
+        ranges.retain(|range| range.from < range.to && bytes(range) >= DELETED_RANGE_BYTES_MIN);
+        ranges
+    }
+
+    fn compaction_load(&self) -> CompactionLoad {
+        self.sizes.load(&self.db)
     }
 
     fn uses_only_active_key(&self) -> io::Result<bool> {
@@ -292,8 +317,8 @@ pub(super) fn corrupt_row(key: &[u8], reason: &io::Error) -> io::Error {
 fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
     let mut rocks = base_options(&options.cache, dir);
     rocks.set_env(&rocksdb_encryption::environment(options.cipher.clone()));
+    LevelSizes::for_disk_of(options.disk_bytes).configure(&mut rocks, options.memtable_bytes);
     rocks.set_compression_type(DBCompressionType::Lz4);
-    rocks.set_write_buffer_size(options.memtable_bytes);
     rocks.set_max_write_buffer_number(4);
     rocks.set_min_write_buffer_number_to_merge(1);
     rocks.set_level_zero_file_num_compaction_trigger(8);

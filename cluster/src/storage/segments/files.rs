@@ -13,8 +13,9 @@ use nix::fcntl::{fallocate, posix_fadvise, FallocateFlags, PosixFadviseAdvice};
 use super::shredder::SPENT;
 use crate::storage::file::sync_dir;
 
-/// Size of a segment file. Only a single write that is larger can exceed it.
-const SEGMENT_BYTES: usize = 32 << 20;
+/// Limits for the size of a segment file. Only a single write that is larger can exceed that size.
+const SEGMENT_BYTES_MIN: u64 = 2 << 20;
+const SEGMENT_BYTES_MAX: u64 = 32 << 20;
 
 /// An open segment. Every method fails as the corresponding system call does.
 pub trait SegmentFile: Send + Sync {
@@ -90,20 +91,36 @@ impl SegmentFile for File {
 }
 
 /// A log directory in the file system.
-pub struct LogDirectory(pub PathBuf);
+pub struct LogDirectory {
+    path: PathBuf,
+    segment_bytes: usize,
+}
+
+impl LogDirectory {
+    /// On a small disk, allocating a full-size segment would jump past the watermarks.
+    pub fn new(path: &Path, disk_bytes: u64) -> Self {
+        let segment_bytes = (disk_bytes / 128)
+            .clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+            .next_power_of_two() as usize;
+        Self {
+            path: path.to_owned(),
+            segment_bytes,
+        }
+    }
+}
 
 impl SegmentDirectory for LogDirectory {
     fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     fn segment_bytes(&self) -> usize {
-        SEGMENT_BYTES
+        self.segment_bytes
     }
 
     fn segments(&self) -> io::Result<Vec<u32>> {
         let mut found = Vec::new();
-        for file in fs::read_dir(&self.0)? {
+        for file in fs::read_dir(&self.path)? {
             let name = file?.file_name();
             let number: Option<u32> = name.to_str().and_then(|name| name.strip_suffix(".log")?.parse().ok());
             found.extend(number);
@@ -113,21 +130,21 @@ impl SegmentDirectory for LogDirectory {
     }
 
     fn read(&self, segment: u32) -> io::Result<Vec<u8>> {
-        fs::read(path(&self.0, segment))
+        fs::read(path(&self.path, segment))
     }
 
     fn open(&self, segment: u32) -> io::Result<Arc<dyn SegmentFile>> {
-        Ok(Arc::new(open(&self.0, segment)?))
+        Ok(Arc::new(open(&self.path, segment)?))
     }
 
     fn create(&self, segment: u32) -> io::Result<Arc<dyn SegmentFile>> {
-        let file = open(&self.0, segment)?;
+        let file = open(&self.path, segment)?;
         // Keep the file length, so that everything beyond it is known to be unwritten.
         match fallocate(
             &file,
             FallocateFlags::FALLOC_FL_KEEP_SIZE,
             0,
-            SEGMENT_BYTES as libc::off_t,
+            self.segment_bytes as libc::off_t,
         ) {
             Ok(()) | Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Ok(Arc::new(file)),
             Err(Errno::ENOSPC) => {
@@ -141,19 +158,22 @@ impl SegmentDirectory for LogDirectory {
     }
 
     fn rename(&self, from: u32, to: u32) -> io::Result<()> {
-        fs::rename(path(&self.0, from), path(&self.0, to))
+        fs::rename(path(&self.path, from), path(&self.path, to))
     }
 
     fn remove(&self, segment: u32) -> io::Result<()> {
-        fs::remove_file(path(&self.0, segment))
+        fs::remove_file(path(&self.path, segment))
     }
 
     fn discard(&self, segment: u32) -> io::Result<()> {
-        fs::rename(path(&self.0, segment), self.0.join(SPENT).join(segment.to_string()))
+        fs::rename(
+            path(&self.path, segment),
+            self.path.join(SPENT).join(segment.to_string()),
+        )
     }
 
     fn sync(&self) -> io::Result<()> {
-        sync_dir(&self.0)
+        sync_dir(&self.path)
     }
 }
 

@@ -42,6 +42,8 @@ pub struct LogOptions {
     pub skip_vote_fsync: bool,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
+    /// The size of the disk, which limits the size of segments.
+    pub disk_bytes: u64,
     /// Idle time after which the writer probes the disk, so that a hung disk shows in [`LogStore::unsynced_age`].
     pub probe_interval: Option<Duration>,
 }
@@ -54,6 +56,7 @@ impl Default for LogOptions {
             cipher: ValueCipher::default(),
             skip_fsync: false,
             skip_vote_fsync: false,
+            disk_bytes: u64::MAX,
             faults: None,
             has_space: disk_space::unmonitored(),
             probe_interval: None,
@@ -83,7 +86,7 @@ impl SegmentLog {
             source,
         };
         fs::create_dir_all(dir.join(SPENT)).map_err(disk)?;
-        let (mut log, writer) = Self::open_in(Arc::new(LogDirectory(dir.to_owned())), options, fatal)?;
+        let (mut log, writer) = Self::open_in(Arc::new(LogDirectory::new(dir, options.disk_bytes)), options, fatal)?;
         log.shredder = Some(SegmentDeleter::start(dir).map_err(disk)?);
         let thread = std::thread::Builder::new()
             .name("log-writer".into())

@@ -152,7 +152,7 @@ fn concurrent_writes_are_not_reported_as_corrupt() {
     let mut bytes = segment.bytes.clone();
     bytes[segment.offsets[1] + 20] ^= 1;
     fs::write(files::path(dir.path(), 1), bytes).unwrap();
-    let files = BTreeMap::from([(1, LogDirectory(dir.path().into()).open(1).unwrap())]);
+    let files = BTreeMap::from([(1, LogDirectory::new(dir.path(), u64::MAX).open(1).unwrap())]);
     let checked = |offsets: usize| {
         let offset = segment.offsets[offsets] as u32;
         check(&files, SegmentPosition { segment: 1, offset }, SALT)
@@ -170,7 +170,7 @@ fn unconfirmed_tail_is_rewritten() {
     fs::write(&file, &segment.bytes).unwrap();
     let long_ago = std::time::SystemTime::UNIX_EPOCH;
     files::open(dir.path(), 1).unwrap().set_modified(long_ago).unwrap();
-    recover(&LogDirectory(dir.path().into()), SALT).unwrap();
+    recover(&LogDirectory::new(dir.path(), u64::MAX), SALT).unwrap();
     assert_ne!(fs::metadata(&file).unwrap().modified().unwrap(), long_ago);
     assert_eq!(fs::read(&file).unwrap(), segment.bytes);
 }
@@ -184,7 +184,9 @@ fn truncated_writes_do_not_reappear() {
     let mut bytes = segment.bytes.clone();
     bytes[segment.offsets[1] + 20] ^= 1;
     fs::write(&file, bytes).unwrap();
-    let found = recover(&LogDirectory(dir.path().into()), SALT).unwrap().unwrap();
+    let found = recover(&LogDirectory::new(dir.path(), u64::MAX), SALT)
+        .unwrap()
+        .unwrap();
     assert_eq!(found.end.up_to.offset as usize, segment.offsets[1]);
     // Fill the gap with the original write.
     let original = &segment.bytes[segment.offsets[1]..segment.offsets[2]];
@@ -192,6 +194,8 @@ fn truncated_writes_do_not_reappear() {
         .unwrap()
         .write_all_at(original, segment.offsets[1] as u64)
         .unwrap();
-    let found = recover(&LogDirectory(dir.path().into()), SALT).unwrap().unwrap();
+    let found = recover(&LogDirectory::new(dir.path(), u64::MAX), SALT)
+        .unwrap()
+        .unwrap();
     assert_eq!(found.end.up_to.offset as usize, segment.offsets[2]);
 }

@@ -20,8 +20,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use actors::level::{CurrentLevel, Level};
 
-use super::keys::KeySpace;
-use super::{StateBatch, StateOp, StateStore, StateView};
+use super::keys::{KeyRange, KeySpace};
+use super::{CompactionLoad, StateBatch, StateOp, StateStore, StateView};
 
 pub use sharing::FEED_BYTES_MIN;
 
@@ -97,6 +97,14 @@ impl StateStore for SharedPackState {
 
     fn compact(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.store.compact(from, to)
+    }
+
+    fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
+        self.store.take_deleted(only_generations)
+    }
+
+    fn compaction_load(&self) -> CompactionLoad {
+        self.store.compaction_load()
     }
 
     fn uses_only_active_key(&self) -> io::Result<bool> {

@@ -90,6 +90,10 @@ metrics_table! {
         "Bytes of snapshots sent to other replicas, after compression.";
     STATE_UNFLUSHED_BYTES Gauge "holdfast_state_unflushed_bytes" [] "bytes"
         "Bytes of in-memory state not yet flushed to disk.";
+    STATE_COMPACTION_DEBT Gauge "holdfast_state_compaction_debt_bytes" [] "bytes"
+        "Estimated bytes that compactions of the state store have yet to rewrite.";
+    STATE_WRITE_STALLED Gauge "holdfast_state_write_stalled" [] "1"
+        "1 while the state store delays or stops writes because flushes or compactions are behind.";
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"
         "Flushes of the state store.";
     STATE_SHARED_BYTES Counter "holdfast_state_shared_bytes_total" [] "bytes"
