@@ -277,13 +277,16 @@ spec:
                   - |
                     undrain() { holdfast cluster undrain "$((${POD_NAME##*-} + 1))" --url "$HOLDFAST_URL" --wait 5m; }
                     undrain || { (until undrain; do sleep 5; done) </dev/null >/dev/null 2>&1 & }
-            # Transfer leaderships, then close connections gracefully, so that no request fails.
+            # Transfer leaderships, then close connections gracefully, so that no request fails. The pod stops even if
+            # the drain is refused.
             preStop:
               exec:
                 command:
                   - /bin/sh
                   - -c
-                  - holdfast cluster drain "$((${POD_NAME##*-} + 1))" --url "$HOLDFAST_URL" --wait 20s
+                  - |
+                    drain() { holdfast cluster drain "$((${POD_NAME##*-} + 1))" --url "$HOLDFAST_URL" --wait 20s; }
+                    drain || { holdfast cluster drain "$((${POD_NAME##*-} + 1))" --url "$HOLDFAST_URL" --force; }
           # The limit includes 10 GiB, the sum of the hard limits of all archive and SQL workers (docs/deploy.md).
           resources:
             requests: { cpu: "1", memory: 2Gi }

@@ -43,6 +43,15 @@ groups:
           description: Another node failure could make these shards unavailable. Stop no other node.
           runbook: docs/operations.md#holdfastunderreplicated
 
+      - alert: HoldfastNodeCatchingUp
+        # Leaders of earlier versions do not report under-replicated shards.
+        expr: holdfast_node_unfit{reason="catching_up"} == 1
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has not caught up since it started"
+          runbook: docs/operations.md#holdfastnodecatchingup
+
       - alert: HoldfastStaleCatalog
         # HoldfastNodeUnfit pages for the cause; this alert reports the effect on rules and tenants.
         expr: |

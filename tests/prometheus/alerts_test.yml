@@ -156,6 +156,24 @@ tests:
               summary: a is disconnected from node 2
               runbook: docs/operations.md#holdfastpeerdisconnected
 
+  - name: a restart does not page, but a replica that stays behind does
+    interval: 15s
+    input_series:
+      - series: 'holdfast_shards_under_replicated{job="holdfast", instance="a"}'
+        values: '32x40'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: HoldfastUnderReplicated
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: HoldfastUnderReplicated
+        exp_alerts:
+          - exp_labels: { severity: page, job: holdfast }
+            exp_annotations:
+              summary: 32 shards have a replica that is not in sync
+              description: Another node failure could make these shards unavailable. Stop no other node.
+              runbook: docs/operations.md#holdfastunderreplicated
+
   - name: more than 1% of publishes rejected
     interval: 15s
     input_series:

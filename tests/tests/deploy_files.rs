@@ -145,7 +145,7 @@ fn holdfast_commands(text: &str) -> Vec<Vec<String>> {
 #[test]
 fn hooks_and_probes_name_real_commands() {
     for (file, count) in [
-        ("deploy/kubernetes/holdfast.yaml", 7),
+        ("deploy/kubernetes/holdfast.yaml", 8),
         ("deploy/docker/Dockerfile", 2),
         ("deploy/systemd/holdfast.service", 1),
         ("deploy/systemd/holdfast-agent.service", 2),
