@@ -83,7 +83,9 @@ class ErasureCluster(ArchiveCluster):
         contents = {topic: self.feed(topic) for topic in ("telemetry", "changes")}
         contents["archive"] = str([parquet.read_table(file).to_pylist() for file in files])
         contents["audit"] = self.audit_export()
-        found = {path.suffix or str(path) for path in self.directory.rglob("*") if file_contains(path, text)}
+        # Unlike rglob, os.walk tolerates that a scrub renames or removes its directory of hard links meanwhile.
+        paths = (Path(parent, name) for parent, _, names in os.walk(self.directory) for name in names)
+        found = {path.suffix or str(path) for path in paths if file_contains(path, text)}
         return found | {place for place, content in contents.items() if text in content}
 
     def assert_digests_agree(self) -> None:
