@@ -80,8 +80,9 @@ impl StartupCatchUp {
                 let voters = &catalog.placement(shard)?.voters;
                 let has_majority = 2 * voters.iter().filter(|id| self.peers.is_connected(**id)).count() > voters.len();
                 // An election or a late report is no evidence of having caught up.
-                let leader = self.peers.router.leader(shard);
-                let is_late = leader.is_some_and(|id| connected.contains(&id) && !reports.contains_key(&id));
+                let is_late = voters
+                    .iter()
+                    .any(|id| connected.contains(id) && !reports.contains_key(id));
                 let others = reports
                     .values()
                     .flat_map(|report| &report.shards)
