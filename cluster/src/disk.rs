@@ -129,6 +129,18 @@ impl DiskGuard {
         }
     }
 
+    /// Whether space is low even without the room for a compaction. Only then are feeds shortened and snapshots rejected.
+    pub fn is_below_fixed_watermark(&self) -> bool {
+        let free = || self.free().saturating_sub(self.pending.load(Ordering::Relaxed));
+        self.level() > DiskLevel::Ample && self.watermarks.level(DiskLevel::Low, free()) > DiskLevel::Ample
+    }
+
+    /// Whether a compaction fits even if it frees nothing.
+    pub fn can_rewrite(&self) -> bool {
+        let needed = self.pending.load(Ordering::Relaxed) + self.compaction_space.load(Ordering::Relaxed);
+        self.free() >= needed + self.watermarks.full
+    }
+
     /// Whether a compaction of deleted data, whose output is smaller than its input, is likely to fit.
     pub fn can_compact(&self) -> bool {
         let needed = self.pending.load(Ordering::Relaxed)

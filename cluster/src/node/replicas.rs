@@ -33,7 +33,6 @@ use crate::shard::apply::ShardApply;
 use crate::shard::runtime::{mailbox, ShardEnv, ShardRuntime};
 use crate::storage::disk_space::HasSpace;
 use crate::storage::known_peers::KnownPeers;
-use crate::storage::reserve::DiskLevel;
 use crate::storage::{LogStore, StateStore};
 use crate::transport::Transport;
 
@@ -208,7 +207,7 @@ impl ReplicaManager {
     /// and needed for any repair.
     pub fn snapshot_space_check(&self, shard: ShardId) -> HasSpace {
         let disk = self.env.disk.clone();
-        Arc::new(move || shard == ShardId::CATALOG || disk.level() == DiskLevel::Ample)
+        Arc::new(move || shard == ShardId::CATALOG || !disk.is_below_fixed_watermark())
     }
 
     fn arbiter(&self, shard: ShardId) -> &actix_rt::ArbiterHandle {

@@ -64,6 +64,11 @@ impl SpaceReclaimer {
             }
             pending.extend(deleted);
             let Some(range) = pending.last_mut() else { return Ok(()) };
+            // The first range after a start covers all keys, and may contain no deletion.
+            if range.to == [u8::MAX] && !self.disk.can_rewrite() {
+                pending.pop();
+                continue;
+            }
             if !self.disk.can_compact() {
                 return Err(io::Error::other(
                     "a compaction would not fit; free some space on the disk",

@@ -19,7 +19,6 @@ use crate::feed::{self, trimming, FeedChange};
 use crate::node::peers::PeerRegistry;
 use crate::requests::archive::ReadManifest;
 use crate::requests::RpcClient;
-use crate::storage::reserve::DiskLevel;
 
 /// Interval between retention runs.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
@@ -141,7 +140,7 @@ impl FeedRetentionTask {
         if limits.is_archived {
             let _ = tokio::time::timeout(MANIFEST_TIMEOUT, self.read_manifests(&mut manifests)).await;
         }
-        if self.disk.level() > DiskLevel::Ample {
+        if self.disk.is_below_fixed_watermark() {
             limits.bytes /= 8;
             limits.age /= 8;
         }
