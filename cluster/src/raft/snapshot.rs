@@ -209,7 +209,7 @@ impl SnapshotSender<'_> {
             .await
     }
 
-    /// Sends a request as soon as the peer's window has room for it.
+    /// Sends a request as soon as it fits into the peer's window.
     async fn start_request(&self, kind: u8, body: &[u8], deadline: Duration) -> PendingSnapshotReply {
         let (peer, body) = (self.limits.peer(self.target), rpc::envelope(self.shared.shard, body));
         let window = peer.reserve(body.len()).await;
