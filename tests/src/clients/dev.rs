@@ -3,7 +3,7 @@
 //! Only processes started here are killed, identified by pid and start time. Directories are temporary.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -75,12 +75,21 @@ pub fn free_ports(count: u16) -> u16 {
             continue;
         }
         let base = range.start + position as u16;
-        let free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        if (base..base + count).all(free) {
+        if (base..base + count).all(can_bind) {
             return base;
         }
     }
     panic!("no {count} free ports in {range:?}");
+}
+
+/// Does not listen: a process that another thread is spawning holds a copy of the socket until it calls exec, and would
+/// accept connections in place of the server under test.
+fn can_bind(port: u16) -> bool {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a descriptor is available");
+    socket
+        .set_reuseaddr(true)
+        .and_then(|()| socket.bind(([127, 0, 0, 1], port).into()))
+        .is_ok()
 }
 
 /// One node as `cluster.json` describes it.
