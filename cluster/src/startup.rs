@@ -92,7 +92,12 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
 
     let (stop, stopped) = watch::channel(false);
     let network = (&peers, &rpc, &transport);
-    let workers = [threads.background.clone(), threads.hashing, threads.catch_up];
+    let workers = [
+        threads.background.clone(),
+        threads.hashing,
+        threads.catch_up,
+        threads.compaction,
+    ];
     let replicas = start::replica_manager(&env, &disk, network, workers, &arbiter_handles, stopped);
     let watches = start::read_catalog(config, &replicas)?;
     let installer = start::install_policy(config, &service, &watches);

@@ -54,6 +54,8 @@ pub struct ReplicaManager {
     pub state: Arc<dyn StateStore>,
     pub background: Arc<BackgroundWorker>,
     pub hashing: Arc<BackgroundWorker>,
+    /// Waits for manual compactions, one at a time.
+    pub compaction: Arc<BackgroundWorker>,
     pub catch_up: Arc<CatchUpLimits>,
     pub arbiters: Vec<actix_rt::ArbiterHandle>,
     pub rpc: Arc<RpcClient>,

@@ -9,6 +9,7 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 
 use super::peers::PeerRegistry;
 use crate::aligned_tick;
+use crate::background::BackgroundWorker;
 use crate::disk::DiskGuard;
 use crate::storage::keys::KeyRange;
 use crate::storage::reserve::DiskLevel;
@@ -19,6 +20,7 @@ const TICK: Duration = Duration::from_secs(2);
 pub struct SpaceReclaimer {
     pub peers: Arc<PeerRegistry>,
     pub state: Arc<dyn StateStore>,
+    pub compaction: Arc<BackgroundWorker>,
     pub disk: Arc<DiskGuard>,
 }
 
@@ -75,7 +77,7 @@ impl SpaceReclaimer {
                 ));
             }
             let (state, KeyRange { from, to }) = (self.state.clone(), range.clone());
-            match tokio::task::spawn_blocking(move || state.compact(&from, &to)).await?? {
+            match self.compaction.call(move || state.compact(&from, &to)).await?? {
                 Some(next) => range.from = next,
                 None => drop(pending.pop()),
             }

@@ -92,6 +92,7 @@ pub struct WorkerThreads {
     pub background: Arc<BackgroundWorker>,
     pub hashing: Arc<BackgroundWorker>,
     pub catch_up: Arc<BackgroundWorker>,
+    pub compaction: Arc<BackgroundWorker>,
     pub scans: BackgroundWorker,
     pub feeds: BackgroundWorker,
 }
@@ -109,6 +110,7 @@ impl WorkerThreads {
             background: Arc::new(thread("holdfast-background", WorkerPriority::Normal)?),
             hashing: Arc::new(thread("holdfast-hashing", WorkerPriority::Normal)?),
             catch_up: Arc::new(thread("holdfast-catch-up", WorkerPriority::Normal)?),
+            compaction: Arc::new(thread("holdfast-compaction", WorkerPriority::Normal)?),
             // Device traffic takes priority over large queries.
             scans: thread("holdfast-scans", WorkerPriority::Low)?,
             feeds: thread("holdfast-feeds", WorkerPriority::Normal)?,
@@ -207,7 +209,7 @@ pub fn replica_manager(
     env: &StartupEnv,
     disk: &Stores,
     (peers, rpc, transport): (&Arc<PeerRegistry>, &Arc<RpcClient>, &Transport),
-    [background, hashing, catch_up]: [Arc<BackgroundWorker>; 3],
+    [background, hashing, catch_up, compaction]: [Arc<BackgroundWorker>; 4],
     arbiters: &[actix_rt::ArbiterHandle],
     stopped: watch::Receiver<bool>,
 ) -> Arc<ReplicaManager> {
@@ -232,6 +234,7 @@ pub fn replica_manager(
         state: disk.state.clone(),
         background,
         hashing,
+        compaction,
         arbiters: arbiters.to_vec(),
         rpc: rpc.clone(),
         node_uuid: disk.node_uuid,

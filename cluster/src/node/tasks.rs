@@ -95,6 +95,7 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         catalog: catalog.clone(),
     });
     let space_reclaimer = Arc::new(SpaceReclaimer {
+        compaction: context.replicas.compaction.clone(),
         peers: peers.clone(),
         state: context.disk.state.clone(),
         disk: context.disk.guard.clone(),

@@ -136,7 +136,12 @@ impl FilePurge<'_> {
         let mut next = Some(from);
         while let Some(from) = next {
             let (state, to) = (state.clone(), to.clone());
-            next = tokio::task::spawn_blocking(move || state.compact(&from, &to)).await??;
+            next = self
+                .node
+                .replicas
+                .compaction
+                .call(move || state.compact(&from, &to))
+                .await??;
         }
         // A scrub that started meanwhile has linked the replaced files.
         self.wait("waiting for a scrub to finish", is_released).await
