@@ -69,6 +69,16 @@ impl PeerRegistry {
         self.health_issues(node).iter().all(|issue| issue.may_lead)
     }
 
+    pub fn has_issue(&self, node: NodeId, reason: UnhealthyReason) -> bool {
+        self.health_issues(node)
+            .iter()
+            .any(|issue| issue.reason == reason.name())
+    }
+
+    pub fn is_disk_low_on(&self, node: NodeId) -> bool {
+        self.has_issue(node, UnhealthyReason::DiskLow) || self.has_issue(node, UnhealthyReason::DiskFull)
+    }
+
     /// The issues for which devices should use other nodes.
     pub fn unready(&self) -> Vec<NodeHealthIssue> {
         let is_healthy = |node: &NodeId| {
@@ -214,10 +224,7 @@ impl HealthMonitor {
     fn reaches_a_leader(&self, catalog: &Catalog) -> bool {
         let groups = self.peers.groups();
         let leads = |shard| groups.iter().any(|group| group.shard == shard && group.leads());
-        let reports = |node: NodeId, reason: UnhealthyReason| {
-            let issues = self.peers.health_issues(node);
-            issues.iter().any(|issue| issue.reason == reason.name())
-        };
+        let reports = |node, reason| self.peers.has_issue(node, reason);
         // Such a node remains the known leader until another one is elected.
         let rejects_requests =
             |node: NodeId| reports(node, UnhealthyReason::Leaderless) || reports(node, UnhealthyReason::CatalogBehind);

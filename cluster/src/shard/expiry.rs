@@ -26,16 +26,20 @@ pub struct TelemetryExpiry {
     steps: ClockSteps,
     age_ms: u64,
     delay_ms: u64,
+    /// Trims may be this late before they are no longer spread over time.
+    slack_ms: u64,
 }
 
 impl TelemetryExpiry {
     pub fn new(now: Timestamp, steps: ClockSteps, age_max: Duration) -> Self {
         let age_ms = u64::try_from(age_max.as_millis()).unwrap_or(u64::MAX);
+        let delay_ms = (age_ms / DELAY_DIVISOR).max(DELAY_MIN_MS.min(age_ms));
         Self {
             now,
             steps,
             age_ms,
-            delay_ms: (age_ms / DELAY_DIVISOR).max(DELAY_MIN_MS.min(age_ms)),
+            delay_ms,
+            slack_ms: delay_ms,
         }
     }
 
@@ -59,7 +63,7 @@ impl TelemetryExpiry {
 
     /// If a message is older than this, trimming has fallen behind.
     pub fn overdue_before(&self) -> Timestamp {
-        self.now.minus_millis(self.trim_age_ms().saturating_add(self.delay_ms))
+        self.now.minus_millis(self.trim_age_ms().saturating_add(self.slack_ms))
     }
 
     pub fn has_expired(&self, stored_at: Timestamp) -> bool {

@@ -37,7 +37,6 @@ use crate::fatal::{FatalError, OnFatal};
 use crate::freshness::Freshness;
 use crate::raft::group::{seeded, RaftGroup, RaftRole};
 use crate::raft::machine::GroupShared;
-use crate::storage::reserve::DiskLevel;
 use crate::{aligned_tick, feed};
 
 /// Timer interval while the runtime has work in progress.
@@ -128,6 +127,8 @@ pub struct ShardEnv {
     pub freshness: Arc<Freshness>,
     /// How full the disk is; see [`crate::disk`].
     pub disk: Arc<crate::disk::DiskGuard>,
+    /// Whether a node reports that its disk is nearly full.
+    pub is_disk_low_on: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     /// Set while the process is close to its memory limit. Idle devices are then passivated immediately.
     pub memory_pressure: Arc<std::sync::atomic::AtomicBool>,
     /// Set while the process is at its memory limit. Telemetry is then rejected.
@@ -709,7 +710,8 @@ impl ShardRuntime {
         let clock = &self.env.clock;
         let mut due = Vec::new();
         if let Some(mut expiry) = TelemetryExpiry::current(&**clock, config.telemetry_age_max) {
-            if self.env.disk.level() > DiskLevel::Ample {
+            // A node with a full disk gives up leadership, but depends on the leader to trim.
+            if self.group.voters().into_iter().any(&*self.env.is_disk_low_on) {
                 expiry = expiry.without_delay();
             }
             serving.sweeps.skip_tenants(self.tenants.inactive());
