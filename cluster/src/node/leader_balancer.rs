@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::peers::PeerRegistry;
 use super::slow_node::is_much_slower;
 use crate::catalog::Catalog;
+use crate::fitness::UnhealthyReason;
 use crate::raft::group::RaftGroup;
 use crate::shard::runtime::ShardMsg;
 
@@ -173,6 +174,9 @@ impl LeaderBalancer {
         let is_fast = self.peers.router.transport()?.round_trip(preferred) < self.round_trip_limit;
         let eligible = settled
             && is_fast
+            // A new leader would start the copy again.
+            && group.snapshots_in_progress().is_empty()
+            && !self.peers.has_issue(preferred, UnhealthyReason::Link)
             && !self.is_slow(group, preferred)
             && self.peers.may_lead(preferred)
             && self.is_eligible(catalog, group, preferred);
