@@ -29,6 +29,7 @@ pub mod running;
 mod schema_cache;
 pub mod scrub;
 mod slow_node;
+mod snapshot_space;
 mod space_reclaimer;
 mod stagger;
 pub mod stale_data;

@@ -246,10 +246,12 @@ impl ReplicaManager {
         self.register().await;
         let rebuilding = self.rebuild_all(pending_rebuilds);
         let following = async {
+            let mut discarded_at = tokio::time::Instant::now();
             loop {
                 let now = watched.borrow_and_update().clone();
                 self.update_peers(&now, &catalog);
                 self.reconcile(&now).await?;
+                self.free_space_for_snapshots(&now, &mut discarded_at).await?;
                 tokio::select! {
                     changed = watched.changed() => changed?,
                     () = crate::aligned_tick::sleep(RECONCILE_INTERVAL) => {}
@@ -451,21 +453,29 @@ impl ReplicaManager {
         if !self.may_remove_replica(&group).await {
             return Ok(false);
         }
+        if self.close(shard).await {
+            self.wipe(shard).await?;
+            super::health_monitor::reset_shard_metrics(shard);
+            tracing::info!(%shard, "replica removed");
+        }
+        Ok(true)
+    }
+
+    /// Stops a replica, and returns whether it was open. The next round opens it again if it is assigned to this node.
+    pub(super) async fn close(&self, shard: ShardId) -> bool {
         let Some(open) = self.open.lock().await.remove(&shard) else {
-            return Ok(true);
+            return false;
         };
+        self.peers.remove(shard);
         self.peers.router.remove(shard);
         open.stop.send_replace(true);
         open.supervisor.stop(CLOSE_GRACE).await;
         open.group.shutdown().await;
         open.group.shared.close();
-        self.wipe(shard).await?;
-        super::health_monitor::reset_shard_metrics(shard);
-        tracing::info!(%shard, "replica removed");
-        Ok(true)
+        true
     }
 
-    async fn wipe(&self, shard: ShardId) -> std::io::Result<()> {
+    pub(super) async fn wipe(&self, shard: ShardId) -> std::io::Result<()> {
         let (state, background) = (self.state.clone(), self.background.clone());
         let flush = move || async move { background.call(move || state.flush()).await? };
         retire::delete_replica(shard, self.log.clone(), &*self.state, flush).await

@@ -157,6 +157,10 @@ impl ReplicaManager {
         if log::contains_entry(&*self.log, shard, at.term, at.index)? != Some(false) || applied()? >= at.index {
             return Ok(None);
         }
+        let discarded = crate::raft::retire::retired(&*self.log, shard)?.and_then(|retired| retired.floor);
+        if discarded >= Some(log::log_id(at.term, at.index)) {
+            return Ok(None);
+        }
         let watermark = log::watermark(&*self.log, shard)?;
         // A later leader may have truncated the entry. The term only grows, so read it after the log.
         if watermark.term > term {

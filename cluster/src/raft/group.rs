@@ -75,7 +75,7 @@ pub struct RaftGroupInner {
     pub(super) raft: RaftHandle,
     pub(super) log: GroupLog,
     pub(super) log_entries_retained: u64,
-    receiver: SnapshotReceiver,
+    pub receiver: SnapshotReceiver,
     pub(super) transport: Transport,
     pub(super) quiescence: Arc<Quiescence>,
     pub(super) election: Arc<ElectionState>,
@@ -392,7 +392,7 @@ impl RaftGroup {
     ///
     /// Until then, its log may end in an old membership. If that contains only this node, it could elect itself and
     /// commit conflicting entries.
-    pub(super) fn is_restored(&self) -> bool {
+    pub fn is_restored(&self) -> bool {
         if !self.restored.load(Ordering::Relaxed) && has_caught_up(&self.log, self.retired.as_ref()) {
             self.restored.store(true, Ordering::Relaxed);
         }
@@ -589,11 +589,16 @@ impl RaftGroup {
         }
         // Chunks are pipelined, so they must be queued before the first await to stay in order.
         let group = self.clone();
-        self.catch_up
+        let reply = self
+            .catch_up
             .worker
             .call(move || group.receiver.store(from, kind, body))
-            .await
-            .ok()
+            .await;
+        if !self.receiver.is_receiving() {
+            // The retries of a shard that does not fit must not keep the others waiting.
+            self.catch_up.finish_incoming(self.shard);
+        }
+        reply.ok()
     }
 
     /// Streams this replica's state to a node that is rebuilding its replica.

@@ -19,7 +19,7 @@ const PURGE_ENTRIES_MIN: u64 = 64;
 /// A log reader that has been inactive for this long no longer holds the log.
 const LOG_READER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a transfer. It exceeds the timeout of each step.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// How long a slow follower may postpone a purge. openraft purges nothing while it streams older entries.
 const PURGE_DELAY_MAX: Duration = Duration::from_secs(10);

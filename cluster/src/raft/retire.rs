@@ -82,14 +82,12 @@ where
     };
     durable(&*log, started).await?;
     let rows = keys::all_generations(shard);
-    state.write(StateBatch {
-        ops: vec![
-            StateOp::Delete { key: keys::meta(shard) },
-            StateOp::DeleteRange {
-                from: rows.from,
-                to: rows.to,
-            },
-        ],
+    let write = |op| state.write(StateBatch { ops: vec![op] });
+    write(StateOp::Delete { key: keys::meta(shard) })?;
+    state.delete_files(&rows)?;
+    write(StateOp::DeleteRange {
+        from: rows.from,
+        to: rows.to,
     })?;
     flush().await?;
     let done = LogOp::Retire {

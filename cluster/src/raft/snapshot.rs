@@ -14,10 +14,11 @@ use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::SnapshotOf;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::catch_up::CatchUpLimits;
 use super::machine::{GroupMeta, GroupShared};
-use super::purge::{LogHolds, TransferProgress};
+use super::purge::{LogHolds, TransferProgress, TRANSFER_TIMEOUT};
 use super::rpc;
 use super::types::{RaftHandle, RaftVote, SnapshotMeta, TypeConfig};
 use crate::storage::compression::{self, ValueCompressor};
@@ -272,12 +273,23 @@ pub struct SnapshotReceiver {
     /// Whether the disk has space for a snapshot.
     pub(super) has_space: HasSpace,
     incoming: Mutex<Option<IncomingSnapshot>>,
+    shortage: Mutex<Option<SpaceShortage>>,
     /// The last generation assigned to a snapshot. Never reused, because an earlier snapshot may still be installing.
     last_generation: AtomicU32,
     /// Total bytes of rows received.
     bytes: AtomicU64,
     /// Set once a snapshot has been written directly to the store, so that no second one replaces it.
     adopted: tokio::sync::Mutex<bool>,
+}
+
+/// A leader's snapshot that was rejected for lack of space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpaceShortage {
+    pub leader: NodeId,
+    pub term: u64,
+    /// The generation that the snapshot would have replaced.
+    pub generation: u32,
+    pub at: Instant,
 }
 
 /// The destination of a completely received snapshot.
@@ -293,6 +305,7 @@ struct IncomingSnapshot {
     begin: SnapshotHeader,
     generation: u32,
     next: u64,
+    received_at: Instant,
     hasher: xxhash_rust::xxh3::Xxh3,
 }
 
@@ -302,6 +315,7 @@ impl SnapshotReceiver {
             shared,
             has_space,
             incoming: Mutex::new(None),
+            shortage: Mutex::new(None),
             last_generation: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
             adopted: tokio::sync::Mutex::default(),
@@ -334,6 +348,24 @@ impl SnapshotReceiver {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    /// The latest shortage since the previous call.
+    pub fn take_shortage(&self) -> Option<SpaceShortage> {
+        self.shortage.lock().expect("lock is not poisoned").take()
+    }
+
+    pub(super) fn is_receiving(&self) -> bool {
+        self.lock().is_some()
+    }
+
+    /// Deletes the rows of a snapshot that its sender has abandoned.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    pub fn delete_abandoned(&self, now: Instant) -> Result<(), String> {
+        let abandoned = self.lock().take_if(|it| now > it.received_at + TRANSFER_TIMEOUT);
+        abandoned.map_or(Ok(()), |incoming| self.delete(incoming.generation))
+    }
+
     /// Starts a snapshot, replacing any unfinished one.
     fn begin(&self, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
         let begin: SnapshotHeader = codec::decode(body).map_err(|e| e.to_string())?;
@@ -345,13 +377,14 @@ impl SnapshotReceiver {
             .saturating_add(1);
         self.last_generation.store(generation, Ordering::Relaxed);
         self.abort()?;
-        self.check_space()?;
+        self.check_space(from, begin.vote)?;
         self.delete(generation)?;
         let incoming = IncomingSnapshot {
             from,
             begin,
             generation,
             next: 0,
+            received_at: Instant::now(),
             hasher: xxhash_rust::xxh3::Xxh3::new(),
         };
         *self.lock() = Some(incoming);
@@ -371,11 +404,20 @@ impl SnapshotReceiver {
     }
 
     /// A snapshot must not use the disk space that this node's existing shards need.
-    fn check_space(&self) -> Result<(), String> {
+    fn check_space(&self, from: NodeId, vote: RaftVote) -> Result<(), String> {
         if (self.has_space)() {
             return Ok(());
         }
         self.abort()?;
+        if vote.committed && vote.leader_id.voted_for == from {
+            let (term, generation) = (vote.leader_id.term, self.shared.space().generation);
+            *self.shortage.lock().expect("lock is not poisoned") = Some(SpaceShortage {
+                at: Instant::now(),
+                leader: from,
+                term,
+                generation,
+            });
+        }
         Err("its disk is nearly full; free some space there".into())
     }
 
@@ -399,7 +441,7 @@ impl SnapshotReceiver {
     /// Returns the rows of the next chunk, under the new generation.
     fn accept_chunk(&self, from: NodeId, body: &[u8]) -> Result<Vec<StateOp>, String> {
         let chunk: SnapshotChunk = codec::decode(body).map_err(|e| e.to_string())?;
-        let generation = {
+        let (generation, vote) = {
             let mut slot = self.lock();
             let incoming = slot
                 .as_mut()
@@ -410,9 +452,10 @@ impl SnapshotReceiver {
             }
             incoming.next += 1;
             incoming.hasher.update(body);
-            incoming.generation
+            incoming.received_at = Instant::now();
+            (incoming.generation, incoming.begin.vote)
         };
-        self.check_space()?;
+        self.check_space(from, vote)?;
         self.bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
         let prefix = KeySpace {
             shard: self.shared.shard,

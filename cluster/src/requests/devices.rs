@@ -191,6 +191,7 @@ impl NodeRequest for ReadLiveEvents {
 
     async fn handle(self, service: &RequestService) -> Result<LivePage, CallError> {
         let group = service.group(self.0.shard)?;
+        super::feed::ensure_has_state(&group)?;
         live::page(&group, &self.0).await
     }
 }

@@ -27,6 +27,7 @@ impl NodeRequest for ReadFeed {
     async fn handle(self, service: &RequestService) -> Result<FeedPage, CallError> {
         let Self(mut query) = self;
         let handle = service.shard_handle(query.shard)?;
+        ensure_has_state(&handle.group)?;
         if query.from == FeedStart::End {
             // Only the leader knows the end offset.
             barrier(&handle).await?;
@@ -46,6 +47,17 @@ impl NodeRequest for ReadFeed {
         // A lagging replica or a newly elected leader may not have applied this offset yet.
         barrier(&handle).await?;
         feed::page(&handle.group, &query, &service.feeds).await
+    }
+}
+
+/// A replica that has discarded its state would answer as if its shard were empty.
+pub(super) fn ensure_has_state(replica: &RaftGroup) -> Result<(), CallError> {
+    match replica.is_restored() && replica.applied_index() > 0 {
+        true => Ok(()),
+        false => Err(CallError::NotLeader {
+            shard: replica.shard,
+            leader: replica.role().leader,
+        }),
     }
 }
 

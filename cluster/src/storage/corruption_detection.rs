@@ -94,6 +94,10 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.reclaim(space, cursor), &self.on_corruption)
     }
 
+    fn delete_files(&self, range: &KeyRange) -> io::Result<()> {
+        self.store.delete_files(range)
+    }
+
     fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
         self.store.take_deleted(only_generations)
     }

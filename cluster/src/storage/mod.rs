@@ -308,6 +308,15 @@ pub trait StateStore: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Deletes the files that lie entirely within a range, unless a view is open. This frees space without needing any,
+    /// but leaves arbitrary rows in the range, which the caller must then delete.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn delete_files(&self, _range: &keys::KeyRange) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The large key ranges in which rows were deleted since they were last returned. With `only_generations`, only
     /// deleted generations.
     fn take_deleted(&self, _only_generations: bool) -> Vec<keys::KeyRange> {

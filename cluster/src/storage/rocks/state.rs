@@ -180,6 +180,15 @@ impl StateStore for RocksState {
         }
     }
 
+    fn delete_files(&self, range: &KeyRange) -> io::Result<()> {
+        if self.has_view_before(u64::MAX) || !(self.has_space)() {
+            return Ok(());
+        }
+        self.db
+            .delete_file_in_range(&range.from, &range.to)
+            .map_err(|e| io_error(&e))
+    }
+
     fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
         let mut ranges = self.deleted.take(only_generations);
         let bytes = |range: &KeyRange| {

@@ -99,6 +99,10 @@ impl StateStore for SharedPackState {
         self.store.compact(from, to)
     }
 
+    fn delete_files(&self, range: &KeyRange) -> io::Result<()> {
+        self.store.delete_files(range)
+    }
+
     fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
         self.store.take_deleted(only_generations)
     }
