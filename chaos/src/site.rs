@@ -19,8 +19,10 @@ use crate::process::{ProcessError, ProcessHandle};
 
 /// Environment variables that may refer to a cluster other than the one in the directory.
 const CLUSTER_SELECTION_VARS: [&str; 3] = ["HOLDFAST_URL", "HOLDFAST_TOKEN", "HOLDFAST_TENANT"];
-/// Timeout for CLI commands. Except for repairs, the commands have shorter timeouts of their own.
+/// Timeout for most CLI commands, which have shorter timeouts of their own.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
+/// Timeout for the commands whose duration depends on the amount of data.
+pub const DATA_COMMAND_DEADLINE: Duration = Duration::from_secs(3_600);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
 
@@ -101,6 +103,20 @@ impl TargetClusterError {
             source,
         }
     }
+}
+
+/// How long `holdfast ARGUMENTS` may run.
+pub fn command_deadline(arguments: &[&str]) -> Duration {
+    match arguments {
+        ["backup", ..] | ["cluster", "age" | "add" | "remove" | "repair" | "upgrade", ..] => DATA_COMMAND_DEADLINE,
+        _ => COMMAND_DEADLINE,
+    }
+}
+
+/// The environment variable that makes expiry a noticeable load on a temporary aged cluster, unless the user has set it.
+pub fn aged_retention() -> Option<(&'static str, String)> {
+    const NAME: &str = "HOLDFAST_RETENTION_TELEMETRY_AGE";
+    std::env::var_os(NAME).is_none().then(|| (NAME, "1d".to_owned()))
 }
 
 /// Reads `cluster.json`.
@@ -293,7 +309,7 @@ impl TargetCluster {
         }
         let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
         let mut child = child.map_err(|error| failed(error.to_string()))?;
-        let deadline = Instant::now() + COMMAND_DEADLINE;
+        let deadline = Instant::now() + command_deadline(arguments);
         let status = loop {
             match child.try_wait() {
                 Ok(Some(status)) => break Some(status),
@@ -310,7 +326,7 @@ impl TargetCluster {
         match status {
             Some(status) if status.success() => Ok(text),
             Some(status) => Err(failed(format!("{status}\n{}", tail(&text)))),
-            None => Err(failed(format!("timed out after {COMMAND_DEADLINE:?}"))),
+            None => Err(failed(format!("timed out after {:?}", command_deadline(arguments)))),
         }
     }
 }

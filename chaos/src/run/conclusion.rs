@@ -375,12 +375,18 @@ struct ReplicaDigestResponse {
     error: Option<String>,
 }
 
-/// Collects each shard's digests, retrying until all its replicas report one or the timeout expires.
+/// Collects each shard's digests, retrying until all its replicas report one or no shard has completed for `timeout`.
 fn digests(http: &NodeHttpClient, nodes: &[TargetNode], shards: usize, timeout: Duration) -> Vec<ReplicaDigests> {
-    let deadline = Instant::now() + timeout;
+    let mut deadline = Instant::now() + timeout;
     ShardMap::new(shards as u16)
         .shards()
-        .map(|shard| digest(http, nodes, shard.0, deadline))
+        .map(|shard| {
+            let found = digest(http, nodes, shard.0, deadline);
+            if found.missing.is_none() {
+                deadline = Instant::now() + timeout;
+            }
+            found
+        })
         .collect()
 }
 
@@ -390,7 +396,8 @@ fn digest(http: &NodeHttpClient, nodes: &[TargetNode], shard: u16, deadline: Ins
         let left_ms = deadline
             .saturating_duration_since(Instant::now())
             .as_millis()
-            .clamp(500, 8000);
+            // Every attempt hashes the whole shard again.
+            .clamp(500, 60_000);
         let path = format!("/api/v1/cluster/shards/{shard}/digest?timeout_ms={left_ms}");
         let target = &nodes[turn % nodes.len().max(1)];
         turn += 1;
@@ -398,7 +405,13 @@ fn digest(http: &NodeHttpClient, nodes: &[TargetNode], shard: u16, deadline: Ins
             shard,
             ..Default::default()
         };
-        match http.call("GET", &target.http, &path, None, Duration::from_secs(15)) {
+        match http.call(
+            "GET",
+            &target.http,
+            &path,
+            None,
+            Duration::from_millis(left_ms as u64 + 7_000),
+        ) {
             Ok(value) => match serde_json::from_value::<ShardDigestsResponse>(value) {
                 Ok(response) => {
                     for replica in response.replicas {

@@ -1,6 +1,7 @@
 //! The features built on the replicated state. Each service has one folder for its `Cluster` methods and its background
 //! tasks (`docs/adr/0083`).
 
+pub mod aging;
 mod archive;
 pub mod backup;
 pub mod edge;

@@ -386,3 +386,10 @@ pub trait StateView: Send + 'static {
         Ok(first)
     }
 }
+
+/// Blocks until `op` is durable.
+pub(crate) fn submit_and_wait(log: &dyn LogStore, op: LogOp) -> io::Result<()> {
+    let (tx, rx) = std::sync::mpsc::sync_channel(1);
+    log.submit(op, Box::new(move |result| drop(tx.send(result))));
+    rx.recv().map_err(|_| io::Error::other("the log writer has stopped"))?
+}

@@ -84,6 +84,9 @@ pub struct BenchArgs {
     /// Directory for cluster data; choose the disk that you want to measure [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
+    /// Start each cluster with this much history per node, such as 5GB
+    #[arg(long, value_name = "SIZE", value_parser = parse_aged_size)]
+    pub aged: Option<u64>,
     /// Repetitions of each ingest measurement; medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=20))]
     pub repetitions: u32,
@@ -136,7 +139,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub restart_devices: u32,
     /// Telemetry stored before the restart, such as 200MB or 5GB
-    #[arg(long, default_value = "200MB", value_parser = bytes)]
+    #[arg(long, default_value = "200MB", value_parser = parse_size)]
     pub restart_bytes: u64,
     /// Devices to register for `scale`
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
@@ -176,29 +179,48 @@ impl BenchArgs {
     pub(crate) fn plan(&self) -> LocalClusterOptions {
         LocalClusterOptions {
             nodes: 3,
+            aged: self.aged,
             parent: self.dir.clone(),
             ..LocalClusterOptions::default()
         }
     }
 }
 
-/// `200MB`, `5GB`, `64KB` (powers of ten), or plain bytes; up to 100 GB.
-fn bytes(text: &str) -> Result<u64, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let number: u64 = digits
+/// Parses `200MB`, `1.5 gb`, `5GiB` or plain bytes.
+///
+/// # Errors
+/// Fails if the text is malformed or the size is not between 1 B and 100 GB.
+pub fn parse_size(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let (digits, unit) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).len());
+    let number: f64 = digits
+        .trim()
         .parse()
-        .map_err(|_| "use a number and a unit, such as 200MB".to_owned())?;
-    let factor = match &text[digits.len()..] {
-        "" | "B" => 1,
-        "KB" => 1_000,
-        "MB" => 1_000_000,
-        "GB" => 1_000_000_000,
-        unit => return Err(format!("{unit:?} is not a unit; use B, KB, MB or GB")),
+        .map_err(|_| "use a number and a unit, such as 200MB or 1.5GB")?;
+    let factor: u32 = match unit.to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" | "kb" => 1_000,
+        "m" | "mb" => 1_000_000,
+        "g" | "gb" => 1_000_000_000,
+        "ki" | "kib" => 1 << 10,
+        "mi" | "mib" => 1 << 20,
+        "gi" | "gib" => 1 << 30,
+        _ => return Err(format!("{unit:?} is not a unit; use B, KB, MB, GB, KiB, MiB or GiB")),
     };
-    let size = number.saturating_mul(factor);
-    match (1..=100_000_000_000).contains(&size) {
-        true => Ok(size),
-        false => Err("must be between 1B and 100GB".into()),
+    match (number * f64::from(factor)).round() as u64 {
+        size @ 1..=100_000_000_000 => Ok(size),
+        _ => Err("must be between 1B and 100GB".into()),
+    }
+}
+
+/// Parses the history per node of an aged cluster.
+///
+/// # Errors
+/// Fails if the text is no size, or below 1 MB, which indicates a forgotten unit.
+pub fn parse_aged_size(text: &str) -> Result<u64, String> {
+    match parse_size(text)? {
+        size @ 1_000_000.. => Ok(size),
+        _ => Err("must be at least 1MB; add a unit, as in 5GB".into()),
     }
 }
 
@@ -215,11 +237,13 @@ mod tests {
             ("1", 1),
             ("64KB", 64_000),
             ("7B", 7),
+            ("1.5 gb\r", 1_500_000_000),
+            ("5GiB", 5 << 30),
         ] {
-            assert_eq!(bytes(text), Ok(size), "{text}");
+            assert_eq!(parse_size(text), Ok(size), "{text}");
         }
-        for bad in ["", "MB", "0", "5TB", "-1", "101GB", "1.5GB"] {
-            assert!(bytes(bad).is_err(), "{bad}");
+        for bad in ["", "MB", "0", "5TB", "-1", "101GB", "1,5GB"] {
+            assert!(parse_size(bad).is_err(), "{bad}");
         }
     }
 }

@@ -19,6 +19,11 @@ pub trait ClusterLauncher: Sync {
         version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains("not fully optimized"))
     }
 
+    /// For the launcher of an earlier release, that of this binary.
+    fn current(&self) -> Option<&'static dyn ClusterLauncher> {
+        None
+    }
+
     /// Whether `cluster up` knows `--no-archive`.
     fn supports_archive(&self) -> bool {
         true

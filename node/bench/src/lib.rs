@@ -52,7 +52,7 @@ use harness::{ClusterLauncher, HarnessError, Interrupt, EXIT_HARNESS};
 use local_cluster::LocalCluster;
 use report::BenchReport;
 
-pub use args::BenchArgs;
+pub use args::{parse_aged_size, BenchArgs};
 
 /// How the results are printed.
 #[derive(Clone, Copy, Debug)]

@@ -12,13 +12,12 @@ use std::time::{Duration, Instant};
 
 use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
 use chaos::process::{with_argument_below, ProcessHandle};
+use chaos::site::{aged_retention, command_deadline};
 use node_api::client::ApiClient;
 use tempfile::TempDir;
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 
-/// `cluster up` and `cluster start` have shorter deadlines of their own.
-const COMMAND_DEADLINE: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(20);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -51,6 +50,8 @@ pub struct LocalClusterOptions {
     pub parent: Option<PathBuf>,
     /// Additional environment variables for the nodes.
     pub env: Vec<(&'static str, String)>,
+    /// Bytes of history per node to start with.
+    pub aged: Option<u64>,
     /// Makes it an edge: the upstream URL and the token.
     pub edge_of: Option<(String, String)>,
 }
@@ -108,11 +109,24 @@ impl LocalCluster {
                 &base,
             ])?;
         }
+        if plan.aged.is_some() {
+            cluster.env.splice(..0, aged_retention());
+        }
         let mut arguments = vec!["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"];
         let shards = plan.shards.map(|shards| shards.to_string());
         arguments.extend(shards.iter().flat_map(|shards| ["--shards", shards]));
         arguments.extend((!plan.archive && launcher.supports_archive()).then_some("--no-archive"));
         cluster.command(&arguments)?;
+        if let Some(bytes) = plan.aged {
+            let arguments = ["cluster", "age", &bytes.to_string()];
+            command(
+                launcher.current().unwrap_or(launcher),
+                &cluster.dir,
+                &arguments,
+                &cluster.env,
+                interrupt,
+            )?;
+        }
         cluster.reload()?;
         Ok(cluster)
     }
@@ -369,7 +383,7 @@ fn command(
         .stderr(errors)
         .spawn();
     let mut child = child.map_err(|e| HarnessError::new(context(), e))?;
-    let result = wait(&mut child, COMMAND_DEADLINE, interrupt);
+    let result = wait(&mut child, command_deadline(arguments), interrupt);
     if result.is_err() {
         // The child has not been reaped, so its pid cannot have been reused.
         let _ = child.kill();

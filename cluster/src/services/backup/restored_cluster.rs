@@ -26,7 +26,7 @@ use crate::storage::identity::{DirIdentity, DirLock, ExpectedIdentity, RESTORE_I
 use crate::storage::keys;
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
-use crate::storage::{LogOp, LogRecord, LogStore, StateBatch, StateOp, StateStore};
+use crate::storage::{submit_and_wait, LogOp, LogRecord, LogStore, StateBatch, StateOp, StateStore};
 
 /// The parameters of the new cluster.
 pub struct RestoredCluster {
@@ -269,10 +269,4 @@ fn create_log(dir: &Path, (node, uuid): (NodeId, u128), groups: &[&RestoredGroup
     }
     log.close();
     Ok(())
-}
-
-fn submit_and_wait(log: &dyn LogStore, op: LogOp) -> io::Result<()> {
-    let (tx, rx) = std::sync::mpsc::sync_channel(1);
-    log.submit(op, Box::new(move |result| drop(tx.send(result))));
-    rx.recv().map_err(|_| io::Error::other("the log writer has stopped"))?
 }

@@ -93,6 +93,30 @@ impl RocksState {
             cipher: options.cipher,
         })
     }
+
+    /// Durably adds rows, which must be in key order, as one file. If that overlaps no other file, it is never rewritten.
+    ///
+    /// # Errors
+    /// The disk is full or failed, or there are no rows.
+    pub(crate) fn ingest<'a>(&self, rows: impl Iterator<Item = (Vec<u8>, &'a [u8])>) -> io::Result<()> {
+        let options = StateOptions {
+            cipher: self.cipher.clone(),
+            ..StateOptions::new(BlockCache::new(0))
+        };
+        let (options, file) = (rocks_options(&options, &self.dir), self.dir.join("ingest.sst"));
+        let write = || {
+            let mut writer = rocksdb::SstFileWriter::create(&options);
+            writer.open(&file)?;
+            for (key, value) in rows {
+                writer.put(key, sealed::seal_raw(value))?;
+            }
+            writer.finish()?;
+            let mut ingestion = rocksdb::IngestExternalFileOptions::default();
+            ingestion.set_move_files(true);
+            self.db.ingest_external_file_opts(&ingestion, vec![&file])
+        };
+        write().map_err(|e| io_error(&e))
+    }
 }
 
 impl StateStore for RocksState {

@@ -64,6 +64,7 @@ impl EdgeSite {
         let plan = LocalClusterOptions {
             nodes: 1,
             shards: None,
+            aged: None,
             edge_of: Some((format!("http://{address}"), token)),
             ..plan
         };

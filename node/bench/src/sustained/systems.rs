@@ -227,6 +227,10 @@ impl ClusterLauncher for BaselineLauncher {
         command
     }
 
+    fn current(&self) -> Option<&'static dyn ClusterLauncher> {
+        Some(self.current)
+    }
+
     fn supports_archive(&self) -> bool {
         self.supports_archive
     }

@@ -207,7 +207,7 @@ fn mark_in_use(site: &TargetCluster, marker: &str, agent: &mut AgentHandle) -> R
 /// The cluster cannot be started (75); nothing is left behind.
 pub fn temporary(
     spec: &DrillClusterSpec,
-    (base_port, old_binary): (Option<u16>, Option<&Path>),
+    (base_port, old_binary, aged): (Option<u16>, Option<&Path>, Option<u64>),
     log: &Path,
     owner: &FaultOwner,
 ) -> Result<DrillEnvironment, CliError> {
@@ -299,7 +299,14 @@ pub fn temporary(
         site.depot = Some(path);
     }
     site.former = old_binary.map(Path::to_owned);
+    if let Some((name, value)) = aged.and(chaos::site::aged_retention()) {
+        site.env.insert(0, (name.to_owned(), value));
+    }
     start(&mut site, spec, base_port)?;
+    if let Some(bytes) = aged {
+        site.command(&["cluster", "age", &bytes.to_string()])
+            .map_err(|error| harness("failed to age the temporary cluster", &error))?;
+    }
     if spec.backup {
         // A cluster cannot be restored before its first backup.
         site.command(&["backup", "create"])

@@ -57,6 +57,9 @@ pub struct ChaosRunArgs {
     /// Older binary that the temporary cluster starts with, for `operator.upgrade`
     #[arg(long = "old-binary", alias = "former", value_name = "FILE", value_parser = value_parsers::path(), conflicts_with_all = ["dir", "url"])]
     former: Option<PathBuf>,
+    /// Start the temporary cluster with this much history per node, such as 5GB
+    #[arg(long, value_name = "SIZE", value_parser = node_bench::parse_aged_size, conflicts_with_all = ["dir", "url"])]
+    aged: Option<u64>,
 }
 
 impl ChaosRunArgs {
@@ -147,7 +150,10 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         Some(site) => environment::existing(site, &log, &owner)?,
         None => {
             screen.event(&format!("starting {} nodes with {} shards", spec.nodes, spec.shards));
-            environment::temporary(spec, (args.base_port, args.former.as_deref()), &log, &owner)?
+            if let Some(bytes) = args.aged {
+                screen.event(&format!("writing {} MB of history per node", bytes / 1_000_000));
+            }
+            environment::temporary(spec, (args.base_port, args.former.as_deref(), args.aged), &log, &owner)?
         }
     };
     environment.notes.extend(network_note);
@@ -174,6 +180,12 @@ fn run_scripted_drill(
     args: &ChaosRunArgs,
     output: OutputMode,
 ) -> Result<u8, CliError> {
+    if args.aged.is_some() {
+        return Err(CliError::new(
+            Exit::Usage,
+            format!("{} does not support --aged", drill.name),
+        ));
+    }
     let reach = &args.reach;
     if reach.dir.is_some()
         || reach.url.is_some()
@@ -298,6 +310,7 @@ fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
             .iter()
             .map(|file| format!("--old-binary {}", file.display())),
     );
+    words.extend(args.aged.map(|bytes| format!("--aged {}MB", bytes as f64 / 1e6)));
     words.extend(args.brief.then(|| "--brief".to_owned()));
     words.extend(args.reach.dir.as_ref().map(|dir| format!("--dir {}", dir.display())));
     words.extend(args.reach.url.as_ref().map(|url| format!("--url {url}")));

@@ -2,6 +2,7 @@
 //! clusters.
 
 mod add;
+mod age;
 mod archive;
 mod backup;
 mod directory;
@@ -69,6 +70,12 @@ pub enum ClusterCommand {
              Without --detach, Ctrl-C stops the nodes."
     )]
     Up(up::UpArgs),
+    /// Fill a new local cluster with a whole retention period of history, for tests
+    ///
+    /// The cluster must be running and have no devices. It is stopped meanwhile, and restarts with the same binaries.
+    #[command(after_help = "Example:\n  holdfast cluster age 5GB --dir /tmp/hf\n\n\
+             Exit codes: 0 done; 65 the cluster has devices; 69 a node is not running; 74 not enough disk space.")]
+    Age(age::AgeArgs),
     /// Start one stopped node
     #[command(after_help = "Example:\n  holdfast cluster start 2 --dir /tmp/hf")]
     Start(NodeArg),
@@ -248,6 +255,7 @@ pub struct DownArgs {
 pub async fn run(command: ClusterCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ClusterCommand::Up(args) => up::up(args, output).await,
+        ClusterCommand::Age(args) => age::run(args, output).await,
         ClusterCommand::Start(args) => up::start(args, output).await,
         ClusterCommand::Stop(args) => stop::stop(args, output).await,
         ClusterCommand::Down(args) => stop::down(&args.dir.dir, output).await,

@@ -2,7 +2,7 @@
 //! leader. Nodes that exit are not restarted automatically.
 
 use std::future::Future;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
@@ -55,6 +55,9 @@ pub struct UpArgs {
     /// Create the cluster without a Parquet archive in DIR/archive
     #[arg(long)]
     pub no_archive: bool,
+    /// Fill a new cluster with this much history per node, such as 5GB (see `cluster age`)
+    #[arg(long, value_name = "SIZE", value_parser = node_bench::parse_aged_size)]
+    pub aged: Option<u64>,
     #[command(flatten)]
     pub dir: DirArg,
 }
@@ -66,6 +69,9 @@ pub(super) struct StartedNode {
 
 pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     let path = &args.dir.dir;
+    if let Some(bytes) = args.aged {
+        super::age::create(&args, bytes).await?;
+    }
     // Check before locking, so that no lock file is created in a rejected directory.
     ClusterDirectory::find(path)?;
     let lock = ClusterDirectory::lock(path)?;
@@ -143,6 +149,23 @@ pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
     let text = startup_state.text(node.id, &directory.path);
     print_node_state(output, &text, directory.node(args.id)?, Some(&startup_state));
     Ok(())
+}
+
+/// Starts the stopped nodes, each with its entry in `programs` if it has one, and waits until every shard has a leader.
+pub(super) async fn start_all(
+    directory: &mut ClusterDirectory,
+    programs: &[PathBuf],
+    progress: &mut ProgressLine,
+) -> Result<(), CliError> {
+    let (lock, mut started) = (ClusterDirectory::lock(&directory.path)?, Vec::new());
+    for (node, program) in directory.file.nodes.clone().iter().zip(programs) {
+        directory.binary = Some(program.clone());
+        started.extend(start_missing(directory, Some(node.id)).await?);
+    }
+    directory.binary = None;
+    started.extend(start_missing(directory, None).await?);
+    drop(lock);
+    wait_ready(directory, &mut started, progress).await
 }
 
 /// Starts one stopped node, optionally with another binary, and waits until it responds.
@@ -336,6 +359,7 @@ fn check_fixed_options(directory: &ClusterDirectory, args: &UpArgs) -> Result<()
 async fn start_missing(directory: &mut ClusterDirectory, only: Option<u64>) -> Result<Vec<StartedNode>, CliError> {
     let is_selected = |node: &NodeEntry| only.is_none_or(|id| id == node.id);
     directory.ensure_own_data()?;
+    super::age::ensure_finished(&directory.path)?;
     let mut missing = Vec::new();
     for node in directory.file.nodes.iter_mut().filter(|node| is_selected(node)) {
         let running = process::running(node);
