@@ -81,6 +81,13 @@ impl ProcessHandle {
         Some(Duration::from_millis(stat.cpu_ticks * 10))
     }
 
+    /// The bytes that the process has caused to be written to storage.
+    pub fn written_bytes(&self) -> Option<u64> {
+        let io = fs::read_to_string(format!("/proc/{}/io", self.pid)).ok()?;
+        io.lines()
+            .find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+    }
+
     /// Resident memory in bytes.
     pub fn resident_bytes(&self) -> Option<u64> {
         if !self.is_alive() {

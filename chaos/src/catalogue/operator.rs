@@ -66,6 +66,14 @@ pub const FAULTS: &[FaultSpec] = &[
         "tests/tests/chaos_faults.rs",
     ),
     operation(
+        "operator.replace",
+        "a node is killed, and an empty node with a new ID copies its replicas from the others",
+        Node,
+        "a local cluster of at least three nodes",
+        "no cleanup needed: the new node stays",
+        "chaos/drills/node-replacement.toml",
+    ),
+    operation(
         "operator.two_changes",
         "two concurrent membership changes: a rebalance starts while a node is being added",
         Cluster,

@@ -5,6 +5,8 @@ pub const ALL: &[(&str, &str)] = &[
     ("leader-churn", include_str!("../../drills/leader-churn.toml")),
     ("rolling-restart", include_str!("../../drills/rolling-restart.toml")),
     ("rolling-upgrade", include_str!("../../drills/rolling-upgrade.toml")),
+    ("restart-catch-up", include_str!("../../drills/restart-catch-up.toml")),
+    ("node-replacement", include_str!("../../drills/node-replacement.toml")),
     ("zone-loss", include_str!("../../drills/zone-loss.toml")),
     ("majority-ring", include_str!("../../drills/majority-ring.toml")),
     ("bridge", include_str!("../../drills/bridge.toml")),

@@ -209,6 +209,8 @@ pub struct Hypothesis {
     #[serde(alias = "latency_p99")]
     #[schemars(extend("aliases" = ["latency_p99"]))]
     pub latency_p99_max: Option<HumanDuration>,
+    /// Maximum latency of any message scheduled in the phase, including reconnection.
+    pub latency_max: Option<HumanDuration>,
     /// Minimum fraction of devices connected at the end of the phase and, during the faults, also on average.
     pub connected_share_min: Option<f64>,
 }
@@ -245,6 +247,8 @@ pub struct CheckSettings {
     pub require_all_faults: bool,
     /// Maximum resident memory of any node, in MiB.
     pub memory_mib_max: u64,
+    /// Maximum disk writes of any local node from the first fault until service has resumed, in MB.
+    pub written_mb_max: Option<u64>,
     /// Maximum gap between acknowledgements on a shard that no fault affects.
     pub unaffected_gap_max: HumanDuration,
     /// Maximum duration of an operator request. The nodes' own deadline is 10 s, and the simulated operator times out
@@ -261,6 +265,7 @@ impl Default for CheckSettings {
             without: Vec::new(),
             require_all_faults: false,
             memory_mib_max: 2_048,
+            written_mb_max: None,
             unaffected_gap_max: HumanDuration::secs(10),
             request_max: HumanDuration::secs(13),
             lost_age_max: HumanDuration::secs(20),

@@ -33,6 +33,13 @@ pub struct PlannedFault {
     pub dir: PathBuf,
 }
 
+impl PlannedFault {
+    /// Whether the fault takes a node out of service for a time that depends on the amount of data.
+    pub fn is_maintenance(&self) -> bool {
+        matches!(self.kind, "operator.upgrade" | "operator.replace")
+    }
+}
+
 /// All faults of the drill, sorted by start time.
 pub fn plan(drill: &Drill, seed: u64) -> Vec<PlannedFault> {
     let mut schedule = Vec::new();

@@ -67,6 +67,7 @@ fn node_effect(step: &FaultStep) -> Option<(u64, NodeEffect)> {
         | FaultStep::Foreign { node }
         | FaultStep::IgnoreSyncs { node }
         | FaultStep::ClockAtStart { node, .. }
+        | FaultStep::Replace { node }
         | FaultStep::RemoveReadd { node } => (*node, all),
         FaultStep::Pause { node } => (
             *node,

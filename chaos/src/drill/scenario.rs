@@ -263,6 +263,18 @@ fn phase(kind: &str, name: &str, length: Duration, extra: &[(&str, Value)]) -> V
     Value::Table(phase)
 }
 
+/// The time that the faults, or healing them, can spend on copying a node's data.
+fn copy_allowance(plan: &[PlannedFault]) -> Duration {
+    use crate::catalogue::Mechanism::{Files, Operator, Preload};
+    match plan
+        .iter()
+        .any(|planned| matches!(planned.entry.mechanism, Files | Operator | Preload))
+    {
+        true => crate::site::DATA_COMMAND_DEADLINE,
+        false => Duration::ZERO,
+    }
+}
+
 /// The longest time for which the drill can wait for its probes and expected alerts.
 fn probe_allowance(drill: &Drill) -> Duration {
     // Before and after the faults, the drill waits for the sample in progress and for a new one.
@@ -301,7 +313,7 @@ fn phases(drill: &Drill, plan: &[PlannedFault]) -> Vec<Value> {
     all.push(phase(
         "steady",
         "heal and settle",
-        phases.settle.0 + RECOVERY_ALLOWANCE + probe_allowance(drill),
+        phases.settle.0 + RECOVERY_ALLOWANCE + copy_allowance(plan) + probe_allowance(drill),
         &[],
     ));
     all

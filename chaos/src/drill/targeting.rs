@@ -321,6 +321,7 @@ fn step_for(planned: &PlannedFault, node: u64) -> FaultStep {
         "operator.drain" => FaultStep::Drain { node },
         "operator.leader_shuffle" => FaultStep::Shuffle,
         "operator.add_node" => FaultStep::AddNode,
+        "operator.replace" => FaultStep::Replace { node },
         "operator.remove_readd" => FaultStep::RemoveReadd { node },
         "operator.two_changes" => FaultStep::TwoChanges,
         "operator.scrub" => FaultStep::Scrub,

@@ -125,6 +125,7 @@ impl ActiveStep {
                 operator::shuffle(site, &mut self.turn)
             }
             FaultStep::AddNode => operator::add(site),
+            FaultStep::Replace { node } => operator::replace(site, node),
             FaultStep::RemoveReadd { node } => operator::remove_readd(site, node),
             FaultStep::TwoChanges => operator::two_changes(site),
             FaultStep::Scrub => operator::scrub(site),

@@ -63,7 +63,7 @@ impl ActiveStep {
                 self.rules = Some(rules);
                 Ok(vec![cleanup])
             }
-            FaultStep::Damage { node, .. } | FaultStep::OldCopy { node } => {
+            FaultStep::Damage { node, .. } | FaultStep::OldCopy { node } | FaultStep::Replace { node } => {
                 local(vec![CleanupAction::Repair { node: *node }])
             }
             FaultStep::OnAgent { agent, lease } => Ok(vec![CleanupAction::HealOnAgent {

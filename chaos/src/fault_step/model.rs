@@ -126,6 +126,9 @@ pub enum FaultStep {
     RemoveReadd {
         node: u64,
     },
+    Replace {
+        node: u64,
+    },
     TwoChanges,
     Scrub,
     /// Restarts the node with another binary. `back`: use the one that the cluster was started with.
@@ -177,7 +180,10 @@ impl FaultStep {
     /// The node that permanently loses data in this step and must recover it from other replicas, if any.
     pub fn data_loss_node(&self) -> Option<u64> {
         match self {
-            Self::Damage { node, .. } | Self::OldCopy { node } | Self::IgnoreSyncs { node } => Some(*node),
+            Self::Damage { node, .. }
+            | Self::OldCopy { node }
+            | Self::IgnoreSyncs { node }
+            | Self::Replace { node } => Some(*node),
             _ => None,
         }
     }

@@ -63,6 +63,16 @@ pub fn remove_readd(site: &TargetCluster, node: u64) -> InjectionOutcome {
     to_outcome(replace())
 }
 
+pub fn replace(site: &TargetCluster, node: u64) -> InjectionOutcome {
+    match super::process::kill(site, node) {
+        InjectionOutcome::Installed(_) => {
+            let output = site.command(&["cluster", "repair", &node.to_string(), "--replace"]);
+            to_outcome(output.map(|output| output.lines().last().unwrap_or_default().to_owned()))
+        }
+        other => other,
+    }
+}
+
 pub fn two_changes(site: &TargetCluster) -> InjectionOutcome {
     let second_site = site.clone();
     let second = std::thread::spawn(move || second_site.command_concurrent(&["cluster", "rebalance", "--no-wait"]));

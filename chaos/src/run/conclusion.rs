@@ -20,7 +20,7 @@ use super::observe::observe;
 use super::result::{DrillResult, FaultRecord};
 use super::runner::{copy_logs, DrillRunner};
 use super::verdict::{self, VerdictInput};
-use super::{effectiveness, hypothesis, measure, workload, DrillError};
+use super::{cost, effectiveness, hypothesis, measure, workload, DrillError};
 use crate::check::{
     self, DrillEvidence, FaultInterval, HistoryStats, InvariantLimits, InvariantResult, InvariantViolation,
     LeaderObservation, ReplicaDigests,
@@ -157,6 +157,9 @@ pub(super) fn conclude(
     caveats.retain(|caveat| !reasons.iter().any(|reason| reason.contains(caveat)));
     reasons.extend(caveats);
     runner.notes.extend(effectiveness::idle(&runner.records));
+    let fault_phase = hypothesis::fault_phase(&runner, &evidence, report.as_ref());
+    let cost = fault_phase.and_then(|phase| cost::summary(&runner, &phase.due));
+    runner.notes.extend(cost);
     let _ = copy_logs(runner.environment, &out);
     let result = DrillResult {
         verdict,
@@ -346,6 +349,9 @@ fn run_invariants(
             violations.len() as u64,
             violations,
         ));
+    }
+    if let (Some(writes), Some(mb_max)) = (&runner.writes, runner.drill.checks.written_mb_max) {
+        results.push(writes.check(mb_max));
     }
     results.extend(hypothesis::evaluate_all(runner, evidence, report));
     results

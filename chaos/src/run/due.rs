@@ -62,6 +62,14 @@ impl DueMessages {
         (due > 0).then(|| self.acked.count_between(0, SERVED_US) as f64 / due as f64)
     }
 
+    /// The longest wait in µs, like [`Self::p99_us`].
+    pub fn max_us(&self) -> Option<u64> {
+        let latency = self.waiting.merged_with(&self.acked);
+        (self.failed > 0)
+            .then_some(UNBOUNDED)
+            .or((!latency.is_empty()).then(|| latency.max()))
+    }
+
     /// The p99 latency in µs, in which a waiting message counts with its age; `None` without data.
     pub fn p99_us(&self) -> Option<u64> {
         let latency = self.waiting.merged_with(&self.acked);
@@ -71,6 +79,13 @@ impl DueMessages {
             rank * 100 >= due * 99
         });
         (due > 0).then(|| at_rank.map_or(UNBOUNDED, |step| step.value_iterated_to()))
+    }
+}
+
+pub fn describe_max(us: u64) -> String {
+    match us {
+        UNBOUNDED => "longest wait unbounded (a message was never acknowledged)".into(),
+        us => format!("longest wait {}", millis(us as f64 / 1e3)),
     }
 }
 

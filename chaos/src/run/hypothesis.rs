@@ -6,7 +6,7 @@ use std::path::Path;
 use simulator::history::{self, HistoryRecord, SimOpKind};
 use simulator::report::SimulatorReport;
 
-use super::due::{describe_p99, DueMessages};
+use super::due::{describe_max, describe_p99, DueMessages};
 use super::runner::DrillRunner;
 use crate::check::{DrillEvidence, InvariantResult, InvariantViolation};
 use crate::drill::model::Hypothesis;
@@ -33,15 +33,7 @@ pub(super) fn evaluate_all(
 ) -> Vec<InvariantResult> {
     let history = runner.options.out.join("run/history");
     let phase = |name: &str| runner.phases.iter().find(|phase| phase.name == name);
-    let during = || {
-        let (span, mut measured) = (phase(DURING.1)?, runner.fault_phase.clone()?);
-        // The history also has the outcome of the messages that were waiting when the phase ended. If its oldest part
-        // was deleted, only the live statistics cover the whole phase.
-        if report.is_some_and(|report| evidence.facts.acked >= report.counts.acked) {
-            measured.due = read_due(&history, span.from_us..span.to_us);
-        }
-        Some(measured)
-    };
+    let during = || fault_phase(runner, evidence, report);
     let after = || {
         // The last second is excluded, because the fleet stops before it has sent all of those messages.
         let to_us = phase(AFTER.1)?.to_us.saturating_sub(1_000_000);
@@ -59,6 +51,22 @@ pub(super) fn evaluate_all(
         evaluate(AFTER, &thresholds.after, after),
     ];
     results.into_iter().flatten().collect()
+}
+
+/// Returns `None` if the drill ended before the end of its fault phase.
+pub(super) fn fault_phase(
+    runner: &DrillRunner<'_>,
+    evidence: &DrillEvidence,
+    report: Option<&SimulatorReport>,
+) -> Option<PhaseMeasurement> {
+    let span = runner.phases.iter().find(|phase| phase.name == DURING.1)?;
+    let mut measured = runner.fault_phase.clone()?;
+    // The history also has the outcome of the messages that were waiting when the phase ended. If its oldest part was
+    // deleted, only the live statistics cover the whole phase.
+    if report.is_some_and(|report| evidence.facts.acked >= report.counts.acked) {
+        measured.due = read_due(&runner.options.out.join("run/history"), span.from_us..span.to_us);
+    }
+    Some(measured)
 }
 
 /// Returns `None` if the hypothesis has no thresholds.
@@ -120,6 +128,10 @@ fn compare(hypothesis: &Hypothesis, measured: &PhaseMeasurement) -> Vec<Option<(
         let p99_us = measured.due.p99_us()?;
         Some((p99_us <= max.micros(), format!("{}, limit {max}", describe_p99(p99_us))))
     });
+    let longest = hypothesis.latency_max.map(|max| {
+        let max_us = measured.due.max_us()?;
+        Some((max_us <= max.micros(), format!("{}, limit {max}", describe_max(max_us))))
+    });
     let connected = hypothesis.connected_share_min.map(|min| {
         let share = measured.connected_share;
         Some((
@@ -131,7 +143,10 @@ fn compare(hypothesis: &Hypothesis, measured: &PhaseMeasurement) -> Vec<Option<(
             ),
         ))
     });
-    [availability, latency, connected].into_iter().flatten().collect()
+    [availability, latency, longest, connected]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// An unreadable history yields no data, which never passes.
@@ -164,7 +179,7 @@ mod tests {
             history.record(&HistoryRecord::Op(op));
         }
         history.close().unwrap();
-        for threshold in ["latency_p99_max = '2s'", "availability_min = 0.9"] {
+        for threshold in ["latency_p99_max = '2s'", "latency_max = '3s'", "availability_min = 0.9"] {
             for (from_us, expected) in [(0, No), (10_000_000, Yes), (20_000_000, NotJudged)] {
                 let due = read_due(dir.path(), from_us..from_us + 10_000_000);
                 let measured = PhaseMeasurement {

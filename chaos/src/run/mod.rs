@@ -5,6 +5,7 @@
 
 mod abort;
 mod conclusion;
+mod cost;
 mod due;
 mod effectiveness;
 mod hypothesis;

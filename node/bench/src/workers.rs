@@ -18,11 +18,7 @@ pub fn total_cpu_time(nodes: &[ProcessHandle]) -> Duration {
 
 /// The bytes that the nodes and their running and finished workers have caused to be written to storage.
 pub fn total_bytes_written(nodes: &[ProcessHandle]) -> u64 {
-    let written = |pid| {
-        let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        io.lines()
-            .find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
-    };
+    let written = |pid| ProcessHandle::from_pid(pid).ok()?.written_bytes();
     nodes
         .iter()
         .map(|node| node.pid)

@@ -5,6 +5,7 @@ use std::time::Instant;
 use simulator::drive::fleet_faults::FleetFaultState;
 
 use super::super::abort::AbortTracker;
+use super::super::cost::DiskWriteMeter;
 use super::super::hypothesis::PhaseMeasurement;
 use super::super::observe::observe_each;
 use super::super::result::FaultRecord;
@@ -17,8 +18,8 @@ use crate::site::{cluster_file, NodeHttpClient, TargetCluster};
 
 /// A fault's lease outlasts its duration by this much, so that it normally ends by an explicit heal and not by expiry.
 const GRACE_MS: u64 = 15_000;
-/// Slow upgrades extend the fault phase by at most this long, which the workload's recovery allowance covers.
-const EXTENSION_US_MAX: u64 = 240_000_000;
+/// Maintenance extends the fault phase by at most this long, which the workload's recovery allowance covers.
+const EXTENSION_US_MAX: u64 = crate::site::DATA_COMMAND_DEADLINE.as_micros() as u64;
 
 impl DrillRunner<'_> {
     /// Injects the planned faults until the phase ends or the drill is aborted.
@@ -28,22 +29,26 @@ impl DrillRunner<'_> {
             .drill
             .abort
             .map(|conditions| AbortTracker::new(conditions, self.steady_rate, from_us));
+        self.writes = Some(DiskWriteMeter::start(&self.environment.site));
         self.probes.enter(ProbeStage::During);
         let delay_us = from_us.saturating_sub(phases.ramp.micros() + phases.steady.micros());
         self.stage.set_fleet_faults(FleetFaultState::Released { delay_us });
-        let (has_upgrade, mut late_us) = (self.plan.iter().any(ordering::is_upgrade), 0);
+        let (has_maintenance, mut late_us) = (self.plan.iter().any(PlannedFault::is_maintenance), 0);
         while !self.check_abort() {
             let elapsed_us = self.now().saturating_sub(from_us);
             let overdue_us = self
                 .plan
                 .get(self.records.len())
                 .and_then(|next| elapsed_us.checked_sub(next.at.as_micros() as u64));
-            if let Some(overdue_us) = overdue_us.filter(|_| has_upgrade) {
+            if let Some(overdue_us) = overdue_us.filter(|_| has_maintenance) {
                 late_us = overdue_us.min(EXTENSION_US_MAX);
             }
+            let mut started = self.plan.iter().zip(&self.records);
+            let is_busy = started.any(|(planned, record)| planned.is_maintenance() && record.outcome.is_empty());
+            let extension_us = if is_busy { EXTENSION_US_MAX } else { late_us };
             match overdue_us.and(ordering::next_ready(&self.plan, &self.records)).cloned() {
                 Some(planned) => self.inject(&planned)?,
-                None if elapsed_us >= phases.faults.micros() + late_us => break,
+                None if elapsed_us >= phases.faults.micros() + extension_us => break,
                 None => self.tick()?,
             }
             self.poll_faults()?;

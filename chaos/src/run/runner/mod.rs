@@ -20,6 +20,7 @@ use simulator::run::RunControl;
 use simulator::scenario;
 
 use super::abort::AbortTracker;
+use super::cost::DiskWriteMeter;
 use super::hypothesis::PhaseMeasurement;
 use super::interference::{Attribution, InterferenceDetector, VerdictCause};
 use super::load_monitor::LoadMonitor;
@@ -112,6 +113,8 @@ pub(super) struct DrillRunner<'a> {
     /// Live measurements of the phases that were completed.
     pub steady_phase: Option<PhaseMeasurement>,
     pub fault_phase: Option<PhaseMeasurement>,
+    /// Starts with the fault phase.
+    pub writes: Option<DiskWriteMeter>,
     abort: Option<AbortTracker>,
     pub probes: ProbeMonitor,
     started_unix_us: u64,
@@ -201,6 +204,7 @@ impl<'a> DrillRunner<'a> {
             steady_rate: 0.0,
             steady_phase: None,
             fault_phase: None,
+            writes: None,
             abort: None,
             probes: ProbeMonitor::default(),
             started_unix_us: unix_us(),
@@ -256,6 +260,9 @@ impl<'a> DrillRunner<'a> {
         if self.last_interference_check.elapsed() >= INTERFERENCE_CHECK_INTERVAL {
             self.last_interference_check = Instant::now();
             let now = self.now();
+            if let Some(writes) = &mut self.writes {
+                writes.sample(&self.environment.site);
+            }
             let new = self.interference.poll(&self.environment.site, now, &self.records);
             new.iter().for_each(|message| self.reporter.event(message));
         }

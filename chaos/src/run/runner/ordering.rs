@@ -1,33 +1,29 @@
-//! Decides when a fault must wait for earlier ones, because commands and upgrades can take longer than planned.
+//! Decides when a fault must wait for earlier ones, because commands and maintenance can take longer than planned.
 
 use crate::catalogue::Mechanism;
 use crate::drill::PlannedFault;
 use crate::run::FaultRecord;
 
-pub fn is_upgrade(fault: &PlannedFault) -> bool {
-    fault.kind == "operator.upgrade"
-}
-
 /// The next fault of `plan`, unless it must wait. `records` has one entry for each fault that has started.
 pub fn next_ready<'a>(plan: &'a [PlannedFault], records: &[FaultRecord]) -> Option<&'a PlannedFault> {
     let next = plan.get(records.len())?;
-    // Faults that an upgrade has delayed must not all start together.
-    let has_upgrade = plan.iter().any(is_upgrade);
+    // Faults that maintenance has delayed must not all start together.
+    let has_maintenance = plan.iter().any(PlannedFault::is_maintenance);
     let blocks = |(earlier, record): (&PlannedFault, &FaultRecord)| {
-        let is_overdue = (has_upgrade || earlier.kind == "command") && earlier.at + earlier.length <= next.at;
+        let is_overdue = (has_maintenance || earlier.kind == "command") && earlier.at + earlier.length <= next.at;
         record.is_open() && (is_overdue || excludes(earlier, next) || excludes(next, earlier))
     };
     // The fleet starts its faults by itself.
     (next.entry.family == "load" || !plan.iter().zip(records).any(blocks)).then_some(next)
 }
 
-/// An upgrade locks the cluster's directory and waits for all nodes, and restarting a node needs that lock.
+/// Maintenance locks the cluster's directory and waits for all nodes, and restarting a node needs that lock.
 fn excludes(fault: &PlannedFault, other: &PlannedFault) -> bool {
     let stops_node = matches!(
         other.entry.mechanism,
         Mechanism::Signal | Mechanism::Files | Mechanism::Preload
     );
-    is_upgrade(fault) && (stops_node || is_upgrade(other))
+    fault.is_maintenance() && (stops_node || other.is_maintenance())
 }
 
 #[cfg(test)]
