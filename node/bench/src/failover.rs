@@ -26,6 +26,7 @@ const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 /// Time allowed for a recovered node to regain leaderships.
 const REBALANCE_DEADLINE: Duration = Duration::from_secs(15);
 const KILL_GAP_MS_MAX: f64 = 200.0;
+const DEVICE_WAIT_MS_MAX: f64 = 300.0;
 const DRAIN: Duration = Duration::from_secs(20);
 
 /// Gaps in milliseconds.
@@ -98,7 +99,40 @@ pub fn measure(
                 .at_least(95.0);
         }
     }
+    report_device_waits(&faults, &recorded, report)?;
     verify_acknowledged(cluster, &recorded, report)
+}
+
+/// Reports the kills as devices see them. A device that is connected to a paused node waits for its own timeout.
+fn report_device_waits(
+    faults: &[ObservedFailover],
+    recorded: &FleetRecording,
+    report: &mut BenchReport,
+) -> Result<(), HarnessError> {
+    let (mut reconnections, mut waits) = (Vec::new(), Vec::new());
+    for fault in faults.iter().filter(|fault| fault.kind == LeaderFault::Kill) {
+        let (connected_us, wait_us) = recorded.last_connect_and_longest_wait(fault.from_us, fault.to_us)?;
+        reconnections.push((connected_us - fault.from_us) as f64 / 1e3);
+        waits.push(wait_us as f64 / 1e3);
+    }
+    let (system, name) = (MeasuredSystem::Holdfast, "kill -9 of a leader");
+    report.add(
+        system,
+        format!("{name}: until all devices have reconnected"),
+        "ms",
+        &reconnections,
+    );
+    report.add(system, format!("{name}: longest wait of a device"), "ms", &waits);
+    let percent = 100.0 * waits.iter().filter(|wait| **wait <= DEVICE_WAIT_MS_MAX).count() as f64 / waits.len() as f64;
+    report
+        .add(
+            system,
+            format!("{name}: runs without a wait over {DEVICE_WAIT_MS_MAX} ms"),
+            "%",
+            &[percent],
+        )
+        .at_least(95.0);
+    Ok(())
 }
 
 /// One fault and its observation interval, in wall-clock µs since the fleet started.

@@ -116,6 +116,28 @@ impl FleetRecording {
         Ok((opened, resumed))
     }
 
+    /// When the last connection of the interval was opened, and the longest wait of a message that was sent before its
+    /// end and completed after its start, both in µs.
+    ///
+    /// # Errors
+    /// The history cannot be read.
+    pub fn last_connect_and_longest_wait(&self, from_us: u64, to_us: u64) -> Result<(u64, u64), HarnessError> {
+        let (mut connected_us, mut wait_us) = (from_us, 0);
+        let read = history::read(self.dir.path(), |record| match record {
+            HistoryRecord::ConnectionEvent(note)
+                if note.kind == ConnectionEventKind::Connected && note.at_us < to_us =>
+            {
+                connected_us = connected_us.max(note.at_us);
+            }
+            HistoryRecord::Op(op) if op.intended_us < to_us && op.done_us >= from_us => {
+                wait_us = wait_us.max(op.latency_us())
+            }
+            _ => {}
+        });
+        read.map_err(|e| HarnessError::new("the fleet's history", e))?;
+        Ok((connected_us, wait_us))
+    }
+
     /// Numbers of messages with an unknown outcome and of acknowledged messages, over the fleet's lifetime.
     ///
     /// # Errors
