@@ -40,6 +40,11 @@ impl ShardRow {
             .collect()
     }
 
+    /// Whether the leader runs a version that does not report its progress.
+    pub fn has_earlier_leader(&self) -> bool {
+        self.leader.is_some() && self.progress.is_none()
+    }
+
     /// Whether the shard has no in-sync majority without `node`. False for a node that is already out of service.
     pub fn depends_on(&self, node: u64, nodes: &[NodeRow]) -> bool {
         let others = self.in_sync(nodes).into_iter().filter(|id| *id != node).count();

@@ -15,6 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// With fewer replicas, no node can stop without an outage, so waiting is pointless.
 const REPLICAS_MIN: usize = 3;
 
+pub(super) const EARLIER_LEADER_ADVICE: &str = "a leader of the previous version can restart a copy for as long as \
+    devices write, so reduce or pause the load until the node has caught up";
+
 /// # Errors
 /// Fails if a shard still depends on the node after `wait`.
 pub(super) async fn wait_until_safe(target: &ClusterTarget, id: u64, wait: Duration) -> Result<(), CliError> {
@@ -75,7 +78,12 @@ fn check(survey: &ClusterSurvey, id: u64, progress: &mut ProgressLine) -> Result
         at_risk.len(),
         shards.len()
     );
+    let advice =
+        match at_risk.iter().any(|shard| shard.has_earlier_leader()) && nodes.iter().all(|row| row.state == "up") {
+            true => EARLIER_LEADER_ADVICE,
+            false => "try again when `holdfast status` reports no serious issue",
+        };
     Err(CliError::new(Exit::Unavailable, summary)
         .because(Vec::from_iter(causes).join("; "))
-        .advise("try again when `holdfast status` reports no serious issue, or accept the outage with --force"))
+        .advise(format!("{advice}, or accept the outage with --force")))
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::health::ShardRow;
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry};
@@ -152,9 +153,17 @@ async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine)
                 HEALTHY_DEADLINE.as_secs(),
                 issue.what
             );
+            let is_copying = nodes
+                .iter()
+                .flat_map(|node| &node.unfit)
+                .any(|issue| issue.reason == "catching_up");
+            let advice = match is_copying && shards.iter().any(ShardRow::has_earlier_leader) {
+                true => stop_check::EARLIER_LEADER_ADVICE,
+                false => &issue.advice,
+            };
             return Err(CliError::new(Exit::Unavailable, message)
                 .because("stopping a node now could make devices unavailable")
-                .advise(format!("{}; then run the same command again to resume", issue.advice)));
+                .advise(format!("{advice}; then run the same command again to resume")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
