@@ -129,7 +129,8 @@ soak: build setup ## run all tests and the long matrices (crashes, power failure
 SIMULATE := $(CARGO_TARGET_DIR)/simulation/simulate
 SEEDS ?= $(if $(SCHEDULE),,1-200)
 SIMULATED_BUGS := ack-before-fsync ack-before-quorum vote-not-synced apply-twice drop-on-reconnect stale-read \
-  two-sessions reuse-seq short-snapshot purge-too-far job-twice alarm-lost alarm-twice stale-catalog five-voter-deadlock
+  two-sessions reuse-seq short-snapshot purge-too-far job-twice alarm-lost alarm-twice stale-catalog five-voter-deadlock \
+  snapshot-loop false-readiness
 
 build-simulation: setup-build
 	@$(BUILD) --profile simulation --locked -p holdfast-simulation --features planted

@@ -61,6 +61,10 @@ planted! {
     StaleCatalog = "stale-catalog";
     /// No messages are relayed, and a leader without a quorum steps down only if it reaches exactly half of the voters.
     FiveVoterDeadlock = "five-voter-deadlock";
+    /// The log is purged regardless of lagging replicas and snapshots in progress.
+    SnapshotLoop = "snapshot-loop";
+    /// A starting node reports ready before its replicas have caught up.
+    FalseReadiness = "false-readiness";
     /// A switchover does not wait until the standby has applied the replication log.
     SwitchoverEarly = "switchover-early";
     /// A fenced stamp reports that it has no unreplicated writes.

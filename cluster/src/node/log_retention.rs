@@ -108,6 +108,10 @@ impl LogRetention {
 
     /// The budget for lagging replicas, and the hard limit for transfers and backups.
     fn limits(&self) -> [u64; 2] {
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::SnapshotLoop) {
+            return [0, 0];
+        }
         // Ends before the watermark, so that retention does not cause telemetry to be rejected.
         if !self.disk.has_space_for(2 * self.disk.pending_max()) {
             return [0, 0];

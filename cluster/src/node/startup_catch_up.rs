@@ -32,6 +32,10 @@ impl StartupCatchUp {
     /// Ends [`UnhealthyReason::Starting`], and reports [`UnhealthyReason::CatchingUp`] for as long as it applies.
     pub async fn run(self) {
         let mut pending: BTreeSet<ShardId> = self.peers.router.shard_map().shards().collect();
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::FalseReadiness) {
+            pending.clear();
+        }
         while !self.peers.health.has(UnhealthyReason::Stopping) {
             let behind = self.shards_behind(&mut pending).await;
             let detail = (behind > 0).then(|| format!("shards behind their leaders: {behind}"));

@@ -171,10 +171,9 @@ impl FaultInjector {
     fn start(&mut self, world: &World, fault: Fault, elected: Option<NodeId>) -> ActiveFault {
         let group = fault.shard.map_or(ShardId::CATALOG, ShardId);
         let leader = self.leaders.get(&group).map(|(_, leader)| *leader);
-        let first = elected
-            .filter(|_| fault.after_election)
-            .or(leader)
-            .filter(|_| world.schedule.stamps.is_none() && world.schedule.edge.is_none());
+        let first = elected.filter(|_| fault.after_election).or(leader).filter(|_| {
+            world.schedule.stamps.is_none() && world.schedule.edge.is_none() && world.schedule.aged.is_none()
+        });
         let all = world.node_ids();
         let offset = all.iter().position(|id| Some(*id) == first).unwrap_or(0);
         let active = ActiveFault {

@@ -93,6 +93,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
     });
     let (cluster_id, nodes) = stamp.or(side).unwrap_or((CLUSTER_ID, 1..=settings.nodes));
     let (replication, initial_members) = (settings.replication.min(nodes.clone().count() as u8), nodes.map(member));
+    let retention = schedule.aged.map(|aged| Duration::from_millis(aged.retention_ms));
     ClusterConfig {
         seed: env.seeds.rng("cluster").random(),
         cluster_id: cluster_id.into(),
@@ -110,8 +111,11 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(600),
         gateway_grace: Duration::from_millis(settings.gateway_grace_ms),
-        telemetry_age_max: Duration::from_secs(30 * 24 * 3600),
-        feed: FeedLimits::default(),
+        telemetry_age_max: retention.unwrap_or(Duration::from_secs(30 * 24 * 3600)),
+        feed: FeedLimits {
+            age: retention.unwrap_or(FeedLimits::default().age),
+            ..FeedLimits::default()
+        },
         policy: LivePolicy::new(Policy {
             open_devices: true,
             ..Policy::default()

@@ -21,13 +21,15 @@ use crate::machine::network::CLIENT_HOST;
 use crate::machine::process::SimulatedProcess;
 use crate::machine::time::{self, now_ms};
 use crate::node::{self, CurrentNodeClock, NodeControl, NodeExit};
-use crate::schedule::{FaultKind, Schedule};
+use crate::schedule::{FaultKind, Schedule, TIGHT_DISK_NODE};
 use crate::workloads::{self, Workloads};
-use crate::world::{NodeEndpoint, Violation, World};
+use crate::world::{NodeEndpoint, Phase, Violation, World};
 use crate::{coverage, trace, verdict};
 
 /// Part of the message of `EIO`.
 const SYNC_ERROR: &str = "os error 5";
+/// Interval at which the free space of finite disks is updated.
+const DISK_MEASURE_MS: u64 = 100;
 
 /// The machine of one node.
 struct NodeMachine {
@@ -167,6 +169,8 @@ struct Scheduler {
     clients: SimulatedProcess,
     workloads: Rc<Workloads>,
     injector: FaultInjector,
+    /// The peak size of the smaller of the states of nodes 1 and 2.
+    state_bytes_max: u64,
 }
 
 impl Scheduler {
@@ -176,6 +180,7 @@ impl Scheduler {
             self.begin(&fault);
         }
         self.add_admitted_nodes();
+        self.measure_disks();
         for machine in self.machines.values_mut() {
             machine.supervise(&self.world, &mut self.rng);
         }
@@ -227,6 +232,23 @@ impl Scheduler {
         }
     }
 
+    fn measure_disks(&mut self) {
+        let schedule = &self.world.schedule;
+        let Some(aged) = schedule
+            .aged
+            .filter(|_| now_ms() % DISK_MEASURE_MS < schedule.machines.step_ms)
+        else {
+            return;
+        };
+        let [first, second] = [1, 2].map(|id| self.machines[&id].disk.state.stored_bytes());
+        self.state_bytes_max = self.state_bytes_max.max(first.min(second));
+        for machine in self.machines.values() {
+            let is_tight =
+                aged.has_tight_disk && machine.id == TIGHT_DISK_NODE && self.world.phase.get() > Phase::Setup;
+            machine.disk.measure(is_tight.then_some(self.state_bytes_max * 5 / 4));
+        }
+    }
+
     fn add_admitted_nodes(&mut self) {
         for known in self.world.admitted.take() {
             let (id, _) = known.admitted.expect("the node was admitted");
@@ -259,6 +281,7 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
         clients: SimulatedProcess::new(0),
         workloads: Workloads::new(world.clone()),
         injector: FaultInjector::new(world.schedule.faults.clone()),
+        state_bytes_max: 0,
         world: world.clone(),
     }));
     let collected: Rc<RefCell<Option<Option<DrillEvidence>>>> = Rc::default();
@@ -267,7 +290,10 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
         let outcome = match shared.schedule.stamps {
             Some(layout) => workloads::stamps::run(shared.clone(), layout).await.map(|()| None),
             None if shared.schedule.edge.is_some() => workloads::edge::run(&shared).await.map(|()| None),
-            None => workloads::run(workloads).await.map(Some),
+            None => match shared.schedule.aged {
+                Some(layout) => workloads::aged::run(&workloads, layout).await.map(|()| None),
+                None => workloads::run(workloads).await.map(Some),
+            },
         };
         match outcome {
             Ok(evidence) => drop(result.replace(Some(evidence))),
@@ -283,7 +309,7 @@ pub fn run(schedule: Schedule, panic: impl Fn() -> Option<String>) -> Result<(),
             return Err(violation);
         }
         if let Some(evidence) = collected.take() {
-            // A run with stamps or an edge has done its own checks.
+            // The other kinds of run have done their own checks.
             let Some(mut evidence) = evidence else { return Ok(()) };
             evidence.leader_observations = std::mem::take(&mut scheduler.injector.observations);
             evidence.faults = std::mem::take(&mut scheduler.injector.intervals);

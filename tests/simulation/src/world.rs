@@ -115,6 +115,11 @@ impl World {
         })
     }
 
+    pub fn enter(&self, phase: Phase) {
+        tracing::warn!("PHASE {phase:?}");
+        self.phase.set(phase);
+    }
+
     pub fn fail(&self, violation: Violation) {
         self.violation.borrow_mut().get_or_insert(violation);
     }
@@ -270,4 +275,11 @@ impl World {
     pub fn unfinished_tasks(&self) -> Vec<&'static str> {
         self.unfinished.borrow().clone()
     }
+}
+
+/// Applies [`REQUEST_DEADLINE`] to a request that has a longer deadline of its own.
+pub async fn within_deadline<T>(request: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
+    tokio::time::timeout(REQUEST_DEADLINE, request)
+        .await
+        .unwrap_or(Err(CallError::Unknown))
 }

@@ -51,6 +51,15 @@ impl MemoryState {
         self.lock().unflushed.len()
     }
 
+    /// The size of the flushed rows.
+    pub fn stored_bytes(&self) -> u64 {
+        self.lock()
+            .flushed
+            .iter()
+            .map(|(key, value)| (key.len() + value.len()) as u64)
+            .sum()
+    }
+
     /// Makes the next write fail without any effect.
     pub fn fail_next_write(&self) {
         self.lock().fail_next_write = true;

@@ -18,6 +18,11 @@ use super::time::sleep_ms;
 
 /// Small, because the node allocates a fortieth of it as a real file.
 const DISK_BYTES: u64 = 16 << 20;
+/// Never used up, because a write to a full disk blocks its thread. It is below the watermark at which a node stops
+/// accepting anything but deletions.
+const FREE_BYTES_MIN: u64 = DISK_BYTES / 50;
+/// What a tight disk has beside the room for its state: the node's watermark, and space for the log.
+const OVERHEAD_BYTES: u64 = 3 << 20;
 /// Interval at which an operation checks whether a hung disk has recovered.
 const HUNG_POLL_MS: u64 = 20;
 
@@ -26,6 +31,7 @@ const HUNG_POLL_MS: u64 = 20;
 pub struct DiskCondition {
     pub added_latency_ms: AtomicU64,
     pub is_hung: AtomicBool,
+    used_bytes: AtomicU64,
 }
 
 impl DiskCondition {
@@ -68,6 +74,14 @@ impl Disk {
         }
     }
 
+    /// Updates the free space. With `state_bytes_max`, other files take all the space that such a state does not need.
+    pub fn measure(&self, state_bytes_max: Option<u64>) {
+        let others = state_bytes_max.map_or(0, |bytes| DISK_BYTES.saturating_sub(bytes + OVERHEAD_BYTES));
+        self.condition
+            .used_bytes
+            .store(others + self.state.stored_bytes() + self.log.stored_bytes(), Relaxed);
+    }
+
     /// Returns the disk as the next process finds it, if the current one ends now.
     pub fn after_crash(&self, is_power_cut: bool, rng: &mut SmallRng) -> Self {
         let (node, generation) = (self.node, self.generation + 1);
@@ -96,7 +110,9 @@ impl DiskSpace for Disk {
     }
 
     fn free(&self, _: &Path) -> io::Result<u64> {
-        Ok(DISK_BYTES)
+        Ok(DISK_BYTES
+            .saturating_sub(self.condition.used_bytes.load(Relaxed))
+            .max(FREE_BYTES_MIN))
     }
 }
 

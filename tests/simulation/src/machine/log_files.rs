@@ -141,6 +141,15 @@ impl LogFiles {
         self.state.lock().expect("lock is not poisoned")
     }
 
+    pub fn stored_bytes(&self) -> u64 {
+        let visible = &self.lock().visible;
+        visible
+            .names
+            .values()
+            .map(|inode| visible.contents(*inode).len() as u64)
+            .sum()
+    }
+
     /// Whether a sync has been called but has not completed.
     pub fn is_syncing(&self) -> bool {
         let is_sync = |op: &FileOp| matches!(op, FileOp::SyncFile(_) | FileOp::SyncDirectory);

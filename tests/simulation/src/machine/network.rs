@@ -1,4 +1,4 @@
-//! A simulated TCP network: ordered byte streams with latency, broken links, resets and timeouts.
+//! A simulated TCP network: ordered byte streams with latency, limited bandwidth, broken links, resets and timeouts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
@@ -26,6 +26,8 @@ const USER_TIMEOUT_MS: u64 = 5_000;
 const SYN_RETRY_MS: u64 = 1_000;
 /// Bytes that may be written but not yet read, per direction.
 const WINDOW_BYTES: usize = 256 << 10;
+/// On a link with limited bandwidth, a large write arrives in parts of this size.
+const PART_BYTES: usize = 8 << 10;
 
 /// The faults that currently affect the network.
 #[derive(Default)]
@@ -77,6 +79,10 @@ impl Socket {
 struct NetworkState {
     rng: SmallRng,
     latency_max_ms: u64,
+    /// The bandwidth between two nodes in each direction, which their connections share.
+    bytes_per_second: Option<u64>,
+    /// When each link has sent what is queued for it, in µs.
+    busy_until_us: BTreeMap<(HostId, HostId), u64>,
     faults: LinkFaults,
     powered_off: BTreeSet<HostId>,
     listeners: BTreeMap<(HostId, u16), UnboundedSender<TcpStream>>,
@@ -100,8 +106,19 @@ impl NetworkState {
     }
 
     fn send(&mut self, socket: usize, packet: Packet) {
-        let arrival_ms = now_ms() + self.draw_latency_ms(self.sockets[socket].host, self.sockets[socket ^ 1].host);
-        self.sockets[socket].outgoing.push_back((arrival_ms, packet));
+        let (from, to) = (self.sockets[socket].host, self.sockets[socket ^ 1].host);
+        let latency_ms = self.draw_latency_ms(from, to);
+        let outgoing = &mut self.sockets[socket].outgoing;
+        match (packet, self.bytes_per_second) {
+            (Packet::Data(bytes), Some(rate)) if from != CLIENT_HOST && to != CLIENT_HOST => {
+                let sent_us = self.busy_until_us.entry((from, to)).or_default();
+                for part in bytes.chunks(PART_BYTES) {
+                    *sent_us = (*sent_us).max(now_ms() * 1_000) + part.len() as u64 * 1_000_000 / rate;
+                    outgoing.push_back((*sent_us / 1_000 + latency_ms, Packet::Data(bytes.slice_ref(part))));
+                }
+            }
+            (packet, _) => outgoing.push_back((now_ms() + latency_ms, packet)),
+        }
         self.sending.insert(socket);
     }
 
@@ -160,6 +177,8 @@ impl Network {
         Self(Arc::new(Mutex::new(NetworkState {
             rng,
             latency_max_ms,
+            bytes_per_second: None,
+            busy_until_us: BTreeMap::new(),
             faults: LinkFaults::default(),
             powered_off: BTreeSet::new(),
             listeners: BTreeMap::new(),
@@ -181,6 +200,10 @@ impl Network {
                 state.sending.insert(socket);
             }
         }
+    }
+
+    pub fn limit_bandwidth(&self, bytes_per_second: u64) {
+        self.lock().bytes_per_second = Some(bytes_per_second);
     }
 
     pub fn set_faults(&self, faults: LinkFaults) {

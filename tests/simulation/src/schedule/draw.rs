@@ -16,6 +16,8 @@ use crate::seeds::Seeds;
 const STABLE_FROM_MS: u64 = 8_000;
 /// With this mean time between writes, a leader is usually idle when it is isolated.
 const QUIET_INTERVAL_MS: u64 = 3_000;
+/// One seed in this many is an aged cluster.
+const AGED_EVERY: u64 = 8;
 
 type FaultDraw = fn(&mut SmallRng) -> FaultKind;
 
@@ -50,12 +52,20 @@ const FAULTS: [(f64, FaultDraw); 15] = [
 
 const CATALOG_CHANGES: [FaultKind; 3] = [FaultKind::CreateJob, FaultKind::CreateRule, FaultKind::RevokeToken];
 
-fn one_of<T: Clone, const N: usize>(rng: &mut SmallRng, values: [T; N]) -> T {
+pub(super) fn one_of<T: Clone, const N: usize>(rng: &mut SmallRng, values: [T; N]) -> T {
     values[rng.random_range(0..N)].clone()
 }
 
 impl Schedule {
     pub fn draw(seed: u64) -> Self {
+        match seed.is_multiple_of(AGED_EVERY) {
+            true => Self::draw_aged(seed),
+            false => Self::draw_new(seed),
+        }
+    }
+
+    /// A cluster without history.
+    pub(super) fn draw_new(seed: u64) -> Self {
         let rng = &mut Seeds(seed).rng("schedule");
         let nodes = one_of(rng, [3, 3, 5]);
         let cluster = ClusterSettings {
@@ -101,6 +111,7 @@ impl Schedule {
             faults,
             stamps: None,
             edge: None,
+            aged: None,
             reaches: Vec::new(),
         }
     }

@@ -19,7 +19,7 @@ pub struct EdgeLayout {
 
 impl Schedule {
     pub fn draw_edge(seed: u64) -> Self {
-        let (mut schedule, rng) = (Self::draw(seed), &mut Seeds(seed).rng("edge"));
+        let (mut schedule, rng) = (Self::draw_new(seed), &mut Seeds(seed).rng("edge"));
         (
             schedule.cluster.nodes,
             schedule.cluster.replication,

@@ -1,5 +1,6 @@
 //! The input of one run: the cluster, the load and the faults. A schedule is drawn from a seed or read from JSON.
 
+mod aged;
 mod draw;
 mod edge;
 mod stamps;
@@ -9,6 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use aged::{AgedLayout, TIGHT_DISK_NODE};
 pub use edge::{EdgeLayout, EDGE_NODE};
 pub use stamps::{StampLayout, STAMP_NODES};
 
@@ -30,6 +32,9 @@ pub struct Schedule {
     /// Makes the last of four nodes an edge of the others.
     #[serde(default)]
     pub edge: Option<EdgeLayout>,
+    /// Gives three nodes a history, finite disks and slow links.
+    #[serde(default)]
+    pub aged: Option<AgedLayout>,
     /// Prefixes of the coverage paths that the run must reach, so that a saved schedule keeps testing its subject.
     #[serde(default)]
     pub reaches: Vec<String>,
@@ -81,7 +86,7 @@ pub struct LoadSettings {
 }
 
 /// Identifies a node when its fault starts: 0 is the leader of the fault's group, and the other nodes follow in the
-/// order of their ids, starting after the leader. With stamps or an edge, rank 0 is always node 1.
+/// order of their ids, starting after the leader. With `stamps`, `edge` or `aged`, rank 0 is always node 1.
 pub type Rank = usize;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -210,6 +215,9 @@ impl fmt::Display for Schedule {
         writeln!(f, "  \"machines\": {},", json(&self.machines)?)?;
         if !self.reaches.is_empty() {
             writeln!(f, "  \"reaches\": {},", json(&self.reaches)?)?;
+        }
+        if let Some(aged) = &self.aged {
+            writeln!(f, "  \"aged\": {},", json(aged)?)?;
         }
         if let Some(edge) = &self.edge {
             writeln!(f, "  \"edge\": {},", json(edge)?)?;

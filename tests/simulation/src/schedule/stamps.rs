@@ -33,7 +33,7 @@ impl FaultKind {
 
 impl Schedule {
     pub fn draw_stamps(seed: u64) -> Self {
-        let (mut schedule, rng) = (Self::draw(seed), &mut Seeds(seed).rng("stamps"));
+        let (mut schedule, rng) = (Self::draw_new(seed), &mut Seeds(seed).rng("stamps"));
         (
             schedule.cluster.nodes,
             schedule.cluster.replication,

@@ -58,6 +58,19 @@ impl Schedule {
             check("cluster.nodes", cluster.nodes, 4..=4)?;
             check("edge.buffer_bytes", edge.buffer_bytes, 1 << 16..=1 << 30)?;
         }
+        if let Some(aged) = self.aged {
+            check("cluster.nodes", cluster.nodes, 3..=3)?;
+            check("aged.history_bytes", aged.history_bytes, 0..=4_000_000)?;
+            check("aged.payload_bytes", aged.payload_bytes as u64, 8..=8_192)?;
+            check("aged.retention_ms", aged.retention_ms, 5_000..=HOUR_MS)?;
+            check(
+                "aged.link_bytes_per_second",
+                aged.link_bytes_per_second,
+                100_000..=1 << 30,
+            )?;
+            check("aged.erase_at_ms", aged.erase_at_ms.unwrap_or(0), 0..=FAULT_PHASE_MS)?;
+            check("aged.delete_at_ms", aged.delete_at_ms.unwrap_or(0), 0..=FAULT_PHASE_MS)?;
+        }
         if self.stamps.is_some() {
             check("cluster.nodes", cluster.nodes, 7..=7)?;
         }
@@ -91,6 +104,9 @@ impl Schedule {
         }
         if self.edge.is_some() && !fault.kind.applies_to(true) {
             return Err(format!("{} is not available with an edge", fault.kind.name()));
+        }
+        if self.aged.is_some() && !fault.kind.applies_to(true) {
+            return Err(format!("{} is not available in an aged cluster", fault.kind.name()));
         }
         let counts = match fault.kind {
             FaultKind::AddNode | FaultKind::CreateJob | FaultKind::CreateRule | FaultKind::RevokeToken => 0..=0,

@@ -40,7 +40,7 @@ async fn read_device(world: &World, key: &DeviceKey) -> Result<Box<DeviceView>, 
     }
 }
 
-async fn read_telemetry(world: &World, key: &DeviceKey) -> Result<Vec<TelemetryRow>, Violation> {
+pub async fn read_telemetry(world: &World, key: &DeviceKey) -> Result<Vec<TelemetryRow>, Violation> {
     let mut rows: Vec<TelemetryRow> = Vec::new();
     loop {
         let query = TelemetryQuery {
@@ -156,7 +156,7 @@ pub(super) async fn collect(
 }
 
 /// The digests of all replicas of a shard at one log index.
-async fn read_digests(world: &World, shard: ShardId) -> Result<ReplicaDigests, Violation> {
+pub async fn read_digests(world: &World, shard: ShardId) -> Result<ReplicaDigests, Violation> {
     let read = async move |node: Cluster| {
         let digests = node.digest(shard, None, REQUEST_DEADLINE).await?.into_iter();
         let replicas = digests.map(|replica| match (replica.applied, replica.digest) {

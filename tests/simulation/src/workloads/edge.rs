@@ -38,15 +38,13 @@ const RULE: &str = r#"{"run_at": "edge", "raise": "body.hot = true",
 pub async fn run(world: &World) -> Result<(), Violation> {
     set_up(world).await?;
     world.faults_from_ms.set(now_ms());
-    tracing::warn!("PHASE Faults");
-    world.phase.set(Phase::Faults);
+    world.enter(Phase::Faults);
     let devices = 0..world.schedule.load.devices;
     let (acknowledged, ()) = futures::join!(
         join_all(devices.clone().map(|device| publish(world, device))),
         change_twins(world)
     );
-    tracing::warn!("PHASE Recovery");
-    world.phase.set(Phase::Recovery);
+    world.enter(Phase::Recovery);
     // A call that has timed out may still commit.
     sleep_ms(2_000).await;
 

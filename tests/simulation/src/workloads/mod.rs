@@ -1,6 +1,7 @@
 //! The clients of a run and the order of its phases. Workloads record what they observe; the audit then reads the
 //! data back, and the checkers compare the two.
 
+pub mod aged;
 mod audit;
 mod catalog;
 mod device;
@@ -147,20 +148,16 @@ impl Workloads {
 /// The cluster did not start or recover, or a check of the simulation's own failed.
 pub async fn run(workloads: Rc<Workloads>) -> Result<DrillEvidence, Violation> {
     let world = &workloads.world;
-    let enter = |phase: Phase| {
-        tracing::warn!("PHASE {phase:?}");
-        world.phase.set(phase);
-    };
     workloads.set_up().await?;
     world.faults_from_ms.set(now_ms());
-    enter(Phase::Faults);
+    world.enter(Phase::Faults);
     workloads.start_clients();
     sleep_until_ms(world.faults_from_ms.get() + FAULT_PHASE_MS).await;
-    enter(Phase::Recovery);
+    world.enter(Phase::Recovery);
     workloads.recover().await?;
     workloads.messages.audit(world).await?;
     let listed = audit::await_convergence(world, &workloads.fleet).await?;
-    enter(Phase::Audit);
+    world.enter(Phase::Audit);
     audit::collect(world, listed, &workloads.feeds, &workloads.definitions.take()).await
 }
 

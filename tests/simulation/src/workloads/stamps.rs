@@ -100,12 +100,10 @@ pub async fn operate(world: Rc<World>, fault: ActiveFault) -> Result<(), Violati
 pub async fn run(world: Rc<World>, layout: StampLayout) -> Result<(), Violation> {
     set_up(&world, layout).await?;
     world.faults_from_ms.set(now_ms());
-    tracing::warn!("PHASE Faults");
-    world.phase.set(Phase::Faults);
+    world.enter(Phase::Faults);
     let writes = RefCell::new(Vec::new());
     join_all((0..world.schedule.load.devices).map(|device| publish(&world, device, &writes))).await;
-    tracing::warn!("PHASE Recovery");
-    world.phase.set(Phase::Recovery);
+    world.enter(Phase::Recovery);
     let writes = writes.into_inner();
     if layout.has_witness {
         check_one_active_stamp(&writes)?;
