@@ -99,14 +99,13 @@ fn has_only_starved_majorities(world: &World, group: ShardId) -> bool {
         && connected_majority(world, group, TURN_PERIOD_MAX_MS).is_none()
 }
 
-/// A majority of the group's voters that run, have working disks and are all linked to each other. `None` also while
-/// the group's membership changes.
+/// A majority of the group's voters that run, have working disks and are all linked to each other. While the group's
+/// membership changes, they must be a majority of the old voters, of the new ones, and of both together.
 fn connected_majority(world: &World, group: ShardId, turn_period_max_ms: u64) -> Option<Vec<NodeId>> {
     let (catalog, effects) = (world.catalog()?, world.effects.borrow());
-    let voters = &catalog
-        .placement(group)
-        .filter(|placement| placement.is_settled())?
-        .voters;
+    let placement = catalog.placement(group)?;
+    let added = placement.target.iter().filter(|node| !placement.voters.contains(node));
+    let voters: Vec<NodeId> = placement.voters.iter().chain(added).copied().collect();
     let works = |node: &NodeId| {
         world.is_running(*node)
             && !effects.on(*node).has_hung_disk
@@ -118,7 +117,11 @@ fn connected_majority(world: &World, group: ShardId, turn_period_max_ms: u64) ->
     };
     (0..1 << voters.len()).rev().map(subset).find(|nodes| {
         let is_linked = |a: &NodeId| nodes.iter().all(|b| effects.are_linked(*a, *b));
-        2 * nodes.len() > voters.len() && nodes.iter().all(|node| works(node) && is_linked(node))
+        let is_majority_of = |set: &Vec<NodeId>| 2 * nodes.iter().filter(|node| set.contains(node)).count() > set.len();
+        [&placement.voters, &placement.target, &voters]
+            .into_iter()
+            .all(is_majority_of)
+            && nodes.iter().all(|node| works(node) && is_linked(node))
     })
 }
 
