@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{count, eventually, eventually_exceeds, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{
+    client, count, eventually, eventually_exceeds, eventually_true, TestCluster, TestClusterOptions,
+};
 use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -29,6 +31,61 @@ fn restarted_node_catches_up_from_the_retained_log() {
 #[test]
 fn restarted_node_catches_up_by_snapshot_under_load() {
     assert!(needs_snapshot("0"), "the snapshot path was not tested");
+}
+
+#[test]
+fn a_node_that_is_behind_is_unready_and_its_peers_cannot_be_drained() {
+    let env = [
+        ("FLUSH_INTERVAL", "1s"),
+        ("LOG_RETENTION_BYTES", "0"),
+        ("SNAPSHOT_BYTES_PER_SECOND", "1048576"),
+    ];
+    let env = env
+        .map(|(name, value)| (format!("HOLDFAST_STORAGE_{name}"), value.to_owned()))
+        .into();
+    let mut cluster = TestCluster::start_with_shards(1, TestClusterOptions { nodes: 3, env });
+    // The copy takes longer than the test.
+    cluster.command(&["cluster", "age", "150MB"]);
+    cluster.reload();
+    cluster.kill(3);
+    let work = Workload::start(&cluster, plan());
+    eventually_exceeds("the log grows", 600, || Ok(applied(&cluster, 1)[0]));
+    eventually_true("the missed entries are purged", CONVERGENCE_TIMEOUT, || {
+        [1, 2]
+            .iter()
+            .all(|id| cluster.log_contains(*id, "it will need a snapshot"))
+    });
+    work.finish_and_verify(&cluster);
+    cluster.start(3);
+    assert_eq!([1, 2, 3].map(|id| is_ready(&cluster, id)), [true, true, false]);
+    let refusal = cluster.try_command(&["cluster", "drain", "1"]).unwrap_err();
+    assert!(refusal.contains("node 3 is not in sync"), "{refusal}");
+    assert!(cluster.try_command(&["status"]).is_err());
+}
+
+#[test]
+fn a_majority_becomes_ready_after_a_cold_start_without_the_third_node() {
+    let mut cluster = TestCluster::up(3);
+    cluster.kill(3);
+    let work = Workload::start(&cluster, plan());
+    work.wait_for_acks(ACKS_PER_STEP);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.start(3);
+    cluster.start(2);
+    eventually_true("both nodes are ready", CONVERGENCE_TIMEOUT, || {
+        is_ready(&cluster, 2) && is_ready(&cluster, 3)
+    });
+    work.wait_for_acks(ACKS_PER_STEP);
+    work.finish_and_verify(&cluster);
+}
+
+fn is_ready(cluster: &TestCluster, id: u64) -> bool {
+    let url = format!("http://{}/readyz", cluster.node(id).http);
+    let response = cluster
+        .runtime()
+        .block_on(async { client(CONVERGENCE_TIMEOUT).get(url).send().await });
+    response.unwrap().status().is_success()
 }
 
 /// Restarts a node after the others have flushed far more entries than the 500 that they always retain.
