@@ -6,9 +6,10 @@ const ROLES = ['leader', 'follower', 'learner', 'unavailable'];
 /** More shards leave no room for their numbers. */
 const NUMBERED_MAX = 32;
 
-function role({ leader, voters, learners }: Shard, { id, ready, state }: Node): string {
+function role({ leader, voters, learners, progress }: Shard, { id, ready, state }: Node): string {
   if (leader === id) return 'leader';
   if (!voters.includes(id)) return learners.includes(id) ? 'learner' : 'none';
+  if (progress?.lagging.includes(id)) return 'unavailable';
   return typeof leader === 'number' && (ready || state.startsWith('drain')) ? 'follower' : 'unavailable';
 }
 
