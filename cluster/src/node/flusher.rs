@@ -139,7 +139,8 @@ impl Flusher {
             }
             self.disk.poll(self.state.unflushed_bytes());
             let is_disk_low = self.disk.level() > DiskLevel::Ample;
-            self.peers.service.scrubbing.set_disk_low(is_disk_low);
+            let is_catching_up = self.peers.health.has(crate::fitness::UnhealthyReason::CatchingUp);
+            self.peers.service.scrubbing.set_paused(is_disk_low || is_catching_up);
         }
     }
 

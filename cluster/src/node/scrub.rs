@@ -125,16 +125,13 @@ struct RowsOnDisk<'a> {
 
 impl RowsOnDisk<'_> {
     async fn read(&self) -> io::Result<()> {
-        let mut disk_low = self.scrubbing.disk_low.subscribe();
+        let mut paused = self.scrubbing.paused.subscribe();
         let mut from = Some(Vec::new());
         while let Some(key) = from {
-            if *disk_low.borrow() {
-                tracing::info!("disk is nearly full; pausing the scrub");
+            if *paused.borrow() {
+                tracing::info!("pausing the scrub while the disk is nearly full or the node catches up");
             }
-            disk_low
-                .wait_for(|disk_low| !disk_low)
-                .await
-                .map_err(io::Error::other)?;
+            paused.wait_for(|paused| !paused).await.map_err(io::Error::other)?;
             from = self.read_from(key).await?;
             if from.is_some() {
                 tokio::time::sleep(VIEW_PAUSE).await;
@@ -143,7 +140,7 @@ impl RowsOnDisk<'_> {
         Ok(())
     }
 
-    /// Reads from `from` onwards. After [`VIEW_TIME_MAX`], or if the disk becomes nearly full, releases the view and
+    /// Reads from `from` onwards. After [`VIEW_TIME_MAX`], or if the scrub is paused, releases the view and
     /// returns the key to resume at.
     async fn read_from(&self, mut from: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         let state = self.state.clone();
@@ -160,9 +157,9 @@ impl RowsOnDisk<'_> {
             let (bytes, next) = read?;
             view = returned;
             throttle(self.scrubbing, bytes).await;
-            let disk_low = *self.scrubbing.disk_low.borrow();
+            let paused = *self.scrubbing.paused.borrow();
             match next {
-                Some(key) if !disk_low && opened_at.elapsed() < VIEW_TIME_MAX => from = key,
+                Some(key) if !paused && opened_at.elapsed() < VIEW_TIME_MAX => from = key,
                 rest => return self.background.call(move || drop(view)).await.map(|()| rest),
             }
         }
@@ -273,10 +270,10 @@ mod tests {
         eventually("the scrub is reading", || scrubbing.report().bytes > 0).await;
         // Held by the test and by the store.
         assert_eq!(Arc::strong_count(&readers), 3);
-        scrubbing.set_disk_low(true);
+        scrubbing.set_paused(true);
         eventually("the view is released", || Arc::strong_count(&readers) == 2).await;
         assert!(!reading.is_finished());
-        scrubbing.set_disk_low(false);
+        scrubbing.set_paused(false);
         reading.await.unwrap().unwrap();
         assert_eq!(scrubbing.report().bytes, u64::from(ROWS) * 40_005);
     }

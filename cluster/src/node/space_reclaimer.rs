@@ -55,7 +55,7 @@ impl SpaceReclaimer {
             group.shared.write_back()?;
             group.shared.reclaim().await?;
         }
-        let mut only_generations = is_ample || !pending.is_empty();
+        let mut only_generations = is_ample || pending.len() > 1;
         loop {
             // Generations go first, because they free the most space for the least work.
             let deleted = self.state.take_deleted(std::mem::replace(&mut only_generations, true));
@@ -70,6 +70,9 @@ impl SpaceReclaimer {
             if range.to == [u8::MAX] && !self.disk.can_rewrite() {
                 pending.pop();
                 continue;
+            }
+            if range.to == [u8::MAX] && self.disk.level() == DiskLevel::Ample {
+                return Ok(());
             }
             if !self.disk.can_compact() {
                 return Err(io::Error::other(

@@ -14,14 +14,14 @@ pub struct ScrubControl {
     pub passes: AtomicU64,
     pub bytes: AtomicU64,
     /// The disk is too full to retain files that only a scrub pass still needs.
-    pub disk_low: watch::Sender<bool>,
+    pub paused: watch::Sender<bool>,
 }
 
 impl ScrubControl {
-    /// Called by the disk monitor. A scrub pass waits while the disk is nearly full.
-    pub fn set_disk_low(&self, disk_low: bool) {
-        self.disk_low
-            .send_if_modified(|previous| std::mem::replace(previous, disk_low) != disk_low);
+    /// A scrub pins files, so it waits while the disk is nearly full or replicas are being replaced.
+    pub fn set_paused(&self, paused: bool) {
+        self.paused
+            .send_if_modified(|previous| std::mem::replace(previous, paused) != paused);
     }
 
     /// Requests a scrub pass unless one is already running.

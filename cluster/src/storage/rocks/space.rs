@@ -103,7 +103,12 @@ impl DeletedRanges {
         let mut taken: Vec<KeyRange> = Vec::new();
         self.0.lock().expect("lock is not poisoned").retain(|kind, range| {
             let is_taken = !only_generations || (1..=GENERATION_PREFIX_LEN).contains(&kind.len());
-            if is_taken && taken.last().is_none_or(|covering| covering.to < range.to) {
+            // The range of all keys replaces no other, because a disk may be too full to compact it.
+            if is_taken
+                && taken
+                    .last()
+                    .is_none_or(|covering| covering.from.is_empty() || covering.to < range.to)
+            {
                 taken.push(range.clone());
             }
             !is_taken
@@ -123,7 +128,8 @@ mod tests {
             to: to.into(),
         };
         let deleted = DeletedRanges::default();
-        assert_eq!((deleted.take(true).len(), deleted.take(false).len()), (0, 1));
+        deleted.record(&[StateOp::Delete { key: "S000003t".into() }]);
+        assert_eq!((deleted.take(true).len(), deleted.take(false).len()), (0, 2));
         deleted.record(&["S000002tm", "S000002ta", "S000002tz"].map(|key| StateOp::Delete { key: key.into() }));
         deleted.record(&[StateOp::DeleteRange {
             from: "S000001".into(),
