@@ -1,5 +1,6 @@
 //! Evaluates the in-sync replicas of a cluster: which nodes are behind, and whether a node can be stopped.
 
+use crate::cluster::ShardProgressView;
 use crate::health::{HealthIssue, NodeRow, ShardRow};
 
 /// Leaders of earlier versions report only the lag. An in-sync replica is at most this many entries behind.
@@ -14,6 +15,13 @@ impl NodeRow {
             self.state.as_str(),
             "up" | "draining" | "drained" | "leaving" | "rebuilding"
         ) && !self.unfit.iter().any(|issue| is_blocked(&issue.reason))
+    }
+}
+
+impl ShardProgressView {
+    /// The bytes sent so far by the snapshots in progress.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshots.iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
@@ -110,7 +118,6 @@ pub(crate) fn issues(nodes: &[NodeRow], shards: &[ShardRow]) -> Vec<HealthIssue>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::ShardProgressView;
 
     fn nodes(third: &str) -> Vec<NodeRow> {
         let row = |(id, state): (u64, &str)| NodeRow {

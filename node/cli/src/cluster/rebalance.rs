@@ -130,7 +130,16 @@ pub async fn fetch_view(client: &ApiClient) -> Result<ClusterView, CliError> {
 fn progress_summary(view: &ClusterView) -> String {
     let done = view.rebalance.as_ref().map_or(0, |moving| moving.replicas_done);
     let states: Vec<String> = view.moves.iter().map(format_move).collect();
-    format!("{done} replicas moved; remaining: {}", states.join(", "))
+    let copied: u64 = view
+        .shards
+        .iter()
+        .flat_map(|shard| &shard.progress)
+        .map(|it| it.snapshot_bytes() >> 20)
+        .sum();
+    format!(
+        "{done} replicas moved, {copied} MiB of others sent; remaining: {}",
+        states.join(", ")
+    )
 }
 
 fn format_move(each: &ReplicaMoveView) -> String {

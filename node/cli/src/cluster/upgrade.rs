@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use node_api::cluster::ShardProgressView;
 use node_api::health::ShardRow;
 use serde_json::json;
 
@@ -130,9 +131,9 @@ async fn restart_node(
     Ok(())
 }
 
-/// Waits until there is no serious health issue. The deadline starts again whenever another replica catches up.
+/// Waits until there is no serious health issue. The deadline starts again whenever a catch-up gets further.
 async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine) -> Result<(), CliError> {
-    let mut in_sync_max = 0;
+    let mut furthest = (0, 0);
     let mut deadline = Instant::now() + HEALTHY_DEADLINE;
     loop {
         let survey = ClusterSurvey::collect(target).await?;
@@ -140,8 +141,13 @@ async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine)
         let nodes = survey.node_rows(&shards);
         let issues = survey.health_issues(&nodes, &shards);
         let in_sync: usize = shards.iter().map(|shard| shard.in_sync(&nodes).len()).sum();
-        if in_sync > in_sync_max {
-            (in_sync_max, deadline) = (in_sync, Instant::now() + HEALTHY_DEADLINE);
+        let copied: u64 = shards
+            .iter()
+            .flat_map(|shard| &shard.progress)
+            .map(ShardProgressView::snapshot_bytes)
+            .sum();
+        if (in_sync, copied) > furthest {
+            (furthest, deadline) = ((in_sync, copied), Instant::now() + HEALTHY_DEADLINE);
         }
         let Some(issue) = issues.iter().find(|issue| issue.serious) else {
             return Ok(());
