@@ -33,6 +33,9 @@ const BACKGROUND_NICE: i32 = 10;
 /// Rate limit for flushes and compactions, so that log syncs are not starved. RocksDB lowers it automatically, down to
 /// 1/20, when there is little to write.
 const TABLE_BYTES_PER_SECOND: i64 = 1 << 30;
+/// The files of earlier versions have one index block of up to several megabytes. If it does not fit into its shard of the
+/// cache, every read loads it again.
+const CACHE_SHARD_BYTES_MIN: usize = 32 << 20;
 
 /// Uncompressed blocks in memory.
 #[derive(Clone)]
@@ -40,7 +43,10 @@ pub struct BlockCache(Cache);
 
 impl BlockCache {
     pub fn new(bytes: usize) -> Self {
-        Self(Cache::new_lru_cache(bytes))
+        let mut options = rocksdb::LruCacheOptions::default();
+        options.set_capacity(bytes);
+        options.set_num_shard_bits((bytes / CACHE_SHARD_BYTES_MIN).clamp(1, 64).ilog2() as i32);
+        Self(Cache::new_lru_cache_opts(&options))
     }
 
     pub fn bytes_used(&self) -> usize {
@@ -75,6 +81,10 @@ fn base_options(cache: &BlockCache, dir: &Path) -> Options {
     table.set_block_cache(&cache.0);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // Indexes and filters take over 1 % of the data, and so outgrow the cache. A miss must load kilobytes, not megabytes.
+    table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    table.set_pin_top_level_index_and_filter(true);
     table.set_bloom_filter(10.0, false);
     table.set_format_version(6);
     options.set_block_based_table_factory(&table);
@@ -191,7 +201,10 @@ fn io_error(error: &rocksdb::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use rocksdb::perf::{set_perf_stats, PerfContext, PerfMetric, PerfStatsLevel};
+
     use super::*;
+    use crate::storage::{StateBatch, StateOp, StateStore};
 
     /// A failed read counts as corruption; a failed write does not.
     #[test]
@@ -215,5 +228,24 @@ mod tests {
         assert!(!is_read_failure(
             "IO error: While pread offset 0 len 5: x: Too many open files"
         ));
+    }
+
+    #[test]
+    fn a_read_loads_little_if_the_indexes_exceed_the_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = RocksState::open(dir.path(), StateOptions::new(BlockCache::new(64 << 10))).unwrap();
+        let ops = (0..200_000u32).map(|number| StateOp::Put {
+            key: number.to_be_bytes().into(),
+            value: vec![7; 100],
+        });
+        state.write(StateBatch { ops: ops.collect() }).unwrap();
+        // The index of a file in level 0 is pinned.
+        state.compact(&[], &[u8::MAX]).unwrap();
+        set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counters = PerfContext::default();
+        counters.reset();
+        assert!(state.get(&123_456u32.to_be_bytes()).unwrap().is_some());
+        let bytes = counters.metric(PerfMetric::BlockReadByte);
+        assert!((1..32 << 10).contains(&bytes), "{bytes}");
     }
 }
