@@ -23,6 +23,8 @@ const RULES_SWEEP_MAX: usize = 4_096;
 /// A sweep trims no further device after this many messages, unless trimming has fallen behind. Devices that started
 /// together become due together.
 const TRIMMED_MESSAGES_MAX: usize = 2_000;
+/// The cost of reading a device from disk, in equivalent messages.
+const TRIM_COST_MESSAGES: usize = 100;
 /// Maximum number of rows of skipped tenants that are passed per kind and sweep.
 const SKIPPED_ROWS_MAX: usize = 20_000;
 /// Lookahead of an idle shard.
@@ -84,7 +86,7 @@ impl DueSweeper {
             }
             let (command, messages) = expiry.trim(space, &*view, &key)?;
             due.extend(command.map(|command| (key, command)));
-            scanned += messages;
+            scanned += messages + TRIM_COST_MESSAGES;
         }
         self.nothing_due = None;
         if is_unchanged {
