@@ -598,6 +598,7 @@ impl RaftGroup {
             // The retries of a shard that does not fit must not keep the others waiting.
             self.catch_up.finish_incoming(self.shard);
         }
+        self.receiver.wait_for_store().await;
         reply.ok()
     }
 

@@ -35,6 +35,7 @@ const CHUNKS_IN_FLIGHT_MAX: usize = 8;
 const STORED_CHUNK_PREFIX: u8 = 0;
 /// How long a receiver may take to store one chunk.
 const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
+const BACKLOG_POLL: Duration = Duration::from_millis(100);
 /// How long a receiver may take to switch generations and flush.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 
@@ -351,6 +352,14 @@ impl SnapshotReceiver {
     /// The latest shortage since the previous call.
     pub fn take_shortage(&self) -> Option<SpaceShortage> {
         self.shortage.lock().expect("lock is not poisoned").take()
+    }
+
+    /// Delays the response to a chunk, and so the sender, while the store is behind. A stall would block every shard.
+    pub(super) async fn wait_for_store(&self) {
+        let deadline = Instant::now() + CHUNK_DEADLINE / 2;
+        while self.shared.store.compaction_load().is_backlogged && Instant::now() < deadline {
+            tokio::time::sleep(BACKLOG_POLL).await;
+        }
     }
 
     pub(super) fn is_receiving(&self) -> bool {

@@ -228,6 +228,8 @@ pub struct CompactionLoad {
     /// Bytes that compactions have yet to rewrite.
     pub debt_bytes: u64,
     pub is_stalling_writes: bool,
+    /// Whether further bulk writes would soon cause a stall.
+    pub is_backlogged: bool,
     /// Free disk space that the next compaction may need.
     pub space_bytes: u64,
 }

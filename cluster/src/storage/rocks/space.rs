@@ -10,6 +10,9 @@ use crate::storage::{CompactionLoad, StateOp};
 
 /// The input limit of a compaction, in files of the target size.
 const COMPACTION_FILES_MAX: u64 = 16;
+/// Writes slow down at 3 unflushed memtables, and at 40 files in level 0.
+const BACKLOG_MEMTABLES: u64 = 2;
+const BACKLOG_FILES: u64 = 24;
 
 /// Sizes files and levels so that a compaction needs only a small part of the disk. From 16 GiB on, files have
 /// RocksDB's default size.
@@ -50,6 +53,8 @@ impl LevelSizes {
         CompactionLoad {
             debt_bytes: number("rocksdb.estimate-pending-compaction-bytes"),
             is_stalling_writes: number("rocksdb.is-write-stopped") + number("rocksdb.actual-delayed-write-rate") > 0,
+            is_backlogged: number("rocksdb.num-immutable-mem-table") >= BACKLOG_MEMTABLES
+                || number("rocksdb.num-files-at-level0") >= BACKLOG_FILES,
             space_bytes: first.max((COMPACTION_FILES_MAX * self.file_bytes).min(levels.iter().sum())),
         }
     }
