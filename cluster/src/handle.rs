@@ -7,6 +7,7 @@ pub(crate) mod merged;
 mod methods;
 mod modules;
 pub(crate) mod search;
+mod shutdown;
 mod status;
 
 use std::sync::atomic::Ordering;
@@ -39,7 +40,6 @@ use crate::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
 use crate::freshness::Freshness;
 use crate::node::running::RunningNode;
 use crate::quota::{QuotaKind, QuotaTracker};
-use crate::raft::log::watermarks;
 use crate::requests::catalog::{
     AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog, ReadAudit, WriteAuditRecords,
 };
@@ -47,13 +47,9 @@ use crate::requests::devices::{ReadDeviceMessages, ReadFeedback, ReadReceipt, Re
 use crate::requests::protocol::{AnyRequest, RpcResult};
 use crate::requests::replicas::{GetDigest, MarkDigest};
 use crate::router::TraceSource;
-use crate::storage::log_watermark;
-use crate::storage::shard_watermarks;
 
 /// Delay before retrying a call that was definitely not committed.
 const RETRY_PAUSE: Duration = Duration::from_millis(15);
-/// Time allowed for in-flight peer requests to finish before their groups shut down.
-const PEER_REQUEST_GRACE: Duration = Duration::from_millis(50);
 /// Number of groups whose audit logs are searched concurrently. Each may return 2 MiB, most of which the merge
 /// discards.
 const AUDIT_SEARCH_CONCURRENCY: usize = 4;
@@ -637,63 +633,6 @@ impl Cluster {
     /// Changes whenever the leader of any shard is known to have changed.
     pub fn leadership_changes(&self) -> watch::Receiver<u64> {
         self.running.router.leadership_changes()
-    }
-
-    /// Transfers leaderships, flushes pending state and closes the stores. Idempotent.
-    pub async fn shutdown(&self, deadline: Duration) {
-        let running = &self.running;
-        let end = Instant::now() + deadline;
-        running.leader_balancer.leaving.store(true, Ordering::Release);
-        running
-            .peers
-            .health
-            .report(UnhealthyReason::Stopping, Some(String::new()));
-        // Injected faults must not block shutdown.
-        running.faults.heal_all();
-        let others = running
-            .transport
-            .peers()
-            .into_iter()
-            .any(|id| running.peers.is_connected(id));
-        while others && !running.leader_balancer.leads_nothing() && Instant::now() + deadline / 2 < end {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        running.stop.send_replace(true);
-        if let Some(supervisor) = running.supervisor.lock().await.take() {
-            supervisor.stop(Duration::from_secs(2)).await;
-        }
-        running.replicas.stop_all(Duration::from_secs(2)).await;
-        let groups = running.peers.groups();
-        let shards: Vec<ShardId> = groups.iter().map(|group| group.shard).collect();
-        // Unregister the groups first, so that late requests do not cause spurious errors.
-        shards.iter().for_each(|shard| running.peers.remove(*shard));
-        running.transport.shutdown();
-        tokio::time::sleep(PEER_REQUEST_GRACE).await;
-        for group in groups {
-            group.shutdown().await;
-        }
-        let dir = running.config.data_dir.clone();
-        let (state, log) = (running.state.clone(), running.log.clone());
-        let closed = running.background.call(move || {
-            // The flush only shortens log replay at the next start.
-            let flushed = state.flush();
-            log.close();
-            log_watermark::record(&dir, log.durable_changes())?;
-            // Reads include queued operations. A watermark ahead of the disk would quarantine the node.
-            let counters = log.counters();
-            if counters.ops < counters.submitted {
-                tracing::warn!("the log closed with unwritten operations");
-                return flushed;
-            }
-            shard_watermarks::record(&dir, &watermarks(&*log, &shards)?).and(flushed)
-        });
-        if let Ok(Err(error)) = closed.await {
-            tracing::warn!(%error, "failed to flush state; the next start will replay the log");
-        }
-        for arbiter in std::mem::take(&mut *running.arbiters.lock().expect("lock is not poisoned")) {
-            arbiter.stop();
-        }
-        running.lock.lock().expect("lock is not poisoned").take();
     }
 
     /// The reason this node rejects telemetry, if it does.
