@@ -26,12 +26,14 @@ impl Cluster {
             .report(UnhealthyReason::Stopping, Some(String::new()));
         // Injected faults must not block shutdown.
         running.faults.heal_all();
-        let others = running
-            .transport
-            .peers()
-            .into_iter()
-            .any(|id| running.peers.is_connected(id));
-        while others && !running.leader_balancer.leads_nothing() && Instant::now() + deadline / 2 < end {
+        let peers = &running.peers;
+        let has_successor = || {
+            peers
+                .connected()
+                .iter()
+                .any(|id| !peers.has_issue(*id, UnhealthyReason::Stopping))
+        };
+        while has_successor() && !running.leader_balancer.leads_nothing() && Instant::now() + deadline / 2 < end {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         running.stop.send_replace(true);
