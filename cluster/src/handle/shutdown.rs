@@ -14,7 +14,21 @@ use crate::storage::{log_watermark, shard_watermarks};
 /// Time allowed for in-flight peer requests to finish before their groups shut down.
 const PEER_REQUEST_GRACE: Duration = Duration::from_millis(50);
 
+/// Cancels compactions when it is dropped. The exit of the process would otherwise wait for them, which can take minutes.
+struct CompactionCanceller(Cluster);
+
+impl Drop for CompactionCanceller {
+    fn drop(&mut self) {
+        self.0.running.state.cancel_background_work();
+    }
+}
+
 impl Cluster {
+    /// Returns a guard to hold for as long as the node runs, however it ends.
+    pub fn exit_guard(&self) -> impl Drop + use<> {
+        CompactionCanceller(self.clone())
+    }
+
     /// Transfers leaderships, flushes pending state and closes the stores. Idempotent.
     pub async fn shutdown(&self, deadline: Duration) {
         let running = &self.running;

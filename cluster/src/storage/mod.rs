@@ -325,6 +325,9 @@ pub trait StateStore: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Permanently stops flushes and compactions, without waiting for them.
+    fn cancel_background_work(&self) {}
+
     fn compaction_load(&self) -> CompactionLoad {
         CompactionLoad::default()
     }

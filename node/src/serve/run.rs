@@ -126,6 +126,7 @@ async fn serve(
         started = starting => started?,
         () = &mut stop => return Ok(()),
     };
+    let _exit_guard = cluster.exit_guard();
     clock::set_cluster_clock(cluster.clock());
     bootstrap::complete(&config);
     cluster.set_trace_source(Arc::new(|| {

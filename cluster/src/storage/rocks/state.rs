@@ -213,6 +213,10 @@ impl StateStore for RocksState {
             .map_err(|e| io_error(&e))
     }
 
+    fn cancel_background_work(&self) {
+        self.db.cancel_all_background_work(false);
+    }
+
     fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
         let mut ranges = self.deleted.take(only_generations);
         let bytes = |range: &KeyRange| {

@@ -103,6 +103,10 @@ impl StateStore for SharedPackState {
         self.store.delete_files(range)
     }
 
+    fn cancel_background_work(&self) {
+        self.store.cancel_background_work();
+    }
+
     fn take_deleted(&self, only_generations: bool) -> Vec<KeyRange> {
         self.store.take_deleted(only_generations)
     }
