@@ -175,7 +175,7 @@ impl LogWriteQueue {
     }
 
     /// Blocks until there is a batch of operations to write. Returns `None` once the store is closed and drained, and
-    /// an empty batch if `idle_timeout` has elapsed.
+    /// a possibly empty batch if `idle_timeout` has elapsed.
     pub fn take(&self, idle_timeout: Option<Duration>) -> Option<Vec<QueuedLogOp>> {
         self.writer.get_or_init(|| std::thread::current().id());
         let mut state = self.lock();
@@ -191,8 +191,7 @@ impl LogWriteQueue {
             let (guard, wait) = woken.expect("lock is not poisoned");
             state = guard;
             if wait.timed_out() && !state.due && !state.closing {
-                state.writing_since = Some(Instant::now());
-                return Some(Vec::new());
+                return Some(self.take_idle_batch(state));
             }
         }
         Some(self.take_batch(state))
@@ -205,7 +204,7 @@ impl LogWriteQueue {
         let mut is_idle = false;
         loop {
             {
-                let mut state = self.lock();
+                let state = self.lock();
                 if state.has_batch() {
                     return Some(self.take_batch(state));
                 }
@@ -213,8 +212,7 @@ impl LogWriteQueue {
                     return None;
                 }
                 if is_idle {
-                    state.writing_since = Some(Instant::now());
-                    return Some(Vec::new());
+                    return Some(self.take_idle_batch(state));
                 }
             }
             match idle_timeout {
@@ -222,6 +220,15 @@ impl LogWriteQueue {
                 None => work.notified().await,
             }
         }
+    }
+
+    /// Empty, so that the writer probes the disk, unless a queued operation causes a sync anyway.
+    fn take_idle_batch(&self, mut state: MutexGuard<'_, LogQueueState>) -> Vec<QueuedLogOp> {
+        if state.waiting.iter().any(|item| item.op.needs_sync()) {
+            return self.take_batch(state);
+        }
+        state.writing_since = Some(Instant::now());
+        Vec::new()
     }
 
     fn take_batch(&self, mut state: MutexGuard<'_, LogQueueState>) -> Vec<QueuedLogOp> {
