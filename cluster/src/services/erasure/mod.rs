@@ -37,8 +37,26 @@ impl Cluster {
 
     /// Returns `false` if a record's revision is taken, possibly by an earlier attempt of this call.
     pub async fn apply_erasure_step(&self, shard: ShardId, step: ErasureStep) -> Result<bool, CallError> {
+        if matches!(step, ErasureStep::FeedRecords(..)) {
+            self.ensure_disk_space(shard)?;
+        }
         let request = ApplyErasureStep { shard, step };
         Ok(self.running.rpc.leader(shard, request, DEADLINE).await?.is_ok())
+    }
+
+    /// Rewritten feed rows no longer share their payloads, and a follower cannot reject them.
+    fn ensure_disk_space(&self, shard: ShardId) -> Result<(), CallError> {
+        let catalog = self.catalog();
+        let mut holders = catalog
+            .placement(shard)
+            .into_iter()
+            .flat_map(|placement| &placement.holders);
+        match holders.find(|node| self.running.peers.is_disk_low_on(**node)) {
+            Some(node) => Err(CallError::Overloaded {
+                what: format!("the disk of node {node} is nearly full, and erasing feed records needs space"),
+            }),
+            None => Ok(()),
+        }
     }
 
     pub async fn search_replica(&self, node: NodeId, search: SearchReplica) -> Result<ErasureSearchPage, CallError> {
