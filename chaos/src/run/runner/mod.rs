@@ -29,7 +29,7 @@ use super::observer::LeaderObserver;
 use super::result::{DrillResult, FaultRecord, PhaseRecord, RecoveryTimes};
 use super::rule::DrillRuleMonitor;
 use super::{conclusion, DrillEnvironment, DrillError, DrillReporter, DrillRunOptions};
-use crate::check::{AlarmEvidence, PresenceCounts};
+use crate::check::{AlarmEvidence, PresenceCounts, SERVED_US};
 use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
 use crate::host_agent::controller::DrillAgents;
 use crate::probe::{ProbeMonitor, ProbeStage};
@@ -301,13 +301,25 @@ impl<'a> DrillRunner<'a> {
             let (_, connected, devices) = self.stage.counts();
             let devices = devices.saturating_sub(drill::temporary_device_count(&self.plan));
             if self.now() >= until_us && u64::from(connected) * 10 >= u64::from(devices) * 8 {
-                return Ok(());
+                return self.await_late_messages(until_us);
             }
             if Instant::now() >= deadline {
                 let reason = format!("only {connected} of {devices} devices could connect");
                 return Err(cause(Attribution::Unknown, reason));
             }
         }
+    }
+
+    /// Devices that connected late send their backlog at once, which would inflate the baseline rate.
+    fn await_late_messages(&mut self, ramp_us: u64) -> Result<(), VerdictCause> {
+        let (deadline, mut late_us) = (Instant::now() + CONNECT_TIMEOUT, self.now());
+        while late_us > ramp_us + SERVED_US && self.now() < late_us + SERVED_US && Instant::now() < deadline {
+            self.tick()?;
+            if self.stage.p99_since(self.now().saturating_sub(SERVED_US)) > SERVED_US {
+                late_us = self.now();
+            }
+        }
+        Ok(())
     }
 
     fn conclude(mut self) -> Result<DrillResult, DrillError> {
