@@ -280,11 +280,29 @@ impl StateView for RocksStateView {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        self.scan_with(ReadOptions::default(), from, to, each)
+    }
+
+    /// A copy must not evict the blocks that devices need.
+    fn scan_stored(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        self.scan_with(options, from, to, each)
+    }
+}
+
+impl RocksStateView {
+    fn scan_with(
+        &self,
+        mut options: ReadOptions,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> io::Result<()> {
         before_read(&self.faults)?;
         if from >= to {
             return Ok(());
         }
-        let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(to);
         scan(self.pinned.borrow_dependent().raw_iterator_opt(options), from, each)
     }

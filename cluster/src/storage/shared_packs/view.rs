@@ -16,7 +16,7 @@ impl StateView for ResolvingView {
     }
 
     fn scan_stored(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
-        self.0.scan(from, to, each)
+        self.0.scan_stored(from, to, each)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
