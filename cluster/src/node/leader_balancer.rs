@@ -129,7 +129,7 @@ impl LeaderBalancer {
         node != self.peers.me.node
             && self.peers.is_connected(node)
             && !catalog.is_draining(node)
-&& !self.peers.has_issue(node, UnhealthyReason::Stopping)
+            && !self.peers.has_issue(node, UnhealthyReason::Stopping)
             // The node may be connected while this replica is being rebuilt.
             && group.has_contact_with(node, ANSWERED_WITHIN)
             && group.lag().get(&node).is_some_and(|lag| *lag <= LAG_MAX)

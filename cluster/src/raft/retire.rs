@@ -7,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actors::id::ShardId;
 use actors::wire::codec;
@@ -18,6 +19,9 @@ use super::log::{read_record, GroupLog};
 use super::machine::GroupMeta;
 use super::types::LogId;
 use crate::storage::{keys, LogOp, LogRecord, LogStore, StateBatch, StateOp, StateStore};
+
+/// Covers ordinary reads, but no backup or scrub.
+const VIEW_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The record that remains of a removed replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,19 +86,34 @@ where
     };
     durable(&*log, started).await?;
     let rows = keys::all_generations(shard);
-    let write = |op| state.write(StateBatch { ops: vec![op] });
-    write(StateOp::Delete { key: keys::meta(shard) })?;
-    state.delete_files(&rows)?;
-    write(StateOp::DeleteRange {
-        from: rows.from,
-        to: rows.to,
+    let deletion = StateOp::DeleteRange {
+        from: rows.from.clone(),
+        to: rows.to.clone(),
+    };
+    state.write(StateBatch {
+        ops: vec![StateOp::Delete { key: keys::meta(shard) }, deletion.clone()],
     })?;
+    if await_older_views(state).await {
+        state.delete_files(&rows)?;
+        state.write(StateBatch { ops: vec![deletion] })?;
+    }
     flush().await?;
     let done = LogOp::Retire {
         shard,
         record: record(false),
     };
     durable(&*log, done).await
+}
+
+/// Returns whether the views that are open now have closed in time. If not, a compaction frees the space later.
+async fn await_older_views(state: &dyn StateStore) -> bool {
+    let position = state.write_position();
+    let closed = async {
+        while state.has_view_before(position) {
+            tokio::time::sleep(VIEW_WAIT_MAX / 10).await;
+        }
+    };
+    tokio::time::timeout(VIEW_WAIT_MAX, closed).await.is_ok()
 }
 
 async fn durable(log: &dyn LogStore, op: LogOp) -> io::Result<()> {

@@ -327,7 +327,11 @@ impl SnapshotReceiver {
     pub async fn serve(&self, into: SnapshotTarget<'_>, from: NodeId, kind: u8, body: Bytes) -> Bytes {
         match kind {
             rpc::KIND_SNAPSHOT_END => encode_reply(self.end(into, from, &body).await),
-            _ => self.store(from, kind, body),
+            _ => {
+                let reply = self.store(from, kind, body);
+                self.wait_for_store().await;
+                reply
+            }
         }
     }
 

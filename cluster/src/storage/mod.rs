@@ -310,8 +310,8 @@ pub trait StateStore: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Deletes the files that lie entirely within a range, unless a view is open. This frees space without needing any,
-    /// but leaves arbitrary rows in the range, which the caller must then delete.
+    /// Deletes the files that lie entirely within a deleted range, which no open view may still read. This frees space
+    /// without needing any, but can undo a part of the deletion, which the caller must then repeat.
     ///
     /// # Errors
     /// The disk failed.

@@ -205,7 +205,7 @@ impl StateStore for RocksState {
     }
 
     fn delete_files(&self, range: &KeyRange) -> io::Result<()> {
-        if self.has_view_before(u64::MAX) || !(self.has_space)() {
+        if !(self.has_space)() {
             return Ok(());
         }
         self.db
