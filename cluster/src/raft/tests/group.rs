@@ -18,6 +18,9 @@ fn last_seq(replica: &TestReplica, name: &str) -> u64 {
 }
 
 async fn assert_same_rows(replicas: &TestReplicaSet) {
+    // A replica computes no digest for a marker that its snapshot covers.
+    let barrier = replicas.leader().await.group.barrier().await.unwrap();
+    replicas.applied(barrier.at.index).await;
     let marker = replicas.leader().await.group.digest_marker().await.unwrap().at.index;
     replicas.applied(marker).await;
     let mut digests = BTreeSet::new();
