@@ -228,9 +228,13 @@ impl HealthMonitor {
         // Such a node remains the known leader until another one is elected.
         let rejects_requests =
             |node: NodeId| reports(node, UnhealthyReason::Leaderless) || reports(node, UnhealthyReason::CatalogBehind);
+        // A replica may still name a leader that has restarted, and that reports no such issue while it starts.
+        let has_restarted = |node: NodeId| {
+            reports(node, UnhealthyReason::Starting) && self.peers.link(node).is_some_and(|link| !link.has_led)
+        };
         let reaches = |shard: ShardId, leader: NodeId| match leader == self.peers.me.node {
             true => leads(shard),
-            false => self.peers.is_connected(leader) && !rejects_requests(leader),
+            false => self.peers.is_connected(leader) && !rejects_requests(leader) && !has_restarted(leader),
         };
         // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
         let is_stalled = |node: NodeId| reports(node, UnhealthyReason::DiskStalled);

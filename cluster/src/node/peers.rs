@@ -36,6 +36,8 @@ use crate::transport::{PeerEvent, PeerResponder, TrafficClass, Transport, Transp
 pub struct PeerProcess {
     pub boot: u64,
     pub since_ms: u64,
+    /// Whether it has announced a leadership since it connected.
+    pub has_led: bool,
 }
 
 pub struct PeerRegistry {
@@ -343,6 +345,9 @@ impl TransportHandler for PeerHandler {
             }
             (TrafficClass::Device, KIND_LEADERSHIPS) => {
                 if let Ok(announcement) = codec::decode::<LeadershipAnnouncement>(&body) {
+                    if let Some(link) = self.0.links.lock().expect("lock is not poisoned").get_mut(&from) {
+                        link.has_led = true;
+                    }
                     self.0.router.on_peer_leaderships(from, &announcement.leads);
                     if self
                         .0
@@ -390,6 +395,7 @@ impl TransportHandler for PeerHandler {
                     PeerProcess {
                         boot,
                         since_ms: self.0.clock.monotonic_ms(),
+                        has_led: false,
                     },
                 );
             }
