@@ -112,6 +112,11 @@ fn unhealthy_node_steps_down_and_reports_why() {
             .then_some(())
             .ok_or(format!("{own} {}", body["shards"]))
     });
+    // Until then, the node forwards the request, and its outcome is unknown.
+    eventually("the last node has noticed both exits", TIMEOUT, || {
+        let links = ["holdfast_peer_connected", "holdfast_peer_relayed"].map(|name| cluster.counter(1, name));
+        (links == [0.0, 0.0]).then_some(()).ok_or(format!("{links:?}"))
+    });
     let dead = json!({ "dead": true });
     let (status, problem) = send_request(&cluster, 1, Method::POST, "/api/v1/cluster/nodes/2/remove", &dead).unwrap();
     assert_eq!(status, 409, "{problem}");
