@@ -55,6 +55,7 @@ impl SpaceReclaimer {
             group.shared.write_back()?;
             group.shared.reclaim().await?;
         }
+        // A backlog must not grow. One pending range is none: it may be the postponed range of all keys.
         let mut only_generations = is_ample || pending.len() > 1;
         loop {
             // Generations go first, because they free the most space for the least work.
@@ -72,6 +73,7 @@ impl SpaceReclaimer {
                 continue;
             }
             if range.to == [u8::MAX] && self.disk.level() == DiskLevel::Ample {
+                // Postponed until space is low again.
                 return Ok(());
             }
             if !self.disk.can_compact() {
