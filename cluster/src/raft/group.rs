@@ -573,7 +573,7 @@ impl RaftGroup {
         if kind == rpc::KIND_SNAPSHOT_END {
             let reply = self
                 .receiver
-                .serve(SnapshotTarget::Raft(&self.raft), from, kind, body)
+                .install(SnapshotTarget::Raft(&self.raft), from, body)
                 .await;
             self.catch_up.finish_incoming(self.shard);
             return Some(reply);

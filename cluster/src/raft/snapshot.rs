@@ -21,6 +21,7 @@ use super::machine::{GroupMeta, GroupShared};
 use super::purge::{LogHolds, TransferProgress, TRANSFER_TIMEOUT};
 use super::rpc;
 use super::types::{RaftHandle, RaftVote, SnapshotMeta, TypeConfig};
+use crate::storage::bulk_load::BulkLoad;
 use crate::storage::compression::{self, ValueCompressor};
 use crate::storage::disk_space::HasSpace;
 use crate::storage::keys::{self, KeyRange, KeySpace};
@@ -308,6 +309,17 @@ struct IncomingSnapshot {
     next: u64,
     received_at: Instant,
     hasher: xxhash_rust::xxh3::Xxh3,
+    load: SharedLoad,
+}
+
+/// Has its own lock, because the event loops must not wait for the disk.
+type SharedLoad = Arc<Mutex<Box<dyn BulkLoad>>>;
+
+struct AcceptedChunk {
+    rows: ChunkRows,
+    /// The key prefix of the new generation.
+    prefix: Vec<u8>,
+    load: SharedLoad,
 }
 
 impl SnapshotReceiver {
@@ -323,20 +335,13 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Handles one snapshot message and returns the encoded response.
-    pub async fn serve(&self, into: SnapshotTarget<'_>, from: NodeId, kind: u8, body: Bytes) -> Bytes {
-        match kind {
-            rpc::KIND_SNAPSHOT_END => encode_reply(self.end(into, from, &body).await),
-            _ => {
-                let reply = self.store(from, kind, body);
-                self.wait_for_store().await;
-                reply
-            }
-        }
+    /// Handles the last message of a snapshot and returns the encoded response.
+    pub async fn install(&self, into: SnapshotTarget<'_>, from: NodeId, body: Bytes) -> Bytes {
+        encode_reply(self.end(into, from, &body).await)
     }
 
-    /// Like [`Self::serve`], for all messages but the last. Blocks.
-    pub(super) fn store(&self, from: NodeId, kind: u8, body: Bytes) -> Bytes {
+    /// Like [`Self::install`], for all other messages. Blocks.
+    pub fn store(&self, from: NodeId, kind: u8, body: Bytes) -> Bytes {
         encode_reply(match kind {
             rpc::KIND_SNAPSHOT_BEGIN => self.begin(from, &body),
             rpc::KIND_SNAPSHOT_STORED_CHUNK => self.stored_chunk(from, body),
@@ -345,7 +350,7 @@ impl SnapshotReceiver {
     }
 
     /// The response to a snapshot that must wait for others.
-    pub(super) fn busy() -> Bytes {
+    pub fn busy() -> Bytes {
         encode_reply(Err("it is receiving other shards first".into()))
     }
 
@@ -359,7 +364,7 @@ impl SnapshotReceiver {
     }
 
     /// Delays the response to a chunk, and so the sender, while the store is behind. A stall would block every shard.
-    pub(super) async fn wait_for_store(&self) {
+    pub async fn wait_for_store(&self) {
         let deadline = Instant::now() + CHUNK_DEADLINE / 2;
         while self.shared.store.compaction_load().is_backlogged && Instant::now() < deadline {
             tokio::time::sleep(BACKLOG_POLL).await;
@@ -391,8 +396,24 @@ impl SnapshotReceiver {
         self.last_generation.store(generation, Ordering::Relaxed);
         self.abort()?;
         self.check_space(from, begin.vote)?;
-        self.delete(generation)?;
+        let KeyRange { from: first, to } = KeySpace {
+            shard: self.shared.shard,
+            generation,
+        }
+        .all();
+        // The loaded files would have to be compacted through a needless deletion.
+        if self
+            .shared
+            .store
+            .view()
+            .first(&first, &to)
+            .map_err(|e| e.to_string())?
+            .is_some()
+        {
+            self.delete(generation)?;
+        }
         let incoming = IncomingSnapshot {
+            load: Arc::new(Mutex::new(self.shared.store.clone().start_load())),
             from,
             begin,
             generation,
@@ -435,7 +456,12 @@ impl SnapshotReceiver {
     }
 
     fn chunk(&self, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
-        self.write(self.accept_chunk(from, body)?)?;
+        let AcceptedChunk { rows, prefix, .. } = self.accept_chunk(from, body)?;
+        let ops = rows.into_iter().map(|(key, value)| StateOp::Put {
+            key: [&prefix[..], &key[..]].concat(),
+            value: value.into_vec(),
+        });
+        self.write(ops.collect())?;
         Ok(SnapshotReply::Ok)
     }
 
@@ -444,17 +470,24 @@ impl SnapshotReceiver {
         let body = body
             .strip_prefix(&[STORED_CHUNK_PREFIX])
             .ok_or("the chunk has an unknown format")?;
-        let ops = self.accept_chunk(from, body)?;
-        self.shared
-            .write_stored(StateBatch { ops })
-            .map_err(|e| e.to_string())?;
+        let AcceptedChunk { rows, prefix, load } = self.accept_chunk(from, body)?;
+        let mut rows = rows
+            .iter()
+            .map(|(key, value)| ([&prefix[..], &key[..]].concat(), &value[..]));
+        let added = self
+            .shared
+            .unless_closed(|| load.lock().expect("lock is not poisoned").add(&mut rows));
+        if let Err(error) = added {
+            self.abort()?;
+            return Err(error.to_string());
+        }
         Ok(SnapshotReply::Ok)
     }
 
-    /// Returns the rows of the next chunk, under the new generation.
-    fn accept_chunk(&self, from: NodeId, body: &[u8]) -> Result<Vec<StateOp>, String> {
+    /// Checks that a chunk is the next one, and that it fits on the disk.
+    fn accept_chunk(&self, from: NodeId, body: &[u8]) -> Result<AcceptedChunk, String> {
         let chunk: SnapshotChunk = codec::decode(body).map_err(|e| e.to_string())?;
-        let (generation, vote) = {
+        let (generation, vote, load) = {
             let mut slot = self.lock();
             let incoming = slot
                 .as_mut()
@@ -466,7 +499,7 @@ impl SnapshotReceiver {
             incoming.next += 1;
             incoming.hasher.update(body);
             incoming.received_at = Instant::now();
-            (incoming.generation, incoming.begin.vote)
+            (incoming.generation, incoming.begin.vote, incoming.load.clone())
         };
         self.check_space(from, vote)?;
         self.bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
@@ -476,15 +509,11 @@ impl SnapshotReceiver {
         }
         .all()
         .from;
-        let ops = chunk.rows.into_iter().map(|(key, value)| {
-            let mut full = prefix.clone();
-            full.extend_from_slice(&key);
-            StateOp::Put {
-                key: full,
-                value: value.into_vec(),
-            }
-        });
-        Ok(ops.collect())
+        Ok(AcceptedChunk {
+            rows: chunk.rows,
+            prefix,
+            load,
+        })
     }
 
     async fn end(&self, into: SnapshotTarget<'_>, from: NodeId, body: &[u8]) -> Result<SnapshotReply, String> {
@@ -495,7 +524,14 @@ impl SnapshotReceiver {
         };
         let incoming = incoming.ok_or("superseded by another snapshot")?;
         if incoming.next != end.chunks || incoming.hasher.digest() != end.digest {
+            self.delete(incoming.generation)?;
             return Err("the snapshot arrived incomplete".into());
+        }
+        let (shared, load) = (self.shared.clone(), incoming.load.clone());
+        let finish = move || shared.unless_closed(|| load.lock().expect("lock is not poisoned").finish());
+        if let Err(error) = self.shared.background.call(finish).await.and_then(|finished| finished) {
+            self.delete(incoming.generation)?;
+            return Err(error.to_string());
         }
         let raft = match into {
             SnapshotTarget::Raft(raft) => raft,

@@ -99,7 +99,7 @@ enum InstallStage {
 /// Derives a crashed follower's stage from the marks before the crash and the number of surviving batches.
 fn stage(marks: &[StoreEvent], base: usize, batches: usize, chunks: usize) -> Option<InstallStage> {
     let flushed = marks.iter().rposition(|m| matches!(m, StoreEvent::Flushed { .. }));
-    let ingested = base + 1 + chunks;
+    let ingested = base + chunks;
     let flip = ingested + 1;
     Some(match batches {
         b if b <= base => return None,

@@ -81,7 +81,20 @@ impl RebuildRegistry {
         body: Bytes,
     ) -> Option<impl std::future::Future<Output = Bytes> + Send + 'static> {
         let rebuild = self.lock().get(&shard).filter(|_| rpc::is_snapshot(kind)).cloned()?;
-        Some(async move { rebuild.receiver.serve(SnapshotTarget::Store, from, kind, body).await })
+        Some(async move {
+            if kind == rpc::KIND_SNAPSHOT_END {
+                return rebuild.receiver.install(SnapshotTarget::Store, from, body).await;
+            }
+            // Chunks are pipelined, so they must be queued before the first await to stay in order.
+            let target = rebuild.clone();
+            let reply = rebuild
+                .shared
+                .background
+                .call(move || target.receiver.store(from, kind, body))
+                .await;
+            rebuild.receiver.wait_for_store().await;
+            reply.unwrap_or_else(|_| SnapshotReceiver::busy())
+        })
     }
 
     /// Returns the status of each replica that is being rebuilt.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use actors::id::ShardId;
 use bytes::Bytes;
 
+use super::bulk_load::BulkLoad;
 use super::keys::{KeyRange, KeySpace};
 use super::{
     CompactionLoad, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView,
@@ -60,8 +61,8 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.write(batch), &self.on_corruption)
     }
 
-    fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
-        checked(self.store.write_stored(batch), &self.on_corruption)
+    fn start_load(self: Arc<Self>) -> Box<dyn BulkLoad> {
+        self.store.clone().start_load()
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {

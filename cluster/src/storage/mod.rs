@@ -7,6 +7,7 @@ mod extent;
 pub(crate) mod file;
 mod sealed;
 
+pub mod bulk_load;
 pub mod compression;
 pub mod corruption;
 pub mod corruption_detection;
@@ -30,6 +31,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use actors::id::ShardId;
 use bytes::Bytes;
@@ -263,12 +265,9 @@ pub trait StateStore: Send + Sync + 'static {
     /// The disk is full or failed; the batch was not written.
     fn write(&self, batch: StateBatch) -> io::Result<()>;
 
-    /// Writes rows that [`StateView::scan_stored`] returned, under any generation.
-    ///
-    /// # Errors
-    /// As [`Self::write`].
-    fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
-        self.write(batch)
+    /// Starts to load rows in the form that [`StateView::scan_stored`] returns, under any generation.
+    fn start_load(self: Arc<Self>) -> Box<dyn bulk_load::BulkLoad> {
+        Box::new(bulk_load::BatchLoad(self))
     }
 
     /// # Errors

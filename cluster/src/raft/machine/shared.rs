@@ -143,15 +143,11 @@ impl GroupShared {
         self.unless_closed(|| self.store.write(batch))
     }
 
-    /// See [`StateStore::write_stored`].
+    /// Runs another kind of write.
     ///
     /// # Errors
     /// As [`Self::write`].
-    pub fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
-        self.unless_closed(|| self.store.write_stored(batch))
-    }
-
-    fn unless_closed(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    pub fn unless_closed(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         // Held during the write, so that no write is in flight once `close` returns.
         let closed = self.closed.read().unwrap_or_else(PoisonError::into_inner);
         if *closed {

@@ -206,12 +206,15 @@ fn in_space(space: keys::KeySpace, key: &[u8]) -> Vec<u8> {
 fn ingest(replicas: &[(&StoppedNode, GroupShared)], rows: &[(Vec<u8>, Vec<u8>)]) -> io::Result<()> {
     let write = |(node, shared): &(&StoppedNode, GroupShared)| {
         let space = shared.space();
-        node.state
-            .ingest(rows.iter().map(|(key, value)| (in_space(space, key), &value[..])))
+        let mut load = node.state.clone().start_load();
+        load.add(&mut rows.iter().map(|(key, value)| (in_space(space, key), &value[..])))?;
+        load.finish()
     };
     std::thread::scope(|scope| {
-        let replicas = replicas.iter().filter(|_| !rows.is_empty());
-        let threads: Vec<_> = replicas.map(|replica| scope.spawn(move || write(replica))).collect();
+        let threads: Vec<_> = replicas
+            .iter()
+            .map(|replica| scope.spawn(move || write(replica)))
+            .collect();
         threads
             .into_iter()
             .try_for_each(|thread| thread.join().expect("writing a file does not panic"))

@@ -5,6 +5,7 @@ mod properties;
 mod space;
 mod state;
 mod table_keys;
+mod table_load;
 
 use std::fs::OpenOptions;
 use std::io;

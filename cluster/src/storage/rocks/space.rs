@@ -18,7 +18,7 @@ const BACKLOG_FILES: u64 = 24;
 /// RocksDB's default size.
 #[derive(Clone, Copy)]
 pub struct LevelSizes {
-    file_bytes: u64,
+    pub file_bytes: u64,
 }
 
 impl LevelSizes {

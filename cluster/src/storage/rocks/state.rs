@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
 
 use rocksdb::{
@@ -17,9 +18,11 @@ use self_cell::self_cell;
 use super::on_disk::{self, CheckpointView};
 use super::space::{DeletedRanges, LevelSizes};
 use super::table_keys;
+use super::table_load::{unfinished_files, TableLoad};
 use super::{
     base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io, BlockCache,
 };
+use crate::storage::bulk_load::BulkLoad;
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::encryption::ValueCipher;
 use crate::storage::fault::DiskFaults;
@@ -61,6 +64,8 @@ impl StateOptions {
 
 pub struct RocksState {
     db: Arc<DB>,
+    options: Arc<Options>,
+    loads_started: AtomicU32,
     dir: PathBuf,
     sizes: LevelSizes,
     deleted: DeletedRanges,
@@ -77,14 +82,18 @@ impl RocksState {
     pub fn open(dir: &Path, options: StateOptions) -> Result<Self, StorageOpenError> {
         reject_missing_current(dir, options.must_exist)?;
         on_disk::clear(dir)
+            .and_then(|()| unfinished_files(dir).try_for_each(std::fs::remove_file))
             .and_then(|()| table_keys::check_keys(&options.cipher, dir))
             .map_err(|source| StorageOpenError::Disk {
                 dir: dir.to_owned(),
                 source,
             })?;
-        let db = DB::open(&rocks_options(&options, dir), dir).map_err(|e| open_error(dir, &e))?;
+        let rocks = rocks_options(&options, dir);
+        let db = DB::open(&rocks, dir).map_err(|e| open_error(dir, &e))?;
         Ok(Self {
             db: Arc::new(db),
+            options: Arc::new(rocks),
+            loads_started: AtomicU32::new(0),
             sizes: LevelSizes::for_disk_of(options.disk_bytes),
             deleted: DeletedRanges::default(),
             dir: dir.to_owned(),
@@ -92,30 +101,6 @@ impl RocksState {
             has_space: options.has_space,
             cipher: options.cipher,
         })
-    }
-
-    /// Durably adds rows, which must be in key order, as one file. If that overlaps no other file, it is never rewritten.
-    ///
-    /// # Errors
-    /// The disk is full or failed, or there are no rows.
-    pub(crate) fn ingest<'a>(&self, rows: impl Iterator<Item = (Vec<u8>, &'a [u8])>) -> io::Result<()> {
-        let options = StateOptions {
-            cipher: self.cipher.clone(),
-            ..StateOptions::new(BlockCache::new(0))
-        };
-        let (options, file) = (rocks_options(&options, &self.dir), self.dir.join("ingest.sst"));
-        let write = || {
-            let mut writer = rocksdb::SstFileWriter::create(&options);
-            writer.open(&file)?;
-            for (key, value) in rows {
-                writer.put(key, sealed::seal_raw(value))?;
-            }
-            writer.finish()?;
-            let mut ingestion = rocksdb::IngestExternalFileOptions::default();
-            ingestion.set_move_files(true);
-            self.db.ingest_external_file_opts(&ingestion, vec![&file])
-        };
-        write().map_err(|e| io_error(&e))
     }
 }
 
@@ -137,6 +122,17 @@ impl StateStore for RocksState {
                 waiting.pause();
             }
         }
+    }
+
+    fn start_load(self: Arc<Self>) -> Box<dyn BulkLoad> {
+        let number = self.loads_started.fetch_add(1, Ordering::Relaxed);
+        Box::new(TableLoad::new(
+            self.db.clone(),
+            self.options.clone(),
+            number,
+            self.sizes.file_bytes,
+            self.faults.clone(),
+        ))
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
@@ -232,7 +228,9 @@ impl StateStore for RocksState {
     }
 
     fn uses_only_active_key(&self) -> io::Result<bool> {
-        Ok(!on_disk::has_checkpoint(&self.dir) && table_keys::are_current(&self.cipher, &self.dir)?)
+        // The check would miss a file that is renamed meanwhile.
+        let is_loading = unfinished_files(&self.dir).next().is_some();
+        Ok(!is_loading && !on_disk::has_checkpoint(&self.dir) && table_keys::are_current(&self.cipher, &self.dir)?)
     }
 
     fn write_position(&self) -> u64 {

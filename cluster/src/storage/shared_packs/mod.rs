@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use actors::level::{CurrentLevel, Level};
 
+use super::bulk_load::BulkLoad;
 use super::keys::{KeyRange, KeySpace};
 use super::{CompactionLoad, StateBatch, StateOp, StateStore, StateView};
 
@@ -67,8 +68,8 @@ impl StateStore for SharedPackState {
         self.store.write(batch)
     }
 
-    fn write_stored(&self, batch: StateBatch) -> io::Result<()> {
-        self.store.write(batch)
+    fn start_load(self: Arc<Self>) -> Box<dyn BulkLoad> {
+        self.store.clone().start_load()
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {

@@ -274,7 +274,7 @@ fn stored_rows_can_be_copied_to_another_generation() {
         .view()
         .scan_stored(&all.from, &all.to, &mut rename)
         .unwrap();
-    copy.shared.write_stored(StateBatch { ops }).unwrap();
+    copy.inner.write(StateBatch { ops }).unwrap();
     assert_eq!(payloads(&*copy.inner).len(), 2);
     assert_eq!(copy.shared.reclaim(space, &[]).unwrap(), None);
     assert_eq!(
