@@ -9,6 +9,7 @@ use actors::level::CurrentLevel;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::snapshot_pacer::SnapshotPacer;
 use crate::background::BackgroundWorker;
 
 /// Unacknowledged bytes of snapshots and committed entries per peer. Without a limit, the requests of many groups time
@@ -29,8 +30,7 @@ pub struct CatchUpLimits {
     /// Reads old entries, and reads and writes snapshots.
     pub(super) worker: Arc<BackgroundWorker>,
     pub(super) level: Arc<CurrentLevel>,
-    snapshot_bytes_per_second: u64,
-    next_chunk_at: Mutex<Instant>,
+    pacer: Mutex<SnapshotPacer>,
     low_space_at: Mutex<Option<Instant>>,
     peers: Mutex<BTreeMap<NodeId, PeerCatchUp>>,
     incoming: Mutex<BTreeMap<ShardId, Instant>>,
@@ -48,8 +48,7 @@ impl CatchUpLimits {
         Arc::new(Self {
             worker,
             level,
-            snapshot_bytes_per_second,
-            next_chunk_at: Mutex::new(Instant::now()),
+            pacer: Mutex::new(SnapshotPacer::new(snapshot_bytes_per_second, Instant::now())),
             low_space_at: Mutex::default(),
             peers: Mutex::default(),
             incoming: Mutex::default(),
@@ -67,10 +66,17 @@ impl CatchUpLimits {
 
     /// Returns when a snapshot chunk may be sent under the rate limit.
     pub(super) fn schedule_chunk(&self, bytes: usize) -> Instant {
-        let mut next = self.next_chunk_at.lock().expect("lock is not poisoned");
-        let at = Instant::now().max(*next);
-        *next = at + Duration::from_secs_f64(bytes as f64 / self.snapshot_bytes_per_second as f64);
-        at
+        self.pacer
+            .lock()
+            .expect("lock is not poisoned")
+            .schedule_chunk(bytes, Instant::now())
+    }
+
+    pub(super) fn record_commit(&self, latency: Duration, now: Instant) {
+        self.pacer
+            .lock()
+            .expect("lock is not poisoned")
+            .record_commit(latency, now);
     }
 
     /// Records a message of an incoming snapshot. Returns `false` if a new snapshot must wait for others.

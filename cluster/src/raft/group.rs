@@ -273,11 +273,13 @@ impl RaftGroup {
         if self.is_shut_down.load(Ordering::Relaxed) || self.is_halted() || self.lacks_quorum() {
             return done(Err(ProposeError::Rejected { leader: None }));
         }
-        let (progress, proposed_at) = (self.progress.clone(), Instant::now());
+        let (progress, catch_up, proposed_at) = (self.progress.clone(), self.catch_up.clone(), Instant::now());
         let responder = CompletionCallback::new(move |result: WriteResult| {
             drop(open);
             if result.is_ok() {
-                progress.record_commit(proposed_at.elapsed());
+                let latency = proposed_at.elapsed();
+                progress.record_commit(latency);
+                catch_up.record_commit(latency, proposed_at + latency);
             }
             done(translate(result));
         });

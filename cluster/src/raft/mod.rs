@@ -21,6 +21,7 @@ mod quorum;
 pub mod retire;
 pub mod rpc;
 pub mod snapshot;
+mod snapshot_pacer;
 mod tail;
 #[cfg(test)]
 mod tests;
