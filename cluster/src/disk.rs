@@ -148,6 +148,15 @@ impl DiskGuard {
         self.free() >= needed + self.watermarks.full
     }
 
+    /// Whether too little space is left to free that of deleted data.
+    pub fn is_exhausted(&self) -> bool {
+        match self.level() {
+            DiskLevel::Ample => false,
+            DiskLevel::Low => !self.can_compact(),
+            DiskLevel::Critical | DiskLevel::Full => true,
+        }
+    }
+
     /// Checks free space and updates the level. Call many times per second. `pending` is the number of bytes accepted
     /// but not yet written.
     pub fn poll(&self, pending: u64) {

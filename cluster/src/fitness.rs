@@ -46,6 +46,7 @@ pub enum UnhealthyReason {
     WorkerStalled,
     DiskFull,
     DiskLow,
+    DiskTooSmall,
     Files,
     Memory,
     Clock,
@@ -68,7 +69,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -86,6 +87,7 @@ impl UnhealthyReason {
         Self::WorkerStalled,
         Self::DiskFull,
         Self::DiskLow,
+        Self::DiskTooSmall,
         Self::Files,
         Self::Memory,
         Self::Clock,
@@ -144,6 +146,12 @@ impl UnhealthyReason {
             Self::WorkerStalled => ("worker_stalled", "a worker thread of the node is blocked", false, No),
             Self::DiskFull => ("disk_full", "the disk of the node is full", false, No),
             Self::DiskLow => ("disk_low", "the disk of the node is nearly full", false, Elsewhere),
+            Self::DiskTooSmall => (
+                "disk_too_small",
+                "the node's data has outgrown its disk",
+                false,
+                Elsewhere,
+            ),
             Self::Files => ("files", "the node's open file limit is too low", false, Elsewhere),
             Self::Memory => ("memory", "the node has reached its memory limit", false, Elsewhere),
             Self::Clock => ("clock", "the clock of the node is wrong", false, Elsewhere),

@@ -85,6 +85,7 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
         router.clone(),
         service.clone(),
         downlinks,
+        disk.guard.clone(),
         arbiter_handles.len(),
     ));
     let nonces = start::nonce_source(rng);

@@ -7,6 +7,7 @@ mod definition_cache;
 pub mod disk;
 pub mod downlink_counters;
 pub mod flusher;
+mod full_disks;
 pub mod health_monitor;
 mod heartbeat;
 mod lag_monitor;

@@ -16,6 +16,7 @@ use super::lag_monitor::LagMonitor;
 use crate::admin::CatalogAdmin;
 use crate::api::{DownlinkSink, MethodCall, MethodError, MethodReply};
 use crate::clock::ClusterClock;
+use crate::disk::DiskGuard;
 use crate::fitness::{NodeHealth, NodeHealthIssue};
 use crate::raft::group::{seeded, RaftGroup};
 use crate::raft::{heartbeat, rpc};
@@ -52,6 +53,9 @@ pub struct PeerRegistry {
     pub proposals: Arc<ProposalScheduler>,
     /// Measures arbiter delay.
     pub lag: Arc<LagMonitor>,
+    pub(super) disk: Arc<DiskGuard>,
+    /// See [`Self::needs_low_disk`].
+    pub(super) shards_without_space: RwLock<BTreeSet<ShardId>>,
     groups: RwLock<BTreeMap<ShardId, RaftGroup>>,
     links: Mutex<BTreeMap<NodeId, PeerProcess>>,
     /// Peers whose process is known to have ended.
@@ -78,6 +82,7 @@ impl PeerRegistry {
         router: Arc<Router>,
         service: Arc<RequestService>,
         downlinks: Arc<dyn DownlinkSink>,
+        disk: Arc<DiskGuard>,
         arbiters: usize,
     ) -> Self {
         Self {
@@ -89,6 +94,8 @@ impl PeerRegistry {
             downlinks,
             proposals: Arc::default(),
             lag: Arc::new(LagMonitor::new(arbiters)),
+            disk,
+            shards_without_space: RwLock::default(),
             groups: RwLock::default(),
             links: Mutex::default(),
             gone: Mutex::default(),
@@ -223,7 +230,7 @@ impl PeerRegistry {
         }
     }
 
-    fn serve_raft(&self, from: NodeId, kind: u8, body: Bytes, answer: PeerResponder) {
+    fn serve_raft(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder) {
         let Some((shard, body)) = rpc::open_envelope(body) else {
             return;
         };
@@ -235,6 +242,12 @@ impl PeerRegistry {
             }
             return;
         };
+        if class == TrafficClass::Append && self.is_paused(&group) {
+            return self.spawn(async move {
+                tokio::time::sleep(super::full_disks::PAUSED_APPEND_DELAY).await;
+                drop(answer);
+            });
+        }
         self.spawn(async move {
             if let Some(bytes) = group.serve(from, kind, body).await {
                 answer.send(bytes);
@@ -324,7 +337,7 @@ impl TransportHandler for PeerHandler {
                 if class == TrafficClass::Append {
                     self.0.proposals.nudge();
                 }
-                self.0.serve_raft(from, kind, body, answer)
+                self.0.serve_raft(from, class, kind, body, answer)
             }
             _ => tracing::debug!(from, kind, "request of an unknown kind"),
         }

@@ -21,7 +21,7 @@ use crate::raft::snapshot::SpaceShortage;
 /// Replicas of one node that may be without state at the same time.
 const DISCARDED_MAX: usize = 2;
 /// If the disk is still nearly full this long after a discard, another replica is discarded nevertheless.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
+const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// An older shortage may have been resolved. A leader retries every second.
 const SHORTAGE_TTL: Duration = Duration::from_secs(3);
 
@@ -94,7 +94,7 @@ impl ReplicaManager {
 }
 
 /// Whether `node` is behind, and the other voters form an in-sync majority.
-fn is_dispensable(node: NodeId, voters: &[NodeId], progress: &ShardProgress) -> bool {
+pub(super) fn is_dispensable(node: NodeId, voters: &[NodeId], progress: &ShardProgress) -> bool {
     let in_sync = voters.iter().filter(|voter| progress.in_sync.contains(voter));
     progress.lagging.contains(&node) && 2 * in_sync.count() > voters.len()
 }

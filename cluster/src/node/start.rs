@@ -454,8 +454,9 @@ fn shard_env(
 ) -> Arc<ShardEnv> {
     let (notes, life, roles) = (peers.clone(), peers.clone(), peers.router.clone());
     let (transport, service) = (transport.clone(), peers.service.clone());
-    let health = peers.clone();
+    let (health, space) = (peers.clone(), peers.clone());
     Arc::new(ShardEnv {
+        needs_low_disk: Arc::new(move |shard| space.needs_low_disk(shard)),
         is_disk_low_on: Arc::new(move |node| health.is_disk_low_on(node)),
         meters: service.meters.clone(),
         config: config.clone(),

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use super::catching_up::CatalogMonitor;
 use super::disk::Stores;
 use super::flusher::{Flusher, FLUSH_BYTES};
+use super::full_disks::FullDiskMonitor;
 use super::health_monitor::HealthMonitor;
 use super::heartbeat::Heartbeat;
 use super::leader_announcer::LeaderAnnouncer;
@@ -100,6 +101,10 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         state: context.disk.state.clone(),
         disk: context.disk.guard.clone(),
     });
+    let full_disks = Arc::new(FullDiskMonitor {
+        peers: peers.clone(),
+        state: context.disk.state.clone(),
+    });
     let handles = TaskHandles {
         quotas: quota_tracker(context),
         leader_balancer: leader_balancer(context),
@@ -116,6 +121,7 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         supervised!("leader_balancer", handles.leader_balancer.clone()),
         supervised!("log_retention", log_retention(context)),
         supervised!("space_reclaimer", space_reclaimer),
+        supervised!("full_disks", full_disks),
         supervised!("scrub", scrub(context)),
         supervised!("fitness_monitor", handles.health_monitor.clone()),
         supervised!("slow_node", slow_node),

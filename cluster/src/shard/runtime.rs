@@ -129,6 +129,8 @@ pub struct ShardEnv {
     pub disk: Arc<crate::disk::DiskGuard>,
     /// Whether a node reports that its disk is nearly full.
     pub is_disk_low_on: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// Whether a commit in the shard needs such a node. Telemetry is then rejected.
+    pub needs_low_disk: Arc<dyn Fn(ShardId) -> bool + Send + Sync>,
     /// Set while the process is close to its memory limit. Idle devices are then passivated immediately.
     pub memory_pressure: Arc<std::sync::atomic::AtomicBool>,
     /// Set while the process is at its memory limit. Telemetry is then rejected.
@@ -570,7 +572,9 @@ impl ShardRuntime {
                         WriteAccess::Paused => return reply.send(Err(self.not_leader())),
                         WriteAccess::Closed => return reply.send(Err(actors::device::Refusal::TenantInactive.into())),
                     };
-                    if !self.env.disk.admits(&command) {
+                    let is_telemetry = crate::disk::is_telemetry(&command);
+                    if !self.env.disk.admits(&command) || (is_telemetry && (self.env.needs_low_disk)(self.group.shard))
+                    {
                         return reply.send(Err(CallError::Overloaded {
                             what: crate::disk::DISK_FULL_MESSAGE.into(),
                         }));
@@ -580,7 +584,7 @@ impl ShardRuntime {
                         return reply.send(Err(CallError::Overloaded { what: what.into() }));
                     }
                     let full = self.env.memory_full.load(std::sync::atomic::Ordering::Relaxed);
-                    if full && crate::disk::is_telemetry(&command) {
+                    if full && is_telemetry {
                         return reply.send(Err(CallError::Overloaded {
                             what: "memory of this node".into(),
                         }));

@@ -234,6 +234,8 @@ pub struct CompactionLoad {
     pub is_backlogged: bool,
     /// Free disk space that the next compaction may need.
     pub space_bytes: u64,
+    /// The size of all files.
+    pub stored_bytes: u64,
 }
 
 /// One atomic change of the state store.

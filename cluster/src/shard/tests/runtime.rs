@@ -16,6 +16,7 @@ use crate::transport::tests::harness::{TokioTestClock, LONG};
 fn env(group: &RaftGroup, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bool>) {
     let (stop, stopped) = watch::channel(false);
     let env = ShardEnv {
+        needs_low_disk: Arc::new(|_| false),
         is_disk_low_on: Arc::new(|_| false),
         meters: Arc::new(crate::quota::Meters::new(tokio::time::Instant::now().into_std(), 1)),
         config: cluster_config(group.node),
