@@ -18,7 +18,7 @@ use crate::raft::group::RaftGroup;
 use crate::shard::runtime::ShardMsg;
 
 const TICK: Duration = Duration::from_millis(200);
-/// How long a preferred leader must have been connected before it leads again.
+/// How long a node must have been connected before it receives a leadership, except from a node that is leaving.
 const SETTLED_MS: u64 = 3_000;
 /// How recently a successor must have responded to the leader.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
@@ -157,8 +157,16 @@ impl LeaderBalancer {
 
     /// A healthy successor for an unhealthy leader.
     fn healthy_successor(&self, catalog: &Catalog, group: &RaftGroup) -> Option<NodeId> {
+        // An earlier response may be from the node's previous process, and a failed transfer costs an election.
         self.successor(catalog, group, true)
-            .filter(|node| self.peers.may_lead(*node))
+            .filter(|node| self.peers.may_lead(*node) && self.is_settled(*node))
+    }
+
+    fn is_settled(&self, node: NodeId) -> bool {
+        let now = self.peers.clock.monotonic_ms();
+        self.peers
+            .link(node)
+            .is_some_and(|link| now.saturating_sub(link.since_ms) >= SETTLED_MS)
     }
 
     fn preferred(&self, catalog: &Catalog, group: &RaftGroup) -> Option<NodeId> {
@@ -167,13 +175,8 @@ impl LeaderBalancer {
             .placement(group.shard)
             .filter(|_| group.shard != ShardId::CATALOG)?;
         let preferred = *placement.target.first().filter(|node| group.voters().contains(node))?;
-        let now = self.peers.clock.monotonic_ms();
-        let settled = self
-            .peers
-            .link(preferred)
-            .is_some_and(|link| now.saturating_sub(link.since_ms) >= SETTLED_MS);
         let is_fast = self.peers.router.transport()?.round_trip(preferred) < self.round_trip_limit;
-        let eligible = settled
+        let eligible = self.is_settled(preferred)
             && is_fast
             // A new leader would start the copy again.
             && group.snapshots_in_progress().is_empty()
