@@ -23,6 +23,8 @@ const DISK_BYTES: u64 = 16 << 20;
 const FREE_BYTES_MIN: u64 = DISK_BYTES / 50;
 /// What a tight disk has beside the room for its state: the node's watermark, and space for the log.
 const OVERHEAD_BYTES: u64 = 3 << 20;
+/// RocksDB flushes a memtable of this size by itself.
+const MEMTABLE_BYTES: u64 = DISK_BYTES / 64;
 /// Interval at which an operation checks whether a hung disk has recovered.
 const HUNG_POLL_MS: u64 = 20;
 
@@ -76,6 +78,9 @@ impl Disk {
 
     /// Updates the free space. With `state_bytes_max`, other files take all the space that such a state does not need.
     pub fn measure(&self, state_bytes_max: Option<u64>) {
+        if self.state.unflushed_bytes() >= MEMTABLE_BYTES && !self.condition.is_hung.load(Relaxed) {
+            self.state.flush_some(usize::MAX);
+        }
         let others = state_bytes_max.map_or(0, |bytes| DISK_BYTES.saturating_sub(bytes + OVERHEAD_BYTES));
         self.condition
             .used_bytes

@@ -3,19 +3,15 @@
 use std::ops::Range;
 
 use actors::id::NodeId;
-use cluster::api::{ErasureSearchPage, ErasureSelection, ErasureStep, ErasureSubject, PurgeStatus, ReplicaSection};
+use cluster::api::{ErasureSearchPage, ErasureSelection, ErasureSubject, PurgeStatus, ReplicaSection};
 use cluster::requests::erasure::SearchReplica;
 use cluster::Cluster;
 
 use crate::coverage;
-use crate::machine::time::{now_ms, sleep_ms, sleep_until_ms};
+use crate::machine::time::{now_ms, sleep_until_ms};
 use crate::schedule::AgedLayout;
 use crate::workloads::{device_key, shards};
 use crate::world::{within_deadline, Violation, World};
-
-/// Scale the rate at which feed rows are rewritten down to the size of the disks.
-const STEP_RECORDS_MAX: usize = 8;
-const STEP_PAUSE_MS: u64 = 1_000;
 
 /// Returns the interval that contains the cutoff, if the schedule has an erasure.
 pub async fn run(world: &World, layout: AgedLayout) -> Result<Option<Range<u64>>, Violation> {
@@ -36,11 +32,7 @@ pub async fn run(world: &World, layout: AgedLayout) -> Result<Option<Range<u64>>
         messages: Some(ErasureSelection::default()),
     };
     for section in [ReplicaSection::Messages, ReplicaSection::TelemetryFeed] {
-        while let Some(mut step) = search(world, None, &subject, section).await?.step {
-            if let ErasureStep::FeedRecords(_, offsets) = &mut step {
-                offsets.truncate(STEP_RECORDS_MAX);
-                sleep_ms(STEP_PAUSE_MS).await;
-            }
+        while let Some(step) = search(world, None, &subject, section).await?.step {
             world
                 .retry("erase", async move |node: Cluster| {
                     within_deadline(node.apply_erasure_step(shard, step)).await
