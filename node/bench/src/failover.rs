@@ -65,7 +65,9 @@ pub fn measure(
     ] {
         for repetition in 1..=args.failover_repetitions {
             log_progress(&format!("{name} {repetition}/{}", args.failover_repetitions));
-            faults.push(inject_and_observe(kind, cluster, &fleet, interrupt)?);
+            // In turn, because devices do not return to a restarted node.
+            let victim = cluster.file.nodes[faults.len() % cluster.file.nodes.len()].id;
+            faults.push(inject_and_observe(kind, victim, cluster, &fleet, interrupt)?);
         }
     }
     let recorded = fleet.finish(DRAIN)?;
@@ -177,12 +179,12 @@ fn longest_gap_us(times: &[u64], from_us: u64, to_us: u64) -> Option<u64> {
 
 fn inject_and_observe(
     kind: LeaderFault,
+    victim: u64,
     cluster: &mut LocalCluster,
     fleet: &BenchFleet,
     interrupt: &Interrupt,
 ) -> Result<ObservedFailover, HarnessError> {
     interrupt.sleep(SETTLE)?;
-    let (victim, _) = cluster.busiest_leader()?;
     let leaders = cluster.leaders()?;
     let process = cluster.process(victim)?;
     let failed = |e| HarnessError::new(format!("node {victim}"), e);
