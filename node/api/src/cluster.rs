@@ -222,6 +222,9 @@ pub struct DigestView {
 pub struct DrainView {
     pub node: u64,
     pub draining: bool,
+    /// Present if stopping the drained node now would leave a shard without an in-sync majority.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Confirms that a node has started to flush its applied state.

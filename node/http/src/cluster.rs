@@ -279,16 +279,28 @@ async fn shard(context: &HttpRequestContext, text: &str) -> Result<ShardId, Http
     params(("id" = u64, Path, description = "Node id")),
     responses((status = 202, description = "The node is marked as draining; its leaderships and connections move to other nodes. Idempotent", body = DrainView)))]
 pub async fn drain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let node = set_draining(&context, &id, true).await?;
-    Ok(HttpResponse::Accepted().json(DrainView { node, draining: true }))
+    // The in-sync replicas are unknown while leaderships move.
+    let status = status(&context).await?;
+    let node = find_node(&status, &id)?;
+    set_draining(&context, node, true).await?;
+    Ok(HttpResponse::Accepted().json(DrainView {
+        node,
+        draining: true,
+        warning: stop_warning(&status, node),
+    }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/undrain", tag = "cluster", operation_id = "undrainNode",
     params(("id" = u64, Path, description = "Node id")),
     responses((status = 200, description = "The node is no longer marked as draining. Idempotent", body = DrainView)))]
 pub async fn undrain(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let node = set_draining(&context, &id, false).await?;
-    Ok(HttpResponse::Ok().json(DrainView { node, draining: false }))
+    let node = known_node(&context, &id).await?;
+    set_draining(&context, node, false).await?;
+    Ok(HttpResponse::Ok().json(DrainView {
+        node,
+        draining: false,
+        warning: None,
+    }))
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/scrub", tag = "cluster", operation_id = "scrubNode",
@@ -332,19 +344,32 @@ pub async fn raise_level(context: HttpRequestContext) -> Result<HttpResponse, Ht
     Ok(HttpResponse::Ok().json(RaisedLevelView { level: level.0 }))
 }
 
-async fn set_draining(context: &HttpRequestContext, text: &str, draining: bool) -> Result<NodeId, HttpProblem> {
-    let node = known_node(context, text).await?;
+async fn set_draining(context: &HttpRequestContext, node: NodeId, draining: bool) -> Result<(), HttpProblem> {
     let by = Some(context.actor());
     let call = context
         .app
         .backend
         .set_draining(by, (node, draining), context.remaining());
-    context.finish(call, AccessKind::Write).await?;
-    Ok(node)
+    context.finish(call, AccessKind::Write).await
+}
+
+fn stop_warning(status: &ClusterStatus, node: NodeId) -> Option<String> {
+    let nodes: Vec<NodeRow> = status.nodes.iter().map(node_row).collect();
+    let groups = status.shards.iter().chain([&status.catalog]);
+    let count = groups
+        .filter(|group| shard_row(group.id.to_string(), group).depends_on(node, &nodes))
+        .count();
+    let total = status.shards.len() + 1;
+    (count > 0)
+        .then(|| format!("do not stop node {node} yet: {count} of {total} groups would have no in-sync majority"))
 }
 
 async fn known_node(context: &HttpRequestContext, text: &str) -> Result<NodeId, HttpProblem> {
-    let nodes = status(context).await?.nodes;
+    find_node(&status(context).await?, text)
+}
+
+fn find_node(status: &ClusterStatus, text: &str) -> Result<NodeId, HttpProblem> {
+    let nodes = &status.nodes;
     text.parse()
         .ok()
         .filter(|id| nodes.iter().any(|n| n.id == *id))
