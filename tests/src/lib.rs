@@ -12,5 +12,6 @@ pub mod message_workload;
 pub mod powercut;
 pub mod register;
 pub mod sim;
+pub mod small_disk;
 pub mod witness;
 pub mod workload;

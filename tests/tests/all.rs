@@ -63,6 +63,7 @@ mod fault_power;
 mod fault_quiescence;
 mod fault_readers;
 mod fault_stale_catalog;
+mod fault_unequal_disks;
 mod fault_unhealthy;
 mod fault_unreachable;
 mod identities;

@@ -5,32 +5,18 @@
 //! The test uses a small tmpfs so that it does not fill the machine's own disk, which requires mount privileges.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::harness::{count, eventually, eventually_true, TestCluster};
 use holdfast_tests::register::RegisterWorkload;
+use holdfast_tests::small_disk::SmallDisk;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
-const DISK: &str = "1g";
-
-/// A small tmpfs, unmounted on drop.
-struct DiskFullFixture {
-    dir: tempfile::TempDir,
-}
+struct DiskFullFixture(SmallDisk);
 
 impl DiskFullFixture {
-    fn mount() -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={DISK}"), "tmpfs"])
-            .arg(dir.path())
-            .status();
-        mounted.is_ok_and(|status| status.success()).then_some(Self { dir })
-    }
-
     fn path(&self) -> &Path {
-        self.dir.path()
+        self.0.path()
     }
 
     fn filler(&self) -> PathBuf {
@@ -70,15 +56,9 @@ impl DiskFullFixture {
     }
 }
 
-impl Drop for DiskFullFixture {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(self.path()).status();
-    }
-}
-
 #[test]
 fn full_disk_rejects_only_telemetry() {
-    let Some(disk) = DiskFullFixture::mount() else {
+    let Some(disk) = SmallDisk::mount(1024).map(DiskFullFixture) else {
         return eprintln!("not tested: a full disk needs permission to mount a tmpfs");
     };
     // The harness creates the cluster directory under TMPDIR.
