@@ -90,6 +90,14 @@ impl ElectionTimer {
         was_awaited
     }
 
+    /// Stops waiting for a candidate, unless it is known to have won.
+    pub fn contest(&mut self, candidate: RaftVote, now: Instant) {
+        self.observe(candidate, now);
+        if self.vote == candidate {
+            self.exited_at = Some(now);
+        }
+    }
+
     /// When the first successor campaigns. `allowance` covers the network latency.
     pub fn expires_at(&self, allowance: Duration) -> Instant {
         let timeout = match self.vote.committed && self.is_confirmed {

@@ -4,7 +4,7 @@
 //! `raft_config`).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -27,6 +27,10 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct LeadershipState {
     /// As of the last tick.
     lacks_quorum: AtomicBool,
+    /// The term that this replica led at the last tick, or 0.
+    led_term: AtomicU64,
+    /// The last term in which it has stepped down.
+    resigned_term: AtomicU64,
     transfer: Mutex<Option<LeadershipTransfer>>,
 }
 
@@ -65,6 +69,16 @@ impl RaftGroup {
         self.leadership
             .lacks_quorum
             .store(role.leading && !self.leads(), Relaxed);
+        let led_term = self
+            .leadership
+            .led_term
+            .swap(if role.leading { role.term } else { 0 }, Relaxed);
+        if !role.leading
+            && led_term > self.leadership.resigned_term.load(Relaxed)
+            && !self.leadership.is_transferring(led_term)
+        {
+            self.contest_candidate();
+        }
         let mut transfer = self.leadership.transfer();
         let Some(transfer) = transfer.as_mut().filter(|it| role.leading && it.term == role.term) else {
             return;
@@ -76,6 +90,15 @@ impl RaftGroup {
         {
             let (group, to) = (self.clone(), transfer.to);
             tokio::spawn(seeded(to, async move { group.resign(to).await }));
+        }
+    }
+
+    /// A candidate's higher term deposes the leader even if its followers have rejected that candidate. They accept a
+    /// pre-vote of their leader at once, whereas the voters of a successful candidate reject it.
+    fn contest_candidate(&self) {
+        let vote = self.durable_vote();
+        if !vote.committed && vote.leader_id.voted_for != self.node {
+            self.election.timer().contest(vote, Instant::now());
         }
     }
 
@@ -124,9 +147,9 @@ impl RaftGroup {
     pub async fn resign(&self, other: NodeId) {
         let (role, now) = (self.role(), Instant::now());
         if role.leading {
-            let mut timer = self.election.timer();
-            timer.observe(RaftVote::new(role.term.saturating_add(1), other), now);
-            timer.record_exit(other, now);
+            self.election
+                .timer()
+                .contest(RaftVote::new(role.term.saturating_add(1), other), now);
         }
         self.step_down(other).await;
     }
@@ -137,6 +160,7 @@ impl RaftGroup {
         if vote.leader_id.voted_for != self.node || other == self.node {
             return;
         }
+        self.leadership.resigned_term.store(vote.leader_id.term, Relaxed);
         let term = vote.leader_id.term.saturating_add(1);
         // The log id is only compared with the local one and need not exist.
         let mut request = VoteRequest::new(RaftVote::new(term, other), Some(log_id(term, u64::MAX)));
