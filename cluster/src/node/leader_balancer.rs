@@ -78,6 +78,8 @@ impl LeaderBalancer {
                 self.successor(&catalog, &group, leave)
             } else if is_unhealthy {
                 self.healthy_successor(&catalog, &group)
+            } else if let Some(node) = self.directly_linked_successor(&catalog, &group) {
+                Some(node)
             } else if moves < MOVES_PER_TICK {
                 self.preferred(&catalog, &group)
             } else {
@@ -160,6 +162,29 @@ impl LeaderBalancer {
         // An earlier response may be from the node's previous process, and a failed transfer costs an election.
         self.successor(catalog, group, true)
             .filter(|node| self.peers.may_lead(*node) && self.is_settled(*node))
+    }
+
+    /// A successor for a leader that reaches a majority only through relays, which double its round trips.
+    fn directly_linked_successor(&self, catalog: &Catalog, group: &RaftGroup) -> Option<NodeId> {
+        let peers = &self.peers;
+        let transport = peers
+            .router
+            .transport()
+            .filter(|_| peers.health.has(UnhealthyReason::Link))?;
+        let voters = group.voters();
+        let direct = voters
+            .iter()
+            .filter(|node| peers.is_connected(**node) && transport.relay_of(**node).is_none());
+        if 2 * direct.count() > voters.len() {
+            return None;
+        }
+        let planned = &catalog.placement(group.shard)?.target;
+        successors(planned, &voters, false).into_iter().find(|node| {
+            peers.may_lead(*node)
+                && !peers.has_issue(*node, UnhealthyReason::Link)
+                && self.is_settled(*node)
+                && self.is_eligible(catalog, group, *node)
+        })
     }
 
     fn is_settled(&self, node: NodeId) -> bool {
