@@ -5,38 +5,71 @@
 //! that do not fit, so its leaders send snapshots instead, for which it [discards its state](super::snapshot_space).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::peers::PeerRegistry;
 use crate::fitness::UnhealthyReason;
 use crate::raft::group::RaftGroup;
+use crate::raft::rpc;
+use crate::storage::reserve::DiskLevel;
 use crate::storage::StateStore;
 
 const TICK: Duration = Duration::from_millis(200);
 /// Limits how often a leader repeats an append that is not stored.
-pub const PAUSED_APPEND_DELAY: Duration = Duration::from_millis(500);
+pub const DECLINED_APPEND_DELAY: Duration = Duration::from_millis(500);
 /// Longer than a compaction holds its extra space.
 const OUTGROWN_AFTER: Duration = Duration::from_secs(15);
 /// If the state takes less than one part in this many of the disk, other files are the cause. Once they are deleted, the
 /// node catches up from the log.
 const OUTGROWN_DIVISOR: u64 = 3;
+/// Time for a report of low space to make the leaders reject telemetry.
+const REPORT_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct FullDiskState {
+    /// Whether this node's space has been low for [`REPORT_TIME`].
+    is_reported: AtomicBool,
+    /// Whether the other replicas have continued without this node since it ran out of space.
+    is_left_behind: AtomicBool,
+    shards_without_space: RwLock<BTreeSet<ShardId>>,
+}
 
 impl PeerRegistry {
-    /// Whether this node stores no further entries of the group.
-    pub(super) fn is_paused(&self, group: &RaftGroup) -> bool {
-        let has_space = |node| node != self.me.node && self.has_space_on(node);
-        group.shard != ShardId::CATALOG && self.disk.is_exhausted() && is_majority(&group.voters(), has_space)
+    /// Whether this node does not store an append, for lack of space.
+    pub(super) fn declines_append(&self, group: &RaftGroup, append: &Bytes) -> bool {
+        if group.shard == ShardId::CATALOG || !self.disk.is_exhausted() {
+            return false;
+        }
+        let state = &self.full_disks;
+        if !state.is_reported.load(Relaxed) {
+            return true;
+        }
+        if self.others_have_space(group) {
+            state.is_left_behind.store(true, Relaxed);
+            return true;
+        }
+        // The backlog would not fit. Replicas that are merely low on space can still commit deletions.
+        state.is_left_behind.load(Relaxed)
+            && is_majority(&group.voters(), |node| self.link(node).is_some())
+            && rpc::decode_append(append.clone()).is_some_and(|append| append.prev_log_id < append.leader_commit)
+    }
+
+    fn others_have_space(&self, group: &RaftGroup) -> bool {
+        is_majority(&group.voters(), |node| node != self.me.node && self.has_space_on(node))
     }
 
     /// Whether a commit in a shard that this node leads needs a node whose disk is nearly full.
     pub fn needs_low_disk(&self, shard: ShardId) -> bool {
-        self.shards_without_space
+        self.full_disks
+            .shards_without_space
             .read()
             .expect("lock is not poisoned")
             .contains(&shard)
@@ -60,7 +93,7 @@ impl FullDiskMonitor {
     /// # Errors
     /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
-        let mut fitted_at = Instant::now();
+        let [mut ample_at, mut fitted_at] = [Instant::now(); 2];
         loop {
             let round = async {
                 crate::aligned_tick::sleep(TICK).await;
@@ -70,6 +103,12 @@ impl FullDiskMonitor {
                 () = stop.stopped() => return Ok(()),
                 () = round => {}
             }
+            let (disk, state) = (&self.peers.disk, &self.peers.full_disks);
+            if disk.level() == DiskLevel::Ample {
+                ample_at = Instant::now();
+                state.is_left_behind.store(false, Relaxed);
+            }
+            state.is_reported.store(ample_at.elapsed() >= REPORT_TIME, Relaxed);
             if !self.has_outgrown_disk() {
                 fitted_at = Instant::now();
             }
@@ -86,7 +125,7 @@ impl FullDiskMonitor {
             && peers.disk.can_write_log()
             && peers.router.level.get() >= Level::STORED_SNAPSHOTS
             && self.state.compaction_load().stored_bytes >= peers.disk.size() / OUTGROWN_DIVISOR
-            && peers.groups().iter().any(|group| peers.is_paused(group))
+            && peers.groups().iter().any(|group| peers.others_have_space(group))
     }
 
     async fn check_followers(&self) {
@@ -105,7 +144,11 @@ impl FullDiskMonitor {
                 }
             }
         }
-        *peers.shards_without_space.write().expect("lock is not poisoned") = without_space;
+        *peers
+            .full_disks
+            .shards_without_space
+            .write()
+            .expect("lock is not poisoned") = without_space;
     }
 
     /// Purges the first entry that `node` lacks, once the state has been flushed. Only a leader does anything.

@@ -11,6 +11,7 @@ use actors::wire::codec;
 use bytes::Bytes;
 
 use super::downlink_counters::DownlinkCounters;
+use super::full_disks::{FullDiskState, DECLINED_APPEND_DELAY};
 use super::health_monitor::PeerHealth;
 use super::lag_monitor::LagMonitor;
 use crate::admin::CatalogAdmin;
@@ -54,8 +55,7 @@ pub struct PeerRegistry {
     /// Measures arbiter delay.
     pub lag: Arc<LagMonitor>,
     pub(super) disk: Arc<DiskGuard>,
-    /// See [`Self::needs_low_disk`].
-    pub(super) shards_without_space: RwLock<BTreeSet<ShardId>>,
+    pub(super) full_disks: FullDiskState,
     groups: RwLock<BTreeMap<ShardId, RaftGroup>>,
     links: Mutex<BTreeMap<NodeId, PeerProcess>>,
     /// Peers whose process is known to have ended.
@@ -95,7 +95,7 @@ impl PeerRegistry {
             proposals: Arc::default(),
             lag: Arc::new(LagMonitor::new(arbiters)),
             disk,
-            shards_without_space: RwLock::default(),
+            full_disks: FullDiskState::default(),
             groups: RwLock::default(),
             links: Mutex::default(),
             gone: Mutex::default(),
@@ -242,9 +242,9 @@ impl PeerRegistry {
             }
             return;
         };
-        if class == TrafficClass::Append && self.is_paused(&group) {
+        if class == TrafficClass::Append && self.declines_append(&group, &body) {
             return self.spawn(async move {
-                tokio::time::sleep(super::full_disks::PAUSED_APPEND_DELAY).await;
+                tokio::time::sleep(DECLINED_APPEND_DELAY).await;
                 drop(answer);
             });
         }
