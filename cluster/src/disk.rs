@@ -129,7 +129,7 @@ impl DiskGuard {
         }
     }
 
-    /// Whether space is low even without the room for a compaction. Only then are feeds shortened and snapshots rejected.
+    /// Whether space is low even without the room for a compaction. Only then are snapshots rejected.
     pub fn is_below_fixed_watermark(&self) -> bool {
         let free = || self.free().saturating_sub(self.pending.load(Ordering::Relaxed));
         self.level() > DiskLevel::Ample && self.watermarks.level(DiskLevel::Low, free()) > DiskLevel::Ample

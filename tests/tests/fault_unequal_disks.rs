@@ -22,7 +22,7 @@ struct UnequalCluster {
 }
 
 impl UnequalCluster {
-    fn start(small: &[u64]) -> Option<Self> {
+    fn start(small: &[u64], feed_retention: &str) -> Option<Self> {
         let Some(disks) = small
             .iter()
             .map(|_| SmallDisk::mount(DISK_MIB))
@@ -32,7 +32,7 @@ impl UnequalCluster {
             return None;
         };
         let env = [
-            ("HOLDFAST_FEED_RETENTION", "0s"),
+            ("HOLDFAST_FEED_RETENTION", feed_retention),
             ("HOLDFAST_STORAGE_FLUSH_INTERVAL", "2s"),
         ];
         let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
@@ -125,7 +125,7 @@ impl UnequalCluster {
 
 #[test]
 fn one_full_disk_stops_no_telemetry_and_recovers() {
-    let Some(nodes) = UnequalCluster::start(&[3]) else {
+    let Some(nodes) = UnequalCluster::start(&[3], "0s") else {
         return;
     };
     assert!(nodes.fill());
@@ -135,9 +135,10 @@ fn one_full_disk_stops_no_telemetry_and_recovers() {
     nodes.assert_deletion_restores_all_nodes();
 }
 
+/// The feed also holds the deleted messages.
 #[test]
 fn a_leader_does_not_fill_the_disks_of_its_majority() {
-    let Some(nodes) = UnequalCluster::start(&[2, 3]) else {
+    let Some(nodes) = UnequalCluster::start(&[2, 3], "1d") else {
         return;
     };
     assert!(!nodes.fill());

@@ -51,9 +51,30 @@ pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result
 /// Fails on a disk error or corrupt data.
 pub fn trim(
     shared: &GroupShared,
-    (now, steps): (Timestamp, &ClockSteps),
+    time: (Timestamp, &ClockSteps),
     limits: FeedLimits,
     archived: &BTreeMap<TenantId, u64>,
+) -> io::Result<u64> {
+    trim_below(shared, time, limits, &|feed| archived_end(feed, limits, archived))
+}
+
+/// The offset below which the archive needs no record of a feed.
+pub fn archived_end(feed: FeedId, limits: FeedLimits, archived: &BTreeMap<TenantId, u64>) -> u64 {
+    match limits.is_archived && feed.topic == FeedTopic::Telemetry {
+        true => archived.get(&feed.tenant).copied().unwrap_or(0),
+        false => u64::MAX,
+    }
+}
+
+/// Like [`trim`], for the records below each feed's `removable_end`.
+///
+/// # Errors
+/// As [`trim`].
+pub fn trim_below(
+    shared: &GroupShared,
+    (now, steps): (Timestamp, &ClockSteps),
+    limits: FeedLimits,
+    removable_end: &dyn Fn(FeedId) -> u64,
 ) -> io::Result<u64> {
     let space = shared.space();
     let view = shared.store.view();
@@ -62,10 +83,7 @@ pub fn trim(
     let mut retained = BTreeMap::<TenantId, BTreeMap<(Timestamp, FeedId, u64), u64>>::new();
     for feed in feeds(&*view, space)? {
         let mut is_expired = true;
-        let removable_end = match limits.is_archived && feed.topic == FeedTopic::Telemetry {
-            true => archived.get(&feed.tenant).copied().unwrap_or(0),
-            false => u64::MAX,
-        };
+        let removable_end = removable_end(feed);
         for (end, note) in batches(&*view, space, feed)? {
             if end > removable_end {
                 break;

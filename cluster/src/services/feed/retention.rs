@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, TenantId};
 use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
@@ -12,20 +13,26 @@ use actors::time::Clock;
 use futures::{stream, StreamExt as _};
 use tokio::sync::watch;
 
-use crate::api::{manifest_shard, ManifestHead, ManifestQuery};
+use crate::api::{manifest_shard, FeedCursor, FeedGroup, ManifestHead, ManifestQuery};
 use crate::background::BackgroundWorker;
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, FeedLimits};
 use crate::feed::{self, trimming, FeedChange};
 use crate::node::peers::PeerRegistry;
 use crate::requests::archive::ReadManifest;
+use crate::requests::feed::ListGroups;
 use crate::requests::RpcClient;
+use crate::storage::reserve::DiskLevel;
 
 /// Interval between retention runs.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Between two checks for expired consumer sessions; also the timeout of their deletion.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for reading the archived offsets of all tenants.
+/// Timeout for reading the archived or the consumed offsets of all tenants.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Consecutive checks for expired sessions at which the disk must be nearly full. Longer than a compaction takes space.
+const LOW_DISK_CHECKS: u32 = 3;
+/// On such a disk, the records that all consumer groups have read take at most one part in this many.
+const CONSUMED_DISK_DIVISOR: u64 = 10;
 
 pub struct FeedRetentionTask {
     pub config: ClusterConfig,
@@ -43,11 +50,12 @@ impl FeedRetentionTask {
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut level = self.level.clone();
         let mut trim_at = tokio::time::Instant::now() + RETENTION_INTERVAL;
+        let mut low_disk_checks = 0;
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
                 () = tokio::time::sleep_until(trim_at) => {
-                    self.trim().await;
+                    self.trim(low_disk_checks >= LOW_DISK_CHECKS).await;
                     tokio::select! {
                         biased;
                         () = stop.stopped() => return Ok(()),
@@ -57,6 +65,10 @@ impl FeedRetentionTask {
                 }
                 () = crate::aligned_tick::sleep(EXPIRY_INTERVAL) => {
                     self.expire_sessions().await;
+                    low_disk_checks = if self.disk.level() > DiskLevel::Ample { low_disk_checks + 1 } else { 0 };
+                    if low_disk_checks == LOW_DISK_CHECKS {
+                        trim_at = tokio::time::Instant::now();
+                    }
                     continue;
                 }
                 changed = level.changed() => changed?,
@@ -100,8 +112,7 @@ impl FeedRetentionTask {
         let _ = tokio::time::timeout(EXPIRY_INTERVAL, deletions).await;
     }
 
-    /// Reads the manifest of each tenant that has a local feed. The feed of a tenant that is missing is not trimmed.
-    async fn read_manifests(&self, heads: &mut BTreeMap<TenantId, ManifestHead>) {
+    async fn tenants_with_feeds(&self) -> BTreeSet<TenantId> {
         let groups: Vec<_> = self
             .peers
             .groups()
@@ -114,7 +125,32 @@ impl FeedRetentionTask {
                 .flat_map(|shared| trimming::feeds(&*shared.store.view(), shared.space()));
             feeds.flatten().map(|feed| feed.tenant).collect::<BTreeSet<_>>()
         });
-        let reads = stream::iter(tenants.await.unwrap_or_default()).map(|tenant| async move {
+        tenants.await.unwrap_or_default()
+    }
+
+    /// Reads the consumer groups of each tenant that has a local feed. A tenant is missing unless all shards respond.
+    async fn read_consumers(&self, consumers: &mut BTreeMap<TenantId, Vec<FeedGroup>>) {
+        for tenant in self.tenants_with_feeds().await {
+            let requests = self.rpc.router.shard_map().shards().map(|shard| {
+                (
+                    shard,
+                    ListGroups {
+                        shard,
+                        tenant,
+                        name: None,
+                    },
+                )
+            });
+            if let Ok(pages) = self.rpc.all_leaders(requests, MANIFEST_TIMEOUT).await {
+                let groups = pages.into_iter().flat_map(|page| page.0);
+                consumers.insert(tenant, groups.map(|(_, group)| group).collect());
+            }
+        }
+    }
+
+    /// Reads the manifest of each tenant that has a local feed. The feed of a tenant that is missing is not trimmed.
+    async fn read_manifests(&self, heads: &mut BTreeMap<TenantId, ManifestHead>) {
+        let reads = stream::iter(self.tenants_with_feeds().await).map(|tenant| async move {
             let (shard, query) = (manifest_shard(tenant, self.rpc.router.shard_map()), ManifestQuery::Head);
             let page = self
                 .rpc
@@ -130,7 +166,7 @@ impl FeedRetentionTask {
 
     /// Applies retention. The limits are reduced while the disk is nearly full, because telemetry takes priority over
     /// its copy in the feed.
-    async fn trim(&self) {
+    async fn trim(&self, is_disk_low: bool) {
         if !self.clock.is_settled() {
             return;
         }
@@ -140,10 +176,17 @@ impl FeedRetentionTask {
         if limits.is_archived {
             let _ = tokio::time::timeout(MANIFEST_TIMEOUT, self.read_manifests(&mut manifests)).await;
         }
-        if self.disk.is_below_fixed_watermark() {
+        let mut consumers = BTreeMap::new();
+        if is_disk_low {
             limits.bytes /= 8;
             limits.age /= 8;
+            let _ = tokio::time::timeout(MANIFEST_TIMEOUT, self.read_consumers(&mut consumers)).await;
         }
+        let consumers = Arc::new(consumers);
+        let consumed_limits = FeedLimits {
+            bytes: self.disk.size() / CONSUMED_DISK_DIVISOR / self.peers.groups().len().max(1) as u64,
+            ..limits
+        };
         let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
         let restore = self.config.policy.get().rules.restore();
         let now = restore.retention_time(self.clock.now(), age_ms);
@@ -153,16 +196,70 @@ impl FeedRetentionTask {
             let offset =
                 |(tenant, head): (&TenantId, &ManifestHead)| Some((*tenant, *head.retain_from.get(&group.shard)?));
             let archived = manifests.iter().filter_map(offset).collect();
-            let trimmed = self
-                .background
-                .call(move || trimming::trim(&shared, (now, &steps), limits, &archived))
-                .await;
+            let consumers = consumers.clone();
+            let trim = move || {
+                let bytes = trimming::trim(&shared, (now, &steps), limits, &archived)?;
+                if consumers.is_empty() {
+                    return Ok(bytes);
+                }
+                let end = |feed: FeedId| {
+                    let consumed = consumers
+                        .get(&feed.tenant)
+                        .map_or(0, |groups| consumed_end(groups, feed.topic, shared.shard));
+                    consumed.min(trimming::archived_end(feed, limits, &archived))
+                };
+                trimming::trim_below(&shared, (now, &steps), consumed_limits, &end).map(|more| bytes + more)
+            };
+            let trimmed = self.background.call(trim).await;
             match trimmed.and_then(|trimmed| trimmed) {
                 Ok(bytes) => metrics::counter!("holdfast_feed_trimmed_bytes_total").increment(bytes),
                 Err(error) => {
                     tracing::warn!(shard = %group.shard, %error, "failed to apply feed retention; will retry")
                 }
             }
+        }
+    }
+}
+
+/// The offset below which every group that may read `topic` has committed a shard's records.
+fn consumed_end(groups: &[FeedGroup], topic: FeedTopic, shard: ShardId) -> u64 {
+    let may_read = |group: &&FeedGroup| group.cursors.is_empty() || group.cursors.keys().any(|(it, _)| *it == topic);
+    let committed = |group: &FeedGroup| {
+        let next = group.cursors.get(&(topic, shard)).map(|cursor| cursor.next);
+        next.filter(|next| *next != FeedCursor::UNSET).unwrap_or(0)
+    };
+    groups.iter().filter(may_read).map(committed).min().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slowest_group_protects_its_records() {
+        let group = |shard, next| FeedGroup {
+            cursors: [(
+                (FeedTopic::Telemetry, ShardId(shard)),
+                FeedCursor {
+                    next,
+                    ..FeedCursor::default()
+                },
+            )]
+            .into(),
+            ..FeedGroup::default()
+        };
+        for (groups, end) in [
+            (vec![], u64::MAX),
+            (vec![group(0, 9), group(0, 4)], 4),
+            (vec![group(0, 9), group(1, 4)], 0),
+            (vec![group(0, FeedCursor::UNSET)], 0),
+            (vec![FeedGroup::default()], 0),
+        ] {
+            assert_eq!(
+                consumed_end(&groups, FeedTopic::Telemetry, ShardId(0)),
+                end,
+                "{groups:?}"
+            );
         }
     }
 }
