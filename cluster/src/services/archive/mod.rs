@@ -16,6 +16,7 @@ use crate::api::{
 use crate::handle::Cluster;
 use crate::requests::archive::{CommitManifest, ReadFeedExtent, ReadManifest, ScanTelemetry};
 use crate::requests::feed::ReadFeed;
+use crate::shard::expiry::TelemetryExpiry;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -64,10 +65,17 @@ impl Cluster {
         shard: ShardId,
         after: Option<TelemetryScanCursor>,
     ) -> Result<TelemetryScanPage, CallError> {
-        self.running
+        let mut page = self
+            .running
             .rpc
             .leader(shard, ScanTelemetry { shard, tenant, after }, DEADLINE)
-            .await
+            .await?;
+        // Expired messages stay on disk until their device is trimmed.
+        let env = &self.running.replicas.env;
+        if let Some(expiry) = TelemetryExpiry::current(&*env.clock, env.config.telemetry_age_max) {
+            page.records.retain(|record| !expiry.has_expired(record.at));
+        }
+        Ok(page)
     }
 
     /// The end of a tenant's telemetry feed in each shard that this node leads. Reads only memory.
