@@ -400,6 +400,25 @@ fn a_drain_is_refused_unless_the_other_nodes_are_an_in_sync_majority() {
 }
 
 #[test]
+fn a_drain_only_warns_with_fewer_than_three_replicas() {
+    let cluster = TestCluster::up(2);
+    let drain = holdfast(&["cluster", "drain", "1", "--dir", cluster.dir().to_str().unwrap()]);
+    assert!(expect_exit(&drain, 0).contains("fewer than 3 replicas"));
+}
+
+#[test]
+fn an_upgrade_to_a_file_that_cannot_run_stops_no_node() {
+    let cluster = TestCluster::up(1);
+    for file in [cluster.node(1).config.to_str().unwrap(), "/bin/true"] {
+        let refusal = cluster
+            .try_command(&["cluster", "upgrade", "--binary", file])
+            .unwrap_err();
+        assert!(refusal.contains("no node was stopped"), "{refusal}");
+    }
+    cluster.assert_all_running();
+}
+
+#[test]
 fn a_node_is_drained_by_address() {
     let cluster = TestCluster::up(3);
     let url = format!("http://{}", cluster.node(1).http);

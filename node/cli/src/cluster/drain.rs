@@ -8,7 +8,6 @@ use node_api::cluster::ClusterView;
 use serde_json::json;
 
 use super::directory::ClusterDirectory;
-use super::survey::ClusterSurvey;
 use super::{stop_check, view};
 use crate::device::{self, ClusterTarget};
 use crate::failure::{CliError, Exit};
@@ -74,13 +73,6 @@ impl DrainArgs {
     }
 }
 
-/// Whether the node is drained, or being drained.
-pub(super) async fn is_draining(target: &ClusterTarget, id: u64) -> Result<bool, CliError> {
-    let survey = ClusterSurvey::collect(target).await?;
-    let rows = survey.node_rows(&[]);
-    Ok(rows.iter().any(|row| row.id == id && row.state.starts_with("drain")))
-}
-
 /// Drains the node, printing only progress.
 ///
 /// # Errors
@@ -112,7 +104,7 @@ pub async fn drain(
         output,
         args.id,
         "drained",
-        "is drained: it leads no shards and accepts no new connections",
+        "is drained: it leads no replicated shards and accepts no new connections",
     );
     Ok(())
 }
@@ -189,15 +181,15 @@ async fn send_request(args: &DrainArgs, action: DrainAction) -> Result<(), CliEr
     Ok(())
 }
 
-/// Number of Raft groups that the node leads, including the catalog; `None` if no node responds. Takes the maximum over
-/// all nodes, because some may not know of a new leader yet.
+/// Number of groups with another voter that the node leads, including the catalog; `None` if no node responds. Takes
+/// the maximum over all nodes, because some may not know of a new leader yet.
 async fn leads(clients: &[ApiClient], id: u64) -> Option<usize> {
     let views = futures::future::join_all(clients.iter().map(view::fetch)).await;
     let count = |view: &ClusterView| {
         view.shards
             .iter()
             .chain([&view.catalog])
-            .filter(|shard| shard.leader == Some(id))
+            .filter(|shard| shard.leader == Some(id) && shard.voters != [id])
             .count()
     };
     views.iter().flatten().map(count).max()

@@ -57,6 +57,11 @@ fn check(survey: &ClusterSurvey, id: u64, progress: &mut ProgressLine) -> Result
                 other.id
             ));
         }
+        if nodes.len() > 1 && nodes.iter().all(|row| row.id == id || row.state != "up") {
+            progress.note(&format!(
+                "warning: no other node is in service, so no device can connect without node {id}"
+            ));
+        }
         if !unprotected.is_empty() {
             progress.note(&format!(
                 "warning: groups with fewer than {REPLICAS_MIN} replicas are unavailable while node {id} is stopped"

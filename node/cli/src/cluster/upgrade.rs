@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -55,6 +56,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
     };
     let version =
         fs::metadata(&program).map_err(|e| CliError::disk(format!("cannot read {}", program.display()), &e))?;
+    check_runs(&program)?;
     let directory = ClusterDirectory::open(&args.target.dir)?;
     let mut progress = ProgressLine::new();
     let mut upgraded = Vec::new();
@@ -80,7 +82,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
             wait_until_healthy(&args.target, &mut progress).await?;
             stop_check::wait_until_safe(&args.target, node.id, HEALTHY_DEADLINE).await?;
         }
-        restart_node(&args.target, node, running, (&program, &mut progress)).await?;
+        restart_node(&args, node, running, (&program, &mut progress)).await?;
         upgraded.push(node.id);
         progress.note(&format!("node {} runs {}", node.id, program.display()));
     }
@@ -108,19 +110,44 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
     Ok(())
 }
 
+/// Otherwise the first node would stay down.
+fn check_runs(program: &Path) -> Result<(), CliError> {
+    let output = std::path::absolute(program).and_then(|program| Command::new(program).arg("--version").output());
+    let cause = match output {
+        Ok(output) if output.status.success() && output.stdout.starts_with(b"holdfast") => return Ok(()),
+        Ok(output) => format!("it reports no Holdfast version ({})", output.status),
+        Err(error) => error.to_string(),
+    };
+    Err(CliError::new(
+        Exit::BadInput,
+        format!("cannot run {}; no node was stopped", program.display()),
+    )
+    .because(cause)
+    .advise("pass an executable holdfast binary for this machine"))
+}
+
 /// Drains and stops the node, starts it with the new binary, and undrains it.
 async fn restart_node(
-    target: &ClusterTarget,
+    UpgradeArgs { target, force, .. }: &UpgradeArgs,
     node: &NodeEntry,
     running: process::RunningNodeProcess,
     (program, progress): (&Path, &mut ProgressLine),
 ) -> Result<(), CliError> {
     progress.set_status(&format!("node {}: draining", node.id));
-    // A single node has no peer to drain to.
-    let is_alone = ClusterDirectory::open(&target.dir)?.file.nodes.len() == 1;
-    let was_draining = drain::is_draining(target, node.id).await?;
+    let survey = ClusterSurvey::collect(target).await?;
+    let nodes = survey.node_rows(&survey.shard_rows());
+    // Without another node in service, there is nothing to drain to.
+    let is_alone = !nodes.iter().any(|row| row.id != node.id && row.state == "up");
+    let was_draining = nodes
+        .iter()
+        .any(|row| row.id == node.id && row.state.starts_with("drain"));
     if !is_alone {
-        drain::drain_node(target, node.id).await?;
+        match drain::drain_node(target, node.id).await {
+            Err(failure) if *force && failure.exit == Exit::Unavailable => {
+                progress.note(&format!("warning: failed to drain node {}: {}", node.id, failure.cause));
+            }
+            drained => drained?,
+        }
     }
     progress.set_status(&format!("node {}: restarting", node.id));
     stop::stop_process(node, running, progress).await?;
