@@ -230,10 +230,12 @@ impl HealthInput<'_> {
             what.push("the catalog has no leader, so drains and configuration changes fail".to_owned());
         }
         if !what.is_empty() {
-            issues.serious(
-                what.join("; "),
-                "start enough nodes to restore quorum; leader election then takes seconds",
-            );
+            let mut faults = catalog.iter().chain(&devices).flat_map(|shard| &shard.faults);
+            let advice = match faults.any(|(_, fault)| fault.starts_with("halted")) {
+                true => "recover the halted replicas; see replica_halted in docs/operations",
+                false => "start enough nodes to restore quorum; leader election then takes seconds",
+            };
+            issues.serious(what.join("; "), advice);
         }
     }
 
@@ -397,8 +399,8 @@ impl HealthIssueList {
             }
             _ if unfit.reason == "catching_up" => "stop no other node until it has caught up",
             _ if unfit.reason == "replica_halted" => "its other replicas keep running",
-            (_, "no") => "it is not ready; the other nodes keep serving",
-            (false, _) => "it is transferring its leaderships; the other nodes keep serving",
+            (_, "no") => "it is not ready; only healthy nodes serve devices",
+            (false, _) => "it is transferring its leaderships to healthy nodes, if there are any",
             (true, "elsewhere") => "devices should be sent to other nodes",
             (true, _) => "it is still serving",
         };

@@ -209,7 +209,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     };
     match (number * f64::from(factor)).round() as u64 {
         size @ 1..=100_000_000_000 => Ok(size),
-        _ => Err("must be between 1B and 100GB".into()),
+        _ => Err("must be more than 0 and at most 100GB".into()),
     }
 }
 

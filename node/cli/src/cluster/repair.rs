@@ -127,6 +127,18 @@ async fn ensure_started(args: &RepairArgs, node: &NodeEntry) -> Result<(), CliEr
     })
 }
 
+/// A halted replica is not damaged, so only the operator can choose the remedy.
+pub(super) fn check_not_halted(node: &ClusterNodeView) -> Result<(), CliError> {
+    let Some(halt) = node.unfit.iter().find(|issue| issue.reason == "replica_halted") else {
+        return Ok(());
+    };
+    Err(
+        CliError::new(Exit::Unavailable, format!("a replica on node {} has halted", node.id))
+            .because(halt.detail.clone())
+            .advise("start the node with a version that can read the entry; see replica_halted in docs/operations"),
+    )
+}
+
 async fn condition(
     directory: &ClusterDirectory,
     node: &NodeEntry,
@@ -137,6 +149,7 @@ async fn condition(
     let (mut healthy_polls, mut last) = (0, "down".to_owned());
     loop {
         if let Some(reported) = reported_state(directory, node).await {
+            check_not_halted(&reported)?;
             match reported.state.as_str() {
                 "damaged" => return Ok(RepairDiagnosis::Damaged(reported.fault.unwrap_or_default())),
                 "rebuilding" => return Ok(RepairDiagnosis::Rebuilding),

@@ -10,7 +10,7 @@ use node_api::cluster::{ClusterNodeView, ClusterView};
 use serde_json::json;
 
 use super::rebalance::{self, fetch_view, RebalanceOutcome, CONTINUES_HINT};
-use super::repair::{remove_dead, RepairArgs};
+use super::repair::{check_not_halted, remove_dead, RepairArgs};
 use super::token;
 use crate::device::client;
 use crate::failure::{CliError, Exit};
@@ -105,7 +105,7 @@ fn plan(args: &RepairArgs, view: &ClusterView) -> Result<RepairAction, CliError>
         ("rebuilding", false) => Ok(RepairAction::Watch),
         (_, true) => Err(state_error("only a stopped node can be replaced")),
         ("leaving" | "joining", false) => Err(state_error("it cannot be repaired in this state")),
-        _ => Ok(RepairAction::Nothing),
+        _ => check_not_halted(node).map(|()| RepairAction::Nothing),
     }
 }
 
