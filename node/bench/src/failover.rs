@@ -1,7 +1,7 @@
 //! Measures the write gap of each shard when its leader's node is killed or paused.
 //!
 //! The load is closed-loop, so any gap in acknowledgements is caused by the cluster. Devices of the failed node
-//! reconnect elsewhere, which is part of the measurement. Finally, all acknowledged messages are read back.
+//! reconnect elsewhere, which is part of the measurement. After each fault, all acknowledged messages are read back.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -36,6 +36,17 @@ struct WriteGaps {
     others: Vec<f64>,
     /// Of the affected shards, one per fault.
     longest: Vec<f64>,
+    /// Until the last device has reconnected, one per fault.
+    reconnections: Vec<f64>,
+    /// The longest wait of any device, one per fault.
+    device_waits: Vec<f64>,
+}
+
+#[derive(Default)]
+struct AuditTotals {
+    acked: u64,
+    lost: u64,
+    stored_twice: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,35 +61,33 @@ pub fn measure(
     report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let fleet = BenchFleet::start(&FleetSpec {
-        payload_bytes: args.payload,
-        message_ids: true,
-        ack_timeout: Duration::from_millis(1_500),
-        connect_timeout: Duration::from_secs(1),
-        ..FleetSpec::new(cluster.mqtt(), "failover", DEVICES, BenchLoad::Closed { window: 1 })
-    })?;
-    fleet.wait_publishing(interrupt)?;
-    let mut faults = Vec::new();
-    for (kind, name) in [
-        (LeaderFault::Kill, "kill -9 of a leader"),
-        (LeaderFault::Stop, "SIGSTOP of a leader"),
-    ] {
-        for repetition in 1..=args.failover_repetitions {
-            log_progress(&format!("{name} {repetition}/{}", args.failover_repetitions));
-            // In turn, because devices do not return to a restarted node.
-            let victim = cluster.file.nodes[faults.len() % cluster.file.nodes.len()].id;
-            faults.push(inject_and_observe(kind, victim, cluster, &fleet, interrupt)?);
-        }
-    }
-    let recorded = fleet.finish(DRAIN)?;
-    let times = recorded.acknowledged_us(cluster.file.shards)?;
+    let mut audited = AuditTotals::default();
     for (kind, name) in [
         (LeaderFault::Kill, "kill -9 of a leader"),
         (LeaderFault::Stop, "SIGSTOP of a leader"),
     ] {
         let mut gaps = WriteGaps::default();
-        let of_kind = faults.iter().filter(|fault| fault.kind == kind);
-        of_kind.for_each(|fault| gaps.add(fault, &times));
+        for repetition in 1..=args.failover_repetitions {
+            log_progress(&format!("{name} {repetition}/{}", args.failover_repetitions));
+            // A new fleet connects to all nodes. Devices do not return to a restarted node by themselves.
+            let prefix = format!("failover-{}-{repetition}", kind as u8);
+            let fleet = BenchFleet::start(&FleetSpec {
+                payload_bytes: args.payload,
+                message_ids: true,
+                ack_timeout: Duration::from_millis(1_500),
+                connect_timeout: Duration::from_secs(1),
+                ..FleetSpec::new(cluster.mqtt(), &prefix, DEVICES, BenchLoad::Closed { window: 1 })
+            })?;
+            fleet.wait_publishing(interrupt)?;
+            let fault = inject_and_observe(kind, cluster, &fleet, interrupt)?;
+            let recorded = fleet.finish(DRAIN)?;
+            gaps.add(&fault, &recorded.acknowledged_us(cluster.file.shards)?);
+            let (connected_us, wait_us) = recorded.last_connect_and_longest_wait(fault.from_us, fault.to_us)?;
+            gaps.reconnections.push((connected_us - fault.from_us) as f64 / 1e3);
+            gaps.device_waits.push(wait_us as f64 / 1e3);
+            verify_acknowledged(cluster, &recorded, &mut audited, report)?;
+            wait_leading(cluster, fault.victim, interrupt)?;
+        }
         let named = |category: &str| format!("{name}: write gap per {category} shard");
         report.add(MeasuredSystem::Holdfast, named("affected"), "ms", &gaps.affected);
         report.add(MeasuredSystem::Holdfast, named("other"), "ms", &gaps.others);
@@ -99,32 +108,35 @@ pub fn measure(
                     &[percent],
                 )
                 .at_least(95.0);
+            report_device_waits(&gaps, report);
         }
     }
-    report_device_waits(&faults, &recorded, report)?;
-    verify_acknowledged(cluster, &recorded, report)
+    for (label, count) in [
+        ("acknowledged", audited.acked),
+        ("acknowledged and lost", audited.lost),
+        ("stored twice", audited.stored_twice),
+    ] {
+        report.add(
+            MeasuredSystem::Holdfast,
+            format!("failover: {label}"),
+            "msg",
+            &[count as f64],
+        );
+    }
+    Ok(())
 }
 
 /// Reports the kills as devices see them. A device that is connected to a paused node waits for its own timeout.
-fn report_device_waits(
-    faults: &[ObservedFailover],
-    recorded: &FleetRecording,
-    report: &mut BenchReport,
-) -> Result<(), HarnessError> {
-    let (mut reconnections, mut waits) = (Vec::new(), Vec::new());
-    for fault in faults.iter().filter(|fault| fault.kind == LeaderFault::Kill) {
-        let (connected_us, wait_us) = recorded.last_connect_and_longest_wait(fault.from_us, fault.to_us)?;
-        reconnections.push((connected_us - fault.from_us) as f64 / 1e3);
-        waits.push(wait_us as f64 / 1e3);
-    }
+fn report_device_waits(gaps: &WriteGaps, report: &mut BenchReport) {
+    let waits = &gaps.device_waits;
     let (system, name) = (MeasuredSystem::Holdfast, "kill -9 of a leader");
     report.add(
         system,
         format!("{name}: until all devices have reconnected"),
         "ms",
-        &reconnections,
+        &gaps.reconnections,
     );
-    report.add(system, format!("{name}: longest wait of a device"), "ms", &waits);
+    report.add(system, format!("{name}: longest wait of a device"), "ms", waits);
     let percent = 100.0 * waits.iter().filter(|wait| **wait <= DEVICE_WAIT_MS_MAX).count() as f64 / waits.len() as f64;
     report
         .add(
@@ -134,12 +146,10 @@ fn report_device_waits(
             &[percent],
         )
         .at_least(95.0);
-    Ok(())
 }
 
 /// One fault and its observation interval, in wall-clock µs since the fleet started.
 struct ObservedFailover {
-    kind: LeaderFault,
     victim: u64,
     leaders: Vec<u64>,
     from_us: u64,
@@ -179,12 +189,12 @@ fn longest_gap_us(times: &[u64], from_us: u64, to_us: u64) -> Option<u64> {
 
 fn inject_and_observe(
     kind: LeaderFault,
-    victim: u64,
     cluster: &mut LocalCluster,
     fleet: &BenchFleet,
     interrupt: &Interrupt,
 ) -> Result<ObservedFailover, HarnessError> {
     interrupt.sleep(SETTLE)?;
+    let (victim, _) = cluster.busiest_leader()?;
     let leaders = cluster.leaders()?;
     let process = cluster.process(victim)?;
     let failed = |e| HarnessError::new(format!("node {victim}"), e);
@@ -200,9 +210,7 @@ fn inject_and_observe(
         LeaderFault::Kill => cluster.start(victim)?,
         LeaderFault::Stop => pause.heal().map_err(failed)?,
     }
-    wait_leading(cluster, victim, interrupt)?;
     Ok(ObservedFailover {
-        kind,
         victim,
         leaders,
         from_us,
@@ -231,6 +239,7 @@ fn wait_leading(cluster: &LocalCluster, node: u64, interrupt: &Interrupt) -> Res
 fn verify_acknowledged(
     cluster: &LocalCluster,
     recorded: &FleetRecording,
+    totals: &mut AuditTotals,
     report: &mut BenchReport,
 ) -> Result<(), HarnessError> {
     log_progress("reading back the acknowledged messages");
@@ -256,16 +265,9 @@ fn verify_acknowledged(
     if findings.acked == 0 {
         return Err(failed(&"the history contains no acknowledged message"));
     }
-    for (label, count) in [
-        ("failover: acknowledged", findings.acked),
-        (
-            "failover: acknowledged and lost",
-            findings.count(AuditInvariant::AckedSurvive),
-        ),
-        ("failover: stored twice", findings.count(AuditInvariant::StoredOnce)),
-    ] {
-        report.add(MeasuredSystem::Holdfast, label, "msg", &[count as f64]);
-    }
+    totals.acked += findings.acked;
+    totals.lost += findings.count(AuditInvariant::AckedSurvive);
+    totals.stored_twice += findings.count(AuditInvariant::StoredOnce);
     for (fact, count) in &findings.counts {
         let example = findings.violations.iter().find(|violation| violation.fact == *fact);
         let example = example.map_or_else(String::new, |violation| format!(", e.g. {violation}"));
