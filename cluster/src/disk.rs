@@ -143,18 +143,31 @@ impl DiskGuard {
 
     /// Whether a compaction of deleted data, whose output is smaller than its input, is likely to fit.
     pub fn can_compact(&self) -> bool {
+        self.can_compact_beside(0)
+    }
+
+    fn can_compact_beside(&self, bytes: u64) -> bool {
         let needed = self.pending.load(Ordering::Relaxed)
             + self.compaction_space.load(Ordering::Relaxed).min(self.watermarks.low) / 2;
-        self.free() >= needed + self.watermarks.full
+        self.free() >= needed + bytes + self.watermarks.full
     }
 
     /// Whether too little space is left to free that of deleted data.
     pub fn is_exhausted(&self) -> bool {
         match self.level() {
             DiskLevel::Ample => false,
-            DiskLevel::Low => !self.can_compact(),
+            DiskLevel::Low => {
+                // The space of a released reserve is for the recovery.
+                let is_released = !self.state.lock().unwrap_or_else(PoisonError::into_inner).allocated;
+                !self.can_compact_beside(if is_released { self.watermarks.reserve() } else { 0 })
+            }
             DiskLevel::Critical | DiskLevel::Full => true,
         }
+    }
+
+    /// Whether entries of this size fit into the log and the state, and leave room to purge the log or discard a replica.
+    pub fn can_replicate(&self, bytes: u64) -> bool {
+        self.free() >= self.pending.load(Ordering::Relaxed) + 2 * bytes + 3 * self.watermarks.full
     }
 
     /// Checks free space and updates the level. Call many times per second. `pending` is the number of bytes accepted

@@ -29,7 +29,9 @@ pub const DECLINED_APPEND_DELAY: Duration = Duration::from_millis(500);
 const OUTGROWN_AFTER: Duration = Duration::from_secs(15);
 /// If the state takes less than one part in this many of the disk, other files are the cause. Once they are deleted, the
 /// node catches up from the log.
-const OUTGROWN_DIVISOR: u64 = 3;
+const OUTGROWN_DIVISOR: u64 = 2;
+/// Appends up to this size, such as deletions, may use the last space.
+const SMALL_APPEND_BYTES: usize = 16 << 10;
 /// Time for a report of low space to make the leaders reject telemetry.
 const REPORT_TIME: Duration = Duration::from_secs(1);
 
@@ -37,8 +39,6 @@ const REPORT_TIME: Duration = Duration::from_secs(1);
 pub(super) struct FullDiskState {
     /// Whether this node's space has been low for [`REPORT_TIME`].
     is_reported: AtomicBool,
-    /// Whether the other replicas have continued without this node since it ran out of space.
-    is_left_behind: AtomicBool,
     shards_without_space: RwLock<BTreeSet<ShardId>>,
 }
 
@@ -48,22 +48,24 @@ impl PeerRegistry {
         if group.shard == ShardId::CATALOG || !self.disk.is_exhausted() {
             return false;
         }
-        let state = &self.full_disks;
-        if !state.is_reported.load(Relaxed) {
+        if !self.full_disks.is_reported.load(Relaxed) || self.others_have_space(group) {
             return true;
         }
-        if self.others_have_space(group) {
-            state.is_left_behind.store(true, Relaxed);
-            return true;
-        }
-        // The backlog would not fit. Replicas that are merely low on space can still commit deletions.
-        state.is_left_behind.load(Relaxed)
-            && is_majority(&group.voters(), |node| self.link(node).is_some())
-            && rpc::decode_append(append.clone()).is_some_and(|append| append.prev_log_id < append.leader_commit)
+        // Replicas that are merely low on space can commit deletions without this one.
+        let is_backlog = || {
+            is_majority(&group.voters(), |node| self.link(node).is_some())
+                && rpc::decode_append(append.clone()).is_some_and(|append| append.prev_log_id < append.leader_commit)
+        };
+        append.len() > SMALL_APPEND_BYTES && (!self.disk.can_replicate(append.len() as u64) || is_backlog())
     }
 
     fn others_have_space(&self, group: &RaftGroup) -> bool {
-        is_majority(&group.voters(), |node| node != self.me.node && self.has_space_on(node))
+        let is_behind = |node| {
+            self.has_issue(node, UnhealthyReason::CatchingUp) || self.has_issue(node, UnhealthyReason::ReplicaHalted)
+        };
+        is_majority(&group.voters(), |node| {
+            node != self.me.node && self.has_space_on(node) && !is_behind(node)
+        })
     }
 
     /// Whether a commit in a shard that this node leads needs a node whose disk is nearly full.
@@ -106,7 +108,6 @@ impl FullDiskMonitor {
             let (disk, state) = (&self.peers.disk, &self.peers.full_disks);
             if disk.level() == DiskLevel::Ample {
                 ample_at = Instant::now();
-                state.is_left_behind.store(false, Relaxed);
             }
             state.is_reported.store(ample_at.elapsed() >= REPORT_TIME, Relaxed);
             if !self.has_outgrown_disk() {
@@ -120,6 +121,10 @@ impl FullDiskMonitor {
 
     fn has_outgrown_disk(&self) -> bool {
         let peers = &self.peers;
+        if peers.disk.is_below_fixed_watermark() && peers.groups().iter().any(|group| !group.is_restored()) {
+            // A discarded replica does not fit either.
+            return true;
+        }
         peers.disk.is_exhausted()
             // Otherwise the state cannot be discarded.
             && peers.disk.can_write_log()
