@@ -62,12 +62,9 @@ impl LogRetention {
                 () = stop.stopped() => return Ok(()),
                 () = round => {}
             }
-            excess_ticks = if self.log.usage().has_excess_files {
-                excess_ticks + 1
-            } else {
-                0
-            };
-            let is_urgent = excess_ticks > 0 && !self.disk.has_space_for(0);
+            let usage = self.log.usage();
+            excess_ticks = if usage.has_excess_files { excess_ticks + 1 } else { 0 };
+            let is_urgent = usage.has_spare_files && !self.disk.has_space_for(0);
             if (is_urgent || excess_ticks >= EXCESS_TICKS) && !self.log.is_rewriting() {
                 self.log.shrink();
             }

@@ -223,6 +223,8 @@ pub struct LogUsage {
     pub bytes: BTreeMap<ShardId, u64>,
     /// Whether [`LogStore::shrink`] would free most of the files.
     pub has_excess_files: bool,
+    /// Whether it would free at least a third of them.
+    pub has_spare_files: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -260,6 +260,7 @@ impl LogStore for SegmentLog {
         LogUsage {
             bytes: state.index.bytes_by_shard(),
             has_excess_files: state.files.len() as u64 > SEGMENT_SLACK + 4 * filled,
+            has_spare_files: state.files.len() as u64 > SEGMENT_SLACK + 3 * filled / 2,
         }
     }
 
