@@ -9,6 +9,10 @@ const LAG_IN_SYNC_MAX: u64 = 8;
 const SLOW_COMMIT_MS: u32 = 500;
 
 impl NodeRow {
+    pub fn is_disk_low(&self) -> bool {
+        self.unfit.iter().any(|issue| issue.reason == "disk_low")
+    }
+
     fn can_write(&self) -> bool {
         let is_blocked = |reason: &str| matches!(reason, "disk_stalled" | "disk_full" | "worker_stalled" | "stopping");
         matches!(
@@ -53,17 +57,26 @@ impl ShardRow {
         self.leader.is_some() && self.progress.is_none()
     }
 
-    /// Whether the shard has no in-sync majority without `node`. False for a node that is already out of service.
+    /// Whether an in-sync majority has space for telemetry, not counting the node `without`.
+    fn has_space(&self, nodes: &[NodeRow], without: Option<u64>) -> bool {
+        let counts = |id: &u64| Some(*id) != without && nodes.iter().all(|row| row.id != *id || !row.is_disk_low());
+        2 * self.in_sync(nodes).into_iter().filter(counts).count() > self.voters.len()
+    }
+
+    /// Whether the shard has no in-sync majority without `node`, or would begin to reject telemetry. False for a node
+    /// that is already out of service.
     pub fn depends_on(&self, node: u64, nodes: &[NodeRow]) -> bool {
         let others = self.in_sync(nodes).into_iter().filter(|id| *id != node).count();
         // A node that missed one status request may still be part of the quorum.
         let is_serving = self.progress.as_ref().is_some_and(|it| it.in_sync.contains(&node))
             || nodes.iter().any(|row| row.id == node && row.can_write());
-        is_serving && self.voters.contains(&node) && 2 * others <= self.voters.len()
+        let needs_its_space = self.has_space(nodes, None) && !self.has_space(nodes, Some(node));
+        is_serving && self.voters.contains(&node) && (2 * others <= self.voters.len() || needs_its_space)
     }
 }
 
-/// One issue for each running node with replicas that are out of sync, and one for slow commits.
+/// One issue for each running node with replicas that are out of sync, one for rejected telemetry, and one for slow
+/// commits.
 pub(crate) fn issues(nodes: &[NodeRow], shards: &[ShardRow]) -> Vec<HealthIssue> {
     let measured = || {
         shards
@@ -97,6 +110,16 @@ pub(crate) fn issues(nodes: &[NodeRow], shards: &[ShardRow]) -> Vec<HealthIssue>
             since: None,
         });
     }
+    let is_full = |shard: &ShardRow| {
+        !shard.is_catalog() && 2 * shard.in_sync(nodes).len() > shard.voters.len() && !shard.has_space(nodes, None)
+    };
+    let full = measured().filter(|(shard, _)| is_full(shard)).count();
+    issues.extend((full > 0).then(|| HealthIssue {
+        serious: true,
+        what: format!("{full} shards reject telemetry, because no majority of their replicas has disk space"),
+        advice: "free some space or start the stopped nodes; see HoldfastDiskLow in docs/operations".to_owned(),
+        since: None,
+    }));
     let slow = || {
         measured()
             .filter_map(|(_, it)| it.commit_latency_ms)
@@ -163,6 +186,23 @@ mod tests {
             let found: Vec<u64> = (1..=4).filter(|id| shard.depends_on(*id, &nodes(third))).collect();
             assert_eq!(found, needed, "{shard:?}, {third}");
         }
+    }
+
+    #[test]
+    fn a_node_with_a_low_disk_does_not_replace_another() {
+        let mut nodes = nodes("up");
+        nodes[2].unfit.push(crate::health::NodeHealthIssueView {
+            reason: "disk_low".into(),
+            says: String::new(),
+            detail: String::new(),
+            may_lead: false,
+            devices: "elsewhere".into(),
+        });
+        let complete = shard(Some(&[1, 2, 3]), 0);
+        assert_eq!([1, 2, 3].map(|id| complete.depends_on(id, &nodes)), [true, true, false]);
+        assert!(issues(&nodes, &[complete]).is_empty());
+        let found = issues(&nodes, &[shard(Some(&[1, 3]), 0)]);
+        assert!(found[0].serious && found[0].what.contains("reject telemetry"));
     }
 
     #[test]

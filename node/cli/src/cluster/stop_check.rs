@@ -69,7 +69,10 @@ fn check(survey: &ClusterSurvey, id: u64, progress: &mut ProgressLine) -> Result
         }
         return Ok(());
     }
-    let mut causes = BTreeSet::new();
+    let low = nodes.iter().filter(|row| row.is_disk_low());
+    let mut causes: BTreeSet<_> = low
+        .map(|row| format!("the disk of node {} is nearly full", row.id))
+        .collect();
     for shard in &at_risk {
         let in_sync = shard.in_sync(&nodes);
         let behind = shard.voters.iter().filter(|voter| !in_sync.contains(voter));
