@@ -7,8 +7,8 @@ use actors::id::{NodeId, ShardId, TenantId};
 use actors::ports::CallError;
 
 use crate::api::{
-    ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, ListenerAddresses,
-    SessionCommit,
+    ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart,
+    ListenerAddresses, SessionCommit,
 };
 use crate::feed::WAIT_MAX;
 use crate::fitness::UnhealthyReason;
@@ -21,6 +21,8 @@ use crate::shard::live::serves_watchers;
 
 /// Time allowed for a response in addition to the long-poll time.
 const GRACE: Duration = Duration::from_secs(5);
+/// Timeout for asking another replica for records that were trimmed here.
+const OTHER_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for fetching a node's listener addresses.
 const LISTENERS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -50,13 +52,42 @@ impl Cluster {
         let node = self.replica_of(query.shard, attempt)?;
         let deadline = Duration::from_millis(query.wait_ms).min(WAIT_MAX) + GRACE;
         let rpc = &self.running.rpc;
-        match rpc.node(node, ReadFeed(query.clone()), deadline).await {
+        let page = match rpc.node(node, ReadFeed(query.clone()), deadline).await {
             // A lagging replica cannot serve offsets beyond its end.
             Err(CallError::NotLeader {
                 leader: Some(leader), ..
-            }) if leader != node => rpc.node(leader, ReadFeed(query), deadline).await,
+            }) if leader != node => rpc.node(leader, ReadFeed(query.clone()), deadline).await,
             response => response,
-        }
+        }?;
+        let may_skip = match query.from {
+            FeedStart::Number(from) | FeedStart::Backlog(from) => from < page.oldest,
+            FeedStart::Oldest | FeedStart::Time(_) => page.oldest > 0 && page.from == page.oldest,
+            FeedStart::End => false,
+        };
+        Ok(if may_skip {
+            Box::pin(self.least_trimmed(query, node, page)).await
+        } else {
+            page
+        })
+    }
+
+    /// Replaces the `page` of `node` if another replica retains older records, as one with more disk space does.
+    async fn least_trimmed(&self, query: FeedQuery, node: NodeId, page: FeedPage) -> FeedPage {
+        let running = &self.running;
+        let catalog = running.catalog.borrow().clone();
+        let voters = catalog
+            .placement(query.shard)
+            .map(|it| it.voters.clone())
+            .unwrap_or_default();
+        let others = voters
+            .into_iter()
+            .filter(|other| *other != node && running.peers.is_connected(*other));
+        let query = FeedQuery { wait_ms: 0, ..query };
+        let reads: Vec<_> = others
+            .map(|other| running.rpc.node(other, ReadFeed(query.clone()), OTHER_REPLICA_TIMEOUT))
+            .collect();
+        let pages = futures::future::join_all(reads).await.into_iter().flatten();
+        pages.fold(page, |best, page| if page.oldest < best.oldest { page } else { best })
     }
 
     /// The shard that stores a group's offsets. Its leader coordinates the group.

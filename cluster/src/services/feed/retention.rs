@@ -31,7 +31,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Consecutive checks for expired sessions at which the disk must be nearly full. Longer than a compaction takes space.
 const LOW_DISK_CHECKS: u32 = 3;
-/// On such a disk, the records that all consumer groups have read take at most one part in this many.
+/// On such a disk, the telemetry that all consumer groups have read takes at most one part in this many.
 const CONSUMED_DISK_DIVISOR: u64 = 10;
 
 pub struct FeedRetentionTask {
@@ -205,10 +205,15 @@ impl FeedRetentionTask {
                 let end = |feed: FeedId| {
                     let consumed = consumers
                         .get(&feed.tenant)
+                        .filter(|_| feed.topic == FeedTopic::Telemetry)
                         .map_or(0, |groups| consumed_end(groups, feed.topic, shared.shard));
                     consumed.min(trimming::archived_end(feed, limits, &archived))
                 };
-                trimming::trim_below(&shared, (now, &steps), consumed_limits, &end).map(|more| bytes + more)
+                let early = trimming::trim_below(&shared, (now, &steps), consumed_limits, &end)?;
+                if early > 0 {
+                    tracing::warn!(shard = %shared.shard, bytes = early, "the disk is nearly full; shortened the feed");
+                }
+                std::io::Result::Ok(bytes + early)
             };
             let trimmed = self.background.call(trim).await;
             match trimmed.and_then(|trimmed| trimmed) {
