@@ -12,6 +12,7 @@ use actors::edge::{EdgeCommand, EdgeQueue};
 
 use crate::storage::fault::DiskFaults;
 use crate::storage::reserve::{DiskLevel, DiskReserve, DiskSpace, DiskWatermarks, FileSystemSpace};
+use crate::storage::CompactionLoad;
 
 /// Error message for rejected writes.
 pub const DISK_FULL_MESSAGE: &str = "the disk is nearly full; free some space";
@@ -35,6 +36,8 @@ pub struct DiskGuard {
     pending: AtomicU64,
     /// Free space that the next compaction may need.
     compaction_space: AtomicU64,
+    /// See [`CompactionLoad::level0_space_bytes`].
+    level0_space: AtomicU64,
     state: Mutex<ReserveState>,
 }
 
@@ -103,6 +106,7 @@ impl DiskGuard {
             level: AtomicU8::new(0),
             pending: AtomicU64::new(0),
             compaction_space: AtomicU64::new(0),
+            level0_space: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
@@ -116,8 +120,9 @@ impl DiskGuard {
         }
     }
 
-    pub fn set_compaction_space(&self, bytes: u64) {
-        self.compaction_space.store(bytes, Ordering::Relaxed);
+    pub fn set_compaction_space(&self, load: CompactionLoad) {
+        self.compaction_space.store(load.space_bytes, Ordering::Relaxed);
+        self.level0_space.store(load.level0_space_bytes, Ordering::Relaxed);
     }
 
     /// Telemetry is rejected while a compaction still fits, because only a compaction frees the space of deleted data.
@@ -159,7 +164,9 @@ impl DiskGuard {
             DiskLevel::Low => {
                 // The space of a released reserve is for the recovery.
                 let is_released = !self.state.lock().unwrap_or_else(PoisonError::into_inner).allocated;
-                !self.can_compact_beside(if is_released { self.watermarks.reserve() } else { 0 })
+                let level0 = self.pending.load(Ordering::Relaxed) + self.level0_space.load(Ordering::Relaxed);
+                self.free() < level0 + self.watermarks.full
+                    || !self.can_compact_beside(if is_released { self.watermarks.reserve() } else { 0 })
             }
             DiskLevel::Critical | DiskLevel::Full => true,
         }

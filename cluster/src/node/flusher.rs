@@ -135,7 +135,7 @@ impl Flusher {
             })
             .await;
             if !is_idle && !self.disk.has_space_for(BYTES_PER_TICK_MAX) {
-                self.disk.set_compaction_space(self.state.compaction_load().space_bytes);
+                self.disk.set_compaction_space(self.state.compaction_load());
             }
             self.disk.poll(self.state.unflushed_bytes());
             let is_disk_low = self.disk.level() > DiskLevel::Ample;
@@ -147,7 +147,7 @@ impl Flusher {
     fn report(&self, unflushed: u64) {
         metrics::gauge!("holdfast_state_unflushed_bytes").set(unflushed as f64);
         let compaction = self.state.compaction_load();
-        self.disk.set_compaction_space(compaction.space_bytes);
+        self.disk.set_compaction_space(compaction);
         metrics::gauge!("holdfast_state_compaction_debt_bytes").set(compaction.debt_bytes as f64);
         metrics::gauge!("holdfast_state_write_stalled").set(u8::from(compaction.is_stalling_writes));
         let log = self.log.counters();

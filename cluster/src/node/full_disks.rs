@@ -121,8 +121,11 @@ impl FullDiskMonitor {
 
     fn has_outgrown_disk(&self) -> bool {
         let peers = &self.peers;
-        if peers.disk.is_below_fixed_watermark() && peers.groups().iter().any(|group| !group.is_restored()) {
-            // A discarded replica does not fit either.
+        let does_not_fit = |group: &RaftGroup| {
+            let is_rejected = !group.is_restored() && peers.disk.is_below_fixed_watermark();
+            is_rejected || (group.receiver.has_run_out_of_space() && group.applied_index() == 0)
+        };
+        if peers.groups().iter().any(does_not_fit) {
             return true;
         }
         peers.disk.is_exhausted()

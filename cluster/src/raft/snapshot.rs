@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -276,6 +276,7 @@ pub struct SnapshotReceiver {
     pub(super) has_space: HasSpace,
     incoming: Mutex<Option<IncomingSnapshot>>,
     shortage: Mutex<Option<SpaceShortage>>,
+    has_run_out_of_space: AtomicBool,
     /// The last generation assigned to a snapshot. Never reused, because an earlier snapshot may still be installing.
     last_generation: AtomicU32,
     /// Total bytes of rows received.
@@ -329,6 +330,7 @@ impl SnapshotReceiver {
             has_space,
             incoming: Mutex::new(None),
             shortage: Mutex::new(None),
+            has_run_out_of_space: AtomicBool::new(false),
             last_generation: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
             adopted: tokio::sync::Mutex::default(),
@@ -356,6 +358,11 @@ impl SnapshotReceiver {
 
     pub fn bytes_received(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk has filled up during a transfer since the replica was opened.
+    pub fn has_run_out_of_space(&self) -> bool {
+        self.has_run_out_of_space.load(Ordering::Relaxed)
     }
 
     /// The latest shortage since the previous call.
@@ -442,6 +449,8 @@ impl SnapshotReceiver {
         if (self.has_space)() {
             return Ok(());
         }
+        self.has_run_out_of_space
+            .fetch_or(self.is_receiving(), Ordering::Relaxed);
         self.abort()?;
         if vote.committed && vote.leader_id.voted_for == from {
             let (term, generation) = (vote.leader_id.term, self.shared.space().generation);

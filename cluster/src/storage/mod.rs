@@ -236,6 +236,8 @@ pub struct CompactionLoad {
     pub is_backlogged: bool,
     /// Free disk space that the next compaction may need.
     pub space_bytes: u64,
+    /// The same for level 0. If that compaction does not fit, flushes eventually stop.
+    pub level0_space_bytes: u64,
     /// The size of all files.
     pub stored_bytes: u64,
 }

@@ -70,7 +70,7 @@ impl ShardRow {
         // A node that missed one status request may still be part of the quorum.
         let is_serving = self.progress.as_ref().is_some_and(|it| it.in_sync.contains(&node))
             || nodes.iter().any(|row| row.id == node && row.can_write());
-        let needs_its_space = self.has_space(nodes, None) && !self.has_space(nodes, Some(node));
+        let needs_its_space = !self.is_catalog() && self.has_space(nodes, None) && !self.has_space(nodes, Some(node));
         is_serving && self.voters.contains(&node) && (2 * others <= self.voters.len() || needs_its_space)
     }
 }

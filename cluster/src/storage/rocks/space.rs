@@ -51,6 +51,7 @@ impl LevelSizes {
         // The files of level 0 span all keys, so they are compacted with the entire next level, whatever its size.
         let first: u64 = levels.iter().take(number("rocksdb.base-level") as usize + 1).sum();
         CompactionLoad {
+            level0_space_bytes: first,
             stored_bytes: levels.iter().sum(),
             debt_bytes: number("rocksdb.estimate-pending-compaction-bytes"),
             is_stalling_writes: number("rocksdb.is-write-stopped") + number("rocksdb.actual-delayed-write-rate") > 0,
