@@ -104,7 +104,18 @@ impl Flusher {
             // A flush that runs out of space would block state writes without any benefit.
             if due && self.disk.can_flush() {
                 waited = Duration::ZERO;
-                self.flush_unless_disk_full().await?;
+                // A flush can wait for compactions for a long time.
+                let watch = async {
+                    loop {
+                        self.watch_disk(&mut submitted).await;
+                        self.report(self.state.unflushed_bytes());
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    flushed = self.flush_unless_disk_full() => flushed?,
+                    () = watch => {}
+                }
             }
         }
     }
