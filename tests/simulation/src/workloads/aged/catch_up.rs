@@ -49,7 +49,8 @@ pub async fn check_readiness(world: Rc<World>, node: NodeId) {
     };
     let peers = [node % 3 + 1, (node + 1) % 3 + 1];
     let has_process = || world.nodes.borrow()[&node].is_some();
-    while world.phase.get() < Phase::Audit {
+    // A node may become ready just before the audit starts.
+    while world.phase.get() < Phase::Audit || !missed.is_empty() {
         sleep_ms(POLL_MS).await;
         if !has_process() {
             missed = applied(&world, peers[0])
