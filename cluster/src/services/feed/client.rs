@@ -60,9 +60,9 @@ impl Cluster {
             response => response,
         }?;
         let may_skip = match query.from {
-            FeedStart::Number(from) | FeedStart::Backlog(from) => from < page.oldest,
-            FeedStart::Oldest | FeedStart::Time(_) => page.oldest > 0 && page.from == page.oldest,
-            FeedStart::End => false,
+            FeedStart::Number(from) => from < page.oldest,
+            FeedStart::Oldest | FeedStart::Time(_) => page.oldest > 0,
+            FeedStart::End | FeedStart::Backlog(_) => false,
         };
         Ok(if may_skip {
             Box::pin(self.least_trimmed(query, node, page)).await
@@ -87,7 +87,16 @@ impl Cluster {
             .map(|other| running.rpc.node(other, ReadFeed(query.clone()), OTHER_REPLICA_TIMEOUT))
             .collect();
         let pages = futures::future::join_all(reads).await.into_iter().flatten();
-        pages.fold(page, |best, page| if page.oldest < best.oldest { page } else { best })
+        // A lagging replica must neither leave a gap before the records of `node` nor report its stale end.
+        let older = pages.filter(|other| other.from < page.oldest && page.oldest <= other.end);
+        match older.min_by_key(|other| other.from) {
+            Some(other) => FeedPage {
+                end: page.end.max(other.end),
+                upcoming: page.upcoming.max(other.upcoming),
+                ..other
+            },
+            None => page,
+        }
     }
 
     /// The shard that stores a group's offsets. Its leader coordinates the group.
