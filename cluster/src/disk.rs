@@ -157,7 +157,7 @@ impl DiskGuard {
         self.free() >= needed + bytes + self.watermarks.full
     }
 
-    /// Whether too little space is left to free that of deleted data.
+    /// Whether the compactions that would remove deleted data no longer fit.
     pub fn is_exhausted(&self) -> bool {
         match self.level() {
             DiskLevel::Ample => false,

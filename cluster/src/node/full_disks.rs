@@ -1,4 +1,4 @@
-//! Keeps a node whose disk fills up before the others able to recover (`docs/adr/0111`).
+//! Lets a follower recover if its disk fills up before those of its leaders (`docs/adr/0111`).
 //!
 //! Its leaders still accept telemetry, so replication would use up the space that a deletion needs. The node therefore
 //! stops storing entries while the other replicas can do without it. It could then reach a deletion only through entries
@@ -25,7 +25,7 @@ use crate::storage::StateStore;
 const TICK: Duration = Duration::from_millis(200);
 /// Limits how often a leader repeats an append that is not stored.
 pub const DECLINED_APPEND_DELAY: Duration = Duration::from_millis(500);
-/// Longer than a compaction holds its extra space.
+/// How long space must be exhausted before the node reports `disk_too_small`. A compaction can exhaust it briefly.
 const OUTGROWN_AFTER: Duration = Duration::from_secs(15);
 /// If the state takes less than one part in this many of the disk, other files are the cause. Once they are deleted, the
 /// node catches up from the log.

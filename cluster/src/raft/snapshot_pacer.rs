@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The slowest commit of each window stands for the latency that devices see at p99.
+/// The slowest commit of each window approximates the latency that devices see at p99.
 const WINDOW: Duration = Duration::from_millis(250);
 /// Windows with commits and without snapshots, whose median is the baseline.
 const BASELINE_WINDOWS: usize = 240;
