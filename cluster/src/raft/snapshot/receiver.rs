@@ -1,279 +1,37 @@
-//! Snapshot transfer. The sender reads a pinned view and streams it in pipelined, rate-limited chunks.
-//! The receiver writes the rows under a new generation.
+//! Writes the rows of an incoming snapshot under a new generation, and installs it once it is complete.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use actors::id::{NodeId, ShardId};
-use actors::level::Level;
+use actors::id::NodeId;
 use actors::wire::codec;
 use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::SnapshotOf;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::catch_up::CatchUpLimits;
-use super::machine::{GroupMeta, GroupShared};
-use super::purge::{LogHolds, TransferProgress, TRANSFER_TIMEOUT};
-use super::rpc;
-use super::types::{RaftHandle, RaftVote, SnapshotMeta, TypeConfig};
+use super::{
+    ChunkRows, RaftSnapshotPayload, SnapshotChunk, SnapshotHeader, SnapshotReply, SnapshotTrailer, CHUNK_DEADLINE,
+    STORED_CHUNK_PREFIX,
+};
+use crate::raft::machine::{GroupMeta, GroupShared};
+use crate::raft::purge::TRANSFER_TIMEOUT;
+use crate::raft::rpc;
+use crate::raft::types::{RaftHandle, RaftVote, TypeConfig};
 use crate::storage::bulk_load::BulkLoad;
-use crate::storage::compression::{self, ValueCompressor};
 use crate::storage::disk_space::HasSpace;
-use crate::storage::keys::{self, KeyRange, KeySpace};
-use crate::storage::{StateBatch, StateOp, StateView};
-use crate::transport::{SendError, TrafficClass, Transport};
+use crate::storage::keys::{KeyRange, KeySpace};
+use crate::storage::{compression, StateBatch, StateOp};
 
-/// Bytes of rows in one chunk.
-const CHUNK_BYTES: usize = 256 * 1024;
-/// Unacknowledged chunks of one snapshot.
-const CHUNKS_IN_FLIGHT_MAX: usize = 8;
-/// Precedes a chunk of stored rows before compression, so that it cannot start with the compression marker.
-const STORED_CHUNK_PREFIX: u8 = 0;
-/// How long a receiver may take to store one chunk.
-const CHUNK_DEADLINE: Duration = Duration::from_secs(10);
 const BACKLOG_POLL: Duration = Duration::from_millis(100);
-/// How long a receiver may take to switch generations and flush.
-const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
-
-/// The snapshot handle that openraft passes between the network and the state machine.
-pub enum RaftSnapshotPayload {
-    /// A consistent view to be sent.
-    View {
-        view: Box<dyn StateView>,
-        generation: u32,
-        terms: Vec<(u64, u64)>,
-    },
-    /// Completely received into a generation that is not active yet.
-    Received { generation: u32, terms: Vec<(u64, u64)> },
-    /// Metadata only, without rows.
-    MetadataOnly,
-}
-
-#[derive(Serialize, Deserialize)]
-struct SnapshotHeader {
-    session: u64,
-    vote: RaftVote,
-    meta: SnapshotMeta,
-    terms: Vec<(u64, u64)>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct SnapshotChunk {
-    session: u64,
-    number: u64,
-    rows: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct SnapshotTrailer {
-    session: u64,
-    chunks: u64,
-    digest: u64,
-}
-
-#[derive(Serialize, Deserialize)]
-enum SnapshotReply {
-    Ok,
-    Refused(String),
-    Installed(RaftVote),
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum TransferError {
-    #[error(transparent)]
-    Send(#[from] SendError),
-    #[error("failed to read the snapshot: {0}")]
-    Read(#[from] io::Error),
-    #[error("the receiver rejected the snapshot: {0}")]
-    Refused(String),
-    #[error("the log was purged beyond the snapshot, for an erasure or for lack of space")]
-    Outdated,
-}
-
-/// Streams one snapshot to one follower.
-pub(super) struct SnapshotSender<'a> {
-    pub limits: &'a CatchUpLimits,
-    pub holds: &'a LogHolds,
-    pub transport: &'a Transport,
-    pub shared: &'a GroupShared,
-    pub target: NodeId,
-}
-
-impl SnapshotSender<'_> {
-    /// # Errors
-    /// Fails if the follower is unreachable or rejects the snapshot. openraft retries from the start.
-    pub async fn send(
-        &self,
-        vote: RaftVote,
-        snapshot: SnapshotOf<TypeConfig, RaftSnapshotPayload>,
-    ) -> Result<RaftVote, TransferError> {
-        let RaftSnapshotPayload::View {
-            view,
-            generation,
-            terms,
-        } = snapshot.snapshot
-        else {
-            return Err(TransferError::Refused("this snapshot has no rows to send".into()));
-        };
-        // The receiver identifies a transfer by this session and the sender's id.
-        let session = self.shared.next_session();
-        let progress = self
-            .holds
-            .start_transfer(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
-        let begin = SnapshotHeader {
-            session,
-            vote,
-            meta: snapshot.meta,
-            terms,
-        };
-        self.request(rpc::KIND_SNAPSHOT_BEGIN, &begin, CHUNK_DEADLINE).await?;
-        let (chunks, digest) = self.send_rows(session, view, generation, &progress).await?;
-        match self
-            .request(
-                rpc::KIND_SNAPSHOT_END,
-                &SnapshotTrailer {
-                    session,
-                    chunks,
-                    digest,
-                },
-                INSTALL_DEADLINE,
-            )
-            .await?
-        {
-            SnapshotReply::Installed(vote) => Ok(vote),
-            _ => Err(TransferError::Refused(
-                "the receiver did not install the snapshot".into(),
-            )),
-        }
-    }
-
-    async fn send_rows(
-        &self,
-        session: u64,
-        mut view: Box<dyn StateView>,
-        generation: u32,
-        progress: &TransferProgress<'_>,
-    ) -> Result<(u64, u64), TransferError> {
-        let KeyRange { mut from, to } = KeySpace {
-            shard: self.shared.shard,
-            generation,
-        }
-        .all();
-        let is_stored = self.limits.level.get() >= Level::STORED_SNAPSHOTS;
-        let kind = if is_stored {
-            rpc::KIND_SNAPSHOT_STORED_CHUNK
-        } else {
-            rpc::KIND_SNAPSHOT_CHUNK
-        };
-        let mut hasher = Box::new(xxhash_rust::xxh3::Xxh3::new());
-        let (mut number, mut in_flight) = (0, VecDeque::new());
-        loop {
-            let to = to.clone();
-            let read = self.limits.worker.call(move || {
-                let (rows, next) = read_chunk(&*view, &from, &to, is_stored)?;
-                let mut body = codec::encode(&SnapshotChunk { session, number, rows });
-                hasher.update(&body);
-                if is_stored {
-                    body.insert(0, STORED_CHUNK_PREFIX);
-                    body = ValueCompressor::default().compress(body);
-                }
-                io::Result::Ok((view, hasher, body, next))
-            });
-            let (body, next);
-            (view, hasher, body, next) = read.await??;
-            number += 1;
-            tokio::time::sleep_until(self.limits.schedule_chunk(body.len())).await;
-            in_flight.push_back((body.len() as u64, self.start_request(kind, &body, CHUNK_DEADLINE).await));
-            let pending_max = if next.is_some() { CHUNKS_IN_FLIGHT_MAX - 1 } else { 0 };
-            for (bytes, response) in in_flight.drain(..in_flight.len().saturating_sub(pending_max)) {
-                self.reply(response).await?;
-                progress.advance(bytes);
-            }
-            match next {
-                Some(_) if progress.is_outdated() => return Err(TransferError::Outdated),
-                Some(key) => from = key,
-                None => return Ok((number, hasher.digest())),
-            }
-        }
-    }
-
-    async fn request<T: Serialize>(
-        &self,
-        kind: u8,
-        value: &T,
-        deadline: Duration,
-    ) -> Result<SnapshotReply, TransferError> {
-        self.reply(self.start_request(kind, &codec::encode(value), deadline).await)
-            .await
-    }
-
-    /// Sends a request as soon as it fits into the peer's window.
-    async fn start_request(&self, kind: u8, body: &[u8], deadline: Duration) -> PendingSnapshotReply {
-        let (peer, body) = (self.limits.peer(self.target), rpc::envelope(self.shared.shard, body));
-        let window = peer.reserve(body.len()).await;
-        let deadline = deadline + peer.transmit_time_max(body.len());
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |response| drop((sender.send(response), window)));
-        self.transport
-            .request_with(self.target, TrafficClass::Snapshot, kind, body, deadline, done);
-        receiver
-    }
-
-    async fn reply(&self, response: PendingSnapshotReply) -> Result<SnapshotReply, TransferError> {
-        let bytes = response.await.unwrap_or(Err(SendError::NoResponse(self.target)))?;
-        match codec::decode(&bytes) {
-            Ok(SnapshotReply::Refused(reason)) => Err(TransferError::Refused(reason)),
-            Ok(reply) => Ok(reply),
-            Err(e) => Err(TransferError::Refused(e.to_string())),
-        }
-    }
-}
-
-type PendingSnapshotReply = tokio::sync::oneshot::Receiver<Result<Bytes, SendError>>;
-type ChunkRows = Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>;
-
-/// Reads one chunk starting at `from`, with keys relative to the generation. Also returns the key to resume at.
-fn read_chunk(
-    view: &dyn StateView,
-    from: &[u8],
-    to: &[u8],
-    is_stored: bool,
-) -> io::Result<(ChunkRows, Option<Vec<u8>>)> {
-    let mut rows = ChunkRows::new();
-    let mut bytes = 0;
-    let mut next = None;
-    let scan = if is_stored {
-        <dyn StateView>::scan_stored
-    } else {
-        <dyn StateView>::scan
-    };
-    scan(view, from, to, &mut |key, value| {
-        if bytes >= CHUNK_BYTES {
-            next = Some(key.to_vec());
-            return false;
-        }
-        bytes += key.len() + value.len();
-        let key = serde_bytes::ByteBuf::from(&key[keys::GENERATION_PREFIX_LEN..]);
-        rows.push((key, serde_bytes::ByteBuf::from(value)));
-        true
-    })?;
-    #[cfg(feature = "planted")]
-    if next.is_none() && actors::planted::is(actors::planted::Planted::ShortSnapshot) {
-        rows.truncate(rows.len() / 2);
-    }
-    Ok((rows, next))
-}
 
 /// Receives at most one snapshot at a time for its group.
 pub struct SnapshotReceiver {
     shared: Arc<GroupShared>,
     /// Whether the disk has space for a snapshot.
-    pub(super) has_space: HasSpace,
+    pub(in crate::raft) has_space: HasSpace,
     incoming: Mutex<Option<IncomingSnapshot>>,
     shortage: Mutex<Option<SpaceShortage>>,
     has_run_out_of_space: AtomicBool,
@@ -378,7 +136,7 @@ impl SnapshotReceiver {
         }
     }
 
-    pub(super) fn is_receiving(&self) -> bool {
+    pub(in crate::raft) fn is_receiving(&self) -> bool {
         self.lock().is_some()
     }
 
@@ -601,11 +359,6 @@ fn encode_reply(result: Result<SnapshotReply, String>) -> Bytes {
     Bytes::from(codec::encode(&result.unwrap_or_else(SnapshotReply::Refused)))
 }
 
-/// Describes a transfer for logs and errors.
-pub fn describe(shard: ShardId, target: NodeId) -> String {
-    format!("snapshot of shard {shard} to node {target}")
-}
-
 #[cfg(test)]
-#[path = "snapshot_tests.rs"]
+#[path = "receiver_tests.rs"]
 mod tests;

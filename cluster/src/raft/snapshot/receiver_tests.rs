@@ -8,6 +8,7 @@ use openraft::storage::RaftStateMachine;
 use super::*;
 use crate::background::BackgroundWorker;
 use crate::raft::machine::GroupMachine;
+use crate::raft::snapshot::sender::read_chunk;
 use crate::shard::apply::ShardApply;
 use crate::storage::disk_space::unmonitored;
 use crate::storage::memory::MemoryState;
