@@ -139,25 +139,22 @@ async fn unresponsive_handler_applies_backpressure() {
     let (one, two) = pair().await;
     let mebibyte = Bytes::from(vec![1; 1 << 20]);
     let outcomes = Arc::new(Mutex::new(Vec::new()));
-    for _ in 0..200 {
+    let mut sent = 0;
+    // The kernel's socket buffers hold an unknown share, so send until both ends have reached their limits.
+    while two.transport.counters().reads_paused == 0 || outcomes.lock().unwrap().is_empty() {
+        let accepted = sent - outcomes.lock().unwrap().len();
+        assert!(accepted < 512, "the queue limit is not enforced");
         let outcomes = outcomes.clone();
         let done = Box::new(move |outcome: Result<Bytes, SendError>| outcomes.lock().unwrap().push(outcome.map(drop)));
         one.transport
             .request_with(2, TrafficClass::Snapshot, HOLD, mebibyte.clone(), LONG * 10, done);
+        sent += 1;
         tokio::task::yield_now().await;
     }
-    // 64 MiB unanswered there, 64 MiB queued here, and what the sockets hold between them.
-    eventually("reading has stopped", || two.transport.counters().reads_paused > 0).await;
-    let refused = outcomes
-        .lock()
-        .unwrap()
-        .iter()
-        .filter(|o| **o == Err(SendError::NotSent(2)))
-        .count();
-    assert!(
-        refused >= 40,
-        "only {refused} of 200 were rejected: the queue limit is not enforced"
-    );
+    let refused = outcomes.lock().unwrap().len();
+    assert_eq!(*outcomes.lock().unwrap(), vec![Err(SendError::NotSent(2)); refused]);
+    let queued = (sent - refused) - (one.transport.counters().bytes_sent >> 20) as usize;
+    assert!(queued <= 64, "{queued} MiB are queued");
     assert_eq!(two.recorded.held.lock().unwrap().len(), 64);
     // Other classes do not wait.
     assert_eq!(one.echo(2, "free").await, Ok(Bytes::from_static(b"free")));
@@ -166,11 +163,11 @@ async fn unresponsive_handler_applies_backpressure() {
         for (_, answer) in two.recorded.held.lock().unwrap().drain(..) {
             answer.send(Bytes::new());
         }
-        outcomes.lock().unwrap().len() == 200
+        outcomes.lock().unwrap().len() == sent
     })
     .await;
     let answered = outcomes.lock().unwrap().iter().filter(|o| o.is_ok()).count();
-    assert_eq!(answered + refused, 200);
+    assert_eq!(answered + refused, sent);
     assert_eq!(two.recorded.requests.load(Ordering::Relaxed), answered as u64 + 1);
 }
 
