@@ -60,12 +60,7 @@ impl PeerRegistry {
     }
 
     fn others_have_space(&self, group: &RaftGroup) -> bool {
-        let is_behind = |node| {
-            self.has_issue(node, UnhealthyReason::CatchingUp) || self.has_issue(node, UnhealthyReason::ReplicaHalted)
-        };
-        is_majority(&group.voters(), |node| {
-            node != self.me.node && self.has_space_on(node) && !is_behind(node)
-        })
+        is_majority(&group.voters(), |node| node != self.me.node && self.can_store_on(node))
     }
 
     /// Whether a commit in a shard that this node leads needs a node whose disk is nearly full.
@@ -77,8 +72,12 @@ impl PeerRegistry {
             .contains(&shard)
     }
 
-    fn has_space_on(&self, node: NodeId) -> bool {
-        self.is_connected(node) && !self.is_disk_low_on(node)
+    /// Leaders and followers must agree on this, or a leader would fill the disk of a follower that cannot decline.
+    fn can_store_on(&self, node: NodeId) -> bool {
+        self.is_connected(node)
+            && !self.is_disk_low_on(node)
+            && !self.has_issue(node, UnhealthyReason::CatchingUp)
+            && !self.has_issue(node, UnhealthyReason::ReplicaHalted)
     }
 }
 
@@ -121,6 +120,9 @@ impl FullDiskMonitor {
 
     fn has_outgrown_disk(&self) -> bool {
         let peers = &self.peers;
+        if peers.router.level.get() < Level::STORED_SNAPSHOTS {
+            return false;
+        }
         let does_not_fit = |group: &RaftGroup| {
             let is_rejected = !group.is_restored() && peers.disk.is_below_fixed_watermark();
             is_rejected || (group.receiver.has_run_out_of_space() && group.applied_index() == 0)
@@ -131,7 +133,6 @@ impl FullDiskMonitor {
         peers.disk.is_exhausted()
             // Otherwise the state cannot be discarded.
             && peers.disk.can_write_log()
-            && peers.router.level.get() >= Level::STORED_SNAPSHOTS
             && self.state.compaction_load().stored_bytes >= peers.disk.size() / OUTGROWN_DIVISOR
             && peers.groups().iter().any(|group| peers.others_have_space(group))
     }
@@ -145,7 +146,7 @@ impl FullDiskMonitor {
                 if !voters.contains(&node) || group.shard == ShardId::CATALOG {
                     continue;
                 }
-                if !is_majority(&voters, |voter| peers.has_space_on(voter)) {
+                if !is_majority(&voters, |voter| peers.can_store_on(voter)) {
                     without_space.insert(group.shard);
                 } else if peers.has_issue(node, UnhealthyReason::DiskTooSmall) {
                     self.require_snapshot(&group, node).await;
