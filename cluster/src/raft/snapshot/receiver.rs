@@ -1,8 +1,8 @@
 //! Writes the rows of an incoming snapshot under a new generation, and installs it once it is complete.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use actors::id::NodeId;
@@ -26,6 +26,8 @@ use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{compression, StateBatch, StateOp};
 
 const BACKLOG_POLL: Duration = Duration::from_millis(100);
+/// The longest pause after a snapshot that did not fit.
+const SPACE_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 /// Receives at most one snapshot at a time for its group.
 pub struct SnapshotReceiver {
@@ -34,7 +36,7 @@ pub struct SnapshotReceiver {
     pub(in crate::raft) has_space: HasSpace,
     incoming: Mutex<Option<IncomingSnapshot>>,
     shortage: Mutex<Option<SpaceShortage>>,
-    has_run_out_of_space: AtomicBool,
+    space_backoff: Mutex<SpaceBackoff>,
     /// The last generation assigned to a snapshot. Never reused, because an earlier snapshot may still be installing.
     last_generation: AtomicU32,
     /// Total bytes of rows received.
@@ -53,6 +55,21 @@ pub struct SpaceShortage {
     pub at: Instant,
 }
 
+/// Spaces out transfers that fill the disk, each of which loads the sender and the link in vain.
+#[derive(Default)]
+struct SpaceBackoff {
+    failures: u32,
+    until: Option<Instant>,
+}
+
+impl SpaceBackoff {
+    /// The first failure causes no pause, because discarding the old state usually resolves it.
+    fn record_failure(&mut self, transfer_time: Duration) {
+        self.until = Some(Instant::now() + transfer_time.saturating_mul(self.failures).min(SPACE_BACKOFF_MAX));
+        self.failures = self.failures.saturating_add(1);
+    }
+}
+
 /// The destination of a completely received snapshot.
 pub enum SnapshotTarget<'a> {
     /// A running group, which decides whether to install it.
@@ -66,6 +83,7 @@ struct IncomingSnapshot {
     begin: SnapshotHeader,
     generation: u32,
     next: u64,
+    started_at: Instant,
     received_at: Instant,
     hasher: xxhash_rust::xxh3::Xxh3,
     load: SharedLoad,
@@ -88,7 +106,7 @@ impl SnapshotReceiver {
             has_space,
             incoming: Mutex::new(None),
             shortage: Mutex::new(None),
-            has_run_out_of_space: AtomicBool::new(false),
+            space_backoff: Mutex::default(),
             last_generation: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
             adopted: tokio::sync::Mutex::default(),
@@ -118,9 +136,9 @@ impl SnapshotReceiver {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk has filled up during a transfer since the replica was opened.
+    /// Whether the disk has filled up during a transfer since the last complete one.
     pub fn has_run_out_of_space(&self) -> bool {
-        self.has_run_out_of_space.load(Ordering::Relaxed)
+        self.space_backoff().failures > 0
     }
 
     /// The latest shortage since the previous call.
@@ -161,6 +179,9 @@ impl SnapshotReceiver {
         self.last_generation.store(generation, Ordering::Relaxed);
         self.abort()?;
         self.check_space(from, begin.vote)?;
+        if self.space_backoff().until.is_some_and(|until| Instant::now() < until) {
+            return Err("the previous snapshot did not fit on its disk; free some space there".into());
+        }
         let KeyRange { from: first, to } = KeySpace {
             shard: self.shared.shard,
             generation,
@@ -183,6 +204,7 @@ impl SnapshotReceiver {
             begin,
             generation,
             next: 0,
+            started_at: Instant::now(),
             received_at: Instant::now(),
             hasher: xxhash_rust::xxh3::Xxh3::new(),
         };
@@ -207,8 +229,9 @@ impl SnapshotReceiver {
         if (self.has_space)() {
             return Ok(());
         }
-        self.has_run_out_of_space
-            .fetch_or(self.is_receiving(), Ordering::Relaxed);
+        if let Some(incoming) = &*self.lock() {
+            self.space_backoff().record_failure(incoming.started_at.elapsed());
+        }
         self.abort()?;
         if vote.committed && vote.leader_id.voted_for == from {
             let (term, generation) = (vote.leader_id.term, self.shared.space().generation);
@@ -300,6 +323,7 @@ impl SnapshotReceiver {
             self.delete(incoming.generation)?;
             return Err(error.to_string());
         }
+        *self.space_backoff() = SpaceBackoff::default();
         let raft = match into {
             SnapshotTarget::Raft(raft) => raft,
             SnapshotTarget::Store => {
@@ -350,7 +374,11 @@ impl SnapshotReceiver {
         self.shared.write(StateBatch { ops }).map_err(|e| e.to_string())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<IncomingSnapshot>> {
+    fn space_backoff(&self) -> MutexGuard<'_, SpaceBackoff> {
+        self.space_backoff.lock().expect("lock is not poisoned")
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<IncomingSnapshot>> {
         self.incoming.lock().expect("lock is not poisoned")
     }
 }

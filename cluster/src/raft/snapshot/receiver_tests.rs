@@ -295,8 +295,19 @@ fn snapshot_is_rejected_and_deleted_when_disk_is_low() {
         assert!(receiver.begin(1, &begin).is_err());
 
         ample.store(true, Ordering::Relaxed);
+        tokio::time::pause();
+        for pause_secs in [120, 240, 300] {
+            receiver.begin(1, &begin).unwrap();
+            receiver.chunk(1, &chunks[0]).unwrap();
+            tokio::time::advance(Duration::from_secs(120)).await;
+            ample.store(false, Ordering::Relaxed);
+            assert!(receiver.chunk(1, &chunks[1]).is_err());
+            ample.store(true, Ordering::Relaxed);
+            tokio::time::advance(Duration::from_secs(pause_secs - 1)).await;
+            assert!(receiver.begin(1, &begin).is_err(), "a pause of {pause_secs} s is due");
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
         receiver.begin(1, &begin).unwrap();
-        receiver.chunk(1, &chunks[0]).unwrap();
     });
 }
 
