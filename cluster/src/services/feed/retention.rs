@@ -130,7 +130,7 @@ impl FeedRetentionTask {
 
     /// Reads the consumer groups of each tenant that has a local feed. A tenant is missing unless all shards respond.
     async fn read_consumers(&self, consumers: &mut BTreeMap<TenantId, Vec<FeedGroup>>) {
-        for tenant in self.tenants_with_feeds().await {
+        let reads = stream::iter(self.tenants_with_feeds().await).map(|tenant| async move {
             let requests = self.rpc.router.shard_map().shards().map(|shard| {
                 (
                     shard,
@@ -141,10 +141,13 @@ impl FeedRetentionTask {
                     },
                 )
             });
-            if let Ok(pages) = self.rpc.all_leaders(requests, MANIFEST_TIMEOUT).await {
-                let groups = pages.into_iter().flat_map(|page| page.0);
-                consumers.insert(tenant, groups.map(|(_, group)| group).collect());
-            }
+            let pages = self.rpc.all_leaders(requests, MANIFEST_TIMEOUT).await.ok()?;
+            let groups = pages.into_iter().flat_map(|page| page.0);
+            Some((tenant, groups.map(|(_, group)| group).collect::<Vec<_>>()))
+        });
+        let mut reads = reads.buffer_unordered(8);
+        while let Some(groups) = reads.next().await {
+            consumers.extend(groups);
         }
     }
 
