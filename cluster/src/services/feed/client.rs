@@ -73,30 +73,22 @@ impl Cluster {
 
     /// Replaces the `page` of `node` if another replica retains older records, as one with more disk space does.
     async fn least_trimmed(&self, query: FeedQuery, node: NodeId, page: FeedPage) -> FeedPage {
-        let running = &self.running;
-        let catalog = running.catalog.borrow().clone();
-        let voters = catalog
-            .placement(query.shard)
-            .map(|it| it.voters.clone())
-            .unwrap_or_default();
-        let others = voters
-            .into_iter()
-            .filter(|other| *other != node && running.peers.is_connected(*other));
         let query = FeedQuery { wait_ms: 0, ..query };
-        let reads: Vec<_> = others
-            .map(|other| running.rpc.node(other, ReadFeed(query.clone()), OTHER_REPLICA_TIMEOUT))
-            .collect();
-        let pages = futures::future::join_all(reads).await.into_iter().flatten();
-        // A lagging replica must neither leave a gap before the records of `node` nor report its stale end.
-        let older = pages.filter(|other| other.from < page.oldest && page.oldest <= other.end);
-        match older.min_by_key(|other| other.from) {
-            Some(other) => FeedPage {
-                end: page.end.max(other.end),
-                upcoming: page.upcoming.max(other.upcoming),
-                ..other
-            },
-            None => page,
-        }
+        let read = |other| {
+            self.running
+                .rpc
+                .node(other, ReadFeed(query.clone()), OTHER_REPLICA_TIMEOUT)
+        };
+        let reads: Vec<_> = self.other_voters(query.shard, node).into_iter().map(read).collect();
+        earliest_page(page, futures::future::join_all(reads).await.into_iter().flatten())
+    }
+
+    /// The connected voters of a shard, except `node`.
+    fn other_voters(&self, shard: ShardId, node: NodeId) -> Vec<NodeId> {
+        let catalog = self.running.catalog.borrow().clone();
+        let mut voters = catalog.placement(shard).map(|it| it.voters.clone()).unwrap_or_default();
+        voters.retain(|other| *other != node && self.running.peers.is_connected(*other));
+        voters
     }
 
     /// The shard that stores a group's offsets. Its leader coordinates the group.
@@ -260,15 +252,51 @@ impl Cluster {
         {
             return Ok(me);
         }
-        let catalog = running.catalog.borrow().clone();
-        let voters = catalog.placement(shard).map(|p| p.voters.clone()).unwrap_or_default();
-        let connected: Vec<NodeId> = voters
-            .into_iter()
-            .filter(|node| *node != me && running.peers.is_connected(*node))
-            .collect();
+        let connected = self.other_voters(shard, me);
         let turn = usize::try_from(me).unwrap_or_default().wrapping_add(attempt);
         let peer = connected.get(turn % connected.len().max(1)).copied();
         let no_replica = CallError::NotLeader { shard, leader: None };
         peer.or(local.map(|_| me)).ok_or(no_replica)
+    }
+}
+
+/// The page that starts first. A lagging replica must neither leave a gap before `page` nor report its stale end.
+fn earliest_page(page: FeedPage, others: impl Iterator<Item = FeedPage>) -> FeedPage {
+    let older = others.filter(|other| other.from < page.oldest && page.oldest <= other.end);
+    match older.min_by_key(|other| other.from) {
+        Some(other) => FeedPage {
+            end: page.end.max(other.end),
+            upcoming: page.upcoming.max(other.upcoming),
+            ..other
+        },
+        None => page,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_records_of_another_replica_leave_no_gap_and_no_stale_end() {
+        let page = |(from, end)| FeedPage {
+            oldest: from,
+            from,
+            end,
+            upcoming: end,
+            runs: Vec::new(),
+        };
+        for (others, expected) in [
+            (vec![], (50, 90)),
+            (vec![(60, 95)], (50, 90)),
+            (vec![(20, 90), (10, 95)], (10, 95)),
+            (vec![(10, 50)], (10, 90)),
+            (vec![(10, 49)], (50, 90)),
+        ] {
+            assert_eq!(
+                earliest_page(page((50, 90)), others.into_iter().map(page)),
+                page(expected)
+            );
+        }
     }
 }
