@@ -449,6 +449,28 @@ mod tests {
     }
 
     #[test]
+    fn a_halted_shard_is_not_blamed_on_stopped_nodes() {
+        let halted = ShardRow {
+            id: "0".into(),
+            faults: [(1, "halted at entry 7".to_owned())].into(),
+            ..ShardRow::default()
+        };
+        let input = HealthInput {
+            nodes: &[up(1)],
+            shards: &[halted],
+            shard_count: 1,
+            replication: 1,
+            cluster_args: "",
+            remote_cluster_args: "",
+        };
+        let found = format!("{:?}", input.issues());
+        assert!(
+            found.contains("recover the halted") && !found.contains("start enough"),
+            "{found}"
+        );
+    }
+
+    #[test]
     fn issue_on_all_nodes_is_serious() {
         let disk_low = NodeHealthIssueView {
             reason: "disk_low".into(),
