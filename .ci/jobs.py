@@ -141,6 +141,13 @@ class Running:
     def missing(self) -> list[str]:
         return [test for test in self.job.tests if test not in self.outcomes]
 
+    def failure_output(self) -> list[str]:
+        """The output without that of the tests that passed, which can be thousands of lines."""
+        lines = self.lines
+        if "successes:" in lines and "failures:" in lines:
+            lines = lines[: lines.index("successes:")] + lines[lines.index("failures:") :]
+        return [line for line in lines if not line.endswith(" ... ok")]
+
     def problems(self) -> list[str]:
         """Returns one line per failure."""
         program = self.job.program.name

@@ -46,6 +46,10 @@ class Jobs(unittest.TestCase):
         ran = self.run_script("echo 'test a ... FAILED'; echo 'test b ... ok'; exit 101", "a", "b")
         self.assertEqual(ran.problems(), ["package a"])
 
+    def test_failure_output_omits_passed_tests(self) -> None:
+        ran = self.run_script("printf '%s\\n' 'test b ... ok' early successes: noise failures: cause", "a", "b")
+        self.assertEqual(ran.failure_output(), ["early", "failures:", "cause"])
+
     def test_missing_results_are_reported(self) -> None:
         ran = self.run_script("echo 'test a ... ok'; exit 7", "a", "b")
         self.assertEqual(ran.problems(), ["package: exited with code 7 before b"])

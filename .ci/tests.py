@@ -144,7 +144,7 @@ class Scheduler:
         self.failed += problems
         self.remarks += done.remarks
         if problems:
-            print(*done.lines, *problems, sep="\n")
+            print(*done.failure_output(), *problems, sep="\n")
         else:
             self.memory.seconds[name] = round(done.seconds, 1)
         print(f"{'FAILED' if problems else 'ok':>6} {done.seconds:6.1f} s  {name} ({len(done.job.tests)})", flush=True)
