@@ -606,6 +606,11 @@ impl Cluster {
         self.running.router.leader(shard)
     }
 
+    /// The Raft term of [`Self::leader`].
+    pub fn leader_term(&self, shard: ShardId) -> Option<u64> {
+        self.running.router.leader_term(shard)
+    }
+
     /// The longest round-trip time to a reachable node.
     pub fn round_trip_max(&self) -> Duration {
         self.running.transport.round_trip_max()

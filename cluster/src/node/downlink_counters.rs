@@ -23,29 +23,32 @@ struct ReceivedCount {
 }
 
 impl DownlinkCounters {
-    /// Counts a downlink for `peer`, whether or not it is delivered.
-    pub fn record_sent(&self, peer: NodeId) {
-        *lock(&self.sent).entry(peer).or_default() += 1;
+    /// Counts the downlink that `send` queues for `peer`, whether or not it is delivered.
+    pub fn send<T>(&self, peer: NodeId, send: impl FnOnce() -> T) -> T {
+        let mut sent = lock(&self.sent);
+        *sent.entry(peer).or_default() += 1;
+        send()
     }
 
-    pub fn sent(&self, peer: NodeId) -> u64 {
-        lock(&self.sent).get(&peer).copied().unwrap_or(0)
+    /// Calls `announce` with the count for `peer`. No downlink is queued meanwhile, so the count is exact.
+    pub fn announce(&self, peer: NodeId, announce: impl FnOnce(u64)) {
+        let sent = lock(&self.sent);
+        announce(sent.get(&peer).copied().unwrap_or(0));
     }
 
     pub fn received(&self, from: NodeId) {
         lock(&self.received).entry(from).or_default().count += 1;
     }
 
-    /// Records that process `boot` of node `from` has sent `sent` downlinks. Returns whether any were lost.
+    /// Records that process `boot` of node `from` has sent `sent` downlinks. Returns whether any may be lost.
     pub fn on_announcement(&self, from: NodeId, boot: u64, sent: u64) -> bool {
         let mut received = lock(&self.received);
         let known = received.entry(from).or_default();
-        // The first announcement of a process only sets the baseline.
-        let lost = known.boot == boot && known.count < sent;
-        if lost || known.boot != boot {
-            *known = ReceivedCount { boot, count: sent };
-        }
-        lost
+        // Downlinks before the first announcement of a process may have come from its predecessor.
+        let arrived = if known.boot == boot { known.count } else { 0 };
+        // A change of route can delay a downlink beyond an announcement. That surplus must not hide a later loss.
+        *known = ReceivedCount { boot, count: sent };
+        arrived < sent
     }
 }
 
@@ -58,31 +61,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_downlink_is_reported_once() {
-        let (receiver, sender) = (DownlinkCounters::default(), DownlinkCounters::default());
-        for _ in 0..3 {
-            sender.record_sent(1);
+    fn every_loss_is_reported_once() {
+        let counters = DownlinkCounters::default();
+        for (case, arrivals, boot, sent, is_lost) in [
+            ("lost before the first announcement", 0, 7, 3, true),
+            ("complete", 1, 7, 4, false),
+            ("one of two is missing", 1, 7, 6, true),
+            ("already reported", 0, 7, 6, false),
+            ("the missing one arrives late", 1, 7, 6, false),
+            ("lost after a late arrival", 0, 7, 7, true),
+            ("a new process", 0, 8, 0, false),
+            ("the arrivals are those of the previous process", 2, 9, 1, true),
+        ] {
+            (0..arrivals).for_each(|_| counters.received(2));
+            assert_eq!(counters.on_announcement(2, boot, sent), is_lost, "{case}");
         }
-        assert_eq!((sender.sent(1), sender.sent(2)), (3, 0));
-        assert!(
-            !receiver.on_announcement(2, 7, 3),
-            "the first announcement sets the baseline"
-        );
-        sender.record_sent(1);
-        receiver.received(2);
-        assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
-        sender.record_sent(1);
-        sender.record_sent(1);
-        receiver.received(2);
-        assert!(receiver.on_announcement(2, 7, sender.sent(1)));
-        assert!(!receiver.on_announcement(2, 7, sender.sent(1)), "once");
-        // A downlink that overtook the announcement of an earlier count.
-        receiver.received(2);
-        assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
-        sender.record_sent(1);
-        assert!(!receiver.on_announcement(2, 7, sender.sent(1)));
-        // A new process restarts its count.
-        assert!(!receiver.on_announcement(2, 8, 1));
-        assert!(receiver.on_announcement(2, 8, 2));
     }
 }

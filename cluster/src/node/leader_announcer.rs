@@ -48,16 +48,18 @@ impl LeaderAnnouncer {
             return;
         }
         for peer in self.transport.peers() {
-            let leads = LeadershipAnnouncement {
-                boot: self.peers.me.boot,
-                downlinks_sent: self.peers.downlink_counters.sent(peer),
-                leads: leads.clone(),
-            };
-            let body = Bytes::from(codec::encode(&leads));
-            // A peer that is not connected gets this when it connects.
-            let _ = self
-                .transport
-                .notify(peer, TrafficClass::Device, KIND_LEADERSHIPS, body);
+            self.peers.downlink_counters.announce(peer, |downlinks_sent| {
+                let leads = LeadershipAnnouncement {
+                    boot: self.peers.me.boot,
+                    downlinks_sent,
+                    leads: leads.clone(),
+                };
+                let body = Bytes::from(codec::encode(&leads));
+                // A peer that is not connected gets this when it connects.
+                let _ = self
+                    .transport
+                    .notify(peer, TrafficClass::Device, KIND_LEADERSHIPS, body);
+            });
         }
     }
 

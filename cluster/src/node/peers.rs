@@ -208,8 +208,8 @@ impl PeerRegistry {
 
     fn send_downlink(&self, node: NodeId, downlink: &Downlink, transport: &Transport) {
         let body = Bytes::from(codec::encode(downlink));
-        self.downlink_counters.record_sent(node);
-        if let Err(error) = transport.notify(node, TrafficClass::Device, KIND_DOWNLINK, body) {
+        let send = || transport.notify(node, TrafficClass::Device, KIND_DOWNLINK, body);
+        if let Err(error) = self.downlink_counters.send(node, send) {
             tracing::debug!(device = %downlink.key, %error, "failed to send a downlink");
         }
     }

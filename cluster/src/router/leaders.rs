@@ -21,14 +21,13 @@ struct LeaderSources {
 }
 
 impl LeaderSources {
-    fn leader(&self) -> Option<NodeId> {
+    /// The current term and its leader.
+    fn leadership(&self) -> Option<(u64, NodeId)> {
         // A replica that knows no leader in this term may not have been contacted yet.
         let (observed, announced) = (self.observed, self.announced);
-        if (announced.0, announced.1.is_some()) > (observed.0, observed.1.is_some()) {
-            announced.1
-        } else {
-            observed.1
-        }
+        let is_announced = (announced.0, announced.1.is_some()) > (observed.0, observed.1.is_some());
+        let (term, leader) = if is_announced { announced } else { observed };
+        Some((term, leader?))
     }
 }
 
@@ -37,7 +36,13 @@ impl LeaderTracker {
         Some(self.leader.load(Ordering::Acquire)).filter(|id| *id != 0)
     }
 
-    /// Records the local replica's view. Returns `Some` if the leader has changed.
+    /// The term of the known leader.
+    pub fn term(&self) -> Option<u64> {
+        let sources = self.sources.lock().expect("lock is not poisoned");
+        sources.leadership().map(|(term, _)| term)
+    }
+
+    /// Records the local replica's view. Returns `Some` if the leader or its term has changed.
     pub fn observed(&self, term: u64, leader: Option<NodeId>) -> Option<Option<NodeId>> {
         self.update(|sources| sources.observed = (term, leader))
     }
@@ -71,10 +76,11 @@ impl LeaderTracker {
 
     fn update(&self, change: impl FnOnce(&mut LeaderSources)) -> Option<Option<NodeId>> {
         let mut sources = self.sources.lock().expect("lock is not poisoned");
+        let before = sources.leadership();
         change(&mut sources);
-        let leader = sources.leader();
-        let new = leader.unwrap_or(0);
-        (self.leader.swap(new, Ordering::AcqRel) != new).then_some(leader)
+        let leader = sources.leadership().map(|(_, leader)| leader);
+        self.leader.store(leader.unwrap_or(0), Ordering::Release);
+        (sources.leadership() != before).then_some(leader)
     }
 }
 
@@ -99,6 +105,12 @@ mod tests {
         );
         assert_eq!(tracker.observed(4, Some(2)), Some(Some(2)));
         assert_eq!(tracker.announced(5, 3), Some(Some(3)));
+        assert_eq!(
+            tracker.announced(7, 3),
+            Some(Some(3)),
+            "another node may have led in between"
+        );
+        assert_eq!(tracker.term(), Some(7));
         assert_eq!(tracker.on_peer_exit(3), Some(None), "node 2 led an older term");
     }
 

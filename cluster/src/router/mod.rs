@@ -147,6 +147,10 @@ impl Router {
         self.tracker(shard)?.leader()
     }
 
+    pub fn leader_term(&self, shard: ShardId) -> Option<u64> {
+        self.tracker(shard)?.term()
+    }
+
     pub fn leadership_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }

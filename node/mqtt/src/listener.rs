@@ -586,31 +586,29 @@ async fn stopped(shared: &GatewayContext) {
     }
 }
 
-/// Notifies sessions when their shard's leader changes, so that they announce themselves and resend pending commands.
-/// Sessions whose downlinks were lost are notified too.
+/// Notifies sessions when their shard has a new leader or term, so that they announce themselves and resend pending
+/// commands. Sessions whose downlinks were lost are notified too, as soon as their shard has a leader.
 async fn watch_leaders(shared: Arc<GatewayContext>) {
     let mut changes = shared.devices.leadership_changes();
     let mut misses = shared.registry.subscribe_missed();
-    let mut known: HashMap<ShardId, NodeId> = HashMap::new();
+    let mut known: HashMap<ShardId, (NodeId, u64)> = HashMap::new();
     loop {
         let devices = &*shared.devices;
+        // Read once per shard, so that a change during the scan reaches all of its sessions in the next one.
         let mut seen = HashMap::new();
         shared.registry.leader_changed(|key: &DeviceKey| {
             let shard = devices.shard_of(key);
-            let Some(leader) = devices.leader(shard) else {
-                return false;
-            };
-            seen.insert(shard, leader);
-            known.get(&shard) != Some(&leader)
+            let current = seen
+                .entry(shard)
+                .or_insert_with(|| devices.leader(shard).zip(devices.leader_term(shard)));
+            current.is_some() && known.get(&shard) != current.as_ref()
         });
-        known.extend(seen);
+        known.extend(seen.into_iter().filter_map(|(shard, current)| Some((shard, current?))));
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = misses.changed() => {
                 let lost = shared.registry.take_missed();
-                shared.registry.leader_changed(|key| {
-                    devices.leader(devices.shard_of(key)).is_some_and(|leader| lost.contains(&leader))
-                });
+                known.retain(|_, (leader, _)| !lost.contains(leader));
             }
         }
     }

@@ -26,6 +26,8 @@ pub trait DevicePort: Send + Sync + 'static {
     fn submit(&self, device: DeviceKey, command: Command, reply: ReplyTo);
     fn shard_of(&self, device: &DeviceKey) -> ShardId;
     fn leader(&self, shard: ShardId) -> Option<NodeId>;
+    /// The Raft term of [`Self::leader`].
+    fn leader_term(&self, shard: ShardId) -> Option<u64>;
     /// The longest round-trip time to another node.
     fn round_trip_max(&self) -> Duration {
         Duration::ZERO
@@ -96,6 +98,9 @@ impl DevicePort for cluster::Cluster {
     }
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
         cluster::Cluster::leader(self, shard)
+    }
+    fn leader_term(&self, shard: ShardId) -> Option<u64> {
+        cluster::Cluster::leader_term(self, shard)
     }
     fn round_trip_max(&self) -> Duration {
         cluster::Cluster::round_trip_max(self)

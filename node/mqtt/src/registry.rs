@@ -31,7 +31,7 @@ struct RegisteredConnection {
 pub struct Registry {
     stripes: Vec<Mutex<HashMap<DeviceKey, Vec<RegisteredConnection>>>>,
     hasher: std::hash::RandomState,
-    /// Nodes from which downlinks were lost; see [`DownlinkSink::missed`].
+    /// Nodes from which downlinks were lost; see [`DownlinkSink::on_downlinks_lost`].
     missed: watch::Sender<BTreeSet<NodeId>>,
 }
 

@@ -707,6 +707,13 @@ fn sessions_announce_themselves_to_a_new_leader() {
         let before = bench.fake.announced();
         bench.fake.change_leader();
         eventually("both announced", || bench.fake.announced() >= before + 2).await;
+        bench.fake.start_term();
+        eventually("both announced in the new term", || {
+            bench.fake.announced() >= before + 4
+        })
+        .await;
+        bench.fake.report_lost_downlinks();
+        eventually("both announced after the loss", || bench.fake.announced() >= before + 6).await;
         // The announcement also detects a takeover by another node.
         bench
             .fake

@@ -64,6 +64,7 @@ pub struct FakeDevices {
     behind: AtomicBool,
     catalog_unreachable: AtomicBool,
     leader: AtomicU64,
+    term: AtomicU64,
     changes: watch::Sender<u64>,
     tenants: watch::Sender<Arc<Tenants>>,
 }
@@ -92,6 +93,7 @@ impl FakeDevices {
             behind: AtomicBool::new(false),
             catalog_unreachable: AtomicBool::new(false),
             leader: AtomicU64::new(1),
+            term: AtomicU64::new(1),
             changes: watch::Sender::new(0),
             tenants: watch::Sender::default(),
         })
@@ -200,6 +202,15 @@ impl FakeDevices {
 
     pub fn change_leader(&self) {
         self.leader.fetch_add(1, Ordering::SeqCst);
+        self.start_term();
+    }
+
+    pub fn report_lost_downlinks(&self) {
+        self.sink.on_downlinks_lost(self.leader.load(Ordering::SeqCst));
+    }
+
+    pub fn start_term(&self) {
+        self.term.fetch_add(1, Ordering::SeqCst);
         self.changes.send_modify(|changes| *changes += 1);
     }
 
@@ -454,6 +465,10 @@ impl DevicePort for FakeDevices {
 
     fn leader(&self, _: ShardId) -> Option<NodeId> {
         Some(self.leader.load(Ordering::SeqCst))
+    }
+
+    fn leader_term(&self, _: ShardId) -> Option<u64> {
+        Some(self.term.load(Ordering::SeqCst))
     }
 
     fn leadership_changes(&self) -> watch::Receiver<u64> {
