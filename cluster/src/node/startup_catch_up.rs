@@ -16,11 +16,13 @@ use crate::catalog::Catalog;
 use crate::fitness::UnhealthyReason;
 use crate::raft::leader_liveness::allowance;
 use crate::requests::RpcClient;
+use crate::shard::renumbering;
 use crate::transport::Transport;
 
 /// A replica has caught up if it reaches its leader's commit index within this time, plus the round-trip allowance.
 const ROUND: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
+const RENUMBERING_POLL: Duration = Duration::from_millis(200);
 
 pub struct StartupCatchUp {
     pub peers: Arc<PeerRegistry>,
@@ -37,6 +39,12 @@ impl StartupCatchUp {
             pending.clear();
         }
         while !self.peers.health.has(UnhealthyReason::Stopping) {
+            if let count @ 1.. = self.shards_renumbering() {
+                let detail = format!("restored shards that are renumbering their devices: {count}");
+                self.peers.health.report(UnhealthyReason::Starting, Some(detail));
+                tokio::time::sleep(RENUMBERING_POLL).await;
+                continue;
+            }
             let behind = self.shards_behind(&mut pending).await;
             let detail = (behind > 0).then(|| format!("shards behind their leaders: {behind}"));
             self.peers.health.report(UnhealthyReason::CatchingUp, detail);
@@ -48,6 +56,19 @@ impl StartupCatchUp {
                 tokio::time::sleep(ROUND).await;
             }
         }
+    }
+
+    /// A restored shard has a leader long before it serves requests. One without a leader counts only while no other
+    /// shard serves.
+    fn shards_renumbering(&self) -> usize {
+        let mut groups = self.peers.groups();
+        groups.retain(|group| group.shard != ShardId::CATALOG && group.failure().is_none());
+        let local = groups.len();
+        groups.retain(|group| renumbering::is_pending(&group.shared));
+        let counted = groups
+            .iter()
+            .filter(|group| groups.len() == local || group.role().leader.is_some());
+        counted.count()
     }
 
     /// Removes the shards that have caught up from `pending`, and counts those that are known to be behind.

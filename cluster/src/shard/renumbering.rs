@@ -17,7 +17,7 @@ use super::messages;
 use super::rows::{self, invalid, DeviceIndexEntries};
 use crate::feed::FeedWriter;
 use crate::raft::group::RaftGroup;
-use crate::raft::machine::RowWriter;
+use crate::raft::machine::{GroupShared, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
@@ -94,6 +94,12 @@ impl Renumbering {
         }
         Ok(remaining)
     }
+}
+
+/// Whether this replica has yet to apply the last step. A disk error counts as `false`; it has its own health issue.
+pub fn is_pending(shared: &GroupShared) -> bool {
+    let is_marked = || matches!(Renumbering::read(&*shared.store, shared.space()), Ok(Some(_)));
+    is_marked() && shared.write_back().is_ok() && is_marked()
 }
 
 /// Renumbers the shard if a restore marked it. Returns `false` if this node is not the leader or its disk failed.

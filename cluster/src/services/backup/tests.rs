@@ -17,6 +17,7 @@ use crate::background::BackgroundWorker;
 use crate::feed::{FeedChange, FeedWriter};
 use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition, PAYLOAD_FEED, PAYLOAD_RENUMBER};
 use crate::shard::apply::ShardApply;
+use crate::shard::renumbering;
 use crate::storage::keys::KeyRange;
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, TestFleet};
@@ -103,6 +104,7 @@ fn start(shared: &Arc<GroupShared>, now: Timestamp, flushes: bool) -> GroupMachi
     let mut machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(shared).unwrap()));
     let mut renumber = vec![PAYLOAD_RENUMBER];
     codec::encode_into(&mut renumber, &now);
+    assert!(renumbering::is_pending(shared));
     // More entries than needed, because a new leader repeats them.
     for _ in 0..4 {
         let index = shared.meta().applied_index() + 1;
@@ -112,6 +114,7 @@ fn start(shared: &Arc<GroupShared>, now: Timestamp, flushes: bool) -> GroupMachi
             shared.write_back().unwrap();
         }
     }
+    assert!(!renumbering::is_pending(shared));
     shared.write_back().unwrap();
     machine
 }

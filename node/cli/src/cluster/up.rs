@@ -387,7 +387,7 @@ async fn start_missing(directory: &mut ClusterDirectory, only: Option<u64>) -> R
     Ok(started)
 }
 
-/// Waits until every node responds and knows the leader of every shard.
+/// Waits until every node has started and knows the leader of every shard.
 async fn wait_ready(
     directory: &ClusterDirectory,
     started: &mut [StartedNode],
@@ -416,7 +416,28 @@ async fn wait_ready(
             usize::from(directory.file.shards),
         );
         if unresponsive.is_empty() && views.iter().flatten().all(|v| view::all_have_leaders(v, shards)) {
-            return Ok(());
+            let mut issues = views
+                .iter()
+                .flatten()
+                .flat_map(|v| &v.nodes)
+                .flat_map(|node| &node.unfit);
+            let Some(starting) = issues.find(|issue| issue.reason == "starting") else {
+                return Ok(());
+            };
+            if Instant::now() >= deadline {
+                progress.note("warning: the nodes are not ready yet; see `holdfast status`");
+                return Ok(());
+            }
+            progress.set_status(&format!(
+                "starting: {}",
+                if starting.detail.is_empty() {
+                    "catching up"
+                } else {
+                    &starting.detail
+                }
+            ));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
         }
         progress.set_status(&format!(
             "starting: {responding} of {nodes} nodes responding, {led} of {shards} shards have a leader"
