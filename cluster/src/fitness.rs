@@ -282,11 +282,17 @@ fn gauge(reason: UnhealthyReason) -> metrics::Gauge {
     metrics::gauge!("holdfast_node_unfit", "reason" => reason.name())
 }
 
-/// Filters a node's issues to those that make it unready for devices. `elsewhere` is whether another node is healthy.
-pub fn unready(issues: Vec<NodeHealthIssue>, elsewhere: bool) -> Vec<NodeHealthIssue> {
+/// Filters a node's issues to those that make it unready for devices. `peers` has the issues of each connected peer.
+pub fn unready(issues: Vec<NodeHealthIssue>, peers: &[Vec<NodeHealthIssue>]) -> Vec<NodeHealthIssue> {
+    let is_catch_up = |issue: &NodeHealthIssue| issue.reason == UnhealthyReason::CatchingUp.name();
+    let any_peer = |has_only: &dyn Fn(&NodeHealthIssue) -> bool| peers.iter().any(|peer| peer.iter().all(has_only));
     let blocks_devices = |issue: &NodeHealthIssue| match issue.devices {
         DeviceAdmission::Welcome => false,
-        DeviceAdmission::Elsewhere => elsewhere,
+        // Readiness lets a rolling restart stop the next node, so even a peer under pressure takes precedence.
+        DeviceAdmission::Elsewhere if is_catch_up(issue) => {
+            any_peer(&|it| it.devices != DeviceAdmission::No && !is_catch_up(it))
+        }
+        DeviceAdmission::Elsewhere => any_peer(&|it| it.devices == DeviceAdmission::Welcome),
         DeviceAdmission::No => true,
     };
     issues.into_iter().filter(blocks_devices).collect()
@@ -324,10 +330,28 @@ mod tests {
     fn cluster_wide_issue_keeps_node_ready() {
         let health = NodeHealth::default();
         health.report(UnhealthyReason::DiskLow, Some(String::new()));
-        assert_eq!(names(&unready(health.current(), true)), ["disk_low"]);
-        assert!(unready(health.current(), false).is_empty());
+        assert_eq!(names(&unready(health.current(), &[Vec::new()])), ["disk_low"]);
+        assert!(unready(health.current(), &[health.current()]).is_empty());
         health.report(UnhealthyReason::DiskFull, Some(String::new()));
-        assert_eq!(names(&unready(health.current(), false)), ["disk_full"]);
+        assert_eq!(names(&unready(health.current(), &[health.current()])), ["disk_full"]);
+    }
+
+    #[test]
+    fn a_node_that_catches_up_is_ready_only_if_no_other_can_serve() {
+        use UnhealthyReason::{CatchingUp, Connections, Draining, Memory, Starting};
+        let issues = |reason| vec![NodeHealthIssue::new(reason, "")];
+        for (peers, is_ready) in [
+            ([Connections, Memory], false),
+            ([CatchingUp, Memory], false),
+            ([CatchingUp, Starting], true),
+            ([Draining, Draining], true),
+        ] {
+            assert_eq!(
+                unready(issues(CatchingUp), &peers.map(issues)).is_empty(),
+                is_ready,
+                "{peers:?}"
+            );
+        }
     }
 
     #[test]

@@ -143,15 +143,13 @@ fn node_status(
 /// Sets each node's readiness for devices, which depends on the health of the others.
 fn with_readiness(nodes: Vec<ClusterNodeStatus>) -> Vec<ClusterNodeStatus> {
     let is_reachable = |node: &ClusterNodeStatus| !matches!(node.state, NodeState::Down | NodeState::Joining);
-    let is_healthy = |node: &ClusterNodeStatus| is_reachable(node) && unready(node.unfit.clone(), true).is_empty();
-    let healthy: Vec<NodeId> = nodes
-        .iter()
-        .filter(|node| is_healthy(node))
-        .map(|node| node.id)
-        .collect();
-    let evaluated = nodes.into_iter().map(|node| ClusterNodeStatus {
-        ready: is_reachable(&node) && unready(node.unfit.clone(), healthy.iter().any(|id| *id != node.id)).is_empty(),
-        ..node
+    let evaluated = nodes.iter().map(|node| {
+        let peers = nodes.iter().filter(|peer| peer.id != node.id && is_reachable(peer));
+        let issues: Vec<_> = peers.map(|peer| peer.unfit.clone()).collect();
+        ClusterNodeStatus {
+            ready: is_reachable(node) && unready(node.unfit.clone(), &issues).is_empty(),
+            ..node.clone()
+        }
     });
     evaluated.collect()
 }

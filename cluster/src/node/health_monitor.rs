@@ -14,7 +14,7 @@ use super::stall::{DiskStall, STALLED_AFTER};
 use crate::catalog::Catalog;
 use crate::disk::DiskGuard;
 use crate::env::NodeEnv;
-use crate::fitness::{unready, DeviceAdmission, NodeHealthIssue, UnhealthyReason};
+use crate::fitness::{unready, NodeHealthIssue, UnhealthyReason};
 use crate::storage::reserve::DiskLevel;
 use crate::storage::LogStore;
 use crate::transport::{HandshakeRejection, Transport};
@@ -81,13 +81,12 @@ impl PeerRegistry {
 
     /// The issues for which devices should use other nodes.
     pub fn unready(&self) -> Vec<NodeHealthIssue> {
-        let is_healthy = |node: &NodeId| {
-            self.health_issues(*node)
-                .iter()
-                .all(|issue| issue.devices == DeviceAdmission::Welcome)
-        };
-        let elsewhere = self.connected().iter().any(is_healthy);
-        unready(self.health.current(), elsewhere)
+        let peers: Vec<_> = self
+            .connected()
+            .into_iter()
+            .map(|node| self.health_issues(node))
+            .collect();
+        unready(self.health.current(), &peers)
     }
 }
 
