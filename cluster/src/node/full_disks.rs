@@ -4,7 +4,7 @@
 //! stops storing entries while the other replicas can do without it. It could then reach a deletion only through entries
 //! that do not fit, so its leaders send snapshots instead, for which it [discards its state](super::snapshot_space).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -13,16 +13,21 @@ use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::peers::PeerRegistry;
+use super::reports;
+use crate::catalog::Catalog;
 use crate::fitness::UnhealthyReason;
 use crate::raft::group::RaftGroup;
 use crate::raft::rpc;
+use crate::requests::RpcClient;
 use crate::storage::reserve::DiskLevel;
 use crate::storage::StateStore;
 
 const TICK: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits how often a leader repeats an append that is not stored.
 pub const DECLINED_APPEND_DELAY: Duration = Duration::from_millis(500);
 /// How long space must be exhausted before the node reports `disk_too_small`. A compaction can exhaust it briefly.
@@ -39,6 +44,8 @@ const REPORT_TIME: Duration = Duration::from_secs(1);
 pub(super) struct FullDiskState {
     /// Whether this node's space has been low for [`REPORT_TIME`].
     is_reported: AtomicBool,
+    /// The lagging voters of each shard according to its leader. Empty while this node's space is ample.
+    lagging: RwLock<BTreeMap<ShardId, Vec<NodeId>>>,
     shards_without_space: RwLock<BTreeSet<ShardId>>,
 }
 
@@ -60,7 +67,11 @@ impl PeerRegistry {
     }
 
     fn others_have_space(&self, group: &RaftGroup) -> bool {
-        is_majority(&group.voters(), |node| node != self.me.node && self.can_store_on(node))
+        let lagging = self.full_disks.lagging.read().expect("lock is not poisoned");
+        let lagging = lagging.get(&group.shard).map_or(&[][..], Vec::as_slice);
+        is_majority(&group.voters(), |node| {
+            node != self.me.node && self.can_store_on(node, lagging)
+        })
     }
 
     /// Whether a commit in a shard that this node leads needs a node whose disk is nearly full.
@@ -73,11 +84,11 @@ impl PeerRegistry {
     }
 
     /// Leaders and followers must agree on this, or a leader would fill the disk of a follower that cannot decline.
-    fn can_store_on(&self, node: NodeId) -> bool {
+    fn can_store_on(&self, node: NodeId, lagging: &[NodeId]) -> bool {
         self.is_connected(node)
             && !self.is_disk_low_on(node)
-            && !self.has_issue(node, UnhealthyReason::CatchingUp)
-            && !self.has_issue(node, UnhealthyReason::ReplicaHalted)
+            && !self.has_issue(node, UnhealthyReason::DiskStalled)
+            && !lagging.contains(&node)
     }
 }
 
@@ -88,22 +99,41 @@ fn is_majority(voters: &[NodeId], counts: impl Fn(NodeId) -> bool) -> bool {
 pub struct FullDiskMonitor {
     pub peers: Arc<PeerRegistry>,
     pub state: Arc<dyn StateStore>,
+    pub rpc: Arc<RpcClient>,
+    pub catalog: watch::Receiver<Arc<Catalog>>,
 }
 
 impl FullDiskMonitor {
     /// # Errors
     /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        tokio::select! {
+            () = stop.stopped() => {}
+            () = self.watch_disks() => {}
+            () = self.watch_progress() => {}
+        }
+        Ok(())
+    }
+
+    async fn watch_progress(&self) {
+        loop {
+            crate::aligned_tick::sleep(PROGRESS_INTERVAL).await;
+            let mut lagging = BTreeMap::new();
+            if self.peers.disk.level() > DiskLevel::Ample {
+                let catalog = self.catalog.borrow().clone();
+                let reports = reports::fetch_progress(&self.rpc, &catalog).await;
+                let groups = reports.into_values().flat_map(|report| report.groups);
+                lagging.extend(groups.map(|(shard, progress)| (shard, progress.lagging)));
+            }
+            *self.peers.full_disks.lagging.write().expect("lock is not poisoned") = lagging;
+        }
+    }
+
+    async fn watch_disks(&self) {
         let [mut ample_at, mut fitted_at] = [Instant::now(); 2];
         loop {
-            let round = async {
-                crate::aligned_tick::sleep(TICK).await;
-                self.check_followers().await;
-            };
-            tokio::select! {
-                () = stop.stopped() => return Ok(()),
-                () = round => {}
-            }
+            crate::aligned_tick::sleep(TICK).await;
+            self.check_followers().await;
             let (disk, state) = (&self.peers.disk, &self.peers.full_disks);
             if disk.level() == DiskLevel::Ample {
                 ample_at = Instant::now();
@@ -146,7 +176,8 @@ impl FullDiskMonitor {
                 if !voters.contains(&node) || group.shard == ShardId::CATALOG {
                     continue;
                 }
-                if !is_majority(&voters, |voter| peers.can_store_on(voter)) {
+                let lagging = group.progress().unwrap_or_default().lagging;
+                if !is_majority(&voters, |voter| peers.can_store_on(voter, &lagging)) {
                     without_space.insert(group.shard);
                 } else if peers.has_issue(node, UnhealthyReason::DiskTooSmall) {
                     self.require_snapshot(&group, node).await;

@@ -102,6 +102,8 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         disk: context.disk.guard.clone(),
     });
     let full_disks = Arc::new(FullDiskMonitor {
+        rpc: rpc.clone(),
+        catalog: catalog.clone(),
         peers: peers.clone(),
         state: context.disk.state.clone(),
     });
