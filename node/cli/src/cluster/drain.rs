@@ -69,7 +69,10 @@ impl DrainArgs {
         let directory = ClusterDirectory::open(&self.target.dir)?;
         self.check_node_exists(&directory)?;
         let nodes = directory.reachable(None);
-        nodes.iter().map(|node| view::client(&directory, node)).collect()
+        nodes
+            .iter()
+            .map(|node| Ok(view::client(&directory, node)?.with_deadline(view::NODE_TIMEOUT)))
+            .collect()
     }
 }
 
@@ -96,10 +99,18 @@ pub async fn drain(
     if args.target.url.is_none() {
         args.check_node_exists(&ClusterDirectory::open(&args.target.dir)?)?;
     }
+    let deadline = Instant::now() + args.wait.unwrap_or_default();
     if !force {
         stop_check::wait_until_safe(&args.target, args.id, args.wait.unwrap_or_default()).await?;
     }
     wait_drained(&args).await?;
+    if !force {
+        let wait = deadline.saturating_duration_since(Instant::now());
+        if let Err(failure) = stop_check::confirm_after_drain(&args.target, args.id, wait).await {
+            let cause = format!("{}; node {} stays drained", failure.cause, args.id);
+            return Err(failure.because(cause));
+        }
+    }
     print_result(
         output,
         args.id,

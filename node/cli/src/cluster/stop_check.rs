@@ -11,6 +11,8 @@ use crate::output::ProgressLine;
 
 /// Covers an election or a leadership transfer, after which the in-sync replicas are briefly unknown.
 const WAIT_MIN: Duration = Duration::from_secs(3);
+/// The same for all the transfers of a drain.
+const WAIT_AFTER_DRAIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// With fewer replicas, no node can stop without an outage, so waiting is pointless.
 const REPLICAS_MIN: usize = 3;
@@ -21,11 +23,23 @@ pub(super) const EARLIER_LEADER_ADVICE: &str = "a leader of the previous version
 /// # Errors
 /// Fails if a shard still depends on the node after `wait`.
 pub(super) async fn wait_until_safe(target: &ClusterTarget, id: u64, wait: Duration) -> Result<(), CliError> {
+    let warnings = poll(target, id, wait).await?;
+    let progress = ProgressLine::new();
+    warnings.iter().for_each(|warning| progress.note(warning));
+    Ok(())
+}
+
+/// Repeats the check without its warnings, because another node may have failed during the drain.
+pub(super) async fn confirm_after_drain(target: &ClusterTarget, id: u64, wait: Duration) -> Result<(), CliError> {
+    poll(target, id, wait.max(WAIT_AFTER_DRAIN)).await.map(drop)
+}
+
+async fn poll(target: &ClusterTarget, id: u64, wait: Duration) -> Result<Vec<String>, CliError> {
     let (start, mut progress) = (Instant::now(), ProgressLine::new());
     loop {
         let failure = match ClusterSurvey::collect(target).await {
-            Ok(survey) => match check(&survey, id, &mut progress) {
-                Ok(()) => return Ok(()),
+            Ok(survey) => match check(&survey, id) {
+                Ok(warnings) => return Ok(warnings),
                 Err(failure) => failure,
             },
             Err(failure) if failure.exit == Exit::Unavailable && start.elapsed() < wait => failure,
@@ -39,7 +53,8 @@ pub(super) async fn wait_until_safe(target: &ClusterTarget, id: u64, wait: Durat
     }
 }
 
-fn check(survey: &ClusterSurvey, id: u64, progress: &mut ProgressLine) -> Result<(), CliError> {
+/// Returns the warnings if the node can be stopped.
+fn check(survey: &ClusterSurvey, id: u64) -> Result<Vec<String>, CliError> {
     let shards = survey.shard_rows();
     if shards.is_empty() {
         return Err(CliError::new(Exit::Unavailable, "no node is reachable").advise("see `holdfast status`"));
@@ -48,26 +63,27 @@ fn check(survey: &ClusterSurvey, id: u64, progress: &mut ProgressLine) -> Result
     let dependent = shards.iter().filter(|shard| shard.depends_on(id, &nodes));
     let (at_risk, unprotected): (Vec<_>, Vec<_>) = dependent.partition(|shard| shard.voters.len() >= REPLICAS_MIN);
     if at_risk.is_empty() {
+        let mut warnings = Vec::new();
         for other in nodes
             .iter()
             .filter(|row| row.id != id && row.state.starts_with("drain"))
         {
-            progress.note(&format!(
+            warnings.push(format!(
                 "warning: node {} is drained too; stop only one node at a time",
                 other.id
             ));
         }
         if nodes.len() > 1 && nodes.iter().all(|row| row.id == id || row.state != "up") {
-            progress.note(&format!(
+            warnings.push(format!(
                 "warning: no other node is in service, so no device can connect without node {id}"
             ));
         }
         if !unprotected.is_empty() {
-            progress.note(&format!(
+            warnings.push(format!(
                 "warning: groups with fewer than {REPLICAS_MIN} replicas are unavailable while node {id} is stopped"
             ));
         }
-        return Ok(());
+        return Ok(warnings);
     }
     let low = nodes.iter().filter(|row| row.is_disk_low());
     let mut causes: BTreeSet<_> = low

@@ -148,6 +148,13 @@ async fn restart_node(
             }
             drained => drained?,
         }
+        if !force {
+            let confirmed = stop_check::confirm_after_drain(target, node.id, HEALTHY_DEADLINE).await;
+            if confirmed.is_err() && !was_draining && drain::undrain_node(target, node.id).await.is_err() {
+                progress.note(&format!("warning: failed to undrain node {}", node.id));
+            }
+            confirmed?;
+        }
     }
     progress.set_status(&format!("node {}: restarting", node.id));
     stop::stop_process(node, running, progress).await?;

@@ -10,7 +10,7 @@ use super::listener_check;
 use crate::failure::CliError;
 
 /// Timeout per node when all are queried: a paused node accepts the connection but never responds.
-const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Describes the rollback window while all nodes support a level that is not active yet. `named` holds the arguments
 /// that select the cluster.
