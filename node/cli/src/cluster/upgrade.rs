@@ -89,8 +89,19 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
     if !args.force {
         wait_until_healthy(&args.target, &mut progress).await?;
     }
-    drop(progress);
     let survey = ClusterSurvey::collect(&args.target).await?;
+    // The drain of an interrupted upgrade cannot be told from an operator's.
+    for row in survey
+        .node_rows(&survey.shard_rows())
+        .iter()
+        .filter(|row| row.state.starts_with("drain"))
+    {
+        progress.note(&format!(
+            "warning: node {0} is still drained; `holdfast cluster undrain {0} {1}` returns it to service",
+            row.id, survey.target_args
+        ));
+    }
+    drop(progress);
     match output {
         OutputMode::Json => output::json(&json!({ "upgraded": upgraded, "feature_level": survey.level() })),
         OutputMode::Table => {
@@ -167,7 +178,7 @@ async fn restart_node(
 
 /// Waits until there is no serious health issue. The deadline starts again whenever a catch-up gets further.
 async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine) -> Result<(), CliError> {
-    let mut furthest = (0, 0);
+    let (mut furthest, mut peak_lag, mut least_lag) = ((0, 0), 0, u64::MAX);
     let mut deadline = Instant::now() + HEALTHY_DEADLINE;
     loop {
         let survey = ClusterSurvey::collect(target).await?;
@@ -182,6 +193,11 @@ async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine)
             .sum();
         if (in_sync, copied) > furthest {
             (furthest, deadline) = ((in_sync, copied), Instant::now() + HEALTHY_DEADLINE);
+        }
+        let lag: u64 = shards.iter().map(lag_out_of_sync).sum();
+        peak_lag = peak_lag.max(lag);
+        if Instant::now() >= deadline && lag < peak_lag.min(least_lag) {
+            (least_lag, deadline) = (lag, Instant::now() + HEALTHY_DEADLINE);
         }
         let Some(issue) = issues.iter().find(|issue| issue.serious) else {
             return Ok(());
@@ -207,6 +223,17 @@ async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine)
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The entries that a shard's lagging voters lack.
+fn lag_out_of_sync(shard: &ShardRow) -> u64 {
+    let is_lagging = |node| shard.progress.as_ref().is_some_and(|it| it.lagging.contains(node));
+    shard
+        .lags
+        .iter()
+        .filter(|(node, _)| is_lagging(node))
+        .map(|(_, lag)| lag)
+        .sum()
 }
 
 async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
