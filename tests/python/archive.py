@@ -8,6 +8,7 @@ from pathlib import Path
 
 from archive_cluster import ArchiveCluster, eventually
 from archive_drill import drill
+from polling import poll
 
 DAY_MS = 86_400_000
 
@@ -36,6 +37,22 @@ def backfill(cluster: ArchiveCluster) -> None:
     cluster.assert_complete()
     assert cluster.sql("SELECT sum(level), count(door_open) FROM telemetry WHERE seq <= 16") == [[435, 1]]
     assert cluster.status()["conflicts"] == ["level"]
+
+
+def expired(cluster: ArchiveCluster) -> None:
+    """The message stays on disk for another 20 s after it has expired."""
+    with_archive = {**cluster.environment, "HOLDFAST_RETENTION_TELEMETRY_AGE": "20s"}
+    cluster.environment = {k: v for k, v in with_archive.items() if "_ARCHIVE_" not in k}
+    cluster.environment["HOLDFAST_FEED_RETENTION"] = "0s"
+    cluster.create(1, "--no-archive")
+    cluster.register("a")
+    cluster.send("a", b'{"v": "outdated"}')
+    poll("the message expires", lambda: "outdated" not in cluster.run("device", "telemetry", "a"), 120)
+    cluster.down()
+    cluster.environment = with_archive
+    cluster.up()
+    cluster.send("a", b'{"v": "current"}')
+    assert cluster.sql("SELECT seq FROM telemetry") == [[2]]
 
 
 def retention(cluster: ArchiveCluster) -> None:
@@ -140,7 +157,7 @@ def main() -> None:
     cluster = ArchiveCluster(binary, Path(directory, "cluster"), int(port), {})
     cluster.environment.setdefault("HOLDFAST_ARCHIVE_URL", f"{directory}/archive")
     try:
-        {test.__name__: test for test in (backfill, retention, damage, restore, drill)}[scenario](cluster)
+        {test.__name__: test for test in (backfill, expired, retention, damage, restore, drill)}[scenario](cluster)
     finally:
         cluster.down()
 

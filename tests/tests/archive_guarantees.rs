@@ -27,6 +27,11 @@ fn earlier_telemetry_is_backfilled_and_no_payload_is_rejected() {
 }
 
 #[test]
+fn expired_telemetry_is_not_backfilled() {
+    run("expired", Vec::new());
+}
+
+#[test]
 fn rollups_outlive_raw_rows_and_include_late_ones() {
     run("retention", Vec::new());
 }
