@@ -640,10 +640,15 @@ impl Cluster {
         self.running.router.leadership_changes()
     }
 
+    /// Whether this node's disk is nearly full.
+    pub fn is_disk_low(&self) -> bool {
+        self.running.replicas.env.disk.level() > crate::storage::reserve::DiskLevel::Ample
+    }
+
     /// The reason this node rejects telemetry, if it does.
     pub fn telemetry_rejection_reason(&self) -> Option<&'static str> {
         let env = &self.running.replicas.env;
-        if env.disk.level() > crate::storage::reserve::DiskLevel::Ample {
+        if self.is_disk_low() && !self.running.peers.can_forward_telemetry() {
             return Some("disk_nearly_full");
         }
         env.memory_full.load(Ordering::Relaxed).then_some("memory_full")

@@ -5,6 +5,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use holdfast_tests::clients::raw;
 use holdfast_tests::harness::{as_soon_as, client, eventually, eventually_true, TestCluster, TestClusterOptions};
 use holdfast_tests::small_disk::SmallDisk;
 use rand::{RngCore, SeedableRng};
@@ -132,6 +133,9 @@ fn one_full_disk_stops_no_telemetry_and_recovers() {
     eventually_true("node 3 reports the cause", TIMEOUT, || {
         nodes.reports(3, "disk_too_small")
     });
+    let mut device = raw::RawMqttClient::connected(nodes.cluster.node(3).mqtt, 5, "0");
+    device.send(&raw::publish(5, "devices/0/telemetry", 1, false, b"{}"));
+    assert_eq!(device.puback(1), 0, "node 3 forwards the telemetry of its connections");
     nodes.assert_deletion_restores_all_nodes();
 }
 

@@ -44,6 +44,7 @@ const REPORT_TIME: Duration = Duration::from_secs(1);
 pub(super) struct FullDiskState {
     /// Whether this node's space has been low for [`REPORT_TIME`].
     is_reported: AtomicBool,
+    can_forward: AtomicBool,
     /// The lagging voters of each shard according to its leader. Empty while this node's space is ample.
     lagging: RwLock<BTreeMap<ShardId, Vec<NodeId>>>,
     shards_without_space: RwLock<BTreeSet<ShardId>>,
@@ -72,6 +73,11 @@ impl PeerRegistry {
         is_majority(&group.voters(), |node| {
             node != self.me.node && self.can_store_on(node, lagging)
         })
+    }
+
+    /// Whether other nodes can store the telemetry of this node's connections while its own disk is nearly full.
+    pub fn can_forward_telemetry(&self) -> bool {
+        self.full_disks.can_forward.load(Relaxed)
     }
 
     /// Whether a commit in a shard that this node leads needs a node whose disk is nearly full.
@@ -139,6 +145,9 @@ impl FullDiskMonitor {
                 ample_at = Instant::now();
             }
             state.is_reported.store(ample_at.elapsed() >= REPORT_TIME, Relaxed);
+            state
+                .can_forward
+                .store(disk.level() > DiskLevel::Ample && self.others_can_store(), Relaxed);
             if !self.has_outgrown_disk() {
                 fitted_at = Instant::now();
             }
@@ -146,6 +155,18 @@ impl FullDiskMonitor {
             let detail = (fitted_at.elapsed() >= OUTGROWN_AFTER).then(advice);
             self.peers.health.report(UnhealthyReason::DiskTooSmall, detail);
         }
+    }
+
+    /// Whether any shard can commit telemetry without this node.
+    fn others_can_store(&self) -> bool {
+        let router = &self.peers.router;
+        let is_independent = |shard| match router.handle(shard) {
+            Some(local) => self.peers.others_have_space(&local.group),
+            None => router
+                .leader(shard)
+                .is_some_and(|leader| self.peers.can_store_on(leader, &[])),
+        };
+        router.shard_map().shards().any(is_independent)
     }
 
     fn has_outgrown_disk(&self) -> bool {

@@ -113,7 +113,8 @@ pub fn update_blocked_shards(cluster: &Cluster) {
             .filter(|handle| handle.group.role().leading)
             .count() as u16
     };
-    let blocked = cluster.telemetry_rejection_reason().map_or(0, |_| led());
+    let is_blocked = cluster.is_disk_low() || cluster.telemetry_rejection_reason().is_some();
+    let blocked = if is_blocked { led() } else { 0 };
     cluster
         .running
         .service

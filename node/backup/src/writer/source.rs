@@ -180,7 +180,7 @@ impl BackupShardSource for NodeBackupSource {
     }
 
     fn has_disk_space(&self) -> bool {
-        self.cluster.telemetry_rejection_reason() != Some("disk_nearly_full")
+        !self.cluster.is_disk_low()
     }
 
     fn root_key(&self) -> Option<String> {
