@@ -1,5 +1,6 @@
 //! `chaos heal`: completes the cleanup of fault agents and deletes the fault leases of the selected cluster.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -107,9 +108,16 @@ type HealProblems = Vec<(String, String)>;
 
 /// Returns the IDs of the clusters that the agents' nodes belong to.
 fn heal_agents(agents: &[AgentEndpoint], healed: &mut Vec<String>, problems: &mut HealProblems) -> Vec<String> {
-    for (name, result) in controller::concurrently(agents, |agent| (&agent.name, controller::heal(agent, None))) {
+    // Healing one agent ends the drill, which then heals the others itself. So list the faults first.
+    let before = controller::query(agents);
+    let results = controller::concurrently(agents, |agent| (&agent.name, controller::heal(agent, None)));
+    for ((name, result), before) in results.into_iter().zip(before) {
         match result {
-            Ok(leases) => healed.extend(leases.iter().map(|lease| format!("{lease} on agent {name}"))),
+            Ok(leases) => {
+                let active = before.map(|agent| agent.status.active).unwrap_or_default();
+                let leases: BTreeSet<_> = active.into_iter().chain(leases).collect();
+                healed.extend(leases.iter().map(|lease| format!("{lease} on agent {name}")));
+            }
             Err(error) => problems.push((format!("the faults on agent {name}"), error.to_string())),
         }
     }
