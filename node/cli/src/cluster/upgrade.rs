@@ -90,7 +90,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         wait_until_healthy(&args.target, &mut progress).await?;
     }
     let survey = ClusterSurvey::collect(&args.target).await?;
-    // The drain of an interrupted upgrade cannot be told from an operator's.
+    // A drain that an interrupted upgrade left is indistinguishable from an operator's.
     for row in survey
         .node_rows(&survey.shard_rows())
         .iter()
