@@ -31,9 +31,6 @@ pub fn file(dir: &Path, node: u64) -> PathBuf {
 }
 
 /// Sets the clock offset to `ms`. Takes effect immediately if the node is running, otherwise when it starts.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub fn set(file: &Path, ms: i64) -> io::Result<()> {
     let clock = File::options().write(true).create(true).truncate(false).open(file)?;
     clock.write_all_at(&ms.to_ne_bytes(), 0)

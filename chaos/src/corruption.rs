@@ -70,9 +70,6 @@ fn flip(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// Copies a directory recursively.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {

@@ -18,9 +18,6 @@ pub enum PreloadError {
 }
 
 /// Compiles `source` into a shared library in `dir` and returns its path.
-///
-/// # Errors
-/// See [`PreloadError`].
 pub fn compile(source: &str, dir: &Path, name: &str) -> Result<PathBuf, PreloadError> {
     let (file, library) = (dir.join(format!("{name}.c")), dir.join(format!("{name}.so")));
     fs::write(&file, source)?;

@@ -267,9 +267,6 @@ impl TargetCluster {
     }
 
     /// Like [`TargetCluster::command`], but may run concurrently with other commands.
-    ///
-    /// # Errors
-    /// See [`TargetCluster::command`].
     pub fn command_concurrent(&self, arguments: &[&str]) -> Result<String, TargetClusterError> {
         // If there is no cluster yet, the command creates it.
         if !self.cluster.is_empty() {
@@ -279,9 +276,6 @@ impl TargetCluster {
     }
 
     /// Like [`TargetCluster::command_concurrent`], with a different `--dir`.
-    ///
-    /// # Errors
-    /// See [`TargetCluster::command`].
     pub fn command_at(&self, dir: &Path, arguments: &[&str]) -> Result<String, TargetClusterError> {
         let failed = |reason: String| TargetClusterError::Command {
             command: arguments.join(" "),
@@ -369,8 +363,6 @@ pub struct NodeHttpClient {
 }
 
 impl NodeHttpClient {
-    /// # Errors
-    /// Fails if the runtime or the client cannot be created.
     pub fn new(site: &TargetCluster) -> Result<Self, TargetClusterError> {
         Self::build(&site.token, site.ca.as_deref())
     }
@@ -391,17 +383,11 @@ impl NodeHttpClient {
     }
 
     /// Creates a client with the same token, for another thread.
-    ///
-    /// # Errors
-    /// See [`NodeHttpClient::new`].
     pub fn try_clone(&self) -> Result<Self, TargetClusterError> {
         Self::build(&self.token, self.ca.as_deref())
     }
 
     /// Sends one request without retries. Returns `Null` if the response has no body.
-    ///
-    /// # Errors
-    /// See [`HttpError`].
     pub fn call(
         &self,
         method: &str,
@@ -443,16 +429,11 @@ impl NodeHttpClient {
         serde_json::from_value(value).map_err(|error| HttpError::Unknown(error.to_string()))
     }
 
-    /// # Errors
-    /// See [`HttpError`].
     pub fn post(&self, node: &str, path: &str) -> Result<Value, HttpError> {
         self.call("POST", node, path, None, REQUEST_DEADLINE)
     }
 
     /// Fetches a text response, such as `/metrics`.
-    ///
-    /// # Errors
-    /// See [`HttpError`].
     pub fn text(&self, node: &str, path: &str) -> Result<String, HttpError> {
         let request = self.client.get(url(node, path)).bearer_auth(&self.token);
         let response = async {

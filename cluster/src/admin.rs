@@ -224,9 +224,6 @@ impl CatalogAdmin {
     }
 
     /// Appends records to the audit log. Not idempotent: a retry duplicates them.
-    ///
-    /// # Errors
-    /// Same as [`Self::execute`].
     pub async fn append_audit(&self, notes: Vec<AuditEvent>) -> Result<(), CallError> {
         let command = CatalogCommand::AuditNotes {
             at: self.clock.now(),

@@ -33,24 +33,15 @@ pub trait NodeEnv: Send + Sync + 'static {
     fn start_event_loops(&self, count: usize) -> EventLoops;
 
     /// Starts a worker for blocking jobs.
-    ///
-    /// # Errors
-    /// The worker's thread cannot be started.
     fn start_worker(&self, name: &str, priority: WorkerPriority) -> io::Result<BackgroundWorker>;
 
     /// Calls `check` every `interval`, also while the event loops are blocked.
-    ///
-    /// # Errors
-    /// The watchdog's thread cannot be started.
     fn start_watchdog(&self, interval: Duration, check: WatchdogCheck) -> io::Result<()>;
 
     /// The source of connections to peers.
     fn connector(&self, tls: Option<Arc<PeerTls>>) -> Arc<dyn PeerConnector>;
 
     /// Opens the Raft log and starts its writer.
-    ///
-    /// # Errors
-    /// As [`SegmentLog::open`].
     fn open_log(
         &self,
         dir: &Path,
@@ -59,9 +50,6 @@ pub trait NodeEnv: Send + Sync + 'static {
     ) -> Result<SegmentLog, StorageOpenError>;
 
     /// Opens the state store.
-    ///
-    /// # Errors
-    /// As [`RocksState::open`].
     fn open_state(&self, dir: &Path, options: StateOptions) -> Result<Arc<dyn StateStore>, StorageOpenError>;
 
     /// The source of the data directory's size and free space.

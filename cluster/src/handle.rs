@@ -190,9 +190,6 @@ impl Cluster {
     }
 
     /// Reads a device's queued messages with their content, after a linearizable read of the device.
-    ///
-    /// # Errors
-    /// See [`Self::telemetry`].
     pub async fn messages(
         &self,
         device: &DeviceKey,
@@ -207,9 +204,6 @@ impl Cluster {
     }
 
     /// Reads the delivery outcomes of a device's messages, in completion order.
-    ///
-    /// # Errors
-    /// See [`Self::telemetry`].
     pub async fn feedback(
         &self,
         device: &DeviceKey,
@@ -391,9 +385,6 @@ impl Cluster {
     }
 
     /// Appends records to the audit log. A retry after an unknown outcome may duplicate them.
-    ///
-    /// # Errors
-    /// See [`Self::admin`].
     pub async fn write_audit_notes(&self, notes: Vec<AuditEvent>, deadline: Duration) -> Result<(), CallError> {
         let request = WriteAuditRecords(notes);
         self.running.rpc.leader(ShardId::CATALOG, request, deadline).await
@@ -420,9 +411,6 @@ impl Cluster {
     }
 
     /// Searches all audit chains and returns matching records in time order.
-    ///
-    /// # Errors
-    /// See [`Self::find_devices`].
     pub async fn audit_search(
         &self,
         search: AuditSearch,

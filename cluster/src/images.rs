@@ -62,9 +62,6 @@ pub enum ImageUploadError {
 
 impl ImageStore {
     /// Opens a store outside a node's data directory.
-    ///
-    /// # Errors
-    /// See [`Self::open`].
     pub fn standalone(dir: &Path) -> io::Result<Self> {
         Self::open(&SystemEnv, Some(dir), Arc::new(DiskGuard::read_only(dir.to_owned())))
     }
@@ -154,9 +151,6 @@ impl ImageStore {
     }
 
     /// Opens the partial file of an image to resume its download.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub async fn resume(&self, id: ImageId) -> io::Result<PartialImage> {
         let files = self.files.clone().ok_or(io::ErrorKind::NotFound)?;
         self.writes.call(move || files.resume(id)).await?
@@ -173,9 +167,6 @@ impl ImageStore {
     }
 
     /// Stores the image if its digest matches `expected`, and discards it otherwise. Returns the actual digest.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub async fn finish(&self, mut part: PartialImage, expected: Option<ImageId>) -> io::Result<ImageId> {
         let files = self.files.clone().ok_or(io::ErrorKind::NotFound)?;
         // Update the index on the writer thread, because the caller may be cancelled.

@@ -121,9 +121,6 @@ impl SimMqttCodec {
     }
 
     /// Subscribes to one filter with QoS 1.
-    ///
-    /// # Errors
-    /// Same as [`SimMqttCodec::connect`].
     pub fn subscribe(
         &mut self,
         packet_id: NonZeroU16,
@@ -149,8 +146,6 @@ impl SimMqttCodec {
         self.write(v311_packet, v5_packet, out)
     }
 
-    /// # Errors
-    /// Same as [`SimMqttCodec::connect`].
     pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), SimProtocolError> {
         let v5_packet = || {
             v5::Packet::PublishAck(v5::PublishAck {
@@ -161,8 +156,6 @@ impl SimMqttCodec {
         self.write(|| v3::Packet::PublishAck { packet_id }, v5_packet, out)
     }
 
-    /// # Errors
-    /// Same as [`SimMqttCodec::connect`].
     pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), SimProtocolError> {
         let v5_packet = || {
             v5::Packet::Disconnect(v5::Disconnect {

@@ -52,9 +52,6 @@ impl AggregateInput {
 
 impl Expr {
     /// Parses an expression of any type, not only a condition.
-    ///
-    /// # Errors
-    /// See [`Expr::parse`].
     pub fn formula(text: &str, words: ExprDialect) -> Result<Self, ExprParseError> {
         parse::formula(text, words, ParseLimits::USER_INPUT).map(Self)
     }
@@ -74,9 +71,6 @@ impl Expr {
     }
 
     /// Returns `None` for NULL or a non-boolean value.
-    ///
-    /// # Errors
-    /// See [`Self::value`].
     pub fn truth(&self, subject: &dyn ExprSubject) -> Result<Option<bool>, NotLoaded> {
         self.0.truth_value(subject)
     }

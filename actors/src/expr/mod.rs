@@ -139,9 +139,6 @@ pub trait ExprSubject {
 impl FieldPath {
     /// Parses a comma-separated list of names, such as `id, tags.site`. Entire twin sections, such as `tags`, are
     /// allowed.
-    ///
-    /// # Errors
-    /// See [`Expr::parse`].
     pub fn parse_list(text: &str, dialect: ExprDialect) -> Result<Vec<Self>, ExprParseError> {
         parse::names(text, dialect)
     }

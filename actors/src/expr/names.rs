@@ -173,9 +173,6 @@ impl NameRoot {
 
 impl ExprDialect {
     /// Resolves an item of a name list: a value or an entire twin section.
-    ///
-    /// # Errors
-    /// See [`Self::name`].
     pub(super) fn list_item(self, steps: &[String]) -> Result<FieldPath, String> {
         let document = match (self, steps) {
             (Self::Device, [one]) => NameRoot::ALL.into_iter().find(|root| root.text() == one),

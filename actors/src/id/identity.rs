@@ -30,9 +30,6 @@ impl IdentityKind {
 
 impl DeviceId {
     /// Parses the id of a device or a module.
-    ///
-    /// # Errors
-    /// As [`Self::parse`].
     pub fn parse_with_module(text: &str) -> Result<Self, InvalidDeviceId> {
         Self::parse(text).or_else(|error| {
             let (device, module) = text.split_once(MODULE_INFIX).ok_or(error)?;
@@ -41,22 +38,15 @@ impl DeviceId {
     }
 
     /// Parses an id of any kind. Not for the input of clients.
-    ///
-    /// # Errors
-    /// As [`Self::parse`].
     pub fn parse_stored(text: &str) -> Result<Self, InvalidDeviceId> {
         text.strip_prefix(ENROLLMENT_PREFIX)
             .map_or_else(|| Self::parse_with_module(text), Self::of_enrollment)
     }
 
-    /// # Errors
-    /// As [`Self::parse`].
     pub fn of_enrollment(registration: &str) -> Result<Self, InvalidDeviceId> {
         Self::parse(registration).map(|id| Self(format!("{ENROLLMENT_PREFIX}{id}").into()))
     }
 
-    /// # Errors
-    /// As [`Self::parse`].
     pub fn with_module(&self, module: &str) -> Result<Self, InvalidDeviceId> {
         if self.owner().len() + module.len() > MODULE_IDS_LEN_MAX {
             return Err(InvalidDeviceId::ModuleTooLong);

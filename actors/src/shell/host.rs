@@ -173,9 +173,6 @@ impl ShardHost {
     }
 
     /// Restarts recovering devices and passivates idle ones. Call it about once per second with the monotonic time.
-    ///
-    /// # Errors
-    /// Same as [`Self::deliver`].
     pub fn tick(&mut self, monotonic_ms: u64) -> io::Result<()> {
         self.now_ms = self.now_ms.max(monotonic_ms);
         self.on_settled()?;
@@ -186,9 +183,6 @@ impl ShardHost {
 
     /// Restarts panicked devices whose submissions have all settled. Call it whenever the journal settles submissions;
     /// it is cheap if there are no such devices.
-    ///
-    /// # Errors
-    /// Same as [`Self::deliver`].
     pub fn on_settled(&mut self) -> io::Result<()> {
         self.collect_panicked();
         if self.recovering.is_empty() {

@@ -56,9 +56,6 @@ pub fn open<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 }
 
 /// Verifies the header and returns the body.
-///
-/// # Errors
-/// Same as [`open`].
 pub fn verify(bytes: &[u8]) -> Result<&[u8], CodecError> {
     if bytes.len() < HEADER_LEN {
         return Err(CodecError::Truncated(bytes.len()));

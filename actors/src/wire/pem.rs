@@ -37,9 +37,6 @@ pub struct InvalidPem {
 }
 
 /// Returns all blocks of `text` in order; empty if there are none.
-///
-/// # Errors
-/// Fails if a block is malformed.
 pub fn blocks(text: &str) -> Result<Vec<PemBlock>, InvalidPem> {
     let mut found = Vec::new();
     let mut rest = text;

@@ -111,26 +111,17 @@ impl AgentHandle {
     }
 
     /// Updates the agent's target cluster.
-    ///
-    /// # Errors
-    /// Fails if the agent has exited.
     pub fn site(&mut self, site: &TargetCluster) -> Result<(), AgentError> {
         self.send(&AgentRequest::Site(Box::new(site.clone())))
     }
 
     /// Opens a proxy in front of each node and returns the node IDs and proxy addresses.
-    ///
-    /// # Errors
-    /// Fails if the agent has exited or times out.
     pub fn proxies(&mut self) -> Result<Vec<(u64, String)>, AgentError> {
         self.send(&AgentRequest::Proxies)?;
         self.wait("open its proxies", READY_TIMEOUT, |responses| responses.proxies.clone())
     }
 
     /// Requests an injection; [`AgentHandle::outcome`] returns its result.
-    ///
-    /// # Errors
-    /// Fails if the agent has exited.
     pub fn inject(&mut self, request: &InjectionRequest) -> Result<(), AgentError> {
         // The rounds of a soak test reuse fault names.
         self.lock().outcomes.remove(&request.fault);
@@ -160,9 +151,6 @@ impl AgentHandle {
     }
 
     /// Runs the registered cleanups and waits for them. One that fails is retried at shutdown.
-    ///
-    /// # Errors
-    /// Fails if the agent has exited or times out.
     pub fn run_cleanups(&mut self) -> Result<(), AgentError> {
         while let Some(name) = self.cleanups.pop() {
             self.heal(&name)?;
@@ -184,9 +172,6 @@ impl AgentHandle {
     }
 
     /// Waits for the outcome of an injection.
-    ///
-    /// # Errors
-    /// Fails if the agent has exited or times out.
     pub fn await_outcome(&self, fault: &str) -> Result<InjectionOutcome, AgentError> {
         self.wait("inject", INJECT_TIMEOUT, |responses| {
             responses.outcomes.get(fault).cloned()
@@ -194,9 +179,6 @@ impl AgentHandle {
     }
 
     /// Requests that a fault be healed.
-    ///
-    /// # Errors
-    /// Fails if the agent has exited.
     pub fn heal(&mut self, fault: &str) -> Result<(), AgentError> {
         self.send(&AgentRequest::Heal {
             fault: fault.to_owned(),

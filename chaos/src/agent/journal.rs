@@ -140,9 +140,6 @@ impl FaultJournal {
     }
 
     /// Records the cluster that cleanup applies to from now on.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn site(&mut self, site: &TargetCluster) -> io::Result<()> {
         let me = ProcessHandle::from_pid(std::process::id()).map_err(io::Error::other)?;
         self.site = site.clone();

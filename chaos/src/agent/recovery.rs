@@ -34,9 +34,6 @@ pub struct PendingCleanup {
 }
 
 /// Reads all journals in `dir`, oldest first, including those of running agents.
-///
-/// # Errors
-/// Fails if the directory cannot be read.
 pub fn pending_cleanups(dir: &Path) -> io::Result<Vec<PendingCleanup>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -57,9 +57,6 @@ impl StandbyProcess {
 }
 
 /// Main function of the standby process. `input` reaches EOF when the agent exits.
-///
-/// # Errors
-/// Fails if the journal cannot be read.
 pub fn stand_by(mut input: impl Read, journal: &Path) -> io::Result<()> {
     let injector =
         read(journal).map(|pending| ProcessHandle::from_parts(pending.owner.injector.0, pending.owner.injector.1));

@@ -138,8 +138,6 @@ impl AckedMessage {
 }
 
 impl HistoryStats {
-    /// # Errors
-    /// Fails if the history cannot be read.
     pub fn read(dir: &Path) -> Result<Self, HistoryReadError> {
         let mut facts = Self::default();
         history::read(dir, |record| facts.index_subject(&record))?;

@@ -85,9 +85,6 @@ impl fmt::Display for DrillLoadError {
 impl std::error::Error for DrillLoadError {}
 
 /// Loads a drill from a file, or a built-in drill by name.
-///
-/// # Errors
-/// See [`DrillLoadError`].
 pub fn load(path_or_name: &Path) -> Result<LoadedDrill, DrillLoadError> {
     let unreadable = |source| DrillLoadError::Unreadable {
         path: path_or_name.to_owned(),
@@ -122,9 +119,6 @@ fn check_machine(loaded: LoadedDrill) -> Result<LoadedDrill, DrillLoadError> {
 }
 
 /// Like [`load`], but parses `text` and does not look for the files of probes and commands.
-///
-/// # Errors
-/// See [`DrillLoadError`].
 pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
     let invalid = |problems| DrillLoadError::Invalid {
         path: path.to_owned(),

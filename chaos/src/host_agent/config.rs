@@ -141,9 +141,6 @@ struct ControllerFileEntry {
 }
 
 /// Reads `controller.toml`.
-///
-/// # Errors
-/// Fails if the file or a certificate is invalid.
 pub fn load_agents(path: &Path) -> Result<Vec<AgentEndpoint>, AgentConfigError> {
     let ControllerFile { tls, agent } = load(path, |file: &mut ControllerFile, base| {
         file.tls.resolve(base);

@@ -12,9 +12,6 @@ const POLICY_LABEL: &str = "holdfast/chaos-target";
 
 impl KubernetesTarget {
     /// The names of the policies with which any drill has isolated pods of this StatefulSet.
-    ///
-    /// # Errors
-    /// Fails if the policies cannot be listed.
     pub fn isolation_policies(&self) -> Result<Vec<String>, KubernetesError> {
         let path = format!(
             "{}?labelSelector={POLICY_LABEL}%3D{}",

@@ -92,8 +92,6 @@ pub struct AlertClient {
 }
 
 impl AlertClient {
-    /// # Errors
-    /// See [`ProbeClient::new`].
     pub fn new(expected: &ExpectedAlert, dir: &Path) -> Result<Self, KeyProblem> {
         let spec = &expected.prometheus.endpoint;
         let endpoint = ProbeEndpoint::new(spec, dir, spec.timeout.unwrap_or(DEFAULT_TIMEOUT));

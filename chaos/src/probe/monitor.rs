@@ -40,9 +40,6 @@ impl SharedProbeState {
 
 impl ProbeMonitor {
     /// Starts sampling. `now_us` is the current time since the start of the run.
-    ///
-    /// # Errors
-    /// Fails if a client or a thread cannot be created.
     pub fn start(drill: &Drill, now_us: u64) -> Result<Self, String> {
         let (mut monitor, started) = (Self::default(), Instant::now());
         let clock = move || now_us + started.elapsed().as_micros() as u64;

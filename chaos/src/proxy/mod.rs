@@ -77,8 +77,6 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// # Errors
-    /// Fails if the runtime's threads cannot be created.
     pub fn new() -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)

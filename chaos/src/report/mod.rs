@@ -35,17 +35,11 @@ pub struct ShardTimeline {
 }
 
 /// Writes a failing `junit.xml`, which remains if the drill `name` never reaches a verdict.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub fn write_unfinished(out: &Path, name: &str) -> io::Result<()> {
     RunDir(out.to_owned()).write("junit.xml", junit::unfinished_suite(name).as_bytes())
 }
 
 /// Writes `result.json`, `timeline.json`, `report.html` and `junit.xml`.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub fn write(out: &Path, result: &DrillResult, facts: &HistoryStats) -> io::Result<()> {
     let dir = RunDir(out.to_owned());
     let timeline = ShardTimeline {

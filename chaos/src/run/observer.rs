@@ -29,8 +29,6 @@ pub struct LeaderObserver {
 }
 
 impl LeaderObserver {
-    /// # Errors
-    /// Fails if the file or an HTTP client cannot be created.
     pub fn start(site: &TargetCluster, monitor: &LoadMonitor, file: &Path) -> Result<Self, TargetClusterError> {
         let lines = JsonLinesWriter::append(file).map_err(|error| TargetClusterError::file(file, error))?;
         let lines = Arc::new(Mutex::new(lines));

@@ -263,9 +263,6 @@ impl SoakResult {
     }
 
     /// Writes `report.html`, with the `status` lines of the current round, and `junit.xml`.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be written.
     pub fn write_reports(&self, dir: &Path, status: &[String]) -> io::Result<()> {
         let dir = RunDir(dir.to_owned());
         dir.write("report.html", super::html::page(self, status).as_bytes())?;

@@ -75,9 +75,6 @@ impl AuditChains {
     }
 
     /// Appends a record to a chain, and trims records beyond the retention count or age.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn append(
         &mut self,
         (tenant, lane): (TenantId, AuditChainKind),
@@ -112,9 +109,6 @@ impl AuditChains {
     }
 
     /// Redacts stored records and appends their attestation. Skips records that have expired or are already redacted.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn redact(
         &mut self,
         key: AuditChainKey,
@@ -212,8 +206,6 @@ impl AuditChains {
         }
     }
 
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn head(&self, (tenant, lane): (TenantId, AuditChainKind), space: KeySpace) -> io::Result<AuditChainHead> {
         Ok(self.load((tenant, lane.number()), space)?.head)
     }

@@ -32,8 +32,6 @@ pub enum SegmentStart {
     After(u64),
 }
 
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn state(shared: &GroupShared, tenant: TenantId, lane: AuditChainKind) -> io::Result<Option<AuditChainState>> {
     let (space, view) = shared.pinned()?;
     let row = view.get(&space.audit_head(tenant, lane.number()))?;
@@ -41,9 +39,6 @@ pub fn state(shared: &GroupShared, tenant: TenantId, lane: AuditChainKind) -> io
 }
 
 /// Reads about `bytes_max` bytes. Blocks.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn segment(
     shared: &GroupShared,
     (tenant, lane): (TenantId, AuditChainKind),

@@ -21,9 +21,6 @@ const SCAN_ROWS_MAX: usize = 20_000;
 const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The heads of these tenants' chains in this group.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn heads(shared: &GroupShared, tenants: &[TenantId]) -> io::Result<Vec<(ChainId, AuditChainHead)>> {
     let (space, view) = shared.pinned()?;
     heads_in(&*view, space, tenants)
@@ -58,9 +55,6 @@ fn heads_in(view: &dyn StateView, space: KeySpace, tenants: &[TenantId]) -> io::
 }
 
 /// The records after `after`, as stored.
-///
-/// # Errors
-/// Same as [`heads`].
 pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io::Result<AuditChainPage> {
     let (space, view) = shared.pinned()?;
     let lane = chain.lane.number();
@@ -92,9 +86,6 @@ pub fn page(shared: &GroupShared, chain: ChainId, after: u64, limit: u32) -> io:
 }
 
 /// The records of a group that match a search, in cursor order.
-///
-/// # Errors
-/// Same as [`heads`].
 pub fn find(shared: &GroupShared, search: &AuditSearch, order: AuditOrder) -> io::Result<AuditSearchResult> {
     let (space, view) = shared.pinned()?;
     let mut found = AuditSearchResult::default();

@@ -230,9 +230,6 @@ fn enrollment_json(group: &EnrollmentGroup) -> Value {
 
 impl CatalogApply {
     /// Like [`Self::change`], but appends an audit record if the object changed.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub(super) fn change_audited(
         &mut self,
         request: AuditContext,
@@ -258,9 +255,6 @@ impl CatalogApply {
     }
 
     /// Appends `notes` to the audit log.
-    ///
-    /// # Errors
-    /// See [`Self::change_audited`].
     pub(super) fn append_notes(
         &mut self,
         at: Timestamp,

@@ -188,9 +188,6 @@ impl Definitions {
     }
 
     /// Validates a change without applying it.
-    ///
-    /// # Errors
-    /// Returns the reason for the rejection.
     pub fn validate(&self, change: &DefinitionChange) -> Result<(), DefinitionRefusal> {
         let known = self.get(change.key());
         match change {
@@ -281,8 +278,6 @@ impl Definitions {
         rows::put(&[DEFINITIONS, &codec::encode(at)].concat(), definition, rows);
     }
 
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub(super) fn read(shared: &GroupShared) -> io::Result<Self> {
         let mut all = Self {
             version: rows::read(shared, HEAD)?,

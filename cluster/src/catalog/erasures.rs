@@ -38,8 +38,6 @@ impl ErasureChange {
     }
 }
 
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn read(shared: &GroupShared) -> io::Result<Vec<ErasedDevice>> {
     shared.write_back()?;
     let mut all = Vec::new();

@@ -13,8 +13,6 @@ pub(super) const ROW: &[u8] = b"group-windows";
 /// By tenant and rule: the rule's revision, and the end of the window.
 pub type GroupWindows = BTreeMap<(TenantId, String), (u64, Timestamp)>;
 
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn read(shared: &GroupShared) -> io::Result<GroupWindows> {
     shared.write_back()?;
     super::rows::read(shared, ROW)

@@ -89,9 +89,6 @@ impl ImageRegistry {
     }
 
     /// Validates a change without applying it.
-    ///
-    /// # Errors
-    /// Returns the reason for the rejection.
     pub fn validate(&self, change: &ImageChange) -> Result<(), ImageRefusal> {
         let (tenant, id, image, bytes_max) = match change {
             ImageChange::Remove { tenant, id } => {

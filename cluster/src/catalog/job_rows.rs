@@ -19,8 +19,6 @@ const CONFIGURATIONS: &[u8] = b"configuration/";
 /// Key prefix of a job's explicit device lists, one row per shard.
 const DEVICE_LISTS: &[u8] = b"listed/";
 
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(super) fn read(shared: &GroupShared) -> io::Result<JobRegistry> {
     let mut jobs = JobRegistry::default();
     (jobs.version, jobs.last) = rows::read(shared, HEAD)?;
@@ -82,9 +80,6 @@ fn list_key(space: KeySpace, at: JobKey, shard: ShardId) -> Vec<u8> {
 }
 
 /// Reads a job's device list for one shard.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn list(shared: &GroupShared, at: JobKey, shard: ShardId) -> io::Result<ShardDeviceList> {
     let (space, view) = shared.pinned()?;
     let bytes = view.get(&list_key(space, at, shard))?;

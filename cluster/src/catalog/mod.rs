@@ -280,8 +280,6 @@ pub(crate) const ROOT_ROW: &[u8] = b"root";
 const LEVEL_ROW: &[u8] = b"level";
 
 impl CatalogApply {
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, CatalogWatches)> {
         let catalog: Catalog = read(&shared, ROW)?;
         let access: AccessControl = read(&shared, ACCESS_ROW)?;
@@ -438,9 +436,6 @@ impl CatalogApply {
 }
 
 /// Reads the catalog directly from the store, before its group is opened. Returns an empty catalog if there is none.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn on_disk(store: &dyn StateStore) -> io::Result<Catalog> {
     row_on_disk(store, ROW)
 }
@@ -459,9 +454,6 @@ fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, row: &[u8]
 }
 
 /// The active feature level according to the catalog in the store.
-///
-/// # Errors
-/// Same as [`on_disk`].
 pub fn level_on_disk(store: &dyn StateStore) -> io::Result<Level> {
     row_on_disk(store, LEVEL_ROW)
 }

@@ -166,9 +166,6 @@ impl JobPlan {
     }
 
     /// Parses the success condition.
-    ///
-    /// # Errors
-    /// See [`condition`].
     pub fn proof(&self) -> Result<SuccessCriterion, String> {
         if self.done_when.as_deref() == Some(SEEN) {
             return Ok(SuccessCriterion::Seen);
@@ -178,9 +175,6 @@ impl JobPlan {
     }
 
     /// Parses the maintenance window.
-    ///
-    /// # Errors
-    /// See [`condition`].
     pub fn window(&self) -> Result<Option<MaintenanceWindow>, String> {
         let window = self.window.as_ref().map(WindowPlan::read);
         window.transpose()
@@ -188,8 +182,6 @@ impl JobPlan {
 }
 
 impl WindowPlan {
-    /// # Errors
-    /// Fails if the schedule or time zone is invalid.
     pub fn read(&self) -> Result<MaintenanceWindow, String> {
         MaintenanceWindow::parse(&self.cron, self.for_secs, WindowTimeZone::parse(&self.zone)?)
     }

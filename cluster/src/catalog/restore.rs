@@ -101,9 +101,6 @@ impl CatalogApply {
 
 /// Marks a restored catalog as paused and raises its feature level so that older binaries cannot ignore the pause. The
 /// group must not be running. Deterministic: every node that restores the same restore point writes the same bytes.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<()> {
     let mut definitions = Definitions::read(shared)?;
     let change = definitions.restore_update(RestoreState::paused(restored_to));
@@ -120,9 +117,6 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
 }
 
 /// Adapts a paused catalog to more shards. The group must not be running. Deterministic.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn reshard(shared: &GroupShared, sources: ShardMap, targets: ShardMap) -> io::Result<()> {
     let (mut definitions, mut jobs) = (Definitions::read(shared)?, job_rows::read(shared)?);
     let change = definitions.restore_update(RestoreState {
@@ -164,8 +158,6 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn read(store: &dyn crate::storage::StateStore) -> io::Result<Self> {
         Ok(Self {
             access: super::row_on_disk(store, super::ACCESS_ROW)?,

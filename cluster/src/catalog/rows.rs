@@ -13,9 +13,6 @@ pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
 }
 
 /// Reads one row, or the default value if it is missing.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, row: &[u8]) -> io::Result<T> {
     match shared.store.get(&shared.space().extra(row))? {
         Some(bytes) => codec::decode(&bytes).map_err(invalid),
@@ -24,9 +21,6 @@ pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, row: &[u
 }
 
 /// Calls `visit` with the decoded key suffix and value of every row whose name starts with `prefix`.
-///
-/// # Errors
-/// See [`read`].
 pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
     shared: &GroupShared,
     prefix: &[u8],

@@ -34,8 +34,6 @@ pub(crate) struct FailoverBaseline {
 }
 
 impl FailoverBaseline {
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn read(shared: &GroupShared, tenant: TenantId) -> io::Result<Self> {
         shared.write_back()?;
         rows::read(shared, &Self::row(tenant))

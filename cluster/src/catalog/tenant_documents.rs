@@ -151,9 +151,6 @@ impl CatalogSnapshot {
 
     /// The changes that turn `known` into this catalog's documents, from `after` on: about `bytes_max` bytes, and at
     /// least one if there is any.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub(crate) fn changes(
         &self,
         shared: &GroupShared,

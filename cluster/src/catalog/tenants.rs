@@ -291,9 +291,6 @@ impl Tenants {
     }
 
     /// Returns a copy with the change applied.
-    ///
-    /// # Errors
-    /// Returns the reason for the rejection.
     pub fn with_change(&self, change: &TenantChange) -> Result<Self, TenantRefusal> {
         let mut after = self.clone();
         after.version += 1;

@@ -17,8 +17,6 @@ pub struct ErasureMatcher {
 }
 
 impl ErasureMatcher {
-    /// # Errors
-    /// Fails if a condition or time source cannot be parsed.
     pub fn new(subject: ErasureSubject) -> Result<Self, String> {
         let parse = |text: &Option<String>| {
             let parsed = text

@@ -24,9 +24,6 @@ const REWRITTEN_BYTES_MAX: usize = 1 << 20;
 const ROW_COST_BYTES: usize = 1 << 10;
 
 /// Searches a section from the position `from`, which is 0 for the first page.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn search_rows(
     shared: &GroupShared,
     matcher: &ErasureMatcher,
@@ -54,9 +51,6 @@ pub(crate) fn search_rows(
 }
 
 /// Counts the events in a shard's retained log.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn search_log(group: &RaftGroup, matcher: &ErasureMatcher, from: u64) -> io::Result<ErasureSearchPage> {
     let end = group.applied_index() + 1;
     let mut page = ErasureSearchPage::default();

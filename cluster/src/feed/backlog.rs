@@ -12,9 +12,6 @@ use crate::raft::machine::GroupShared;
 use crate::storage::keys;
 
 /// Counts the retained records in a range of offsets. Blocks, reading one small row per batch.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub(crate) fn count(shared: &GroupShared, feed: FeedId, offsets: Range<u64>) -> io::Result<u64> {
     let (space, view) = shared.pinned()?;
     let (mut count, mut is_corrupt) = (0, false);

@@ -46,8 +46,6 @@ pub struct DeadLetters {
 }
 
 impl DeadLetters {
-    /// # Errors
-    /// The disk failed or holds corrupt data.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let (view, mut lists) = (store.view(), BTreeMap::<RouteKey, DeadLetterList>::new());
         scan(&*view, space.extras(SUMMARIES), |(route, summary)| {
@@ -181,9 +179,6 @@ impl DeadLetters {
 }
 
 /// Reads one page of a route's list. Blocks.
-///
-/// # Errors
-/// The disk failed or holds corrupt data.
 pub fn page(view: &dyn StateView, space: KeySpace, query: &DeadLetterQuery) -> io::Result<DeadLetterPage> {
     let mut range = space.extras(&list_name(HEADERS, &query.route));
     range.from = letter_key(
@@ -208,9 +203,6 @@ pub fn page(view: &dyn StateView, space: KeySpace, query: &DeadLetterQuery) -> i
 }
 
 /// Lists the dead letters of a device whose records satisfy `matches`. Blocks.
-///
-/// # Errors
-/// The disk failed or holds corrupt data.
 pub fn find(
     view: &dyn StateView,
     space: KeySpace,

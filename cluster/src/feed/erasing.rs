@@ -15,9 +15,6 @@ use crate::storage::keys::{self, KeyRange};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// Erases the records at the ascending `offsets`, as far as this replica retains them.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn erase_offsets(
     view: &dyn StateView,
     id: FeedId,
@@ -47,9 +44,6 @@ pub fn erase_offsets(
 }
 
 /// Erases each device's records up to the given timestamp, in one pass. The shard must not be running.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn erase(shared: &GroupShared, erased: &[(DeviceKey, Timestamp)]) -> io::Result<()> {
     if erased.is_empty() {
         return Ok(());

@@ -67,8 +67,6 @@ pub struct ConsumerGroupStore {
 }
 
 impl ConsumerGroupStore {
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         Ok(Self {
             groups: read_rows(store, space, ROWS)?,

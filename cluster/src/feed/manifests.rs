@@ -30,9 +30,6 @@ pub struct ManifestStore {
 
 impl ManifestStore {
     /// Returns whether the commit took effect.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn commit(
         &mut self,
         commit: ManifestCommit,
@@ -67,8 +64,6 @@ impl ManifestStore {
     }
 }
 
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn read(
     view: &dyn StateView,
     space: KeySpace,

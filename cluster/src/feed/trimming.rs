@@ -15,9 +15,6 @@ use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// Lists the feeds of a shard.
-///
-/// # Errors
-/// Fails on a disk error.
 pub fn feeds(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<FeedId>> {
     let KeyRange { from, to } = space.feed_heads();
     let mut feeds = Vec::new();
@@ -29,9 +26,6 @@ pub fn feeds(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<FeedId>> {
 }
 
 /// The offset of the first retained record, which may not have been written yet.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<u64> {
     let stored = view.get(&space.feed_oldest(feed))?;
     let stored = stored.map(|bytes| codec::decode(&bytes)).transpose();
@@ -46,9 +40,6 @@ pub fn oldest(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result
 ///
 /// With [`FeedLimits::is_archived`], a tenant's telemetry is removed only below its offset in `archived`. The rest does
 /// not count towards the size limit, so that an archive outage does not evict the change feed.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn trim(
     shared: &GroupShared,
     time: (Timestamp, &ClockSteps),
@@ -67,9 +58,6 @@ pub fn archived_end(feed: FeedId, limits: FeedLimits, archived: &BTreeMap<Tenant
 }
 
 /// Like [`trim`], for the records below each feed's `removable_end`.
-///
-/// # Errors
-/// As [`trim`].
 pub fn trim_below(
     shared: &GroupShared,
     (now, steps): (Timestamp, &ClockSteps),

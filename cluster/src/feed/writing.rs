@@ -101,8 +101,6 @@ pub struct FeedWriter {
 }
 
 impl FeedWriter {
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let mut feeds = Self {
             is_enabled: store.get(&space.extra(ENABLED_ROW))?.is_some(),

@@ -71,9 +71,6 @@ impl Cluster {
     }
 
     /// Counts devices on each shard and sums the results. Requires [`Level::EXPRESSIONS`].
-    ///
-    /// # Errors
-    /// See [`Self::find_devices`].
     pub async fn count_devices(&self, query: CountQuery, deadline: Duration) -> Result<DeviceCount, CallError> {
         let (end, query) = (Instant::now() + deadline, query.to_wire());
         let mut pending: Vec<_> = self

@@ -42,8 +42,6 @@ pub struct CatalogMonitor {
 }
 
 impl CatalogMonitor {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         tokio::select! {
             () = stop.stopped() => {}

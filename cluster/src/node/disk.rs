@@ -332,9 +332,6 @@ fn open_log(
 }
 
 /// Describes log data that is known to have existed but is missing.
-///
-/// # Errors
-/// Fails on a read error.
 pub fn missing_log_data(data_dir: &Path, shards: u16, log: &dyn LogStore) -> std::io::Result<Option<String>> {
     if let Some(reason) = log_watermark::detect_loss(data_dir, log.durable_changes())? {
         return Ok(Some(reason));

@@ -110,8 +110,6 @@ pub struct FullDiskMonitor {
 }
 
 impl FullDiskMonitor {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         tokio::select! {
             () = stop.stopped() => {}

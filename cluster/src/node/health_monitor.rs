@@ -104,8 +104,6 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         for turn in 0u64.. {
             self.check();
@@ -122,9 +120,6 @@ impl HealthMonitor {
 
     /// Starts a thread that reports stalls until the node stops. A hung disk blocks [`Self::run`], and every
     /// runtime with a task that reads a shard.
-    ///
-    /// # Errors
-    /// The thread cannot be started.
     pub fn start_watchdog(self: &Arc<Self>, machine: &dyn NodeEnv) -> std::io::Result<()> {
         // Use a weak reference, so that an in-process restart can reopen the stores.
         let weak = Arc::downgrade(self);

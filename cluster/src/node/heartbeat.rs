@@ -18,8 +18,6 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         loop {
             tokio::select! {

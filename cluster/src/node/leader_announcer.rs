@@ -21,8 +21,6 @@ pub struct LeaderAnnouncer {
 }
 
 impl LeaderAnnouncer {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut changes = self.peers.router.leadership_changes();
         let mut issues = self.peers.health.changes();

@@ -46,8 +46,6 @@ pub struct LeaderBalancer {
 }
 
 impl LeaderBalancer {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         loop {
             tokio::select! {

@@ -49,8 +49,6 @@ struct RetentionPlanner {
 }
 
 impl LogRetention {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let (mut planner, mut excess_ticks) = (RetentionPlanner::default(), 0);
         loop {

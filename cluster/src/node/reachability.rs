@@ -31,8 +31,6 @@ pub struct ReachabilityMonitor {
 }
 
 impl ReachabilityMonitor {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut rounds = 0_u32;
         loop {

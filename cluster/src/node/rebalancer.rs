@@ -52,8 +52,6 @@ impl Rebalancer {
         }
     }
 
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut watched = self.catalog.clone();
         loop {

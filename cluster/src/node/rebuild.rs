@@ -31,9 +31,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ReplicaManager {
     /// Returns the minimum applied index if the state is behind it. Purged log entries exist nowhere else on this node.
-    ///
-    /// # Errors
-    /// Fails if the log cannot be read.
     pub fn lacks_state(&self, shared: &GroupShared) -> io::Result<Option<u64>> {
         let purged = log::purged(&*self.log, shared.shard)?.map(|id| id.index);
         let applied = shared.with_meta(|meta| meta.applied.map(|id| id.index));

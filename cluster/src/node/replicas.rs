@@ -143,9 +143,6 @@ impl ReplicaManager {
     }
 
     /// Reads the catalog from disk before anything runs.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn read_catalog(&self) -> Result<CatalogWatches, ClusterStartError> {
         let shard = ShardId::CATALOG;
         let dir = &self.env.config.data_dir;

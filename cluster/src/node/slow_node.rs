@@ -35,8 +35,6 @@ pub struct SlowNodeDetector {
 }
 
 impl SlowNodeDetector {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut dissenting_ticks = 0;
         loop {

@@ -27,9 +27,6 @@ const SHORTAGE_TTL: Duration = Duration::from_secs(3);
 
 impl ReplicaManager {
     /// Deletes abandoned snapshots, and discards at most one replica.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub(super) async fn free_space_for_snapshots(
         &self,
         catalog: &Catalog,

@@ -25,8 +25,6 @@ pub struct SpaceReclaimer {
 }
 
 impl SpaceReclaimer {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let (mut pending, mut has_failed) = (Vec::new(), false);
         loop {

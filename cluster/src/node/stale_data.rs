@@ -34,9 +34,6 @@ type CheckedPeers = BTreeMap<NodeId, u64>;
 
 impl ReplicaManager {
     /// Checks with the reachable peers before any replica starts. Returns the reason if this node must be quarantined.
-    ///
-    /// # Errors
-    /// Fails if the local log cannot be read.
     pub async fn first_contact(&self) -> io::Result<Option<String>> {
         let others: Vec<NodeId> = self.others();
         let alone = others.is_empty();
@@ -55,9 +52,6 @@ impl ReplicaManager {
     }
 
     /// Keeps checking with peers that connect after startup.
-    ///
-    /// # Errors
-    /// Fails if the local log cannot be read.
     pub async fn watch_for_stale_data(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         if self.rpc.service.quarantine.is_some() {
             // Already quarantined.

@@ -42,8 +42,6 @@ struct TombstoneScan {
 }
 
 impl TombstonePurger {
-    /// # Errors
-    /// Never; the signature is that of a supervised task.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut scans = BTreeMap::new();
         loop {

@@ -187,9 +187,6 @@ fn raft_config(config: &ClusterConfig) -> Config {
 
 impl RaftGroup {
     /// Recovers the replica from disk and starts it. Must be called on the thread for its tasks, inside [`seeded`].
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub async fn open(config: &ClusterConfig, parts: RaftGroupDeps) -> Result<Self, GroupError> {
         let shard = parts.shard;
         let disk = |source| GroupError::Disk { shard, source };
@@ -488,9 +485,6 @@ impl RaftGroup {
     }
 
     /// The retained entries in `from..to`; see [`GroupLog::entries`].
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn log_entries(&self, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<PlainLogEntry>> {
         let entries = self.log.entries(from, to, bytes_max)?;
         let logged = |entry: RaftEntry| PlainLogEntry {

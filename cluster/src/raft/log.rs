@@ -176,9 +176,6 @@ impl GroupLog {
     }
 
     /// Contiguous entries in `from..to`, decompressed: at least one if any exist, then up to about `bytes_max` bytes.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let mut entries = self.read(from, to, bytes_max)?;
         for entry in &mut entries {
@@ -190,9 +187,6 @@ impl GroupLog {
     }
 
     /// The id of the last entry, or of the last purged one if the log is empty.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn last_id(&self) -> io::Result<Option<LogId>> {
         match self.store.last_index(self.shard)? {
             Some(index) => {
@@ -249,18 +243,12 @@ pub fn watermark(store: &dyn LogStore, shard: ShardId) -> io::Result<ShardWaterm
 }
 
 /// The log watermarks of `shards`.
-///
-/// # Errors
-/// See [`watermark`].
 pub fn watermarks(store: &dyn LogStore, shards: &[ShardId]) -> io::Result<ShardWatermarks> {
     let each = shards.iter().map(|shard| Ok((*shard, watermark(store, *shard)?)));
     each.collect()
 }
 
 /// Describes a gap at the start of a group's log, which must start at index 0 or directly after the purged index.
-///
-/// # Errors
-/// See [`watermark`].
 pub fn missing_prefix(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<String>> {
     let found = store.entries(shard, 0..u64::MAX, 1)?;
     let Some((first, _)) = found.first() else {
@@ -278,17 +266,11 @@ fn entry_at(store: &dyn LogStore, shard: ShardId, index: u64) -> io::Result<Opti
 }
 
 /// The id of the last purged entry.
-///
-/// # Errors
-/// See [`watermark`].
 pub fn purged(store: &dyn LogStore, shard: ShardId) -> io::Result<Option<LogId>> {
     read_record(store, shard, LogRecord::Purged)
 }
 
 /// Whether the entry at `index` has `term`. `None` if it has been purged and its term is unknown.
-///
-/// # Errors
-/// See [`watermark`].
 pub fn contains_entry(store: &dyn LogStore, shard: ShardId, term: u64, index: u64) -> io::Result<Option<bool>> {
     if purged(store, shard)?.is_some_and(|id| id.index >= index) {
         return Ok(None);
@@ -300,9 +282,6 @@ pub fn contains_entry(store: &dyn LogStore, shard: ShardId, term: u64, index: u6
 }
 
 /// Durably truncates entries from a deposed leader that conflict with the committed entry `applied`.
-///
-/// # Errors
-/// Fails on a disk error.
 pub async fn truncate_conflicts(store: &dyn LogStore, shard: ShardId, applied: LogId) -> io::Result<()> {
     let term = super::types::term_of(&applied);
     let ahead = store.last_index(shard)?.is_some_and(|last| last >= applied.index);

@@ -32,16 +32,11 @@ pub struct RetiredReplica {
     wiping: bool,
 }
 
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn retired(log: &dyn LogStore, shard: ShardId) -> io::Result<Option<RetiredReplica>> {
     read_record(log, shard, LogRecord::Retired)
 }
 
 /// Whether this node has rows or entries of a group, or an unfinished deletion.
-///
-/// # Errors
-/// See [`retired`].
 pub fn has_data(log: &dyn LogStore, state: &dyn StateStore, shard: ShardId) -> io::Result<bool> {
     Ok(is_half_wiped(log, shard)?
         || log.last_index(shard)?.is_some()
@@ -50,18 +45,12 @@ pub fn has_data(log: &dyn LogStore, state: &dyn StateStore, shard: ShardId) -> i
 }
 
 /// Whether [`delete_replica`] was interrupted and must run again before the replica is opened.
-///
-/// # Errors
-/// See [`retired`].
 pub fn is_half_wiped(log: &dyn LogStore, shard: ShardId) -> io::Result<bool> {
     Ok(retired(log, shard)?.is_some_and(|retired| retired.wiping))
 }
 
 /// Deletes the rows and entries of a stopped group. Safe to repeat after an interruption. `flush` makes the state
 /// durable.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub async fn delete_replica<F>(
     shard: ShardId,
     log: Arc<dyn LogStore>,

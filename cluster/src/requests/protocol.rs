@@ -302,8 +302,6 @@ impl WireFormat {
         out
     }
 
-    /// # Errors
-    /// As [`codec::decode`].
     pub fn decode_response(self, bytes: &[u8]) -> Result<RpcResult, CodecError> {
         match self {
             Self::Original => codec::decode(bytes),

@@ -96,8 +96,6 @@ impl WireFormat {
         }
     }
 
-    /// # Errors
-    /// As [`codec::decode`].
     pub fn decode_call(self, bytes: &[u8]) -> Result<ForwardedCall, CodecError> {
         match self {
             Self::Original => codec::decode(bytes),
@@ -129,8 +127,6 @@ impl WireFormat {
         }
     }
 
-    /// # Errors
-    /// As [`codec::decode`].
     pub fn decode_call_result(self, bytes: &[u8]) -> Result<CallResult, CodecError> {
         match self {
             Self::Original => codec::decode(bytes),

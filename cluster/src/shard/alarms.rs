@@ -56,9 +56,6 @@ pub fn write(changed: &AlarmChanged, evicted: Option<(Box<str>, u64)>, key: &Dev
 }
 
 /// Lists a tenant's alarms, ordered by device.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn list(view: &dyn StateView, space: KeySpace, query: &AlarmQuery, filter: Option<&Expr>) -> io::Result<AlarmPage> {
     let limit = query.limit.clamp(1, 1000) as usize;
     let KeyRange { from, to } = match &query.device {
@@ -133,9 +130,6 @@ fn matches_filter(
 }
 
 /// Reads a device's rule state.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn read_rule_state(view: &dyn StateView, space: KeySpace, key: &DeviceKey) -> io::Result<Option<DeviceRuleState>> {
     let bytes = view.get(&space.rules(key))?;
     bytes.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()

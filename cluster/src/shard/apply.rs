@@ -89,8 +89,6 @@ pub struct ShardApply {
 }
 
 impl ShardApply {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn new(shared: &GroupShared) -> io::Result<Self> {
         Ok(Self {
             store: shared.store.clone(),

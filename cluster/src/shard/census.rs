@@ -21,8 +21,6 @@ pub struct TenantDeviceCounts {
 }
 
 impl TenantDeviceCounts {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let counts = match store.get(&space.extra(ROW))? {
             Some(bytes) => {

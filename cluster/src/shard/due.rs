@@ -54,9 +54,6 @@ pub struct DueSweeper {
 
 impl DueSweeper {
     /// Returns the commands that may be due. Each device makes the final decision.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn sweep(&mut self, shared: &GroupShared, expiry: TelemetryExpiry) -> io::Result<Vec<(DeviceKey, Command)>> {
         let (now, applied) = (expiry.now, shared.with_meta(GroupMeta::applied_index));
         let is_unchanged = std::mem::replace(&mut self.applied, applied) == applied;

@@ -27,9 +27,6 @@ pub struct CatalogFence {
 
 impl CatalogFence {
     /// Call this once the entries of all former leaders are applied.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(shared: &GroupShared, freshness: Arc<Freshness>, level: Arc<CurrentLevel>) -> io::Result<Self> {
         let (space, view) = shared.pinned()?;
         let recorded = match view.get(&space.extra(CATALOG_VERSION_ROW))? {
@@ -80,9 +77,6 @@ impl CatalogFence {
 }
 
 /// Removes the fence of a restored shard, whose catalog may have an earlier restore point than the shard.
-///
-/// # Errors
-/// The disk write failed.
 pub fn clear(shared: &GroupShared) -> io::Result<()> {
     shared.write(RowWriter::collect(shared.space(), |rows| {
         rows.delete(rows.space.extra(CATALOG_VERSION_ROW));

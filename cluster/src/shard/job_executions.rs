@@ -64,9 +64,6 @@ pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>
 }
 
 /// Reads the row that [`write_head`] wrote.
-///
-/// # Errors
-/// The row is corrupt.
 pub fn decode_head(bytes: &[u8]) -> Result<Box<DeviceJobs>, codec::CodecError> {
     let (mut shares, used) = codec::decode_prefix::<Box<DeviceJobs>>(bytes)?;
     if used < bytes.len() {
@@ -98,9 +95,6 @@ pub fn write(
 }
 
 /// Returns up to `limit` queued devices that may start.
-///
-/// # Errors
-/// A disk read failed.
 pub fn startable_devices(
     view: &dyn StateView,
     space: KeySpace,
@@ -120,9 +114,6 @@ pub fn startable_devices(
 }
 
 /// Calls `visit` with a job's executions in device order, starting after `after`, until it returns `false`.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn scan(
     view: &dyn StateView,
     space: KeySpace,

@@ -148,8 +148,6 @@ pub fn write_head(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>
     }
 }
 
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn load_head(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<MessageQueueState> {
     let bytes = from.get(&space.message_queue(key))?;
     let bytes = bytes.ok_or_else(|| invalid("the head of a message queue is missing"))?;
@@ -203,9 +201,6 @@ pub fn count_deliveries(item: &Submission, shared: &GroupShared, meters: &Meters
 }
 
 /// Reads the contents of messages assigned to a connection, omitting any that have ended since.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn contents(
     shared: &GroupShared,
     key: &DeviceKey,
@@ -232,9 +227,6 @@ fn content(
 }
 
 /// Lists messages with their contents, ordered by number.
-///
-/// # Errors
-/// As [`contents`].
 pub fn page(
     shared: &GroupShared,
     key: &DeviceKey,
@@ -332,9 +324,6 @@ fn dead_letter_entry(letter: &DeadLetterEntry) -> MessageListEntry {
 }
 
 /// Lists feedback after `after_seq`, in the order in which the messages ended.
-///
-/// # Errors
-/// As [`contents`].
 pub fn feedback(shared: &GroupShared, key: &DeviceKey, after_seq: u64, limit: u32) -> io::Result<FeedbackPage> {
     let (space, view) = shared.pinned()?;
     let KeyRange { from, to } = space.feedback_from(key, after_seq.saturating_add(1));

@@ -62,8 +62,6 @@ pub struct OutboxWriter {
 }
 
 impl OutboxWriter {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace, published: watch::Sender<OutboxHeads>) -> io::Result<Self> {
         let heads = stored_heads(store, space)?;
         published.send_replace(heads);
@@ -75,8 +73,6 @@ impl OutboxWriter {
         })
     }
 
-    /// # Errors
-    /// As [`Self::read`].
     pub fn reload(&mut self, store: &dyn StateStore, space: KeySpace) -> io::Result<()> {
         Self::read(store, space, self.published.clone()).map(|writer| *self = writer)
     }
@@ -161,8 +157,6 @@ pub struct OutboxReader {
 }
 
 impl OutboxReader {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn new((space, view): (KeySpace, Box<dyn StateView>)) -> io::Result<Self> {
         Ok(Self {
             heads: stored_heads(&*view, space)?,
@@ -172,9 +166,6 @@ impl OutboxReader {
     }
 
     /// Visits the rows in a range of numbers until they have `bytes_min` bytes. Blocks.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn scan(
         &self,
         queue: EdgeQueue,
@@ -203,9 +194,6 @@ impl OutboxReader {
     }
 
     /// The oldest rows that upstream has not confirmed.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn pending(&self, queue: EdgeQueue, bytes_min: u64) -> io::Result<(QueueSpan, Vec<OutboxRow>)> {
         let (head, mut rows) = (self.heads.queue(queue), Vec::new());
         let span = self.scan(queue, head.confirmed..head.end, bytes_min, |row| rows.push(row))?;

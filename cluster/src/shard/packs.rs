@@ -144,9 +144,6 @@ pub fn unpack<'a>(
 
 /// Calls `each` with a device's stored messages from `seq` on, until it returns `false`. `seq` must not be below the
 /// first retained message.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn messages(
     view: &dyn StateView,
     space: KeySpace,
@@ -166,9 +163,6 @@ pub fn messages(
 }
 
 /// Removes the messages with the ascending `seqs` that were stored by `until`. Their packs are split around the gaps.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn erase(
     view: &dyn StateView,
     key: &DeviceKey,
@@ -218,9 +212,6 @@ fn row(shard: ShardId, seq: u64, message: PackedMessage) -> TelemetryRow {
 
 /// The [`crate::raft::machine::CanonicalScan`] of a shard: visits all rows, presenting each telemetry message as a
 /// separate row.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn visit_canonical_rows(
     view: &dyn StateView,
     space: KeySpace,
@@ -230,9 +221,6 @@ pub fn visit_canonical_rows(
 }
 
 /// Like [`visit_canonical_rows`], for a part of the rows.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn visit_canonical_range(
     view: &dyn StateView,
     space: KeySpace,

@@ -39,9 +39,6 @@ pub struct GatewayLossDetector {
 impl GatewayLossDetector {
     /// Returns commands that close the sessions of gateways that have exited or been unreachable beyond the grace
     /// period.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn sweep(
         &mut self,
         shared: &GroupShared,

@@ -31,9 +31,6 @@ const CLOCK_SKEW_MAX_MS: u64 = 3 * 3_600_000;
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Lists telemetry after `query.after_seq` within the query's time range, ordered by seq.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) -> io::Result<TelemetryPage> {
     let (space, view) = shared.pinned()?;
     let retained = rows::load(&*view, space, key)?.telemetry;
@@ -112,17 +109,11 @@ fn skip_older(
 
 /// Lists the devices of one shard, ordered by ID; `next` is the continuation cursor. The page ends early once the
 /// search has cost as much as scanning `work_max` rows.
-///
-/// # Errors
-/// As [`telemetry`].
 pub fn devices(shared: &GroupShared, query: &DeviceQuery, work_max: usize) -> io::Result<DevicePage> {
     devices_at(shared, query, work_max, None)
 }
 
 /// Like [`devices`], for a filter that may depend on the time.
-///
-/// # Errors
-/// As [`telemetry`].
 pub fn devices_at(
     shared: &GroupShared,
     query: &DeviceQuery,
@@ -143,9 +134,6 @@ pub fn devices_at(
 }
 
 /// Builds the search context for a view of the replica.
-///
-/// # Errors
-/// As [`telemetry`].
 pub fn search_context<'a>(
     shared: &'a GroupShared,
     space: KeySpace,
@@ -161,9 +149,6 @@ pub fn search_context<'a>(
 }
 
 /// Like [`devices`], optionally including twins up to about `twin_bytes` per page.
-///
-/// # Errors
-/// As [`telemetry`].
 pub fn find(
     search_context: SearchContext<'_>,
     query: &DeviceQuery,
@@ -231,9 +216,6 @@ fn complete_device(
 
 /// Counts the matching devices of one shard after `query.after`. `next` is the continuation cursor if `work_max` was
 /// exhausted.
-///
-/// # Errors
-/// As [`telemetry`].
 pub fn count(search_context: SearchContext<'_>, query: &CountQuery, work_max: usize) -> io::Result<DeviceCount> {
     let search = DeviceSearch {
         tenant: query.tenant,
@@ -263,9 +245,6 @@ fn applied_in(view: &dyn StateView, space: KeySpace) -> io::Result<u64> {
 }
 
 /// Returns the receipt of a retained telemetry message.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn receipt_of(shared: &GroupShared, key: &DeviceKey, seq: u64) -> io::Result<Option<Receipt>> {
     // Most duplicates refer to messages written to the store long ago. If the device has since been deleted and
     // registered again, the store may still hold the old device's messages.

@@ -42,9 +42,6 @@ impl Renumbering {
     }
 
     /// Returns `None` if no renumbering is pending.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Option<Self>> {
         let row = store.get(&space.extra(ROW))?;
         row.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
@@ -55,9 +52,6 @@ impl Renumbering {
     }
 
     /// Renumbers the next batch of devices, and in the first step also the feeds. Returns the remaining work.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub(super) fn step(
         self,
         now: Timestamp,

@@ -34,8 +34,6 @@ pub fn encode_core(state: &mut DeviceState, usage: &DeviceUsage) -> Vec<u8> {
     bytes
 }
 
-/// # Errors
-/// The row is corrupt.
 pub fn decode_core(bytes: &[u8]) -> io::Result<(DeviceState, DeviceUsage)> {
     let (state, length) = codec::decode_prefix(bytes).map_err(invalid)?;
     match &bytes[length..] {
@@ -84,9 +82,6 @@ impl RowSource for dyn StateView {
 }
 
 /// Loads a device's state, or the default state if the device has no row.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<DeviceState> {
     Ok(load_with_usage(from, space, key)?.0)
 }

@@ -64,9 +64,6 @@ pub struct DeviceMatch {
 }
 
 /// Calls `each` with the matching devices until it returns `false`. Returns the last device scanned if more follow.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn search(
     context: SearchContext<'_>,
     search: &DeviceSearch<'_>,

@@ -26,8 +26,6 @@ pub struct Tallies {
 }
 
 impl Tallies {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let KeyRange { from, to } = space.extras(ROW_PREFIX);
         let mut counts = BTreeMap::new();

@@ -15,8 +15,6 @@ const PAGE_DEVICES_MAX: usize = 1_000;
 /// Approximate size of a record without its message and device id.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn page(
     shared: &GroupShared,
     tenant: TenantId,

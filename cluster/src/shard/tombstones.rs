@@ -28,8 +28,6 @@ pub struct VersionFloors {
 }
 
 impl VersionFloors {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(from: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<Self> {
         let floors = from.get(&space.extra(ROW))?.map(|bytes| codec::decode(&bytes));
         Ok(Self {
@@ -80,9 +78,6 @@ pub struct TombstonePage {
 
 /// Lists the tombstones among the devices after `after`. The pseudo-device of a group rule is included once it has no
 /// rule state.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn page(view: &dyn StateView, space: KeySpace, after: Option<&DeviceKey>) -> io::Result<TombstonePage> {
     let KeyRange { from, to } = space.devices();
     let from = after.map_or(from, |key| [space.device(key), vec![0]].concat());

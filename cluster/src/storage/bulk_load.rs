@@ -14,9 +14,6 @@ pub trait BulkLoad: Send {
     fn add(&mut self, rows: &mut dyn Iterator<Item = (Vec<u8>, &[u8])>) -> io::Result<()>;
 
     /// Makes all rows visible. They are durable after the next flush.
-    ///
-    /// # Errors
-    /// As [`Self::add`].
     fn finish(&mut self) -> io::Result<()>;
 }
 

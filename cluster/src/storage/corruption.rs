@@ -156,9 +156,6 @@ impl CorruptionMarker {
 
 /// Renames `dir/name` to `dir/name.damaged-<n>` and removes earlier copies with such a name. Returns `None` if there is
 /// nothing to move.
-///
-/// # Errors
-/// A disk operation failed.
 pub fn move_aside(dir: &Path, name: &str) -> io::Result<Option<PathBuf>> {
     let from = dir.join(name);
     if fs::symlink_metadata(&from).is_err() {

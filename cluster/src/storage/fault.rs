@@ -13,9 +13,6 @@ pub trait DiskFaults: Send + Sync + 'static {
     }
 
     /// Called before a read.
-    ///
-    /// # Errors
-    /// The error with which the read fails.
     fn before_read(&self) -> io::Result<()> {
         Ok(())
     }

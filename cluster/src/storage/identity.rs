@@ -154,9 +154,6 @@ impl DirIdentity {
     }
 
     /// Reads the directory's identity, if it has one, without modifying anything.
-    ///
-    /// # Errors
-    /// The file is corrupt or cannot be read.
     pub fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
         match file::read(&dir.join(FILE)) {
             Ok(Some(body)) => Self::decode(dir, &body).map(Some),

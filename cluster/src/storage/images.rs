@@ -40,9 +40,6 @@ pub struct PartialImage {
 
 impl ImageFiles {
     /// Opens the directory and deletes incomplete uploads. Returns the complete files with their sizes.
-    ///
-    /// # Errors
-    /// A disk operation failed.
     pub fn open(data_dir: &Path) -> io::Result<(Self, BTreeMap<ImageId, u64>)> {
         let dir = data_dir.join(DIRECTORY);
         fs::create_dir_all(&dir)?;
@@ -60,18 +57,12 @@ impl ImageFiles {
     }
 
     /// Starts an upload, whose digest is only known at the end. `number` distinguishes concurrent uploads.
-    ///
-    /// # Errors
-    /// A disk operation failed.
     pub fn start_upload(&self, number: u64) -> io::Result<PartialImage> {
         let path = self.dir.join(format!("{number}{UPLOAD_SUFFIX}"));
         PartialImage::open(path, OpenOptions::new().write(true).create(true).truncate(true))
     }
 
     /// Resumes a partially fetched file.
-    ///
-    /// # Errors
-    /// A disk operation failed.
     pub fn resume(&self, id: ImageId) -> io::Result<PartialImage> {
         let path = self.path(id, FETCH_SUFFIX);
         let mut part = PartialImage::open(path, OpenOptions::new().read(true).append(true).create(true))?;
@@ -115,9 +106,6 @@ impl ImageFiles {
     }
 
     /// Deletes the partial files of all images that are no longer needed.
-    ///
-    /// # Errors
-    /// A disk operation failed.
     pub fn remove_partials(&self, is_needed: impl Fn(ImageId) -> bool) -> io::Result<()> {
         for entry in self.dir.read_dir()? {
             let entry = entry?;
@@ -131,9 +119,6 @@ impl ImageFiles {
     }
 
     /// Deletes a partial file. A missing file is not an error.
-    ///
-    /// # Errors
-    /// A disk operation failed.
     pub fn discard(path: &Path) -> io::Result<()> {
         remove(path)
     }
@@ -179,9 +164,6 @@ impl PartialImage {
     }
 
     /// Syncs the file and returns the digest of its contents.
-    ///
-    /// # Errors
-    /// A disk operation failed.
     pub fn finish(&mut self) -> io::Result<ImageId> {
         self.file.sync_all()?;
         Ok(ImageId(self.digest.clone().finalize().into()))

@@ -45,8 +45,6 @@ impl KnownPeers {
         Self::read(dir).is_ok_and(|known| known.sole)
     }
 
-    /// # Errors
-    /// The disk write failed.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         file::replace(&dir.join(FILE), &codec::encode(self))
     }

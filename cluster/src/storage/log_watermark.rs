@@ -39,9 +39,6 @@ pub fn record(dir: &Path, changes: u64) -> io::Result<()> {
 
 /// Like [`record`], but without a sync, which is enough to survive a process kill. After a power failure the file holds
 /// this or the previous value, and both are valid lower bounds.
-///
-/// # Errors
-/// As [`record`].
 pub fn record_unsynced(dir: &Path, changes: u64) -> io::Result<()> {
     if changes == read(dir)? {
         return Ok(());
@@ -55,9 +52,6 @@ pub fn record_unsynced(dir: &Path, changes: u64) -> io::Result<()> {
 }
 
 /// Describes the data loss of a newly opened log, if there is any.
-///
-/// # Errors
-/// As [`read`].
 pub fn detect_loss(dir: &Path, found: u64) -> io::Result<Option<String>> {
     let known = read(dir)?;
     Ok((found < known).then(|| {

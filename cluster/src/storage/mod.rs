@@ -151,13 +151,8 @@ pub trait LogStore: Send + Sync + 'static {
     fn entries(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>>;
 
     /// Index of the last entry, if any.
-    ///
-    /// # Errors
-    /// As [`Self::entries`].
     fn last_index(&self, shard: ShardId) -> io::Result<Option<u64>>;
 
-    /// # Errors
-    /// As [`Self::entries`].
     fn record(&self, shard: ShardId, record: LogRecord) -> io::Result<Option<Bytes>>;
 
     /// Verifies the files on disk, bypassing in-memory data, as at startup.
@@ -276,26 +271,18 @@ pub trait StateStore: Send + Sync + 'static {
         Box::new(bulk_load::BatchLoad(self))
     }
 
-    /// # Errors
-    /// `InvalidData` if the data is corrupt.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
     /// Returns a consistent point-in-time view, which is cheap to create and to hold for minutes.
     fn view(&self) -> Box<dyn StateView>;
 
     /// Like [`Self::view`], but reads from disk and bypasses all caches. Expensive to create.
-    ///
-    /// # Errors
-    /// `InvalidData` if the data is corrupt.
     fn on_disk(&self) -> io::Result<Box<dyn StateView>> {
         Ok(self.view())
     }
 
     /// Deletes some [shared packs](shared_packs) of `space` that no row refers to any longer, and returns the cursor to
     /// continue with. A pass from an empty cursor covers all earlier deletions. Blocks.
-    ///
-    /// # Errors
-    /// The disk is full or failed.
     fn reclaim(&self, _space: keys::KeySpace, _cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
@@ -308,18 +295,12 @@ pub trait StateStore: Send + Sync + 'static {
 
     /// Removes deleted and overwritten values from the files, for a first part of `from..to`, and returns the start of
     /// the remainder. Values that a view can still read are retained. Blocks.
-    ///
-    /// # Errors
-    /// The disk is full or failed.
     fn compact(&self, _from: &[u8], _to: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
 
     /// Deletes the files that lie entirely within a deleted range, which no open view may still read. This frees space
     /// without needing any, but can undo a part of the deletion, which the caller must then repeat.
-    ///
-    /// # Errors
-    /// The disk failed.
     fn delete_files(&self, _range: &keys::KeyRange) -> io::Result<()> {
         Ok(())
     }
@@ -338,9 +319,6 @@ pub trait StateStore: Send + Sync + 'static {
     }
 
     /// Whether every file has the active data key, or is unencrypted if there is none. Blocks.
-    ///
-    /// # Errors
-    /// The disk failed.
     fn uses_only_active_key(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -365,28 +343,17 @@ pub trait StateStore: Send + Sync + 'static {
 }
 
 pub trait StateView: Send + 'static {
-    /// # Errors
-    /// `InvalidData` if the data is corrupt.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
     /// Calls `each` with the pairs of `from..to` in key order until it returns `false`.
-    ///
-    /// # Errors
-    /// `InvalidData` if the data is corrupt.
     fn scan(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()>;
 
     /// Like [`Self::scan`], but with the rows as they are stored. Only a whole generation is meaningful in this form.
-    ///
-    /// # Errors
-    /// `InvalidData` if the data is corrupt.
     fn scan_stored(&self, from: &[u8], to: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
         self.scan(from, to, each)
     }
 
     /// The first pair of `from..to`.
-    ///
-    /// # Errors
-    /// `InvalidData` if the data is corrupt.
     fn first(&self, from: &[u8], to: &[u8]) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
         let mut first = None;
         self.scan(from, to, &mut |key, value| {

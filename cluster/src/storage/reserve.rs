@@ -18,12 +18,8 @@ const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Reports the capacity of the disk that holds a directory.
 pub trait DiskSpace: Send + Sync {
-    /// # Errors
-    /// As [`disk_size`].
     fn size(&self, dir: &Path) -> io::Result<u64>;
 
-    /// # Errors
-    /// As [`disk_free`].
     fn free(&self, dir: &Path) -> io::Result<u64>;
 }
 

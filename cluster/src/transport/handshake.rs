@@ -210,9 +210,6 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
 /// Runs the acceptor's side of the handshake. `certified` checks that the caller's certificate, if required, belongs to
 /// the claimed node. `member` decides whether an authenticated caller is admitted. Non-members also complete
 /// authentication, so that a node that has lost its cluster state learns this from peers it no longer knows.
-///
-/// # Errors
-/// As [`dial`].
 pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     config: &TransportConfig,

@@ -150,9 +150,6 @@ pub async fn receive(stream: &mut (impl AsyncRead + Unpin), expected: HandshakeT
 }
 
 /// Like [`receive`], and also returns the message's protocol version.
-///
-/// # Errors
-/// As [`receive`].
 pub async fn receive_version(
     stream: &mut (impl AsyncRead + Unpin),
     expected: HandshakeTag,
@@ -172,9 +169,6 @@ pub fn refusal_of(body: &[u8]) -> HandshakeRejection {
 }
 
 /// Reads one handshake message with any tag, and its protocol version.
-///
-/// # Errors
-/// The message is invalid or the read failed.
 pub async fn receive_any(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<(u16, HandshakeTag, Vec<u8>), HandshakeError> {

@@ -63,9 +63,6 @@ impl PipeAcceptor for WebSocketHandoff {
 
 impl AmqpServer {
     /// Returns `None` if no listener is configured.
-    ///
-    /// # Errors
-    /// Fails if an address cannot be bound.
     pub fn start(config: AmqpConfig) -> io::Result<Option<Self>> {
         let listeners = [
             ("amqp", config.listen, None),

@@ -139,9 +139,6 @@ impl ConsumerAuthenticator {
     }
 
     /// Authenticates a SASL PLAIN message: `[authzid] NUL user NUL password`.
-    ///
-    /// # Errors
-    /// See [`ConsumerRejection`].
     pub fn sign_in_plain(&self, plain: &[u8]) -> Result<FeedPrincipal, ConsumerRejection> {
         let mut parts = plain.splitn(3, |byte| *byte == 0);
         let (_, user, password) = (parts.next(), parts.next(), parts.next());
@@ -160,9 +157,6 @@ impl ConsumerAuthenticator {
     }
 
     /// Authenticates a user name and password.
-    ///
-    /// # Errors
-    /// See [`ConsumerRejection`].
     pub fn sign_in(&self, user: &str, password: &str) -> Result<FeedPrincipal, ConsumerRejection> {
         let password = password.trim();
         self.check_available()?;
@@ -174,9 +168,6 @@ impl ConsumerAuthenticator {
     }
 
     /// Authenticates a SAS token signed with a shared access policy's key.
-    ///
-    /// # Errors
-    /// See [`ConsumerRejection`].
     pub fn sign_in_sas(&self, token: &SasToken) -> Result<FeedPrincipal, ConsumerRejection> {
         self.check_available()?;
         let host = token

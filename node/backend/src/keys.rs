@@ -6,9 +6,6 @@ use actors::id::{DeviceKey, TenantId};
 use cluster::admin::{AdminRejection, AdminRejectionKind, AnyAdminRequest, AnyAdminResponse, PutEnrollment};
 
 /// Wraps the keys in a command before it is sent to the device's shard.
-///
-/// # Errors
-/// Fails if a key is invalid.
 pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Command) -> Result<Command, Refusal> {
     if let Command::Audited { by, command } = command {
         let command = Box::new(wrap_command(protection, device, *command)?);
@@ -56,9 +53,6 @@ pub fn unwrap_response(
 }
 
 /// Like [`wrap_command`], for enrollment groups and shared access policies.
-///
-/// # Errors
-/// Fails if a key is invalid.
 pub fn wrap_admin_request(protection: KeyProtection, request: AnyAdminRequest) -> Result<AnyAdminRequest, Refusal> {
     Ok(match request {
         AnyAdminRequest::PutEnrollment(put) => {

@@ -17,8 +17,6 @@ pub fn read(data_dir: &Path) -> Option<String> {
     text.strip_suffix('\n').map(str::to_owned)
 }
 
-/// # Errors
-/// Fails if the file cannot be written.
 pub fn write(data_dir: &Path, history: &BackupHistory) -> io::Result<()> {
     fs::write(data_dir.join(FILE), format!("{}\n", history.folder))
 }

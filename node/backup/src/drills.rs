@@ -30,16 +30,11 @@ pub struct DrillReport {
     pub receipts: u64,
 }
 
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn write(store: &BlobStore, history: &BackupHistory, report: &DrillReport) -> Result<(), BlobStoreError> {
     store.put_json(&history.drill(report.at), report).await
 }
 
 /// The latest drill and the latest passed drill.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn last(
     store: &BlobStore,
     history: &BackupHistory,

@@ -204,9 +204,6 @@ pub(crate) fn parse_name(object: &str) -> Option<(Timestamp, u64)> {
 
 /// Writes an erasure record to the store immediately. A running node uses [`crate::writer::BackupWriter::erase`]
 /// instead.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn erase(store: &BlobStore, history: &BackupHistory, erasure: &Erasure) -> Result<(), BlobStoreError> {
     let object = object_name(history, &erasure.device, erasure.at);
     store.put_json(&object, erasure).await

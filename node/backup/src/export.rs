@@ -88,9 +88,6 @@ impl BackupExporter {
     }
 
     /// Encodes the entries after index `after`, for [`entries`] to decode. Empty if there are none. Blocks.
-    ///
-    /// # Errors
-    /// See [`BackupShardSource::entries`].
     pub fn entries(&self, shard: ShardId, after: u64) -> io::Result<Bytes> {
         let entries = self.groups.entries(shard, after, ENTRIES_BYTES)?;
         let Some((first, last)) = entries.first().zip(entries.last()) else {
@@ -184,9 +181,6 @@ pub struct DownloadedFullBackup {
 
 impl DownloadedFullBackup {
     /// `guard` owns the store's resources, such as a temporary directory.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn open(store: &BlobStore, object: &str, guard: Box<dyn Send>) -> Result<Self, BlobStoreError> {
         let reader = FullBackupReader::open(store, object).await?;
         Ok(Self {

@@ -13,9 +13,6 @@ struct FullBackupRequest {
 }
 
 /// Requests a full backup of every shard, taken at or after `at` by the cluster clock.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn submit(store: &BlobStore, history: &BackupHistory, at: Timestamp) -> Result<(), BlobStoreError> {
     store
         .put_json(&history.full_backup_request(), &FullBackupRequest { at })

@@ -39,9 +39,6 @@ const HISTORY_LOSS_REPORTED_MS: u64 = 24 * 3600 * 1000;
 
 impl Manifest {
     /// `None` if it is missing or corrupt.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn read(store: &BlobStore, history: &BackupHistory) -> Result<Option<Self>, BlobStoreError> {
         store.get_json_if_valid(&history.manifest()).await
     }

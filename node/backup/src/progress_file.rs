@@ -57,9 +57,6 @@ pub fn all_shards(shard_count: u16) -> impl Iterator<Item = ShardId> {
 }
 
 /// The progress files, without stray files such as those that NFS leaves.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn list(store: &BlobStore, history: &BackupHistory) -> Result<Vec<BlobMetadata>, BlobStoreError> {
     let mut listed = store.list(&history.progress_folder()).await?;
     listed.retain(|file| {
@@ -71,9 +68,6 @@ pub async fn list(store: &BlobStore, history: &BackupHistory) -> Result<Vec<Blob
 }
 
 /// Reads the progress files of all nodes, skipping corrupt ones.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn read_all(store: &BlobStore, history: &BackupHistory) -> Result<Vec<NodeBackupProgress>, BlobStoreError> {
     let mut all = Vec::new();
     for listed in list(store, history).await? {
@@ -83,9 +77,6 @@ pub async fn read_all(store: &BlobStore, history: &BackupHistory) -> Result<Vec<
 }
 
 /// Reads the existing progress files of `nodes`. Avoids a list request, which stores charge more for.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn read_for_nodes(
     store: &BlobStore,
     history: &BackupHistory,

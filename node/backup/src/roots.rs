@@ -16,8 +16,6 @@ pub struct RootKeyFileInfo {
     pub roots: Vec<String>,
 }
 
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn write_key_file(
     store: &BlobStore,
     history: &BackupHistory,
@@ -29,9 +27,6 @@ pub async fn write_key_file(
 }
 
 /// Reads the records of all nodes.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn read_key_files(
     store: &BlobStore,
     history: &BackupHistory,

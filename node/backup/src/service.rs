@@ -233,9 +233,6 @@ impl BackupService {
     }
 
     /// Whether the store has a record that covers the erasure, or no backup from before it.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn applies_erasure(&self, subject: &ErasureSubject) -> Result<bool, BlobStoreError> {
         let (store, history) = self.store_and_history()?;
         let recorded = erasure::erasures(store, &history).await?;

@@ -17,9 +17,6 @@ pub fn fill(buffer: &mut [u8]) -> Result<(), RandomUnavailableError> {
 }
 
 /// Returns `count` random bytes.
-///
-/// # Errors
-/// See [`fill`].
 pub fn bytes(count: usize) -> Result<Vec<u8>, RandomUnavailableError> {
     let mut buffer = vec![0; count];
     fill(&mut buffer)?;
@@ -27,9 +24,6 @@ pub fn bytes(count: usize) -> Result<Vec<u8>, RandomUnavailableError> {
 }
 
 /// Returns `count` random bytes, hex-encoded.
-///
-/// # Errors
-/// See [`fill`].
 pub fn hex(count: usize) -> Result<String, RandomUnavailableError> {
     bytes(count).map(|bytes| cluster::catalog::token::hex(&bytes))
 }

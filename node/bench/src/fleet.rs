@@ -303,9 +303,6 @@ impl BenchFleet {
     }
 
     /// Waits until every device is connected and publishing.
-    ///
-    /// # Errors
-    /// As [`Self::wait_connected`].
     pub fn wait_publishing(&self, interrupt: &Interrupt) -> Result<(), HarnessError> {
         self.wait_connected(interrupt)?;
         if self.time_until_publish().is_zero() {
@@ -337,9 +334,6 @@ impl BenchFleet {
 
     /// The time by which each of `shards` shards had acknowledged a message, if all have. Wall-clock µs since the fleet
     /// started.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn every_shard_acknowledged_us(&self, shards: u16) -> Result<Option<u64>, HarnessError> {
         let times = first_acknowledged_us(self.dir.path(), &self.plan, shards)?;
         Ok(times

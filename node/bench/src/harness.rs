@@ -57,9 +57,6 @@ pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
     /// Installs handlers for SIGINT and SIGTERM. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// Fails if a handler cannot be installed.
     pub fn install() -> Result<Self, HarnessError> {
         use tokio::signal::unix::{signal, SignalKind};
         let watch = |kind| signal(kind).map_err(|e| HarnessError::new("failed to install signal handlers", e));

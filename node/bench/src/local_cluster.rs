@@ -213,9 +213,6 @@ impl LocalCluster {
     }
 
     /// The leader of each shard according to the first responding node; 0 if there is none.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub fn leaders(&self) -> Result<Vec<u64>, HarnessError> {
         let mut last = String::new();
         let is_running = |node: &NodeEntry| node.pid.is_some_and(|pid| ProcessHandle::from_pid(pid).is_ok());
@@ -238,9 +235,6 @@ impl LocalCluster {
     }
 
     /// Sum of the terms of all shards, which increases with every election.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub fn terms(&self) -> Result<u64, HarnessError> {
         let mut last = String::new();
         for client in &self.clients {

@@ -36,9 +36,6 @@ impl MosquittoBroker {
     }
 
     /// Starts the broker, with an additional TLS listener if certificate and key files are given.
-    ///
-    /// # Errors
-    /// As [`Self::start`].
     pub fn start_with(certificate: Option<(&Path, &Path)>, interrupt: &Interrupt) -> Result<Self, HarnessError> {
         let failed = |e: std::io::Error| HarnessError::new("mosquitto", e);
         let dir = tempfile::Builder::new().prefix("holdfast-").tempdir().map_err(failed)?;

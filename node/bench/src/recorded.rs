@@ -52,9 +52,6 @@ impl FleetRecording {
     }
 
     /// Statistics for the interval `from_us..to_us`.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn interval(&self, from_us: u64, to_us: u64) -> Result<IntervalStats, HarnessError> {
         let inside = |at_us: u64| (from_us..to_us).contains(&at_us);
         let mut latency = histogram();
@@ -85,9 +82,6 @@ impl FleetRecording {
     }
 
     /// Acknowledged twin reports from `from_us` up to `to_us`.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn reports(&self, from_us: u64, to_us: u64) -> Result<u64, HarnessError> {
         let mut count = 0;
         for_each_op(self.dir.path(), |op| {
@@ -98,9 +92,6 @@ impl FleetRecording {
     }
 
     /// Connections that were opened from `from_us` up to `to_us`, and how many of them resumed a TLS session.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn connects(&self, from_us: u64, to_us: u64) -> Result<(u64, u64), HarnessError> {
         let (mut opened, mut resumed) = (0, 0);
         let read = history::read(self.dir.path(), |record| match record {
@@ -118,9 +109,6 @@ impl FleetRecording {
 
     /// When the last connection of the interval was opened, and the longest wait of a message that was sent before its
     /// end and completed after its start, both in µs.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn last_connect_and_longest_wait(&self, from_us: u64, to_us: u64) -> Result<(u64, u64), HarnessError> {
         let (mut connected_us, mut wait_us) = (from_us, 0);
         let read = history::read(self.dir.path(), |record| match record {
@@ -139,9 +127,6 @@ impl FleetRecording {
     }
 
     /// Numbers of messages with an unknown outcome and of acknowledged messages, over the fleet's lifetime.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn unknown_and_acked(&self) -> Result<(u64, u64), HarnessError> {
         let (mut unknown, mut acked) = (0, 0);
         for_each_op(self.dir.path(), |op| {
@@ -154,9 +139,6 @@ impl FleetRecording {
     }
 
     /// Sorted acknowledgement times of each shard, in wall-clock µs since the fleet started.
-    ///
-    /// # Errors
-    /// The history cannot be read.
     pub fn acknowledged_us(&self, shards: u16) -> Result<Vec<Vec<u64>>, HarnessError> {
         let mut times = vec![Vec::new(); usize::from(shards)];
         for_each_op(self.dir.path(), |op| {
@@ -170,9 +152,6 @@ impl FleetRecording {
 }
 
 /// Time of each shard's first acknowledgement. The history may still be written.
-///
-/// # Errors
-/// The history cannot be read.
 pub fn first_acknowledged_us(dir: &Path, plan: &LoadPlan, shards: u16) -> Result<Vec<Option<u64>>, HarnessError> {
     let mut first: Vec<Option<u64>> = vec![None; usize::from(shards)];
     if history::parts(dir).is_err() {

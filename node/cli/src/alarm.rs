@@ -74,9 +74,6 @@ pub enum AlarmCommand {
 }
 
 /// Runs an alarm subcommand.
-///
-/// # Errors
-/// The command failed; the error carries the exit code.
 pub async fn run(command: AlarmCommand, output: OutputMode) -> Result<(), CliError> {
     let (id, action, outcome) = match command {
         AlarmCommand::List(args) => return list(args, output, false).await,

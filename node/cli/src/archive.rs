@@ -52,8 +52,6 @@ pub enum ArchiveCommand {
     },
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: ArchiveCommand, output: OutputMode) -> Result<(), CliError> {
     let waiting = |target| client(&target).map(|client| client.with_deadline(LONG_OPERATION_TIMEOUT));
     match command {

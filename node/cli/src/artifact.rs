@@ -88,9 +88,6 @@ fn life(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs an artifact subcommand.
-///
-/// # Errors
-/// The command failed; the error carries the exit code.
 pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ArtifactCommand::Create { file, name, target } => add(&file, name, &target, output).await,

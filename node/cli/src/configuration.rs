@@ -55,8 +55,6 @@ pub enum ConfigurationCommand {
     Explain(DeviceArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ConfigurationCommand::Put {

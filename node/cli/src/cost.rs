@@ -76,8 +76,6 @@ pub struct CostArgs {
     target: ClusterTarget,
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(args: CostArgs, output: OutputMode) -> Result<(), CliError> {
     if args.print_prices {
         output::text(PriceList::BUILT_IN);

@@ -46,8 +46,6 @@ pub enum DashboardCommand {
     Delete(DashboardNameArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: DashboardCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         DashboardCommand::Put { one, file } => {

@@ -52,8 +52,6 @@ pub enum DeadLetterCommand {
     Purge(DeadLetterSelection),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: DeadLetterCommand, output: OutputMode) -> Result<(), CliError> {
     let (changed, outcome) = match command {
         DeadLetterCommand::List { route, target } => return list(&route, &target, output).await,

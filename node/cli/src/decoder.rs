@@ -72,8 +72,6 @@ pub enum DecoderCommand {
     Delete(DecoderNameArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: DecoderCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         DecoderCommand::Put {

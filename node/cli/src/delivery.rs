@@ -40,8 +40,6 @@ pub enum DeliveryCommand {
     Delete(DeliveryArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), CliError> {
     let (id, outcome) = match command {
         DeliveryCommand::List { state, limit, target } => {

@@ -33,8 +33,6 @@ pub enum DestinationCommand {
     },
 }
 
-/// # Errors
-/// The request or the test notification failed.
 pub async fn run(command: DestinationCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         DestinationCommand::List(target) => {

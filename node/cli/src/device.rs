@@ -206,8 +206,6 @@ pub enum DeviceCommand {
     Messages(messages::MessageQueueArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError> {
     let output = match &command {
         // These commands handle the output format themselves because they support CSV.

@@ -137,8 +137,6 @@ pub enum EnrollmentCommand {
     },
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         EnrollmentCommand::Create {

@@ -40,17 +40,11 @@ const DEPLOYMENT_SECTIONS: [&str; 8] = [
 const ARCHIVE_TUNING: [&str; 3] = ["FLUSH_INTERVAL", "MAX_LATENESS", "DELETE_AFTER"];
 
 /// Reads a configuration that this binary generated, ignoring the environment.
-///
-/// # Errors
-/// Same as [`node_config::load`].
 pub fn load_generated(file: &Path) -> Result<NodeConfig, ConfigError> {
     load(file, BTreeMap::new())
 }
 
 /// Reads the configuration of a local cluster's node as that node does when it is started, with `overrides` on top.
-///
-/// # Errors
-/// As [`node_config::load`].
 pub fn load_local(file: &Path, overrides: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let mut variables = process_variables();
     for name in ignored_by_local_node(file) {
@@ -62,9 +56,6 @@ pub fn load_local(file: &Path, overrides: &[(&str, &str)]) -> Result<NodeConfig,
 }
 
 /// Reads a configuration with this process's variables, except the one that overrides the data directory.
-///
-/// # Errors
-/// As [`node_config::load`].
 pub fn load_without_data_dir_override(file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut variables = process_variables();
     variables.remove(DATA_DIR);

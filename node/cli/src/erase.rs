@@ -87,8 +87,6 @@ pub enum EraseCommand {
     Verify(ErasureIdArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: EraseCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         EraseCommand::Create(args) => create(args, output).await,

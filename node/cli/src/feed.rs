@@ -70,8 +70,6 @@ pub struct FeedTailArgs {
     target: ClusterTarget,
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: FeedCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         FeedCommand::Tail(tail) => tail.run(output).await,

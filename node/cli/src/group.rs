@@ -47,8 +47,6 @@ pub struct ConsumerGroupArgs {
     target: ClusterTarget,
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliError> {
     let group = match command {
         GroupCommand::List(target) => {

@@ -66,8 +66,6 @@ fn time(text: &str) -> Result<String, String> {
     actors::wire::duration::parse(text).map(|_| text.to_owned())
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: LogCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         LogCommand::Level(args) => level(args, output).await,

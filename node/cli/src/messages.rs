@@ -103,8 +103,6 @@ fn read_payload(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     }
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliError> {
     let bytes = match (&send.file, send.payload) {
         (Some(file), _) => read_payload(file).map_err(|error| {
@@ -155,8 +153,6 @@ fn show_stored(output: OutputMode, response: &ApiResponse<MessageStored>) {
     });
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn queue(queue: MessageQueueArgs, output: OutputMode) -> Result<(), CliError> {
     let (device, limit, cursor) = (queue.id.as_str(), queue.limit, queue.cursor);
     // Created after the arguments are checked, so that a usage error is reported first.

@@ -45,8 +45,6 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) {
     output::text(&String::from_utf8_lossy(&script));
 }
 
-/// # Errors
-/// Fails if the directory cannot be written (74).
 pub fn man(args: &ManArgs, command: Command, output: OutputMode) -> Result<(), CliError> {
     super::cluster::create_private_dir(&args.dir)?;
     let mut command = command.disable_help_subcommand(true);

@@ -91,8 +91,6 @@ enum ConnectionStringKind {
     EventHub,
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         PolicyCommand::Create { one, rights, keys } => {

@@ -55,9 +55,6 @@ impl RemoteCluster {
     }
 
     /// Uses the first node of a production directory that responds. `token` and `ca` default to the directory's.
-    ///
-    /// # Errors
-    /// See [`RemoteCluster::from_url`].
     pub fn from_dir(dir: &Path, token: Option<&str>, ca: Option<&Path>) -> Result<Self, CliError> {
         let token = match token {
             Some(token) => token.to_owned(),

@@ -51,8 +51,6 @@ pub enum RetentionCommand {
     },
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: RetentionCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RetentionCommand::Put {

@@ -53,8 +53,6 @@ pub enum RouteCommand {
     Delete(RouteNameArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RouteCommand::Put { file, name, target } => {

@@ -67,8 +67,6 @@ pub enum RuleCommand {
     Delete(RuleNameArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         RuleCommand::Put { file, name, target } => {

@@ -23,9 +23,6 @@ const UNIT_DIRS: [&str; 5] = [
 ];
 
 /// Reads `file` with the variables of the unit that starts a node with it. This process's variables take precedence.
-///
-/// # Errors
-/// As [`node_config::load`].
 pub fn load_config(file: &Path) -> Result<NodeConfig, ConfigError> {
     let mut variables = unit_variables(&UNIT_DIRS.map(PathBuf::from), file);
     variables.retain(|name, _| std::env::var_os(name).is_none());

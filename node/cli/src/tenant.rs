@@ -140,8 +140,6 @@ pub fn cluster_client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     })
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliError> {
     let tenant = match command {
         TenantCommand::Create {

@@ -206,8 +206,6 @@ pub(super) enum RevokedTokenKind {
 }
 
 impl RevokeArgs {
-    /// # Errors
-    /// Returns the failure with its exit code.
     pub(super) async fn revoke(&self, kind: RevokedTokenKind, output: OutputMode) -> Result<(), CliError> {
         let id = &self.id;
         let is_valid = !id.is_empty() && id.chars().all(|c| c.is_ascii_alphanumeric());

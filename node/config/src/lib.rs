@@ -400,9 +400,6 @@ pub fn load(file: &Path) -> Result<NodeConfig, ConfigError> {
 }
 
 /// Like [`load`], with additional variables that override the environment.
-///
-/// # Errors
-/// See [`load`].
 pub fn load_with(file: &Path, more: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let text = read_text(file)?;
     let mut environment =
@@ -445,9 +442,6 @@ fn invalid(file: &Path, location: ValueSource, reason: &str) -> ConfigError {
 
 /// Like [`load`], but from the given text and variables. Also returns the known keys. Reads only the files named by
 /// keys ending in `_file`.
-///
-/// # Errors
-/// See [`load`].
 pub fn parse(
     file: &Path,
     text: &str,

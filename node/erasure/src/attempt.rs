@@ -63,9 +63,6 @@ impl<'a> ErasureAttempt<'a> {
     }
 
     /// Returns whether no tier failed. `archive_lock` keeps slow rewrites from occupying all attempts.
-    ///
-    /// # Errors
-    /// Fails if the progress cannot be stored.
     pub async fn run(mut self, archive_lock: &Mutex<()>) -> Result<bool> {
         if !self.online.is_empty() {
             self.progress.offline_nodes.clear();

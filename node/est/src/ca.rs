@@ -75,9 +75,6 @@ impl DeviceCa {
     }
 
     /// Creates a self-signed CA with an ECDSA P-256 key.
-    ///
-    /// # Errors
-    /// As [`Self::import`].
     pub fn generate(
         (tenant, name): (TenantId, &str),
         roots: KeyProtection,

@@ -125,9 +125,6 @@ impl HttpRequestBody {
     }
 
     /// Like [`Self::json`], but requires a JSON object, because serde would also accept an array for a struct.
-    ///
-    /// # Errors
-    /// See [`Self::json`].
     pub fn object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         if self.without_bom().trim_ascii_start().first() != Some(&b'{') {
             self.json::<IgnoredAny>(types)?;

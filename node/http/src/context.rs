@@ -288,9 +288,6 @@ impl HttpRequestContext {
     }
 
     /// Runs a device command until it completes or the deadline passes.
-    ///
-    /// # Errors
-    /// See the table in [`super::problem`].
     pub async fn call(
         &self,
         device: &DeviceKey,
@@ -306,9 +303,6 @@ impl HttpRequestContext {
     }
 
     /// Sends a request to one node.
-    ///
-    /// # Errors
-    /// See the table in [`super::problem`].
     pub async fn ask<R: NodeRequest>(&self, node: NodeId, request: R) -> Result<R::Response, HttpProblem> {
         let call = self.app.backend.ask(node, request.into(), self.remaining());
         let response = self.finish(call, AccessKind::Read).await?;
@@ -377,9 +371,6 @@ impl HttpRequestContext {
     }
 
     /// Awaits a backend call until the deadline.
-    ///
-    /// # Errors
-    /// See the table in [`super::problem`].
     pub async fn finish<T>(
         &self,
         call: impl Future<Output = Result<T, CallError>>,

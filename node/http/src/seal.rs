@@ -48,8 +48,6 @@ impl SessionCookieCipher {
         &self.cookie
     }
 
-    /// # Errors
-    /// Fails if the system's random number generator fails.
     pub fn seal(&self, token: &str, until: Timestamp) -> Result<String, RandomUnavailableError> {
         let mut nonce = [0; NONCE_LEN];
         random::fill(&mut nonce)?;
@@ -62,9 +60,6 @@ impl SessionCookieCipher {
     }
 
     /// Seals state that a client returns later. It is not valid for another purpose, or as a session.
-    ///
-    /// # Errors
-    /// As [`Self::seal`].
     pub fn seal_for(
         &self,
         purpose: &str,

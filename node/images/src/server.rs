@@ -268,9 +268,6 @@ impl ImageServer {
 
     /// Reads the chunk of its tenant's image that a device requested over MQTT, subject to the rate limit. The chunk is
     /// empty beyond the end of the image.
-    ///
-    /// # Errors
-    /// See [`DownloadError`].
     pub async fn read_chunk(
         self: &Arc<Self>,
         (tenant, id): (TenantId, ImageId),

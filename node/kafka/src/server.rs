@@ -54,9 +54,6 @@ pub struct KafkaServer {
 
 impl KafkaServer {
     /// Returns `None` if no listener is configured.
-    ///
-    /// # Errors
-    /// Fails if an address cannot be bound.
     pub fn start(config: KafkaConfig, backend: Arc<dyn Backend>) -> io::Result<Option<Self>> {
         let listeners = [
             ("kafka", config.listen, None),

@@ -40,9 +40,6 @@ impl HttpProxy {
     }
 
     /// The proxy that `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY` select for a URL.
-    ///
-    /// # Errors
-    /// As [`Self::parse`].
     pub(crate) fn from_environment(host: &str, is_tls: bool) -> Result<Option<Self>, String> {
         let variable = |name: &str| {
             [name.to_lowercase(), name.to_owned()]

@@ -12,8 +12,6 @@ use sha2::{Digest, Sha256};
 /// What precedes the key in a SubjectPublicKeyInfo for Ed25519 (RFC 8410).
 const PUBLIC_KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
-/// # Errors
-/// The file cannot be read.
 pub fn digest(file: &Path) -> io::Result<ImageId> {
     let mut hasher = Sha256::new();
     io::copy(&mut std::fs::File::open(file)?, &mut hasher)?;

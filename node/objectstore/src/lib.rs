@@ -154,9 +154,6 @@ impl BlobStore {
     }
 
     /// Reads an object of at most 16 MiB. `None` if it does not exist.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, BlobStoreError> {
         let found = match self.store.get(&Path::from(name)).await {
             Ok(found) => found,
@@ -186,9 +183,6 @@ impl BlobStore {
     }
 
     /// Like [`Self::get_json`], but treats a corrupt document as missing.
-    ///
-    /// # Errors
-    /// See [`Self::get`].
     pub async fn get_json_if_valid<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, BlobStoreError> {
         match self.get_json(name).await {
             Err(BlobStoreError::Damaged { .. }) => Ok(None),
@@ -196,25 +190,17 @@ impl BlobStore {
         }
     }
 
-    /// # Errors
-    /// See [`Self::put`].
     pub async fn put_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), BlobStoreError> {
         let text = serde_json::to_vec(value).map_err(|error| BlobStoreError::Failed(error.to_string()))?;
         self.put(name, vec![text.into()]).await
     }
 
     /// Lists a folder recursively, sorted by name.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn list(&self, folder: &str) -> Result<Vec<BlobMetadata>, BlobStoreError> {
         self.list_after(folder, None).await
     }
 
     /// Like [`Self::list`], but only returns names that sort after `after`.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn list_after(&self, folder: &str, after: Option<&str>) -> Result<Vec<BlobMetadata>, BlobStoreError> {
         let folder_path = Path::from(folder);
         let found = match after {
@@ -234,9 +220,6 @@ impl BlobStore {
     }
 
     /// Lists the direct subfolders of `folder`; `""` is the root.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>, BlobStoreError> {
         let path = (!folder.is_empty()).then(|| Path::from(folder));
         let found = self.store.list_with_delimiter(path.as_ref()).await;
@@ -274,9 +257,6 @@ impl BlobStore {
     }
 
     /// Reads up to the last `bytes` of an object, and returns them with its size.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn tail(&self, name: &str, bytes: u64) -> Result<(Bytes, u64), BlobStoreError> {
         let failed = |error| BlobStoreError::classify(name, error);
         let options = GetOptions {
@@ -289,18 +269,12 @@ impl BlobStore {
     }
 
     /// Reads byte ranges of an object.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn ranges(&self, name: &str, ranges: &[Range<u64>]) -> Result<Vec<Bytes>, BlobStoreError> {
         let read = self.store.get_ranges(&Path::from(name), ranges).await;
         read.map_err(|error| BlobStoreError::classify(name, error))
     }
 
     /// Streams an object in chunks. The stream fails with `Changed` if the object is overwritten meanwhile.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn read(&self, name: &str) -> Result<BlobReader, BlobStoreError> {
         let path = Path::from(name);
         let meta = self.store.head(&path).await;

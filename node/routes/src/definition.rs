@@ -62,8 +62,6 @@ pub struct ParsedRoute {
 }
 
 impl RouteDefinition {
-    /// # Errors
-    /// Fails if the feed is unknown or the condition is invalid.
     pub fn read(&self) -> Result<ParsedRoute, String> {
         let names = || FeedTopic::ALL.map(FeedTopic::name).join(" and ");
         let topic = FeedTopic::from_name(&self.feed)

@@ -141,9 +141,6 @@ impl ActiveRoute {
     }
 
     /// Sends a batch and counts the records that the destination accepts.
-    ///
-    /// # Errors
-    /// As [`Sink::send`].
     pub async fn deliver(&self, shard: ShardId, batch: &mut RouteBatch) -> Result<(), SinkError> {
         let (started, pending, mut sink) = (Instant::now(), batch.pending().count(), self.take_sink());
         let sent = sink.send(batch).await;

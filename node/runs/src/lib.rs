@@ -198,9 +198,6 @@ impl DrillRunStore {
     }
 
     /// Asks the drill to revert its faults and exit, like Ctrl-C. Returns `None` if the run does not exist.
-    ///
-    /// # Errors
-    /// Fails if the process cannot be signalled.
     pub fn stop(&self, id: u64) -> io::Result<Option<DrillRun>> {
         let folder = RunDirectory::at(&self.dir, id);
         process::stop(&folder)?;

@@ -80,9 +80,6 @@ impl SqlService {
     }
 
     /// Starts the configured PostgreSQL listeners.
-    ///
-    /// # Errors
-    /// Fails if an address cannot be bound.
     pub fn listen(&self, settings: PostgresSettings) -> io::Result<()> {
         postgres::listen(&self.0, settings)
     }

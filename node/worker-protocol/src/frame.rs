@@ -23,9 +23,6 @@ pub fn read<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
 }
 
 /// Reads the frame into `body`, from which the result can borrow.
-///
-/// # Errors
-/// As [`read`].
 pub fn read_borrowed<'a, T: Deserialize<'a>>(from: &mut impl Read, body: &'a mut Vec<u8>) -> io::Result<T> {
     let mut prefix = [0; 4];
     from.read_exact(&mut prefix)?;
@@ -37,16 +34,11 @@ pub fn read_borrowed<'a, T: Deserialize<'a>>(from: &mut impl Read, body: &'a mut
     decode(&body[..length])
 }
 
-/// # Errors
-/// As [`write`].
 pub async fn send<T: Serialize>(to: &mut (impl AsyncWrite + Unpin), message: &T) -> io::Result<()> {
     to.write_all(&encode(message)?).await
 }
 
 /// Not cancellation safe.
-///
-/// # Errors
-/// As [`read`].
 pub async fn receive<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let mut body = vec![0; checked(from.read_u32_le().await? as usize)?];
     from.read_exact(&mut body).await?;

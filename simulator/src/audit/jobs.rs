@@ -145,9 +145,6 @@ impl DeviceObservations {
 }
 
 /// Waits for the jobs of a run to finish, then audits them.
-///
-/// # Errors
-/// Fails if the history or the cluster cannot be read.
 pub async fn jobs(
     claims: &AuditInput<'_>,
     source: &impl AuditSource,

@@ -114,9 +114,6 @@ pub async fn audit(input: &AuditInput<'_>, source: &impl AuditSource) -> Result<
 
 /// Audits some subjects during the run: everything in the newest history segments must be in the cluster when it is
 /// read afterwards. Final states are not checked.
-///
-/// # Errors
-/// Same as [`audit`].
 pub async fn sample(
     input: &AuditInput<'_>,
     source: &impl AuditSource,
@@ -290,9 +287,6 @@ async fn check_subject(
 }
 
 /// Audits the telemetry and the twin of one device, given all its records of a finished run.
-///
-/// # Errors
-/// Fails if the cluster cannot be read.
 pub async fn audit_device(
     source: &impl AuditSource,
     device: AuditedDevice<'_>,

@@ -128,9 +128,6 @@ impl SimConsumers {
     }
 
     /// Waits for the pending messages as long as they keep arriving, then stops the consumers and stores the results.
-    ///
-    /// # Errors
-    /// Fails if the results cannot be written.
     pub fn finish(mut self, clock: RunClock, observer: &mut dyn RunObserver) -> io::Result<()> {
         if self.groups.is_empty() {
             return Ok(());

@@ -15,8 +15,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 pub struct DnsRefresher(Arc<Mutex<BTreeMap<SocketAddr, SocketAddr>>>);
 
 impl DnsRefresher {
-    /// # Errors
-    /// Fails if the thread cannot be started.
     pub fn start(hosts: &BTreeMap<SocketAddr, String>) -> io::Result<Self> {
         let refresher = Self::default();
         if !hosts.is_empty() {

@@ -90,9 +90,6 @@ impl DeviceSocket {
     }
 
     /// Returns whether the TCP connection is established yet.
-    ///
-    /// # Errors
-    /// Fails if the connection attempt failed.
     pub fn finish_connect(&mut self) -> Result<bool, SimConnectionError> {
         if self.is_connected {
             return Ok(true);

@@ -53,9 +53,6 @@ impl SourceAddresses {
 
 /// Returns the configured source addresses. If there are none and all endpoints are local, uses as many addresses from
 /// 127.0.0.0/8 as `devices` connections need.
-///
-/// # Errors
-/// Same as [`parse`].
 pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<SourceAddresses, String> {
     let mut all = endpoints.mqtt.iter().chain(&endpoints.ws).chain(&endpoints.http);
     let is_local = |endpoint: &Endpoint| matches!(endpoint.address.ip(), IpAddr::V4(ip) if ip.is_loopback());

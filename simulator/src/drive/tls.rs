@@ -79,9 +79,6 @@ impl TlsClientFactory {
     }
 
     /// Creates a configuration that verifies the dialed host against the CA certificates in `roots_file`.
-    ///
-    /// # Errors
-    /// Fails if the certificates cannot be read.
     pub fn trusting(roots_file: &std::path::Path) -> Result<ClientConfig, TlsTrustError> {
         let factory = Self::new(&TlsSpec {
             roots_file: Some(roots_file.to_owned()),
@@ -91,9 +88,6 @@ impl TlsClientFactory {
     }
 
     /// Creates the configuration of one device, with its own session cache.
-    ///
-    /// # Errors
-    /// Fails if the client certificate or key is invalid.
     pub fn device(&self, identity: Option<SimClientIdentity>) -> Result<Arc<ClientConfig>, Error> {
         let mut config = self.client(self.verifier.clone(), identity)?;
         config.resumption = match self.resume {

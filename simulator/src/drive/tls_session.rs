@@ -44,9 +44,6 @@ impl TlsSession {
     }
 
     /// Appends pending handshake records to `records` and, once the handshake is complete, encrypts `plain`.
-    ///
-    /// # Errors
-    /// Fails if the TLS session has failed.
     pub fn encrypt(&mut self, plain: &mut Vec<u8>, records: &mut Vec<u8>) -> Result<(), SimConnectionError> {
         let mut taken = 0;
         while !self.connection.is_handshaking() && taken < plain.len() {

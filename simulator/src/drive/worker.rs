@@ -42,8 +42,6 @@ pub struct FleetWorker {
 }
 
 impl FleetWorker {
-    /// # Errors
-    /// Fails if a thread cannot be started.
     pub fn start(plan: &LoadPlan, spec: &WorkerSpec) -> io::Result<Self> {
         let run = &plan.loaded.scenario.run;
         let threads = u32::from(run.threads);

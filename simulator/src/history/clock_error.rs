@@ -7,8 +7,6 @@ use std::path::Path;
 
 const EXTENSION: &str = "clock";
 
-/// # Errors
-/// Fails if the file cannot be written.
 pub fn write(history: &Path, part: &str, error_us: u64) -> io::Result<()> {
     fs::create_dir_all(history)?;
     let next = history.join(part).with_extension("new");

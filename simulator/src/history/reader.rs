@@ -99,9 +99,6 @@ pub fn read(dir: &Path, mut each: impl FnMut(HistoryRecord)) -> Result<Vec<Histo
 }
 
 /// Reads every record of one part, in recorded order.
-///
-/// # Errors
-/// Same as [`read`].
 pub fn read_part(
     part: &HistoryPartFiles,
     each: &mut impl FnMut(HistoryRecord),

@@ -98,8 +98,6 @@ pub struct HistorySummary {
     pub tails: Vec<HistoryPartStatus>,
 }
 
-/// # Errors
-/// Fails if the history cannot be read.
 pub fn summarise(dir: &Path, context: &SummaryContext<'_>) -> Result<HistorySummary, HistoryReadError> {
     let fleets = context.roster.map_or(0, FleetRoster::fleets);
     let mut summary = HistorySummary {

@@ -63,9 +63,6 @@ pub struct HistoryWriter {
 
 impl HistoryWriter {
     /// Creates a part. When its segments exceed `bytes_max`, the oldest are deleted.
-    ///
-    /// # Errors
-    /// Fails if the first segment cannot be created.
     pub fn create(dir: &Path, header: HistorySegmentHeader, bytes_max: Option<u64>) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let mut writer = Self {

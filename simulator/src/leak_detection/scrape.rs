@@ -123,9 +123,6 @@ pub struct Scraper {
 
 impl Scraper {
     /// Starts appending samples of every node to `path`.
-    ///
-    /// # Errors
-    /// Fails if the file or the thread cannot be created.
     pub fn start(endpoints: &Endpoints, clock: RunClock, interval: Duration, path: &Path) -> std::io::Result<Self> {
         let lines = JsonLinesWriter::append(path)?;
         let stop = Arc::new(AtomicBool::new(false));

@@ -19,9 +19,6 @@ pub struct SimMetricsExporter {
 
 impl SimMetricsExporter {
     /// Serves the latest page on every path until the process exits.
-    ///
-    /// # Errors
-    /// Fails if the address cannot be bound.
     pub fn serve(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address)?;
         let bound = listener.local_addr()?;

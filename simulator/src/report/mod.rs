@@ -65,9 +65,6 @@ pub enum ReportError {
 }
 
 /// Computes the report of a run.
-///
-/// # Errors
-/// Fails if the run's files or history cannot be read.
 pub fn compute(
     dir: &Path,
     audit: Option<AuditFindings>,
@@ -124,9 +121,6 @@ fn scenario_of(files: &RunDir) -> io::Result<LoadScenario> {
 
 impl SimulatorReport {
     /// Writes `report.json`, `report.html` and `junit.xml` to the run directory.
-    ///
-    /// # Errors
-    /// Fails if a file cannot be written.
     pub fn write(&self, dir: &Path, series: &ReportSeries) -> io::Result<()> {
         let files = RunDir(dir.to_owned());
         files.write_json("report.json", self)?;

@@ -168,17 +168,12 @@ impl RunDir {
     }
 
     /// Replaces a file atomically.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be written.
     pub fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let next = self.file(&format!("{name}.new"));
         fs::write(&next, bytes)?;
         fs::rename(next, self.file(name))
     }
 
-    /// # Errors
-    /// Same as [`RunDir::write`].
     pub fn write_json(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
         let mut bytes = serde_json::to_vec_pretty(value).map_err(io::Error::other)?;
         bytes.push(b'\n');
@@ -196,17 +191,12 @@ impl RunDir {
         }
     }
 
-    /// # Errors
-    /// Fails if the file is missing or cannot be parsed.
     pub fn read_json<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
         let bytes = fs::read(self.file(name))?;
         serde_json::from_slice(&bytes).map_err(io::Error::other)
     }
 
     /// Reads the windows written so far, skipping a torn last line.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read.
     pub fn windows(&self) -> io::Result<Vec<StatsWindow>> {
         read_lines(&self.file("windows.jsonl"))
     }
@@ -216,14 +206,10 @@ impl RunDir {
 pub struct JsonLinesWriter(File);
 
 impl JsonLinesWriter {
-    /// # Errors
-    /// Fails if the file cannot be opened.
     pub fn append(path: &Path) -> io::Result<Self> {
         Ok(Self(File::options().create(true).append(true).open(path)?))
     }
 
-    /// # Errors
-    /// Fails if the line cannot be written.
     pub fn write_line(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(value).map_err(io::Error::other)?;
         line.push(b'\n');
@@ -232,9 +218,6 @@ impl JsonLinesWriter {
 }
 
 /// Reads a JSON Lines file, skipping invalid lines such as one torn by a crash.
-///
-/// # Errors
-/// Fails if the file cannot be read.
 pub fn read_lines<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

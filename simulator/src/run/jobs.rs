@@ -119,9 +119,6 @@ pub struct SimJobRunner {
 
 impl SimJobRunner {
     /// Returns `None` if the scenario has no jobs. Jobs due before `from_us` (real µs) are skipped.
-    ///
-    /// # Errors
-    /// Fails if the thread or its API client cannot be created.
     pub fn start(
         plan: &LoadPlan,
         endpoints: &Endpoints,

@@ -99,8 +99,6 @@ pub struct RunLoop<'a> {
 }
 
 impl<'a> RunLoop<'a> {
-    /// # Errors
-    /// See [`SimRunError`].
     pub fn start(
         plan: &'a LoadPlan,
         options: &SimRunOptions,

@@ -21,9 +21,6 @@ pub struct AuditSampler {
 
 impl AuditSampler {
     /// Returns `None` if the scenario disables sampling.
-    ///
-    /// # Errors
-    /// Fails if the thread or its API client cannot be created.
     pub fn start(
         plan: &LoadPlan,
         endpoints: &Endpoints,

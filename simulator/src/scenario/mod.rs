@@ -102,17 +102,11 @@ fn lines(path: &Path, problems: &[FileValidationError]) -> String {
 }
 
 /// Reads and validates a scenario, its custom profiles and its traces.
-///
-/// # Errors
-/// See [`ScenarioLoadError`].
 pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
     parse(path, contents(path)?)
 }
 
 /// Reloads a scenario from new text, reusing the traces and credentials already read.
-///
-/// # Errors
-/// See [`ScenarioLoadError`].
 pub fn reload_with_text(loaded: LoadedScenario, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
     read(
         &loaded.path,
@@ -122,9 +116,6 @@ pub fn reload_with_text(loaded: LoadedScenario, text: String) -> Result<LoadedSc
 }
 
 /// Loads the scenario of a past run without its credentials and traces, which may no longer exist.
-///
-/// # Errors
-/// See [`ScenarioLoadError`].
 pub fn load_without_files(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
     read(
         path,
@@ -162,9 +153,6 @@ enum ReferencedFiles {
 }
 
 /// Like [`load`], but from text. `path` is used in messages and to locate traces.
-///
-/// # Errors
-/// See [`ScenarioLoadError`].
 pub fn parse(path: &Path, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
     read(path, text, ReferencedFiles::Read)
 }

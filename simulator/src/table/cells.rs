@@ -67,9 +67,6 @@ impl CsvRowReader {
     }
 
     /// Skips lines without parsing them.
-    ///
-    /// # Errors
-    /// See [`CsvLineReader::next`].
     pub fn skip(&mut self, lines: u64) -> Result<(), CsvTableError> {
         for _ in 0..lines {
             self.raw.clear();

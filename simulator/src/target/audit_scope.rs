@@ -22,8 +22,6 @@ pub struct AuditScope {
 }
 
 impl AuditScope {
-    /// # Errors
-    /// Fails if the state of the test devices cannot be read.
     pub fn of(dir: &RunDir) -> io::Result<Self> {
         let state = TestDevicesState::read(dir)?.unwrap_or_default();
         Ok(Self {
@@ -54,9 +52,6 @@ impl AuditScope {
 }
 
 /// Like [`history::parts`], without the parts of devices that were deleted before the run was resumed.
-///
-/// # Errors
-/// See [`history::parts`].
 pub fn auditable_parts(history: &Path) -> Result<Vec<HistoryPartFiles>, HistoryReadError> {
     let dir = RunDir(history.parent().unwrap_or(history).to_owned());
     let scope = AuditScope::of(&dir).map_err(|source| HistoryReadError::Io { path: dir.0, source })?;

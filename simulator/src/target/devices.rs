@@ -184,8 +184,6 @@ impl TestDevices {
         self.state.keep
     }
 
-    /// # Errors
-    /// Fails if the state cannot be written.
     pub fn keep(&mut self) -> Result<(), TestDevicesError> {
         self.state.keep = true;
         Ok(self.dir.write_json(STATE_FILE, &self.state)?)
@@ -213,9 +211,6 @@ impl TestDevices {
     }
 
     /// Counts the devices that [`TestDevices::delete`] would delete.
-    ///
-    /// # Errors
-    /// See [`TestDevices::delete`].
     pub fn count(&mut self) -> Result<RunCleanupCounts, TestDevicesError> {
         self.visit(None, true)
     }

@@ -478,9 +478,6 @@ impl TestCluster {
     }
 
     /// The cluster as the first responding node sees it.
-    ///
-    /// # Errors
-    /// Fails if no node responds.
     pub fn status(&self) -> Result<HarnessClusterStatus, String> {
         let mut last = "no node is running".to_owned();
         for id in self.running() {

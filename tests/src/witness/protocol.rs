@@ -122,8 +122,6 @@ impl WitnessCodec {
         self.write(|| three().into(), || five().into(), out)
     }
 
-    /// # Errors
-    /// See [`WitnessCodec::connect`].
     pub fn publish(&mut self, message: WitnessPublish, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = matches!(self, Self::V5(_));
         let properties = message.message_id.filter(|_| five).map(|id| v5::PublishProperties {
@@ -151,9 +149,6 @@ impl WitnessCodec {
     }
 
     /// Subscribes to one filter with QoS 1.
-    ///
-    /// # Errors
-    /// See [`WitnessCodec::connect`].
     pub fn subscribe(
         &mut self,
         packet_id: NonZeroU16,
@@ -179,8 +174,6 @@ impl WitnessCodec {
         self.write(three, five, out)
     }
 
-    /// # Errors
-    /// See [`WitnessCodec::connect`].
     pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = || {
             v5::Packet::PublishAck(v5::PublishAck {
@@ -191,14 +184,10 @@ impl WitnessCodec {
         self.write(|| v3::Packet::PublishAck { packet_id }, five, out)
     }
 
-    /// # Errors
-    /// See [`WitnessCodec::connect`].
     pub fn ping(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         self.write(|| v3::Packet::PingRequest, || v5::Packet::PingRequest, out)
     }
 
-    /// # Errors
-    /// See [`WitnessCodec::connect`].
     pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
         let five = || {
             v5::Packet::Disconnect(v5::Disconnect {

@@ -111,9 +111,6 @@ impl WitnessSession {
     }
 
     /// Writes the next twin report and returns its number.
-    ///
-    /// # Errors
-    /// See [`WitnessSession::publish_telemetry`].
     pub fn publish_twin(
         &mut self,
         now: Instant,

@@ -53,8 +53,6 @@ impl WindowTimeZone {
 }
 
 impl MaintenanceWindow {
-    /// # Errors
-    /// Fails if the cron pattern is invalid.
     pub fn parse(opens: &str, duration_secs: u32, zone: WindowTimeZone) -> Result<Self, String> {
         let opens = Cron::from_str(opens).map_err(|error| {
             format!(

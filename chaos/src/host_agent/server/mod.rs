@@ -70,9 +70,6 @@ struct HostAgentState {
 
 impl HostAgent {
     /// Heals the faults of an earlier agent process, then binds the port. `program` is the `holdfast` binary.
-    ///
-    /// # Errors
-    /// See [`HostAgentError`].
     pub fn start(config: HostAgentConfig, program: PathBuf, identify: IdentityReader) -> Result<Self, HostAgentError> {
         let dir = config.state_dir.clone();
         let unusable = |error| HostAgentError::State(dir.clone(), error);

@@ -157,9 +157,6 @@ pub trait GroupApplication: Send + Sync + 'static {
     }
 
     /// Moves the next devices of a restored shard to unused numbers and returns whether more remain.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     fn renumber(&mut self, _now: Timestamp, _rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(false)
     }
@@ -211,9 +208,6 @@ pub trait GroupApplication: Send + Sync + 'static {
 
     /// Called after a snapshot replaced the state. Must discard all cached and buffered data of the previous
     /// generation.
-    ///
-    /// # Errors
-    /// Fails if the new state cannot be read.
     fn on_snapshot_installed(&mut self, generation: u32) -> io::Result<()>;
 }
 

@@ -53,9 +53,6 @@ impl GroupShared {
 }
 
 /// xxh3-128 over every row's key (without shard and generation) and value, in key order.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn hash_rows(view: &dyn StateView, space: KeySpace, scan: CanonicalScan) -> io::Result<String> {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     let prefix = keys::GENERATION_PREFIX_LEN;

@@ -13,9 +13,6 @@ use crate::raft::types::{EntryPayload, RaftPayload};
 
 impl GroupMachine {
     /// Applies the next entry. `None` denotes an internal openraft entry, whose membership is irrelevant to a restore.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn replay(&mut self, at: RaftPosition, payload: Option<Bytes>) -> io::Result<()> {
         let payload = payload.map_or(EntryPayload::Blank, |bytes| EntryPayload::Normal(RaftPayload(bytes)));
         let mut core = lock(&self.core);
@@ -30,9 +27,6 @@ impl GroupMachine {
 
     /// Applies an erasure step without a log entry, so that the restored position does not depend on the number of
     /// steps.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn erase(&mut self, step: ErasureStep) -> io::Result<()> {
         let mut core = lock(&self.core);
         core.erase(&self.shared, step)?;

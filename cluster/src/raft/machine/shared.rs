@@ -56,9 +56,6 @@ pub struct GroupShared {
 
 impl GroupShared {
     /// Reads the group's metadata and deletes other generations left by a crash.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn open(
         shard: ShardId,
         store: Arc<dyn StateStore>,
@@ -144,9 +141,6 @@ impl GroupShared {
     }
 
     /// Runs another kind of write.
-    ///
-    /// # Errors
-    /// As [`Self::write`].
     pub fn unless_closed(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         // Held during the write, so that no write is in flight once `close` returns.
         let closed = self.closed.read().unwrap_or_else(PoisonError::into_inner);
@@ -157,9 +151,6 @@ impl GroupShared {
     }
 
     /// Runs a full pass of [`StateStore::reclaim`] on the background thread.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub async fn reclaim(&self) -> io::Result<()> {
         let (space, mut next) = (self.space(), Some(Vec::new()));
         while let Some(cursor) = next {
@@ -346,9 +337,6 @@ impl GroupShared {
     }
 
     /// Writes back buffered changes and returns the position that a flush starting now will make durable.
-    ///
-    /// # Errors
-    /// Fails if the disk is full or has failed.
     pub fn checkpoint(&self) -> io::Result<Option<(LogId, StoredMembership)>> {
         let position = |meta: &GroupMeta| meta.applied.map(|id| (id, meta.membership.clone()));
         let Some(core) = self.core() else {

@@ -32,18 +32,12 @@ pub(super) fn snapshot_from_view(
 
 impl GroupShared {
     /// Takes a snapshot without involving the state machine. Metadata and rows come from the same view.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn snapshot(&self) -> io::Result<Option<SnapshotOf<TypeConfig, RaftSnapshotPayload>>> {
         let (meta, view) = self.consistent_view()?;
         Ok(meta.applied.is_some().then(|| snapshot_from_view(view, meta)))
     }
 
     /// Returns the group's metadata and a matching view of its rows.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn consistent_view(&self) -> io::Result<(GroupMeta, Box<dyn StateView>)> {
         self.write_back()?;
         let view = self.store.view();

@@ -159,9 +159,6 @@ impl SnapshotReceiver {
     }
 
     /// Deletes the rows of a snapshot that its sender has abandoned.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn delete_abandoned(&self, now: Instant) -> Result<(), String> {
         let abandoned = self.lock().take_if(|it| now > it.received_at + TRANSFER_TIMEOUT);
         abandoned.map_or(Ok(()), |incoming| self.delete(incoming.generation))

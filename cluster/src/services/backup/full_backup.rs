@@ -36,8 +36,6 @@ pub struct FullBackup {
 }
 
 impl FullBackup {
-    /// # Errors
-    /// Same as [`super::BackupSource::full_backup`].
     pub(super) fn of(group: &GroupShared, level: Level) -> io::Result<Self> {
         let shard = group.shard;
         let (meta, view) = group.consistent_view()?;
@@ -69,9 +67,6 @@ impl FullBackup {
     }
 
     /// Returns the next rows in key order, about `bytes_max` bytes of them; empty at the end.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn rows(&mut self, bytes_max: usize) -> io::Result<Vec<BackupRow>> {
         let Some(from) = self.next.take() else {
             return Ok(Vec::new());
@@ -92,9 +87,6 @@ impl FullBackup {
     }
 
     /// The digest of all rows, as used to compare replicas. A restore up to the same position yields the same digest.
-    ///
-    /// # Errors
-    /// Same as [`Self::rows`].
     pub fn digest(&self) -> io::Result<String> {
         hash_rows(&*self.view, self.space, self.digest_format)
     }

@@ -13,9 +13,6 @@ use crate::storage::keys::{self, KeyRange};
 
 impl GroupReplay {
     /// The root keys that wrap keys in the applied state.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn roots(&self) -> io::Result<BTreeSet<RootId>> {
         let (space, view) = self.shared.pinned()?;
         let (mut roots, mut outcome) = (BTreeSet::new(), Ok(()));
@@ -32,17 +29,11 @@ impl GroupReplay {
     }
 
     /// The erased devices. Valid only for the catalog group.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
         erasures::read(&self.shared)
     }
 
     /// The erasures that select only some messages of a device. Valid only for the catalog group.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn partial_erasures(&self) -> io::Result<Vec<ErasureSubject>> {
         let subjects = erasure_records::all(&self.shared, false)?
             .into_iter()
@@ -50,8 +41,6 @@ impl GroupReplay {
         Ok(subjects.filter(|subject| subject.messages.is_some()).collect())
     }
 
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn for_each_device(&self, visit: &mut dyn FnMut(DeviceKey)) -> io::Result<()> {
         let (space, view) = self.shared.pinned()?;
         let KeyRange { from, to } = space.devices();

@@ -16,9 +16,6 @@ use crate::storage::{StateBatch, StateOp};
 impl StateRestore {
     /// Divides each shard between its descendants in `targets`, which must be a multiple. Takes and returns all
     /// finished groups. Deterministic.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn reshard(
         &self,
         groups: &[RestoredGroup],

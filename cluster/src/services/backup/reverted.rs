@@ -42,9 +42,6 @@ const CREDENTIALS_CHANGED: &str = "credentials changed";
 impl StateRestore {
     /// Compares a restored group with `later`, a later state of it. The catalog must already be restored. Tokens that
     /// have expired by `now` are omitted.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn reverted(&self, later: &GroupReplay, now: Timestamp) -> io::Result<Vec<RevertedChange>> {
         let restored = Grants::read(&*self.store)?;
         let (later_space, later_view) = later.shared.pinned()?;

@@ -13,9 +13,6 @@ use crate::raft::machine::PAYLOAD_APP;
 use crate::storage::keys::{DEVICE, EXTRA};
 
 /// Adds the root keys that wrap the keys in this row to `roots`.
-///
-/// # Errors
-/// Fails if the row is corrupt.
 pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::Result<()> {
     let Some((kind, name)) = key.split_first() else {
         return Ok(());

@@ -76,9 +76,6 @@ impl BackupSource {
     }
 
     /// The erasures in this node's replica of the catalog. Blocks.
-    ///
-    /// # Errors
-    /// Same as [`Self::entries`].
     pub fn erasures(&self) -> io::Result<Vec<ErasedDevice>> {
         let group = self.group(ShardId::CATALOG).ok_or_else(no_replica)?;
         erasures::read(&group.shared)

@@ -70,9 +70,6 @@ impl StateRestore {
     }
 
     /// Removes deleted values from the files of a group. Call it when all groups have finished.
-    ///
-    /// # Errors
-    /// Fails if the disk is full or has an error.
     pub fn compact(&self, shard: ShardId) -> io::Result<()> {
         let range = keys::all_generations(shard);
         let mut next = Some(range.from);
@@ -111,8 +108,6 @@ pub struct GroupRowWriter {
 }
 
 impl GroupRowWriter {
-    /// # Errors
-    /// Fails if the disk is full or has an error.
     pub fn write(&self, rows: Vec<BackupRow>) -> io::Result<()> {
         let prefix = self.space().all().from;
         let put = |(key, value): BackupRow| StateOp::Put {
@@ -196,9 +191,6 @@ impl GroupReplay {
     }
 
     /// Applies an entry, or the part of it up to `until`.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn apply(&mut self, entry: &PlainLogEntry, until: Option<Timestamp>) -> io::Result<ReplayOutcome> {
         if entry.index <= self.at.index {
             return Ok(ReplayOutcome::AlreadyApplied);
@@ -266,9 +258,6 @@ impl GroupReplay {
     }
 
     /// Evicts the devices that were not used since the last call. Call it periodically.
-    ///
-    /// # Errors
-    /// Fails if the disk is full or has an error.
     pub fn evict_idle(&self) -> io::Result<()> {
         self.shared.write_back()?;
         self.shared.evict_unused();
@@ -276,18 +265,12 @@ impl GroupReplay {
     }
 
     /// The device's state after the entries applied so far.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn device(&self, key: &DeviceKey) -> io::Result<DeviceState> {
         let (space, view) = self.shared.pinned()?;
         rows::load(&*view, space, key)
     }
 
     /// The id of the tenant with this name. Valid only for the catalog group.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn tenant_named(&self, name: &str) -> io::Result<Option<TenantId>> {
         self.shared.write_back()?;
         let grants = crate::catalog::restore::Grants::read(&*self.shared.store)?;
@@ -295,9 +278,6 @@ impl GroupReplay {
     }
 
     /// The ids of the tenant's devices that match `filter` after the entries applied so far.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn matching(&self, tenant: TenantId, filter: &Expr) -> io::Result<Vec<DeviceId>> {
         let mut query = DeviceQuery {
             tenant,
@@ -317,9 +297,6 @@ impl GroupReplay {
     }
 
     /// The digest of the applied state; equal to [`super::FullBackup::digest`] at the same position.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn digest(&self) -> io::Result<String> {
         let (space, view) = self.shared.pinned()?;
         let digest_format = self
@@ -332,9 +309,6 @@ impl GroupReplay {
     /// Turns the group into the initial state of a new cluster: erased devices are removed, shards are marked for
     /// renumbering, and the cluster is paused. The result depends on no clock, so every machine that restores the same
     /// point gets the same rows.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn finish(mut self, erased: &[(DeviceKey, Timestamp)], restored_to: Timestamp) -> io::Result<RestoredGroup> {
         self.end_replication()?;
         finalize::start_new_term(&mut self)?;

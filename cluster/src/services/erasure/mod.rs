@@ -77,9 +77,6 @@ impl Cluster {
     }
 
     /// The unfinished erasures of all tenants, or `None` if this node does not lead the catalog. Blocks.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn led_erasures(&self) -> std::io::Result<Option<Vec<ErasureRecord>>> {
         let catalog = self.running.service.catalog.get().filter(|group| group.role().leading);
         catalog

@@ -176,9 +176,6 @@ impl Cluster {
     }
 
     /// `None`: the group has no owner. Needs [`actors::level::Level::CONSUMER_SESSIONS`].
-    ///
-    /// # Errors
-    /// As [`Self::feed_group`].
     pub async fn session_owner(&self, group: FeedGroupKey, deadline: Duration) -> Result<Option<String>, CallError> {
         let shard = self.shard_of_group(&group);
         let request = ReadSessionOwner { shard, group };

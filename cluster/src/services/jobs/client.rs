@@ -67,9 +67,6 @@ impl Cluster {
 
     /// Lists a job's executions across all shards in device order. A page may be short or empty and still have a
     /// continuation.
-    ///
-    /// # Errors
-    /// See [`Self::job_totals`].
     pub async fn job_executions(
         &self,
         query: JobExecutionQuery,
@@ -91,9 +88,6 @@ impl Cluster {
 
     /// The rollout position of the first waiting execution after the lowest `count`, or `None` if at most `count` are
     /// waiting. The `missing` shards are excluded.
-    ///
-    /// # Errors
-    /// As [`Self::job_totals`].
     pub(crate) async fn position_after(
         &self,
         at: JobKey,

@@ -33,8 +33,6 @@ pub struct ShardMetering {
 }
 
 impl ShardMetering {
-    /// # Errors
-    /// A disk read failed.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         Ok(Self {
             is_enabled: store.get(&space.extra(ENABLED_ROW))?.is_some(),
@@ -43,9 +41,6 @@ impl ShardMetering {
     }
 
     /// `existing` are the tenants that have devices, and so may have had usage before `at`.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn enable(
         &mut self,
         at: Timestamp,
@@ -64,8 +59,6 @@ impl ShardMetering {
         Ok(())
     }
 
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn ledger(
         &mut self,
         tenant: TenantId,

@@ -135,8 +135,6 @@ pub struct TenantLogs {
 }
 
 impl TenantLogs {
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let KeyRange { from, to } = space.extras(STATE_ROWS);
         let mut rows = Vec::new();
@@ -239,9 +237,6 @@ pub fn stored_state(
 }
 
 /// Reads about `bytes_max` bytes of the records that start at `from` or later. Blocks.
-///
-/// # Errors
-/// As [`stored_state`].
 pub fn stored_page(shared: &GroupShared, tenant: TenantId, from: u64, bytes_max: usize) -> io::Result<ReplicationPage> {
     let (space, view) = shared.pinned()?;
     let (state, _) = stored_state(&*view, space, tenant)?;

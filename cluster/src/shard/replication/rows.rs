@@ -42,9 +42,6 @@ pub(super) fn history_ranges(space: KeySpace, tenant: TenantId) -> impl Iterator
 
 /// Equal on the active stamp and the standby at the same position of the log. It omits the indexes, which follow from
 /// the devices, and covers feeds through the digests in their heads. Blocks.
-///
-/// # Errors
-/// A disk read failed or the data is corrupt.
 pub fn digest(view: &dyn StateView, space: KeySpace, tenant: TenantId) -> io::Result<u128> {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     for range in ranges(space, tenant)
@@ -63,9 +60,6 @@ pub fn digest(view: &dyn StateView, space: KeySpace, tenant: TenantId) -> io::Re
 }
 
 /// Deletes the next of the tenant's index rows, and returns the key to continue at.
-///
-/// # Errors
-/// A disk read failed.
 pub fn delete_indexed(
     view: &dyn StateView,
     tenant: TenantId,
@@ -127,9 +121,6 @@ impl TenantSnapshot {
     }
 
     /// Reads about `bytes_max` bytes from the key `from` on. Blocks.
-    ///
-    /// # Errors
-    /// A disk read failed or the data is corrupt.
     pub fn page(&self, snapshot: (NodeId, u64), from: &[u8], bytes_max: usize) -> io::Result<CopyPage> {
         let mut all = ranges(self.space, self.tenant);
         all.extend(self.space.indexes());

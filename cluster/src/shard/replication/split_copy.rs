@@ -20,9 +20,6 @@ use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Returns the number of registered devices. Rows that belong to no tenant are copied to every descendant.
-///
-/// # Errors
-/// Fails on a disk error or corrupt data.
 pub fn copy(
     source: &dyn StateView,
     space: KeySpace,

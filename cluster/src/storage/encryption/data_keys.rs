@@ -39,9 +39,6 @@ pub struct DataKeyStore {
 
 impl DataKeyStore {
     /// Unwraps the directory's keys for reading. Writes nothing.
-    ///
-    /// # Errors
-    /// See [`DataKeyError`].
     pub fn load(dir: &Path, roots: KeyProtection, must_exist: bool) -> Result<Self, DataKeyError> {
         let file = match DataKeyFile::read(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !must_exist => DataKeyFile::default(),
@@ -93,9 +90,6 @@ impl DataKeyStore {
     }
 
     /// Writes the keys, if there are any, to a new data directory.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn copy_to(&self, dir: &Path) -> io::Result<()> {
         let file = self.file();
         if file.keys.is_empty() {
@@ -140,9 +134,6 @@ impl DataKeyStore {
 
     /// Deletes all keys except the active one. Every value must have been rewritten since the last rotation. The keys
     /// stay in memory, for reads that are in progress.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn retire_old_keys(&self) -> io::Result<()> {
         let mut file = self.file();
         file.keys = Vec::from_iter(file.keys.pop().filter(|_| file.is_enabled));

@@ -97,9 +97,6 @@ impl SegmentLog {
     }
 
     /// Like [`Self::open`], but starts no thread: the caller must run the writer.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
     pub fn open_in(
         dir: Arc<dyn SegmentDirectory>,
         options: LogOptions,

@@ -10,9 +10,6 @@ const NAMES: [&str; 2] = ["amqp.annotation.x-opt-offset", "amqp.annotation.x-opt
 const TIME: &str = "amqp.annotation.x-opt-enqueued-time";
 
 /// Returns the start position from the source's filters. Without a filter, the reader starts at the end.
-///
-/// # Errors
-/// The filter is invalid.
 pub fn start_position(filters: &AmqpValue) -> Result<FeedStart, String> {
     let AmqpValue::Map(pairs) = filters else {
         return Ok(FeedStart::End);

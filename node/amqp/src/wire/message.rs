@@ -52,8 +52,6 @@ pub struct AmqpProperties {
 }
 
 impl AmqpMessage {
-    /// # Errors
-    /// The message is malformed.
     pub fn read(bytes: &[u8]) -> Result<Self, MalformedAmqp> {
         Self::read_sections(&mut AmqpReader::new(bytes))
     }
@@ -84,9 +82,6 @@ impl AmqpMessage {
     }
 
     /// Decodes the messages of a transfer. Azure's SDKs batch several into one, each in a data section.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub fn read_all(format: u32, bytes: &[u8]) -> Result<Vec<Self>, MalformedAmqp> {
         if format != BATCH {
             return Self::read(bytes).map(|message| vec![message]);

@@ -170,9 +170,6 @@ impl ApiClient {
     }
 
     /// Creates a plain HTTP client for local nodes.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn for_endpoints(endpoints: Vec<NodeEndpoint>, token: &str) -> Result<Self, ClientError> {
         Ok(Self {
             endpoints,

@@ -15,9 +15,6 @@ pub(super) struct PageRange<'a> {
 
 impl ApiClient {
     /// Fetches up to the requested number of items and merges them into one page.
-    ///
-    /// # Errors
-    /// As [`Self::get`].
     pub(super) async fn get_pages(
         &self,
         path: &str,

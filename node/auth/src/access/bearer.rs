@@ -15,9 +15,6 @@ pub enum InvalidApiToken {
 }
 
 /// Returns the valid token with this ID and secret.
-///
-/// # Errors
-/// See [`InvalidApiToken`].
 pub fn verify_token<'a>(
     access: &'a AccessControl,
     id: &str,

@@ -97,9 +97,6 @@ impl Keyring {
     }
 
     /// Decrypts the keys that a KMS has wrapped.
-    ///
-    /// # Errors
-    /// See [`KmsError`].
     pub async fn unlock(&self, kms: &Kms) -> Result<(), KmsError> {
         let roots = self.roots().clone();
         for root in roots {

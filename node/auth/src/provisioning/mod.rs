@@ -230,9 +230,6 @@ impl Registrar {
     }
 
     /// Registers the device if it is new, and returns its assignment.
-    ///
-    /// # Errors
-    /// See [`RegistrationError`].
     pub async fn register(
         &self,
         registrant: &Registrant,
@@ -265,9 +262,6 @@ impl Registrar {
     }
 
     /// Registers a device that requests its first certificate over EST, which needs no ID scope.
-    ///
-    /// # Errors
-    /// See [`RegistrationError`].
     pub async fn register_for_certificate(
         &self,
         tenant: TenantId,

@@ -146,9 +146,6 @@ pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 }
 
 /// Like [`certificates`], for system CA bundles: has no count limit and does not validate each certificate.
-///
-/// # Errors
-/// See [`certificates`].
 pub fn bundle(file: &Path, bytes_max: u64) -> Result<Vec<CertificateDer<'static>>, String> {
     let bytes = read(file, bytes_max)?;
     if is_der(&bytes) {

@@ -12,9 +12,6 @@ const PEEK_BYTES_MAX: usize = 2048;
 const PEEK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The client's maximum record payload, if announced. Only peeks, so the handshake still reads the whole message.
-///
-/// # Errors
-/// Fails if the connection fails.
 pub(super) async fn record_max(stream: &TcpStream) -> io::Result<Option<usize>> {
     let mut hello = vec![0; PEEK_BYTES_MAX];
     loop {

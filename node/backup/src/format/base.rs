@@ -93,9 +93,6 @@ impl FullBackupReader {
     }
 
     /// Returns the next rows in key order. Returns an empty batch at the end, after verifying the row count.
-    ///
-    /// # Errors
-    /// `Damaged` or another store error.
     pub async fn rows(&mut self) -> Result<Vec<BackupRow>, BlobStoreError> {
         while let Some(frame) = self.frames.next().await? {
             match frame.kind {

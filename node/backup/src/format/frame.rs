@@ -142,8 +142,6 @@ pub struct BackupFrameHeader {
 }
 
 impl BackupFrameHeader {
-    /// # Errors
-    /// Fails if the header is invalid.
     pub fn read(bytes: &[u8; HEADER_BYTES]) -> Result<Self, BackupFormatError> {
         let number = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize;
         if bytes[..4] != MAGIC {
@@ -202,9 +200,6 @@ impl BackupFrameHeader {
 }
 
 /// Decodes a complete frame into its kind and content.
-///
-/// # Errors
-/// See [`BackupFrameHeader::read`] and [`BackupFrameHeader::open`].
 pub fn open(frame: &Bytes, keys: FrameKeys<'_>) -> Result<(BackupFrameKind, Bytes), BackupFormatError> {
     let header = frame
         .first_chunk()
@@ -237,8 +232,6 @@ impl FrameContentCursor {
         }
     }
 
-    /// # Errors
-    /// See [`Self::take`].
     pub fn number<const N: usize>(&mut self) -> Result<[u8; N], BackupFormatError> {
         let taken = self.take(N)?;
         taken
@@ -247,14 +240,10 @@ impl FrameContentCursor {
             .ok_or_else(|| BackupFormatError::new("truncated frame content"))
     }
 
-    /// # Errors
-    /// See [`Self::take`].
     pub fn u32(&mut self) -> Result<u32, BackupFormatError> {
         self.number().map(u32::from_le_bytes)
     }
 
-    /// # Errors
-    /// See [`Self::take`].
     pub fn u64(&mut self) -> Result<u64, BackupFormatError> {
         self.number().map(u64::from_le_bytes)
     }

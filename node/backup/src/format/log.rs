@@ -142,9 +142,6 @@ fn decode_entries(kind: BackupFrameKind, content: Bytes) -> Result<(ShardId, Vec
 }
 
 /// Reads the footer of a log object.
-///
-/// # Errors
-/// `Damaged` or another store error.
 pub async fn contents(store: &BlobStore, object: &str) -> Result<LogObjectFooter, BlobStoreError> {
     let (mut tail, size) = store.tail(object, TAIL_BYTES).await?;
     let damaged = |corruption: BackupFormatError| BlobStoreError::damaged(object, size, corruption);
@@ -178,8 +175,6 @@ pub struct LogObjectReader {
 }
 
 impl LogObjectReader {
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn open(store: &BlobStore, object: &str) -> Result<Self, BlobStoreError> {
         Ok(Self {
             frames: BackupFrameStream::open(store, object).await?,
@@ -189,9 +184,6 @@ impl LogObjectReader {
     }
 
     /// Returns the next entries of any shard. Returns `None` at the end, after checking the frames against the footer.
-    ///
-    /// # Errors
-    /// `Damaged` or another store error.
     pub async fn next(&mut self) -> Result<Option<(ShardId, Vec<PlainLogEntry>)>, BlobStoreError> {
         let Some(found) = self.frames.next().await? else {
             let contents = self.contents.as_ref().map(|contents| &contents.spans);

@@ -26,8 +26,6 @@ pub struct BackupFrame {
 }
 
 impl BackupFrameStream {
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn open(store: &BlobStore, object: &str) -> Result<Self, BlobStoreError> {
         Ok(Self {
             object: object.to_owned(),

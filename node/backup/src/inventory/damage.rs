@@ -24,9 +24,6 @@ pub struct DamagedObject {
 
 impl DamageReport {
     /// Empty if the report is missing or itself corrupt.
-    ///
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn read(store: &BlobStore, history: &BackupHistory) -> Result<Self, BlobStoreError> {
         let report = store.get_json_if_valid(&history.damage_report()).await?;
         Ok(report.unwrap_or_default())

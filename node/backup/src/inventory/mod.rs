@@ -28,9 +28,6 @@ pub struct RestoreWindow {
 }
 
 /// Lists the backup histories in a store, optionally for one cluster ID.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn histories(store: &BlobStore, cluster_id: Option<&str>) -> Result<Vec<BackupHistory>, BlobStoreError> {
     let folders = store.folders("").await?;
     let histories = folders.iter().map(|folder| BackupHistory::named(folder));

@@ -143,9 +143,6 @@ pub(crate) async fn survey_cached(
 
 impl BackupInventory {
     /// Stops relying on the object that `error` names, except for the intact frames of a log object.
-    ///
-    /// # Errors
-    /// Fails if a store request fails.
     pub async fn exclude_damage(&mut self, store: &BlobStore, error: BlobStoreError) -> Result<(), BlobStoreError> {
         let mut logs = self.logs.iter().enumerate();
         let found = logs.find(|(_, log)| Some(log.object.as_str()) == error.lost_object());

@@ -33,8 +33,6 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// # Errors
-    /// See [`BlobStoreError`].
     pub async fn read(store: &BlobStore, history: &BackupHistory) -> Result<Self, BlobStoreError> {
         let recorded = Manifest::read(store, history).await?.map(|manifest| manifest.lineage);
         if let Some(lineage) = recorded.as_ref().filter(|lineage| !lineage.ancestors.is_empty()) {
@@ -91,9 +89,6 @@ pub fn are_related(
 }
 
 /// When a node last wrote its progress file, by the cluster's clock, so that copying a store does not change it.
-///
-/// # Errors
-/// See [`BlobStoreError`].
 pub async fn last_write(store: &BlobStore, history: &BackupHistory) -> Result<Timestamp, BlobStoreError> {
     let mut last = Timestamp::default();
     for listed in progress_file::list(store, history).await? {
@@ -104,9 +99,6 @@ pub async fn last_write(store: &BlobStore, history: &BackupHistory) -> Result<Ti
 }
 
 /// Records in `state_dir` that its state was restored from `source`.
-///
-/// # Errors
-/// Fails on a disk error.
 pub fn write_ancestors(state_dir: &Path, source: &BackupHistory, source_lineage: &Lineage) -> io::Result<()> {
     let ancestors = std::iter::once(&source.folder).chain(&source_lineage.ancestors);
     let ancestors: Vec<&String> = ancestors.take(ANCESTORS_MAX).collect();

@@ -126,9 +126,6 @@ pub struct RestoredBackupState {
 
 impl RestoredBackupState {
     /// Changes the number of shards to `shards`, a multiple of the backup's. Blocks.
-    ///
-    /// # Errors
-    /// Fails on a disk error or corrupt data.
     pub fn reshard(&mut self, shards: u16) -> std::io::Result<()> {
         if shards != self.shard_count {
             self.groups =
@@ -249,16 +246,11 @@ impl BackupRestoreRequest {
 }
 
 impl BackupRestoreRequest {
-    /// # Errors
-    /// See [`RestoreError`].
     pub async fn shard_count(&self) -> Result<u16, RestoreError> {
         Ok(RestoreSource::open(self).await?.survey.shard_count)
     }
 
     /// The cluster's root key at the restore point, so that a missing key is detected before all data is read.
-    ///
-    /// # Errors
-    /// See [`RestoreError`].
     pub async fn root(&self) -> Result<BTreeSet<RootId>, RestoreError> {
         let mut source = RestoreSource::open(self).await?;
         loop {
@@ -270,9 +262,6 @@ impl BackupRestoreRequest {
     }
 
     /// A root key that encrypts the restore point, judging by the full backups and the newest log objects.
-    ///
-    /// # Errors
-    /// See [`RestoreError`].
     pub async fn encrypted_with(&self) -> Result<Option<RootId>, RestoreError> {
         let plan = RestoreSource::open(self).await?.plan;
         let store = self.store.clone().with_root_keys(None);

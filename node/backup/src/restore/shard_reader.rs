@@ -57,9 +57,6 @@ impl ShardReader {
     }
 
     /// Replays a shard. Drop the result before reading the next one.
-    ///
-    /// # Errors
-    /// See [`RestoreError`].
     pub async fn read(&self, shard: ShardId) -> Result<GroupReplay, RestoreError> {
         let mut source = self.source.lock().await;
         if self.state_dir.exists() {
@@ -92,9 +89,6 @@ impl ShardReader {
 
 impl BackupRestoreRequest {
     /// Opens the requested restore point. `work` is a scratch directory, which the caller deletes.
-    ///
-    /// # Errors
-    /// See [`RestoreError`].
     pub async fn shard_reader(&self, work: &Path) -> Result<ShardReader, RestoreError> {
         let mut reader = self.reader_at(work, self.to).await?;
         reader.erased = self.all_erasures(work).await?;

@@ -39,11 +39,7 @@ pub trait BackupShardSource: Send + Sync + 'static {
     fn led_shards(&self) -> BTreeSet<ShardId>;
     /// A position that covers every write acknowledged before this call. `None` if this node is not the leader.
     fn committed_position(&self, shard: ShardId) -> BoxFuture<'_, Option<RaftPosition>>;
-    /// # Errors
-    /// See [`BackupSource::entries`].
     fn entries(&self, shard: ShardId, after: u64, bytes_max: usize) -> io::Result<Vec<PlainLogEntry>>;
-    /// # Errors
-    /// See [`BackupSource::base`].
     fn base(&self, shard: ShardId) -> io::Result<Box<dyn ShardRowSnapshot>>;
     /// The keys that encrypt new backup data; `None` if it is not encrypted.
     fn encryption_keys(&self) -> FrameKeys<'_> {
@@ -57,9 +53,6 @@ pub trait BackupShardSource: Send + Sync + 'static {
         None
     }
     /// The erasures in the catalog. `None` if the catalog does not track them. Blocks.
-    ///
-    /// # Errors
-    /// See [`BackupSource::erasures`].
     fn erasures(&self) -> io::Result<Option<Vec<ErasedDevice>>> {
         Ok(None)
     }
@@ -72,11 +65,7 @@ pub trait BackupShardSource: Send + Sync + 'static {
 /// A point-in-time snapshot of a shard's rows; see [`FullBackup`].
 pub trait ShardRowSnapshot: Send {
     fn head(&self) -> &FullBackupHeader;
-    /// # Errors
-    /// See [`FullBackup::rows`].
     fn rows(&mut self, bytes_max: usize) -> io::Result<Vec<BackupRow>>;
-    /// # Errors
-    /// See [`FullBackup::digest`].
     fn digest(&self) -> io::Result<String>;
 }
 

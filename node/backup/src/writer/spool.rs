@@ -31,9 +31,6 @@ pub type LostLogEntries = BTreeMap<ShardId, u64>;
 
 impl Spool {
     /// Opens the spool and loads the files of earlier runs.
-    ///
-    /// # Errors
-    /// Fails on a disk error.
     pub fn open(dir: &Path, bytes_max: u64) -> io::Result<Self> {
         use std::os::unix::fs::DirBuilderExt as _;
         fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -99,14 +96,10 @@ impl Spool {
         self.logs.first_key_value().map(|(name, _)| *name)
     }
 
-    /// # Errors
-    /// Fails on a disk error.
     pub fn read(&self, name: &LogObjectName) -> io::Result<Bytes> {
         fs::read(self.dir.join(name.file())).map(Bytes::from)
     }
 
-    /// # Errors
-    /// Fails on a disk error.
     pub fn remove(&mut self, name: &LogObjectName) -> io::Result<()> {
         self.logs.remove(name);
         ignore_not_found(fs::remove_file(self.dir.join(name.file())))
@@ -135,8 +128,6 @@ impl Spool {
         Some((name.clone(), fs::read(self.dir.join(name)).map(Bytes::from)))
     }
 
-    /// # Errors
-    /// Fails on a disk error.
     pub fn remove_erasure(&mut self, name: &str) -> io::Result<()> {
         self.erasures.retain(|known| known != name);
         ignore_not_found(fs::remove_file(self.dir.join(name)))

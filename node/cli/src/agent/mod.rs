@@ -64,9 +64,6 @@ pub struct AgentsArg {
 
 impl AgentsArg {
     /// The listed agents; empty without the option.
-    ///
-    /// # Errors
-    /// The file is invalid (65).
     pub fn endpoints(&self) -> Result<Vec<AgentEndpoint>, CliError> {
         let agents = self.file.as_deref().map_or(Ok(Vec::new()), config::load_agents);
         agents.map_err(|error| {

@@ -77,8 +77,6 @@ impl AgentStatusReport {
         }
     }
 
-    /// # Errors
-    /// An agent is unreachable (69).
     pub fn into_result(self) -> Result<(), CliError> {
         controller::require_all(self.results)
             .map(drop)

@@ -184,9 +184,6 @@ pub fn read(path: &Path, reader: &mut dyn ChainConsumer) -> Result<(), CliError>
 }
 
 /// Reads saved chain heads.
-///
-/// # Errors
-/// As [`read`].
 pub fn read_heads(path: &Path) -> Result<SavedHeads, CliError> {
     let text = std::fs::read_to_string(path).map_err(|error| disk(path, "read", &error))?;
     parse(&text).map_err(|reason| bad_line(path, 1, reason))

@@ -20,9 +20,6 @@ pub trait ChainConsumer {
     fn start_chain(&mut self, head: &ChainView) -> Result<(), CliError>;
 
     /// Processes the next record.
-    ///
-    /// # Errors
-    /// As [`Self::start_chain`].
     fn on_record(&mut self, item: &ChainItem) -> Result<(), CliError>;
 }
 
@@ -98,9 +95,6 @@ pub async fn records(
 }
 
 /// Returns the node ids and whether each node is up.
-///
-/// # Errors
-/// As [`heads`].
 pub async fn nodes(client: &ApiClient) -> Result<BTreeMap<u64, bool>, CliError> {
     let nodes = client.cluster().await?.body.nodes;
     Ok(nodes.iter().map(|node| (node.id, node.state != "down")).collect())

@@ -228,9 +228,6 @@ impl AuditVerifier {
     }
 
     /// Compares the replicas on every node with the leaders' chains.
-    ///
-    /// # Errors
-    /// As [`Self::finish`].
     pub async fn replicas(&self, client: &ApiClient, progress: &mut ProgressLine) -> Result<(), CliError> {
         for (node, heads) in &self.replicas {
             progress.set_status(&format!("comparing with node {node}"));

@@ -59,9 +59,6 @@ pub const ADVICE: &str = "pass --root-key-file FILE with every needed key, one p
     security.root_key_file of --config; an encrypted backup cannot be read without it";
 
 /// Adds the keys to a restore. If the backup is encrypted, the restored data is encrypted too.
-///
-/// # Errors
-/// As [`find`].
 pub async fn prepare(
     mut request: BackupRestoreRequest,
     sources: (Option<&Path>, Option<&NodeConfig>),

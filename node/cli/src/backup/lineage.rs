@@ -48,9 +48,6 @@ pub async fn check(cluster: &ApiClient, order: &BackupRestoreRequest) -> Result<
 }
 
 /// The name of the running cluster's backup.
-///
-/// # Errors
-/// The cluster's lineage cannot be read.
 pub async fn backup_name(cluster: &ApiClient) -> Result<String, CliError> {
     Ok(cluster_lineage(cluster).await?.name)
 }

@@ -67,9 +67,6 @@ pub enum BackupCommand {
 }
 
 /// Runs a backup subcommand.
-///
-/// # Errors
-/// The command failed; the error carries the exit code.
 pub async fn run(command: BackupCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         BackupCommand::Create(args) => create::run(args, output).await,

@@ -33,9 +33,6 @@ impl FileOwner {
     }
 
     /// Changes the owner of `path` recursively, if it exists. Does not follow symbolic links.
-    ///
-    /// # Errors
-    /// A file system operation fails.
     pub fn assign_all(self, path: &Path) -> io::Result<()> {
         let metadata = match fs::symlink_metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

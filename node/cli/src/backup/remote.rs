@@ -48,9 +48,6 @@ struct RemoteGroups {
 }
 
 /// Returns a client for all nodes, because each shard is read from its leader.
-///
-/// # Errors
-/// No node responds.
 pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
     let client = client(target)?;
     let (Some(url), Some(token)) = (&target.url, &target.token) else {

@@ -33,9 +33,6 @@ pub struct ScratchDir {
 
 impl ScratchDir {
     /// Creates a directory in `parent`, falling back to the node's data disk and then the system's temporary directory.
-    ///
-    /// # Errors
-    /// The directory cannot be created (74).
     pub fn create(parent: Option<&Path>, node: Option<&NodeConfig>) -> Result<Self, CliError> {
         let data_dir = node.map(|config| config.node.data_dir.as_path());
         let created = match (parent, data_dir.filter(|dir| dir.is_dir())) {
@@ -99,9 +96,6 @@ pub struct ScratchNode {
 
 impl ScratchNode {
     /// Starts the node.
-    ///
-    /// # Errors
-    /// The binary or the log file cannot be opened (74).
     pub fn spawn(entry: &NodeEntry) -> Result<Self, CliError> {
         let failed = |error: io::Error| CliError::disk("failed to start the scratch node", &error);
         let log = File::create(&entry.log).map_err(failed)?;

@@ -68,9 +68,6 @@ impl RestoreSourceArgs {
     }
 
     /// Like [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
-    ///
-    /// # Errors
-    /// As [`Self::resolve`].
     pub async fn resolve_for(
         &self,
         target: &ClusterTarget,

@@ -93,9 +93,6 @@ impl CaDirectory {
     }
 
     /// Copies the CA into a new directory and returns the copy.
-    ///
-    /// # Errors
-    /// A read or write fails (74).
     pub fn copy_to(&self, dir: &Path) -> Result<Self, CliError> {
         crate::cluster::create_private_dir(dir)?;
         for (name, mode) in [(BUNDLE, 0o644), (ROOT, 0o600)] {
@@ -146,9 +143,6 @@ impl CaDirectory {
     }
 
     /// The trusted roots, with the signing root first.
-    ///
-    /// # Errors
-    /// The bundle is corrupt (65).
     pub fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, CliError> {
         certificates(&self.bundle())
             .map_err(|reason| CliError::new(Exit::BadInput, reason).advise("restore the bundle of trusted roots"))
@@ -175,9 +169,6 @@ impl CaDirectory {
     }
 
     /// Stops trusting all roots except the signing root. Returns the number dropped.
-    ///
-    /// # Errors
-    /// A write fails (74).
     pub fn finish_rotation(&mut self) -> Result<usize, CliError> {
         let before = self.trusted()?.len();
         write(&self.bundle(), self.root.certificate_pem(), 0o644)?;

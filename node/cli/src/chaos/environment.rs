@@ -145,9 +145,6 @@ pub fn heal_leftovers(site: &TargetCluster) -> Result<(), CliError> {
 }
 
 /// Starts a fault agent for a running cluster.
-///
-/// # Errors
-/// The fault agent cannot be started (75).
 pub fn existing(site: TargetCluster, log: &Path, owner: &FaultOwner) -> Result<DrillEnvironment, CliError> {
     let marker = remote::marker(owner);
     let mut agent = start_agent(&site, log, owner)?;

@@ -155,9 +155,6 @@ async fn wait_joined(
 }
 
 /// Returns a client for all nodes of the cluster.
-///
-/// # Errors
-/// The token is malformed.
 pub fn any_node(directory: &ClusterDirectory) -> Result<ApiClient, CliError> {
     listener_check::client(directory, &directory.reachable(None), None)
 }

@@ -238,9 +238,6 @@ impl ClusterDirectory {
     }
 
     /// Replaces `cluster.json` atomically; the file is readable only by its owner.
-    ///
-    /// # Errors
-    /// The write fails (74).
     pub fn save(&self) -> Result<(), CliError> {
         let mut file = self.file.clone();
         file.token = self.previous_token.clone().unwrap_or(file.token);
@@ -310,9 +307,6 @@ impl ClusterDirectory {
     }
 
     /// Gives a new cluster an existing root key, which its node files then reference.
-    ///
-    /// # Errors
-    /// The write fails (74).
     pub fn write_root_key(&self, text: &str) -> Result<(), CliError> {
         create_private_dir(&self.path)?;
         write_private(&self.path.join(ROOT_KEY), text.as_bytes())
@@ -320,9 +314,6 @@ impl ClusterDirectory {
 
     /// Allows the initial members to bootstrap the cluster once, but not again after losing their data. Must be called
     /// before their configuration files are written.
-    ///
-    /// # Errors
-    /// A write fails (74).
     pub fn allow_bootstrap_once(&self) -> Result<(), CliError> {
         for node in &self.file.nodes {
             create_private_dir(&node.dir)?;
@@ -387,9 +378,6 @@ impl ClusterDirectory {
     }
 
     /// Records the process of a node; `None` if it is not running.
-    ///
-    /// # Errors
-    /// The write fails (74).
     pub fn record_process(&mut self, id: u64, process: Option<(u32, u64)>) -> Result<(), CliError> {
         for node in self.file.nodes.iter_mut().filter(|node| node.id == id) {
             node.pid = process.map(|(pid, _)| pid);

@@ -249,9 +249,6 @@ pub struct DownArgs {
 }
 
 /// Runs a cluster subcommand.
-///
-/// # Errors
-/// The command failed; the error carries the exit code.
 pub async fn run(command: ClusterCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ClusterCommand::Up(args) => up::up(args, output).await,

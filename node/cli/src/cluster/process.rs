@@ -97,9 +97,6 @@ pub fn check_ports(node: &NodeEntry) -> Result<(), CliError> {
 
 /// Like [`check_ports`], but retries for a node that ran before: the kernel closes a killed process's sockets shortly
 /// after it exits.
-///
-/// # Errors
-/// As [`check_ports`].
 pub async fn await_ports(node: &NodeEntry) -> Result<(), CliError> {
     let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
     // Check the log, because the data directory may have been removed.
@@ -130,9 +127,6 @@ fn port_taken(id: u64, listener: &str, address: SocketAddr, error: &std::io::Err
 /// Starts a node in its own process group, appending its output to the node's log. It inherits this process's
 /// environment, except for variables that identify another node. `binary` overrides the current executable;
 /// `allow_drills` enables fault leases.
-///
-/// # Errors
-/// The binary or the log cannot be opened (74).
 pub fn spawn(
     node: &NodeEntry,
     binary: Option<&Path>,

@@ -120,8 +120,6 @@ pub async fn follow(client: &ApiClient, done: impl Fn(&ClusterView) -> bool) -> 
     }
 }
 
-/// # Errors
-/// Fails if no node responds.
 pub async fn fetch_view(client: &ApiClient) -> Result<ClusterView, CliError> {
     Ok(client.cluster().await?.body)
 }

@@ -53,8 +53,6 @@ pub async fn run(command: JoinTokenCommand, output: OutputMode) -> Result<(), Cl
     }
 }
 
-/// # Errors
-/// Fails if no node responds or the request is rejected.
 pub(super) async fn create_token(
     client: &ApiClient,
     lifetime: Duration,

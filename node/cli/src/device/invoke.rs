@@ -37,8 +37,6 @@ pub struct InvokeArgs {
 }
 
 impl InvokeArgs {
-    /// # Errors
-    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let timeout_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
         let body = MethodRequest {

@@ -59,8 +59,6 @@ pub struct DeviceKeysArgs {
 }
 
 impl DeviceKeysArgs {
-    /// # Errors
-    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let change = self.change()?;
         let (client, id) = (client(&self.one.target)?, &self.one.id);
@@ -119,8 +117,6 @@ pub struct DeviceTokenArgs {
 }
 
 impl DeviceTokenArgs {
-    /// # Errors
-    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let keys = client(&self.one.target)?.device_credentials(&self.one.id).await?.body;
         let key = match self.key {

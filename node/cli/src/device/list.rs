@@ -54,8 +54,6 @@ pub struct DeviceListArgs {
 }
 
 impl DeviceListArgs {
-    /// # Errors
-    /// Fails if no node responds or the request is rejected.
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         if self.count {
             return self.print_count(format).await;

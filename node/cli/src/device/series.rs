@@ -59,8 +59,6 @@ pub struct SeriesArgs {
 }
 
 impl SeriesArgs {
-    /// # Errors
-    /// Fails if no node responds or the request is rejected.
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         let fill = match self.fill {
             SeriesFillArg::None => "none",

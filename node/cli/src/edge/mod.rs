@@ -86,8 +86,6 @@ pub struct NamedEdge {
     target: ClusterTarget,
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliError> {
     match command {
         EdgeCliCommand::Create {

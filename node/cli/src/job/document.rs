@@ -23,9 +23,6 @@ pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError>
 }
 
 /// Like [`read`]. `convert` checks the values, and returns the key and the reason of an error.
-///
-/// # Errors
-/// As [`read`].
 pub fn read_as<T>(
     path: &Path,
     schema: &Value,

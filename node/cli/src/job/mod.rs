@@ -117,9 +117,6 @@ pub enum JobCommand {
 }
 
 /// Returns the exit code, which reflects the job's result when the job is watched.
-///
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: JobCommand, format: Format) -> Result<u8, CliError> {
     if let JobCommand::Devices(devices) = command {
         devices.run(format).await?;

@@ -173,8 +173,6 @@ impl JobActionArgs {
 }
 
 impl JobRunArgs {
-    /// # Errors
-    /// Returns the failure with its exit code.
     pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE).forced(self.force);

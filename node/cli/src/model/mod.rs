@@ -111,8 +111,6 @@ pub enum ModelCommand {
     Delete(ModelIdArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: ModelCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         ModelCommand::Put(args) => put(&args, output).await?,

@@ -23,9 +23,6 @@ pub struct Signals(Arc<AtomicU8>);
 
 impl Signals {
     /// Starts a thread that counts SIGINT and SIGTERM.
-    ///
-    /// # Errors
-    /// Fails if the handlers cannot be installed.
     pub fn install() -> Result<Self, CliError> {
         let received = Arc::new(AtomicU8::new(0));
         let count = received.clone();
@@ -40,8 +37,6 @@ impl Signals {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// # Errors
-    /// Fails if the handlers cannot be installed.
     pub fn ignore() -> Result<(), CliError> {
         install(|| {})
     }

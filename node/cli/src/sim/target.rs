@@ -41,9 +41,6 @@ impl SimTokenArgs {
 }
 
 /// Returns the overrides, with the endpoints of all nodes if the arguments select a deployed cluster.
-///
-/// # Errors
-/// See [`RemoteCluster::from_url`].
 pub fn resolve(args: &ScenarioOverrideArgs) -> Result<ScenarioOverrides, CliError> {
     let mut overrides = args.overrides();
     let from_environment = || Some(trim_token(&std::env::var(TOKEN_ENV).ok()?).to_owned());

@@ -78,8 +78,6 @@ pub enum SloCommand {
     Delete(SloNameArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: SloCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         SloCommand::Put {

@@ -52,8 +52,6 @@ pub enum StampCommand {
     Status(ClusterTarget),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliError> {
     let stamps = match command {
         StampCommand::Invite { name, own_name, target } => {

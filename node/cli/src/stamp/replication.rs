@@ -106,8 +106,6 @@ pub struct ReplicateArgs {
 
 type Status = ApiResponse<ReplicationView>;
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), CliError> {
     let status = match command {
         ReplicationCommand::Replicate(args) => replicate(args).await?,

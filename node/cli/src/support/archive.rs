@@ -91,8 +91,6 @@ impl Archive {
         self.append(path, &clean)
     }
 
-    /// # Errors
-    /// Same as [`Self::add`].
     pub fn json(&mut self, path: &str, value: &Value) -> Result<(), CliError> {
         self.add(path, format!("{value:#}\n").as_bytes())
     }

@@ -35,8 +35,6 @@ const DOCUMENTS: [(&str, &str); 6] = [
     ("/metrics", "metrics.txt"),
 ];
 
-/// # Errors
-/// Fails if the archive cannot be written.
 pub async fn all(
     sources: &BundleSources,
     log_bytes: u64,

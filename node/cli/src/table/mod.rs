@@ -50,8 +50,6 @@ pub enum TableCommand {
     Delete(TableNameArgs),
 }
 
-/// # Errors
-/// Returns the failure with its exit code.
 pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         TableCommand::Put { name, file, target } => {

@@ -53,8 +53,6 @@ pub struct KafkaRequestHeader {
 }
 
 impl KafkaRequestHeader {
-    /// # Errors
-    /// The header is malformed.
     pub fn read(reader: &mut KafkaReader<'_>) -> Result<Self, MalformedKafkaRequest> {
         let (key, version, correlation) = (reader.i16()?, reader.i16()?, reader.i32()?);
         let known = APIS.iter().find(|(_, known, ..)| *known == key);

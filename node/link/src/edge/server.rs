@@ -48,9 +48,6 @@ impl UplinkServer {
     }
 
     /// Returns the stream to connect to a client that claims to be `edge`.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such edge.
     pub async fn accept(&self, edge: DeviceKey) -> Result<DuplexStream, EdgeError> {
         let permit = self
             .unauthenticated

@@ -59,8 +59,6 @@ pub struct KafkaTopicMetadata {
 }
 
 impl KafkaBrokerConnection {
-    /// # Errors
-    /// The broker is unreachable.
     pub async fn open((host, port): (&str, u16), tls: Option<&Arc<ClientConfig>>) -> Result<Self, SinkError> {
         Ok(Self {
             stream: dial(host, port, tls).await?,

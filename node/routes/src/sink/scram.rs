@@ -56,8 +56,6 @@ impl Scram {
         format!("n,,{}", self.first_bare)
     }
 
-    /// # Errors
-    /// The server's first message is invalid.
     pub fn client_final(&self, password: &[u8], server_first: &[u8]) -> Result<(String, ServerVerifier), String> {
         let invalid = || "the broker's SCRAM challenge is invalid".to_owned();
         let server_first = std::str::from_utf8(server_first).map_err(|_| invalid())?;

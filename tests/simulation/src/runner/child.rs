@@ -71,9 +71,6 @@ pub fn spawn(schedule: &Schedule, options: &RunOptions) -> io::Result<RunOutcome
 }
 
 /// The main function of the child process.
-///
-/// # Errors
-/// The input is invalid.
 pub fn main() -> io::Result<()> {
     let mut input = Vec::new();
     io::stdin().read_to_end(&mut input)?;

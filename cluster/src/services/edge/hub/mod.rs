@@ -68,9 +68,6 @@ impl EdgeHub {
 
     /// The seed of the key that this cluster proves to an edge. It is stored with the edge, so it survives a restore,
     /// a failover and a new cluster secret.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such edge.
     pub async fn server_seed(&self, edge: &DeviceKey) -> Result<[u8; 32]> {
         self.check_exists(edge)?;
         self.seed_of(edge, &self.cluster.read_state(edge).await?)

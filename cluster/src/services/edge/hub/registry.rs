@@ -130,18 +130,12 @@ impl EdgeHub {
     }
 
     /// The devices of an edge, including its own.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such edge.
     pub async fn devices(&self, edge: &DeviceKey) -> Result<Vec<ScopedDevice>> {
         self.check_exists(edge)?;
         Ok(self.cluster.edge_scope(edge).await?.devices)
     }
 
     /// Rejects all further requests of the edge, and returns the devices whose current keys it may have. Idempotent.
-    ///
-    /// # Errors
-    /// `NotFound` if there is no such edge.
     pub async fn revoke(&self, by: AuditOrigin, edge: &DeviceKey) -> Result<BTreeSet<DeviceId>> {
         self.check_exists(edge)?;
         let clear = RuleRequest::Clear {

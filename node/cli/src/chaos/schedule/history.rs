@@ -98,9 +98,6 @@ impl ScheduleHistory {
     }
 
     /// Adds or updates an entry, and deletes the oldest ones of its kind. Skips never displace results.
-    ///
-    /// # Errors
-    /// A file cannot be written or deleted (74).
     pub fn record(&mut self, entry: ScheduleEntry) -> Result<(), CliError> {
         let failed = |error| CliError::disk(format!("failed to update {}", self.dir.0.display()), &error);
         let is_run = entry.run.is_some();
