@@ -11,17 +11,15 @@ pub mod edge;
 pub mod event_time;
 pub mod expr;
 pub mod feed;
-pub mod id;
-pub mod level;
 pub mod payload;
-#[cfg(feature = "planted")]
-pub mod planted;
 pub mod ports;
 pub mod restore;
 pub mod rules;
 pub mod shell;
 pub mod sums;
-pub mod time;
 pub mod time_zone;
 pub mod usage;
-pub mod wire;
+
+#[cfg(feature = "planted")]
+pub use actor_types::planted;
+pub use actor_types::{id, level, time, wire};

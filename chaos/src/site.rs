@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-pub use actors::wire::cluster::{LocalClusterFile, NodeEntry};
+pub use actor_types::wire::cluster::{LocalClusterFile, NodeEntry};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -3,8 +3,8 @@
 //! Device fleet simulator: generates load against a cluster and records a history of every operation.
 //!
 //! The simulator treats the cluster as a black box. It speaks MQTT and HTTP over sockets and records what was
-//! acknowledged. From the other crates it uses only identifiers (`actors::id`) and the public wire formats
-//! (`actors::wire`), so its verdicts are independent of the server implementation.
+//! acknowledged. From the other crates it uses only identifiers (`actor_types::id`) and the public wire formats
+//! (`actor_types::wire`), so its verdicts are independent of the server implementation.
 
 pub mod audit;
 pub mod capacity;

@@ -5,7 +5,7 @@
 
 use std::num::NonZeroU16;
 
-use actors::wire::receipt::Receipt;
+use actor_types::wire::receipt::Receipt;
 use bytes::{Bytes, BytesMut};
 use bytestring::ByteString;
 use rmqtt_codec::types::{Protocol, Publish, MQTT_LEVEL_311};

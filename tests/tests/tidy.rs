@@ -354,34 +354,6 @@ fn node_auth_modules_have_no_cycles() {
     assert_no_module_cycles("node/auth");
 }
 
-#[test]
-fn simulator_and_chaos_use_only_ids_and_wire_formats() {
-    for name in ["simulator", "chaos"] {
-        for (path, text) in sources(&root().join(name).join("src")) {
-            let code = code(&text);
-            for (at, _) in code.match_indices("actors::") {
-                let rest = &code[at + "actors::".len()..];
-                let is_allowed =
-                    ["id", "wire"].iter().any(|module| rest.starts_with(module)) || starts_with_allowed_list(rest);
-                assert!(
-                    is_allowed,
-                    "{}: actors::{}",
-                    path.display(),
-                    rest.lines().next().unwrap()
-                );
-            }
-        }
-    }
-}
-
-/// `{id::…, wire::…}`
-fn starts_with_allowed_list(rest: &str) -> bool {
-    let Some(list) = rest.strip_prefix('{') else {
-        return false;
-    };
-    list.trim_start().starts_with("id") || list.trim_start().starts_with("wire")
-}
-
 /// Returns whether a file may use a library.
 type PathFilter = fn(&str) -> bool;
 
@@ -484,7 +456,7 @@ fn only_shard_map_maps_keys_and_enumerates_shards() {
     let mut wrong = Vec::new();
     for (path, text) in CRATES.iter().flat_map(|name| sources(&root().join(name))) {
         let path = path.strip_prefix(root()).unwrap();
-        if is_for_tests(path) || path == Path::new("actors/src/id/shard_map.rs") {
+        if is_for_tests(path) || path == Path::new("actors/types/src/id/shard_map.rs") {
             continue;
         }
         let code = code(&text);

@@ -40,7 +40,6 @@ pub use credentials::{
 use decide::check_properties;
 pub use decide::{check_telemetry, decide};
 pub use dedup::DedupWindows;
-pub use document::is_exact;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
 pub use extensions::{CommandExtension, ResponseExtension};
 pub use failover::{FailoverMark, RecoveredChanges, RecoveryCommand};

@@ -1,5 +1,6 @@
 //! The stored state of a device. It is kept small, so that a million devices can be registered and thousands active.
 
+pub use actor_types::registration::RegistrationStatus;
 use serde::{Deserialize, Serialize};
 
 use super::credentials::{DeviceCredentials, VerifiedCredential};
@@ -66,14 +67,6 @@ pub struct EnrollmentRecord {
     pub first_at: Timestamp,
     pub last_at: Timestamp,
     pub times: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RegistrationStatus {
-    #[default]
-    Enabled,
-    Disabled,
 }
 
 /// Rejections retained per session, to answer commands that are retried after a failover.

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use actors::id::ShardId;
-use actors::wire::receipt::Receipt;
+use actor_types::id::ShardId;
+use actor_types::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 use simulator::history::{
     self, ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryReadError, HistoryRecord, SimOpKind,

@@ -1,6 +1,6 @@
 //! The cluster state as reported by one node: the fields of `GET /api/v1/cluster` that drills use.
 
-use actors::id::ShardMap;
+use actor_types::id::ShardMap;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use actors::wire::text::trim_token;
+use actor_types::wire::text::trim_token;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Certificate, ClientBuilder, Identity, Method, RequestBuilder, Url};
 use simulator::scenario::{text, HumanDuration};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use actors::id::ShardMap;
+use actor_types::id::ShardMap;
 use serde::Deserialize;
 use serde_json::Value;
 use simulator::audit::RestoreEvent;

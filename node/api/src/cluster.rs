@@ -2,7 +2,7 @@
 //!
 //! A field that is an `Option` here but required in the schema is absent only in responses of older nodes.
 
-use actors::level::Level;
+use actor_types::level::Level;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -1,6 +1,6 @@
 //! Bulk import and export of device registrations with their credentials, tags and desired properties.
 
-use actors::device::RegistrationStatus;
+use actor_types::registration::RegistrationStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};

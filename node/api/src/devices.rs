@@ -1,7 +1,7 @@
 //! The device registry.
 
-use actors::device::RegistrationStatus;
-use actors::id::DeviceId;
+use actor_types::id::DeviceId;
+use actor_types::registration::RegistrationStatus;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use actors::device::is_exact;
+use actor_types::wire::decimal::is_exact;
 
 /// Shorter numbers are never rounded.
 const INEXACT_CHARS_MIN: usize = 16;

@@ -1,6 +1,6 @@
 //! The price list. `deploy/prices.toml` documents its keys.
 
-use actors::time::Timestamp;
+use actor_types::time::Timestamp;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};

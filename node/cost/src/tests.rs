@@ -1,6 +1,6 @@
 //! The vendors' worked examples, and the limits of the sizing.
 
-use actors::time::Timestamp;
+use actor_types::time::Timestamp;
 
 use super::*;
 use crate::units::{DAY_SECS, MONTH_SECS};

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
+use actor_types::wire::cluster::{self, LocalClusterFile, NodeEntry};
 use serde::{Deserialize, Serialize};
 
 use super::tls::{EndpointProbeError, TlsClientFactory, TlsSpec, TlsTrustError};

@@ -112,7 +112,8 @@ pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, S
     if raw.len() < head + length {
         return Ok(None);
     }
-    let receipt = header("x-holdfast-receipt").and_then(|text| text.parse::<actors::wire::receipt::Receipt>().ok());
+    let receipt =
+        header("x-holdfast-receipt").and_then(|text| text.parse::<actor_types::wire::receipt::Receipt>().ok());
     let ingest_response = SimIngestResponse {
         status: response.code.unwrap_or(0),
         seq: receipt.map_or(0, |receipt| receipt.seq),

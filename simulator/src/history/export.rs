@@ -1,7 +1,7 @@
 //! Exports history records as JSON for analysis with external tools.
 
-use actors::id::ShardId;
-use actors::wire::receipt::Receipt;
+use actor_types::id::ShardId;
+use actor_types::wire::receipt::Receipt;
 use serde_json::{json, Value};
 
 use super::op::{ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome};

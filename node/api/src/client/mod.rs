@@ -49,7 +49,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::wire::text::{is_in_quotes, token_syntax_error};
+use actor_types::wire::text::{is_in_quotes, token_syntax_error};
 use bytes::Bytes;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{ClientBuilder, Method};

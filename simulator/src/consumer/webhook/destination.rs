@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{fchown, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use actors::wire::cluster::{self, LocalClusterFile};
+use actor_types::wire::cluster::{self, LocalClusterFile};
 
 use crate::consumer::context::{ConsumerContext, SETUP_TIMEOUT};
 use crate::drive::endpoints::relative_to_scenario;

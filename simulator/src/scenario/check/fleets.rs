@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use actors::id::DeviceId;
+use actor_types::id::DeviceId;
 
 use super::ScenarioValidator;
 use crate::plan::names;

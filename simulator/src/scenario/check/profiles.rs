@@ -1,6 +1,6 @@
 //! Validates profiles: variables, streams and behaviors.
 
-use actors::id::DeviceId;
+use actor_types::id::DeviceId;
 
 use super::{KeyedError, ScenarioValidator};
 use crate::payloads::PayloadTemplate;

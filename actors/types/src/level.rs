@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// | level | adds |
 /// | --- | --- |
 /// | 0 | the formats of commit `2ebfd92` |
-/// | 1 | graceful session close, the model reported by a device, per-device message counts, reserved ids, device lists and counts by any [expression](crate::expr), jobs and configurations, firmware images, feeds, rules and alarms, one heartbeat for all Raft groups |
+/// | 1 | graceful session close, the model reported by a device, per-device message counts, reserved ids, device lists and counts by any expression, jobs and configurations, firmware images, feeds, rules and alarms, one heartbeat for all Raft groups |
 /// | 2 | additions after commit `85a7ab0b`: each constant below with this level describes one |
 /// | 3 | additions after commit `25e49866`, likewise |
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
@@ -20,9 +20,9 @@ pub struct Level(pub u16);
 
 impl Level {
     pub const FIRST: Self = Self(0);
-    /// Sessions can close gracefully ([`crate::device::CloseCause::Goodbye`]), and responses have additional fields.
+    /// Sessions can close gracefully (`CloseCause::Goodbye`), and responses have additional fields.
     pub const GOODBYE: Self = Self(1);
-    /// Shards list and count devices by any [`crate::expr::Expr`].
+    /// Shards list and count devices by any `Expr`.
     pub const EXPRESSIONS: Self = Self(1);
     /// Devices store job executions and the settings of configurations.
     pub const JOBS: Self = Self(1);

@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(choose(Some("stale-read")), Ok("stale-read"));
         assert!(is(Planted::StaleRead) && !is(Planted::ReuseSeq));
         assert!(choose(Some("none")).is_err(), "one choice per process");
-        let page = include_str!("../../docs/reference/planted.md");
+        let page = include_str!("../../../docs/reference/planted.md");
         for (_, text) in Planted::ALL {
             assert!(page.contains(&format!("`{text}`")), "{text}");
         }
