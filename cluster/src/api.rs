@@ -26,6 +26,7 @@ use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 
 use crate::fitness::NodeHealthIssue;
+pub use crate::raft::types::ShardProgress;
 pub use alarms::{
     AlarmEntry, AlarmPage, AlarmQuery, DeviceAlarms, DeviceNotifications, GroupAggregates, NotificationCursor,
     NotificationPage, NotificationQuery, RuleNodeStats, RULE_GROUPS_MAX,
@@ -362,19 +363,6 @@ pub struct ShardGroupStatus {
     /// `None` without a leader, or if it runs an earlier version. Fetched with a separate request.
     #[serde(skip)]
     pub progress: Option<ShardProgress>,
-}
-
-/// The progress of a group, as its leader measures it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ShardProgress {
-    /// The voters that have recently stored all committed entries, including the leader.
-    pub in_sync: Vec<NodeId>,
-    /// Connected voters that have been out of sync for several seconds.
-    pub lagging: Vec<NodeId>,
-    /// `None` without recent commits.
-    pub commit_latency_ms: Option<u32>,
-    /// The receiver of each snapshot in progress, and the bytes sent to it.
-    pub snapshots: Vec<(NodeId, u64)>,
 }
 
 impl ShardGroupStatus {

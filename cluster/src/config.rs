@@ -9,6 +9,8 @@ use actors::id::NodeId;
 use actors::shell::LivePolicy;
 
 use crate::address::NodeAddress;
+use crate::raft::group::RaftSettings;
+use crate::raft::leader_liveness::HeartbeatTiming;
 use crate::transport::tls::PeerTls;
 pub use crate::transport::ClusterSecret;
 
@@ -76,6 +78,21 @@ pub struct ClusterConfig {
     pub peer_tls: Option<Arc<PeerTls>>,
     /// Set if this node is an edge, which is a cluster of one node and one shard.
     pub edge: Option<Arc<crate::edge_admission::EdgeAdmission>>,
+}
+
+impl ClusterConfig {
+    pub(crate) fn raft(&self) -> RaftSettings {
+        RaftSettings {
+            cluster_id: self.cluster_id.clone(),
+            node_id: self.node_id,
+            timing: HeartbeatTiming {
+                heartbeat: self.heartbeat,
+                election_min: self.election_min,
+                election_max: self.election_max,
+            },
+            log_entries_retained: self.log_entries_retained,
+        }
+    }
 }
 
 /// What a node spends on replicas that are behind.

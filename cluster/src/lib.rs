@@ -28,6 +28,7 @@ pub mod images;
 pub mod metrics_history;
 mod node;
 mod one_of;
+mod payload;
 pub mod quota;
 mod raft;
 pub mod requests;

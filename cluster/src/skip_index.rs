@@ -173,6 +173,12 @@ impl Granules {
     }
 }
 
+impl Default for SkipIndex {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl SkipIndex {
     pub fn new() -> Self {
         Self(Mutex::default())

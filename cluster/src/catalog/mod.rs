@@ -61,7 +61,11 @@ use rows::read;
 use crate::address::NodeAddress;
 use crate::api::ErasureStep;
 use crate::audit::chains::AuditChains;
-use crate::raft::machine::{undecodable, GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter};
+use crate::payload;
+use crate::raft::machine::{
+    row_by_row, undecodable, CanonicalScan, GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter,
+    StoreAccess,
+};
 use crate::raft::types::ApplyResult;
 use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore};
@@ -496,8 +500,8 @@ pub fn command_time(payload: &[u8]) -> Option<Timestamp> {
 /// The result code of an entry that was rejected and changed nothing.
 const REJECTED: u32 = 0;
 
-impl GroupApplication for CatalogApply {
-    fn apply(&mut self, _at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+impl CatalogApply {
+    fn apply_command(&mut self, payload: &[u8], rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
         let mut applied = ApplyResult::default();
         match codec::decode::<CatalogCommand>(payload) {
             Ok(CatalogCommand::Audited {
@@ -533,6 +537,35 @@ impl GroupApplication for CatalogApply {
             _ => return Ok(false),
         }
         Ok(true)
+    }
+}
+
+impl GroupApplication for CatalogApply {
+    fn store_access(&self, payload: &[u8]) -> StoreAccess {
+        payload::store_access(payload)
+    }
+
+    fn apply(&mut self, _at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+        let body = &payload[1..];
+        match payload[0] {
+            payload::PAYLOAD_APP => self.apply_command(body, rows),
+            payload::PAYLOAD_ERASURE => self.erase(payload::decode(body)?, rows).map(ApplyResult::of_command),
+            // Entries for shards have no effect here.
+            payload::PAYLOAD_CATALOG_VERSION
+            | payload::PAYLOAD_DELETE_JOB
+            | payload::PAYLOAD_RENUMBER
+            | payload::PAYLOAD_FEED
+            | payload::PAYLOAD_REPLICATION => Ok(ApplyResult::of_command(false)),
+            kind => Err(undecodable(format!("unknown kind {kind}"))),
+        }
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        0
+    }
+
+    fn canonical_scan(&self) -> CanonicalScan {
+        row_by_row
     }
 
     fn drain(&mut self, rows: &mut RowWriter<'_>) {
@@ -573,7 +606,7 @@ impl GroupApplication for CatalogApply {
         }
     }
 
-    fn on_snapshot_installed(&mut self, _generation: u32) -> io::Result<()> {
+    fn reload(&mut self, _generation: u32, _rewritten_at: Option<u64>) -> io::Result<()> {
         self.catalog = read(&self.shared, ROW)?;
         self.access = read(&self.shared, ACCESS_ROW)?;
         self.tenants = stamp_changes::read_tenants(&self.shared)?;

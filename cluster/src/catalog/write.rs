@@ -5,8 +5,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::CatalogCommand;
+use crate::payload::PAYLOAD_APP;
 use crate::raft::group::{ProposeError, RaftGroup};
-use crate::raft::machine::PAYLOAD_APP;
 
 /// Proposes a command, waits until it is applied locally, and returns whether it was accepted.
 ///

@@ -23,7 +23,7 @@ pub use change::FeedChange;
 pub use erasing::{erase, erase_offsets};
 pub use groups::ConsumerGroupStore;
 pub use reading::{page, WAIT_MAX};
-pub use writing::{FeedHead, FeedWriter};
+pub use writing::{FeedEnd, FeedHead, FeedWriter};
 
 use actors::level::Level;
 

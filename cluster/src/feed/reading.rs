@@ -11,10 +11,11 @@ use tokio::time::{timeout_at, Instant};
 
 use super::trimming;
 use super::writing::BatchIndexEntry;
+use super::FeedEnd;
 use crate::api::{FeedPage, FeedQuery, FeedRun, FeedStart};
 use crate::background::BackgroundWorker;
 use crate::raft::group::RaftGroup;
-use crate::raft::machine::{FeedEnd, GroupShared};
+use crate::raft::machine::GroupShared;
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
@@ -34,7 +35,7 @@ pub async fn page(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker
     group.admit_reader().await;
     loop {
         // Register before reading, so that no notification is missed.
-        let mut appended = std::pin::pin!(group.shared.feed_appended.notified());
+        let mut appended = std::pin::pin!(group.shared.published().feed_appended.notified());
         appended.as_mut().enable();
         let page = try_read(group, &query, reads).await?;
         if !page.runs.is_empty() || query.bytes_max == 0 || page.from > page.upcoming {

@@ -17,9 +17,22 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::api::{FeedRun, FEED_GAP_MIN};
-use crate::raft::machine::{FeedEnd, RaftPosition, RowWriter};
+use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{shared_packs, StateStore};
+
+/// The applied end of a feed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FeedEnd {
+    /// The offset after its newest record.
+    pub end: u64,
+    /// The next record's offset. Greater than `end` only after a restore.
+    pub next: u64,
+    /// All records before this offset are in the store.
+    pub stored: u64,
+    /// In-memory records, starting at the requested offset.
+    pub buffered: Option<FeedRun>,
+}
 
 /// Size at which a batch is closed.
 const BATCH_BYTES: usize = 64 * 1024;

@@ -129,7 +129,7 @@ impl ReplicaManager {
         if let Some(needed) = self.lacks_state(&shared)? {
             let rebuild = self.announce_rebuild(shared.clone(), needed);
             self.rebuild(&rebuild, &self.transport.peers()).await?;
-            app.on_snapshot_installed(shared.space().generation)?;
+            app.reload(shared.space().generation, None)?;
         }
         // A closed watch is fatal for the node's tasks, but they must outlive a halted catalog.
         let (watches, mut stop) = (app.keep_watches_open(), self.env.stop.clone());
@@ -183,7 +183,7 @@ impl ReplicaManager {
                     let truncated = log::truncate_conflicts(&*parts.log, shard, applied).await;
                     truncated.map_err(|source| GroupError::Disk { shard, source })?;
                 }
-                RaftGroup::open(&env.config, parts).await
+                RaftGroup::open(&env.config.raft(), parts).await
             }),
         );
         let opened = opened

@@ -33,7 +33,6 @@ use crate::catalog::{Catalog, CatalogWatches};
 use crate::clock::ClockSyncTask;
 use crate::fatal::{FatalError, OnFatal};
 use crate::quota::{QuotaTracker, UsageFetcher};
-use crate::raft::leader_liveness::HeartbeatTiming;
 use crate::requests::node::GetTenantUsage;
 use crate::requests::RpcClient;
 use crate::router::Router;
@@ -199,7 +198,7 @@ fn heartbeat(context: &TaskContext<'_>) -> Arc<Heartbeat> {
     Arc::new(Heartbeat {
         peers: context.peers.clone(),
         transport: context.transport.clone(),
-        interval: HeartbeatTiming::from_config(&context.env.config).node_interval(),
+        interval: context.env.config.raft().timing.node_interval(),
     })
 }
 

@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::JobId;
-use actors::id::{NodeId, ShardId, TenantId};
+use actors::id::{NodeId, ShardId};
 use actors::wire::codec;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -16,7 +15,6 @@ use openraft::Instant as _;
 use openraft::{Config, LinearizerOption, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt_tokio::TokioRuntime;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::catch_up::CatchUpLimits;
@@ -25,10 +23,7 @@ use super::election_timer::ElectionTimer;
 use super::in_sync::ProgressMeter;
 use super::leader_liveness::{allowance, HeartbeatTiming};
 use super::log::GroupLog;
-use super::machine::{
-    GroupApplication, GroupMachine, GroupShared, RaftPosition, PAYLOAD_BARRIER, PAYLOAD_DELETE_JOB, PAYLOAD_DIGEST,
-    PAYLOAD_FEED,
-};
+use super::machine::{GroupApplication, GroupMachine, GroupShared, RaftPosition, PAYLOAD_BARRIER, PAYLOAD_DIGEST};
 use super::network::GroupNetworkFactory;
 use super::purge::LogHolds;
 use super::quiescence::Quiescence;
@@ -40,7 +35,6 @@ use super::types::{
     term_of, ClientWriteError, CompletionCallback, EntryPayload, RaftEntry, RaftHandle, RaftPayload, RaftVote,
     TypeConfig, WriteResult,
 };
-use crate::config::ClusterConfig;
 use crate::fatal::FatalError;
 use crate::storage::disk_space::HasSpace;
 use crate::storage::LogStore;
@@ -136,6 +130,15 @@ pub struct PlainLogEntry {
 
 pub type ProposeResult = Result<CommitOutcome, ProposeError>;
 
+/// The settings that all groups of a node share.
+pub struct RaftSettings {
+    pub cluster_id: String,
+    pub node_id: NodeId,
+    pub timing: HeartbeatTiming,
+    /// Log entries that a group retains below its flushed state.
+    pub log_entries_retained: u64,
+}
+
 /// The dependencies for opening a replica.
 pub struct RaftGroupDeps {
     pub shard: ShardId,
@@ -156,15 +159,15 @@ pub enum GroupError {
     Raft { shard: ShardId, reason: String },
 }
 
-fn raft_config(config: &ClusterConfig) -> Config {
+fn raft_config(config: &RaftSettings) -> Config {
     let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: config.cluster_id.clone(),
-        heartbeat_interval: ms(config.heartbeat),
-        election_timeout_min: ms(config.election_min),
+        heartbeat_interval: ms(config.timing.heartbeat),
+        election_timeout_min: ms(config.timing.election_min),
         election_timeout_max: ms(LEASE),
         enable_elect: false,
-        heartbeat_min_interval: Some(ms(config.heartbeat) / 2),
+        heartbeat_min_interval: Some(ms(config.timing.heartbeat) / 2),
         enable_pre_vote: Some(true),
         // Disabled: with probing, a leader whose responses are late would pause its heartbeats and turn a load spike
         // into an election. The leader balancer detects leaders without a quorum instead.
@@ -187,7 +190,7 @@ fn raft_config(config: &ClusterConfig) -> Config {
 
 impl RaftGroup {
     /// Recovers the replica from disk and starts it. Must be called on the thread for its tasks, inside [`seeded`].
-    pub async fn open(config: &ClusterConfig, parts: RaftGroupDeps) -> Result<Self, GroupError> {
+    pub async fn open(config: &RaftSettings, parts: RaftGroupDeps) -> Result<Self, GroupError> {
         let shard = parts.shard;
         let disk = |source| GroupError::Disk { shard, source };
         let raft_error = |reason: String| GroupError::Raft { shard, reason };
@@ -196,7 +199,7 @@ impl RaftGroup {
         let log = log.reading_on(parts.catch_up.worker.clone());
         let restored = has_caught_up(&log, retired.as_ref());
         let settings = raft_config(config).validate().map_err(|e| raft_error(e.to_string()))?;
-        let quiescence = Quiescence::new(HeartbeatTiming::from_config(config));
+        let quiescence = Quiescence::new(config.timing);
         let vote = log.vote().unwrap_or(RaftVote::new(0, config.node_id));
         let election = Arc::new(ElectionState::new(ElectionTimer::new(
             quiescence.timing,
@@ -304,46 +307,6 @@ impl RaftGroup {
     /// Fails if this node is not the leader or loses leadership.
     pub async fn barrier(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_BARRIER])).await
-    }
-
-    /// Renumbers the next devices of a restored shard. The entry counts as mismatched when none remain.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
-    pub async fn renumber(&self, now: actors::time::Timestamp) -> ProposeResult {
-        let mut payload = vec![super::machine::PAYLOAD_RENUMBER];
-        codec::encode_into(&mut payload, &now);
-        self.propose_and_wait(Bytes::from(payload)).await
-    }
-
-    /// Deletes a job's remaining data in this shard.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
-    pub async fn delete_job(&self, job: (TenantId, JobId)) -> ProposeResult {
-        let mut payload = vec![PAYLOAD_DELETE_JOB];
-        codec::encode_into(&mut payload, &job);
-        self.propose_and_wait(Bytes::from(payload)).await
-    }
-
-    /// Proposes a change to the shard's feeds or consumer offsets. A rejected change is reported as mismatched.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
-    pub async fn change_feeds(&self, change: &impl Serialize) -> ProposeResult {
-        let mut payload = vec![PAYLOAD_FEED];
-        codec::encode_into(&mut payload, change);
-        self.propose_and_wait(Bytes::from(payload)).await
-    }
-
-    /// Proposes a step of an erasure. A rejected step is reported as mismatched.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
-    pub async fn erase(&self, step: &crate::api::ErasureStep) -> ProposeResult {
-        let mut payload = vec![super::machine::PAYLOAD_ERASURE];
-        codec::encode_into(&mut payload, step);
-        self.propose_and_wait(Bytes::from(payload)).await
     }
 
     /// Makes every replica compute a digest at the returned position.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::group::RaftGroup;
 use super::leader_liveness::allowance;
 use super::quorum::ANSWERED_WITHIN;
-use crate::api::ShardProgress;
+use super::types::ShardProgress;
 
 /// A voter is in sync while it has stored everything that was committed this long ago, plus the round-trip allowance.
 const IN_SYNC_WITHIN: Duration = Duration::from_secs(4);

@@ -11,8 +11,6 @@ use actors::id::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::config::ClusterConfig;
-
 /// Number of heartbeats for which a follower may lag without progress. A commit reaches it within two.
 const STALLED_HEARTBEATS_MAX: u8 = 3;
 /// Upper limit of the extended heartbeat interval. A check for contact within the last second must not depend on a
@@ -34,14 +32,6 @@ pub struct HeartbeatTiming {
 }
 
 impl HeartbeatTiming {
-    pub fn from_config(config: &ClusterConfig) -> Self {
-        Self {
-            heartbeat: config.heartbeat,
-            election_min: config.election_min,
-            election_max: config.election_max,
-        }
-    }
-
     /// Interval of node heartbeats, up to twice a group's. If one is missed, the groups resume their own heartbeats.
     pub fn node_interval(self) -> Duration {
         let stretched = (2 * self.heartbeat).min(self.election_max / 3);

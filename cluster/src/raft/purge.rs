@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::group::RaftGroup;
 
-/// [`crate::config::ClusterConfig::log_entries_retained`] as a limit in bytes. Under load an entry holds hundreds of
+/// [`super::group::RaftSettings::log_entries_retained`] as a limit in bytes. Under load an entry holds hundreds of
 /// messages.
 const LOG_BYTES_TO_KEEP: usize = 2 * 1024 * 1024;
 /// Fewer small entries are not worth a purge.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use actors::id::NodeId;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft_rt::deterministic_rng::DeterministicRng;
@@ -82,6 +83,29 @@ pub struct ApplyResult {
     pub mismatched: Vec<u32>,
     /// Positions of items that were applied in part and quarantined their device.
     pub quarantined: Vec<u32>,
+}
+
+impl ApplyResult {
+    /// The result of an entry with a single command.
+    pub fn of_command(is_accepted: bool) -> Self {
+        Self {
+            mismatched: if is_accepted { Vec::new() } else { vec![0] },
+            quarantined: Vec::new(),
+        }
+    }
+}
+
+/// The progress of a group, as its leader measures it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ShardProgress {
+    /// The voters that have recently stored all committed entries, including the leader.
+    pub in_sync: Vec<NodeId>,
+    /// Connected voters that have been out of sync for several seconds.
+    pub lagging: Vec<NodeId>,
+    /// `None` without recent commits.
+    pub commit_latency_ms: Option<u32>,
+    /// The receiver of each snapshot in progress, and the bytes sent to it.
+    pub snapshots: Vec<(NodeId, u64)>,
 }
 
 /// Passes the result of a write directly to the proposer's callback, which avoids a channel per write.

@@ -15,8 +15,8 @@ use crate::api::{
     MessagePage, MessageQuery, MessagesTaken, ReceiptState, TakeMessages, TelemetryPage, TelemetryQuery,
     WireCountQuery,
 };
+use crate::payload::PAYLOAD_APP;
 use crate::raft::group::RaftGroup;
-use crate::raft::machine::PAYLOAD_APP;
 use crate::shard::search::SearchContext;
 use crate::shard::{batch, live, messages, reads};
 

@@ -100,7 +100,7 @@ impl NodeRequest for ScanDeviceUsage {
             let context = SearchContext {
                 space,
                 view: &*view,
-                index: &shared.index,
+                index: &shared.published().index,
                 as_of: 0,
                 now: Some(self.now),
             };

@@ -4,21 +4,19 @@ use super::metering::{self, ShardMetering};
 use super::outbox::OutboxWriter;
 use super::replication::log::TenantLogs;
 use super::replication::ReplicationRecord;
-use crate::api::{term_in_epoch, ReceiptHistory, ReplicationPage, TenantShard};
+use crate::api::term_in_epoch;
 use crate::background::BackgroundWorker;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-use actors::device::jobs::ExecutionCounts;
 use actors::device::{apply, DeviceState, Event, JobId, TwinSection, VersionFloor};
 use actors::expr::Fingerprint;
-use actors::feed::FeedId;
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
-use actors::wire::codec;
 use bytes::Bytes;
+use tokio::sync::Notify;
 
 use super::alarms;
 use super::batch::ShardBatchItem;
@@ -32,20 +30,22 @@ use super::renumbering::Renumbering;
 use super::rows::{self, DeviceIndexEntries};
 use super::tallies::Tallies;
 use super::tombstones::VersionFloors;
-use crate::api::{ConsumerSession, DeadLetterChange, DeadLetterCount, ErasureStep, FeedGroup, FeedGroupKey, RouteKey};
+use crate::api::{DeadLetterChange, ErasureStep, RouteKey};
 use crate::audit::chains::AuditChains;
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::dead_letters::DeadLetters;
 use crate::feed::manifests::ManifestStore;
 use crate::feed::{erase_offsets, ConsumerGroupStore, FeedChange, FeedWriter};
+use crate::payload;
 use crate::raft::machine::{
-    undecodable, CanonicalScan, FeedEnd, GroupApplication, GroupShared, RaftPosition, RowWriter,
+    undecodable, CanonicalScan, GroupApplication, GroupShared, RaftPosition, RowWriter, StoreAccess,
 };
 use crate::raft::types::ApplyResult;
 use crate::skip_index::SkipIndex;
 use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::StateStore;
 
+mod queries;
 mod replication;
 
 /// Per-shard limits of the decoded device state cache.
@@ -72,7 +72,7 @@ pub struct ShardApply {
     tallies: Tallies,
     metering: ShardMetering,
     floors: VersionFloors,
-    /// See [`GroupApplication::tombstones_written`].
+    /// See [`GroupShared::tombstones_written`].
     tombstones_written: u64,
     feeds: FeedWriter,
     groups: ConsumerGroupStore,
@@ -84,6 +84,7 @@ pub struct ShardApply {
     logs: TenantLogs,
     outbox: OutboxWriter,
     role_changes: Arc<AtomicU64>,
+    feed_appended: Arc<Notify>,
     /// Computes the digests of replicated tenants.
     hashing: Option<Arc<BackgroundWorker>>,
 }
@@ -104,11 +105,12 @@ impl ShardApply {
             renumbering: Renumbering::read(&*shared.store, shared.space())?,
             dead_letters: DeadLetters::read(&*shared.store, shared.space())?,
             manifests: ManifestStore::default(),
-            index: shared.index.clone(),
+            index: shared.published().index.clone(),
             shard: shared.shard,
             logs: TenantLogs::read(&*shared.store, shared.space())?,
-            outbox: OutboxWriter::read(&*shared.store, shared.space(), shared.outbox.clone())?,
-            role_changes: shared.role_changes.clone(),
+            outbox: OutboxWriter::read(&*shared.store, shared.space(), shared.published().outbox.clone())?,
+            role_changes: shared.published().role_changes.clone(),
+            feed_appended: shared.published().feed_appended.clone(),
             hashing: Some(shared.hashing.clone()),
         })
     }
@@ -510,8 +512,9 @@ fn project(
     }
 }
 
-impl GroupApplication for ShardApply {
-    fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+impl ShardApply {
+    /// Applies a batch of device events.
+    fn apply_batch(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
         let mut applied = ApplyResult::default();
         let (mut items, mut replicated) = (BatchReader::new(payload), BTreeMap::new());
         for position in 0u32.. {
@@ -552,6 +555,89 @@ impl GroupApplication for ShardApply {
         Ok(applied)
     }
 
+    /// Deletes a job's remaining data.
+    fn delete_job(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
+        if self.logs.accepts_writes(tenant) {
+            self.delete_job_rows((tenant, job), rows);
+            self.logs.record(tenant, || ReplicationRecord::DeleteJob(job));
+        }
+    }
+
+    /// Applies a change to feeds or consumer offsets and returns whether it was accepted.
+    fn change_feeds(&mut self, change: FeedChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        let Some(tenant) = change
+            .replicated_tenant()
+            .filter(|tenant| self.logs.get(*tenant).is_some())
+        else {
+            return self.apply_feed_change(change, rows);
+        };
+        let is_accepted = self.logs.accepts_writes(tenant) && self.apply_feed_change(change.clone(), rows)?;
+        if is_accepted {
+            self.logs.record(tenant, || ReplicationRecord::Feed(change));
+        }
+        Ok(is_accepted)
+    }
+
+    /// Applies a step of an erasure and returns whether it was accepted. The store contains all earlier changes.
+    fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        match step.tenant() {
+            Some(tenant) if self.logs.accepts_writes(tenant) => {
+                self.logs.record(tenant, || ReplicationRecord::Erasure(step.clone()));
+            }
+            // A standby may retain feed records for longer than the active stamp.
+            Some(_) if !matches!(step, ErasureStep::FeedRecords(..)) => return Ok(false),
+            _ => {}
+        }
+        self.apply_erasure_step(step, rows)
+    }
+
+    /// Moves the next devices of a restored shard to unused numbers and returns whether more remain.
+    fn renumber(&mut self, now: Timestamp, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        if let Some(pending) = self.renumbering.take() {
+            if pending.is_first_step() {
+                self.floors.restored(now, pending.restores);
+            }
+            self.renumbering = pending.step(now, (&*self.store, &mut self.cache, &mut self.feeds), rows)?;
+        }
+        Ok(self.renumbering.is_some())
+    }
+}
+
+impl GroupApplication for ShardApply {
+    fn store_access(&self, payload: &[u8]) -> StoreAccess {
+        payload::store_access(payload)
+    }
+
+    fn apply(&mut self, at: RaftPosition, payload: &Bytes, rows: &mut RowWriter<'_>) -> io::Result<ApplyResult> {
+        let body = payload.slice(1..);
+        let is_accepted = match payload[0] {
+            payload::PAYLOAD_APP => return self.apply_batch(at, &body, rows),
+            payload::PAYLOAD_CATALOG_VERSION => {
+                rows.put(rows.space.extra(payload::CATALOG_VERSION_ROW), body.to_vec());
+                true
+            }
+            payload::PAYLOAD_DELETE_JOB => {
+                self.delete_job(payload::decode(&body)?, rows);
+                true
+            }
+            payload::PAYLOAD_RENUMBER => self.renumber(payload::decode(&body)?, rows)?,
+            payload::PAYLOAD_FEED => self.change_feeds(payload::decode(&body)?, rows)?,
+            payload::PAYLOAD_ERASURE => self.erase(payload::decode(&body)?, rows)?,
+            payload::PAYLOAD_REPLICATION => {
+                let (tenant, command) = payload::decode(body.get(1..).unwrap_or_default())?;
+                self.apply_replication(at, tenant, command, rows)?
+            }
+            kind => return Err(undecodable(format!("unknown kind {kind}"))),
+        };
+        Ok(ApplyResult::of_command(is_accepted))
+    }
+
+    fn chunk_applied(&mut self) {
+        if self.feeds.take_appended() | self.logs.take_appended() {
+            self.feed_appended.notify_waiters();
+        }
+    }
+
     /// Feeds and replication logs buffer further copies of the telemetry. Using the maximum instead of the sum avoids
     /// writing devices more often.
     fn buffered_bytes(&self) -> usize {
@@ -572,145 +658,11 @@ impl GroupApplication for ShardApply {
         self.outbox.drain(rows);
     }
 
-    fn evict_unused(&mut self) {
-        self.cache.evict_idle();
-        self.feeds.release_stored_batches();
-    }
-
-    fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
-        self.cache.get(key).cloned()
-    }
-
-    fn registered_at(&self, key: &DeviceKey) -> Option<Timestamp> {
-        let registration = self.cache.get(key)?.registration.as_ref()?;
-        Some(registration.created_at)
-    }
-
-    fn device_counts(&self) -> BTreeMap<TenantId, u64> {
-        self.census.counts().clone()
-    }
-
-    fn version_floor(&self, tenant: TenantId) -> Option<VersionFloor> {
-        self.floors.of(tenant)
-    }
-
-    fn tombstones_written(&self) -> u64 {
-        self.tombstones_written
-    }
-
-    fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
-        self.tallies.of(tenant, job)
-    }
-
-    fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
-        self.tallies.jobs().collect()
-    }
-
-    fn delete_job(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
-        if self.logs.accepts_writes(tenant) {
-            self.delete_job_rows((tenant, job), rows);
-            self.logs.record(tenant, || ReplicationRecord::DeleteJob(job));
-        }
-    }
-
-    fn change_feeds(&mut self, payload: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        let change: FeedChange = codec::decode(payload).map_err(undecodable)?;
-        let Some(tenant) = change
-            .replicated_tenant()
-            .filter(|tenant| self.logs.get(*tenant).is_some())
-        else {
-            return self.apply_feed_change(change, rows);
-        };
-        let is_accepted = self.logs.accepts_writes(tenant) && self.apply_feed_change(change.clone(), rows)?;
-        if is_accepted {
-            self.logs.record(tenant, || ReplicationRecord::Feed(change));
-        }
-        Ok(is_accepted)
-    }
-
-    fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        match step.tenant() {
-            Some(tenant) if self.logs.accepts_writes(tenant) => {
-                self.logs.record(tenant, || ReplicationRecord::Erasure(step.clone()));
-            }
-            // A standby may retain feed records for longer than the active stamp.
-            Some(_) if !matches!(step, ErasureStep::FeedRecords(..)) => return Ok(false),
-            _ => {}
-        }
-        self.apply_erasure_step(step, rows)
-    }
-
-    fn replicate(&mut self, at: RaftPosition, command: &[u8], rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        let (tenant, command) = codec::decode(command).map_err(undecodable)?;
-        self.apply_replication(at, tenant, command, rows)
-    }
-
-    fn tenant_shards(&self) -> BTreeMap<TenantId, TenantShard> {
-        self.logs.summaries()
-    }
-
-    fn tenant_shard(&self, tenant: TenantId) -> Option<(TenantShard, ReceiptHistory)> {
-        self.logs.get(tenant).map(|log| (log.summary(), log.history.clone()))
-    }
-
-    fn replication_tail(&self, tenant: TenantId, from: u64, bytes_max: usize) -> Option<ReplicationPage> {
-        self.logs.get(tenant)?.tail(from, bytes_max)
-    }
-
-    fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
-        self.dead_letters.counts()
-    }
-
-    fn renumber(&mut self, now: Timestamp, rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        if let Some(pending) = self.renumbering.take() {
-            if pending.is_first_step() {
-                self.floors.restored(now, pending.restores);
-            }
-            self.renumbering = pending.step(now, (&*self.store, &mut self.cache, &mut self.feeds), rows)?;
-        }
-        Ok(self.renumbering.is_some())
-    }
-
-    fn is_metered(&self) -> bool {
-        self.metering.is_enabled
-    }
-
-    fn has_feeds(&self) -> bool {
-        self.feeds.is_enabled()
-    }
-
-    fn feed_end(&self, feed: FeedId, from: u64, bytes_max: usize) -> FeedEnd {
-        self.feeds.end(feed, from, bytes_max)
-    }
-
-    fn take_feed_appended(&mut self) -> bool {
-        self.feeds.take_appended() | self.logs.take_appended()
-    }
-
-    fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
-        let groups = self.groups.for_tenant(tenant);
-        groups.map(|(key, group)| (key.clone(), group.clone())).collect()
-    }
-
-    fn feed_group(&self, key: &FeedGroupKey) -> Option<FeedGroup> {
-        self.groups.get(key).cloned()
-    }
-
-    fn consumer_session(&self, key: &FeedGroupKey) -> Option<ConsumerSession> {
-        self.groups.session(key).cloned()
-    }
-
-    fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
-        let mut expired = self.groups.expired_sessions(now, counted_from);
-        expired.retain(|group| self.logs.accepts_writes(group.tenant));
-        expired
-    }
-
     fn canonical_scan(&self) -> CanonicalScan {
         packs::visit_canonical_rows
     }
 
-    fn on_snapshot_installed(&mut self, generation: u32) -> io::Result<()> {
+    fn reload(&mut self, generation: u32, rewritten_at: Option<u64>) -> io::Result<()> {
         self.cache.clear();
         self.chains.clear();
         self.index.clear();
@@ -727,6 +679,9 @@ impl GroupApplication for ShardApply {
         self.logs = TenantLogs::read(&*self.store, KeySpace { shard, generation })?;
         self.outbox.reload(&*self.store, KeySpace { shard, generation })?;
         self.role_changes.fetch_add(1, Ordering::Release);
+        if let Some(index) = rewritten_at {
+            self.index.ignore_views_before(index);
+        }
         Ok(())
     }
 }

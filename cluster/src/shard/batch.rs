@@ -7,7 +7,7 @@ use actors::wire::codec::{self, CodecError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::machine::PAYLOAD_APP;
+use crate::payload::PAYLOAD_APP;
 
 /// The events that one command produced for one device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

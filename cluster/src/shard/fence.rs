@@ -13,7 +13,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::freshness::{CatalogVersion, Freshness};
-use crate::raft::machine::{GroupShared, RowWriter, CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
+use crate::payload::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
+use crate::raft::machine::{GroupShared, RowWriter};
 
 /// The fence of one shard during one leadership.
 pub struct CatalogFence {

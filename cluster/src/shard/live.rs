@@ -10,8 +10,8 @@ use actors::ports::CallError;
 
 use super::batch;
 use crate::api::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
+use crate::payload::PAYLOAD_APP;
 use crate::raft::group::{PlainLogEntry, RaftGroup};
-use crate::raft::machine::PAYLOAD_APP;
 
 /// Maximum number of entries read per page.
 const ENTRIES_MAX: u64 = 256;

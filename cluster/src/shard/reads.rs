@@ -142,7 +142,7 @@ pub fn search_context<'a>(
     Ok(SearchContext {
         space,
         view,
-        index: &shared.index,
+        index: &shared.published().index,
         now: None,
         as_of: applied_in(view, space)?,
     })

@@ -579,7 +579,7 @@ impl ShardRuntime {
                             what: crate::disk::DISK_FULL_MESSAGE.into(),
                         }));
                     }
-                    let (edge, outbox) = (self.env.config.edge.as_ref(), &self.group.shared.outbox);
+                    let (edge, outbox) = (self.env.config.edge.as_ref(), &self.group.shared.published().outbox);
                     if let Some(what) = edge.and_then(|edge| edge.rejection(&key.device, &command, &outbox.borrow())) {
                         return reply.send(Err(CallError::Overloaded { what: what.into() }));
                     }

@@ -47,7 +47,7 @@ impl TenantGate {
 
     /// Returns whether a tenant has become active with rows that its device actors have not seen.
     pub fn refresh(&mut self) -> bool {
-        let version = Some(self.shared.role_changes.load(Ordering::Acquire));
+        let version = Some(self.shared.published().role_changes.load(Ordering::Acquire));
         let Some(previous) = Some(self.version).filter(|previous| *previous != version) else {
             return false;
         };

@@ -16,7 +16,6 @@ use crate::config::{ClusterConfig, ClusterSecret, FeedLimits};
 use crate::faults::Faults;
 use crate::raft::catch_up::CatchUpLimits;
 use crate::raft::group::{seeded, ProposeResult, RaftGroup, RaftGroupDeps};
-use crate::raft::leader_liveness::HeartbeatTiming;
 use crate::raft::machine::GroupShared;
 use crate::raft::{heartbeat, rpc};
 use crate::shard::apply::ShardApply;
@@ -252,7 +251,9 @@ impl TestReplicaSet {
                 has_space: unmonitored(),
                 catch_up: CatchUpLimits::new(shared.background.clone(), Arc::default(), u64::MAX),
             };
-            let group = seeded(id, RaftGroup::open(&cluster_config(id), parts)).await.unwrap();
+            let group = seeded(id, RaftGroup::open(&cluster_config(id).raft(), parts))
+                .await
+                .unwrap();
             *handler.group.lock().unwrap() = Some(group.clone());
             let is_running = Arc::new(AtomicBool::new(true));
             let heartbeat = tokio::spawn(heartbeat_loop(transport.clone(), group.clone(), is_running.clone()));
@@ -294,7 +295,7 @@ impl TestReplicaSet {
             has_space: unmonitored(),
             catch_up: CatchUpLimits::new(shared.background.clone(), Arc::default(), u64::MAX),
         };
-        seeded(replica.id, RaftGroup::open(&cluster_config(replica.id), parts))
+        seeded(replica.id, RaftGroup::open(&cluster_config(replica.id).raft(), parts))
             .await
             .unwrap()
     }
@@ -345,7 +346,7 @@ impl TestReplicaSet {
 /// Sends node heartbeats periodically, as a node does.
 async fn heartbeat_loop(transport: Transport, group: RaftGroup, is_running: Arc<AtomicBool>) {
     loop {
-        tokio::time::sleep(HeartbeatTiming::from_config(&cluster_config(group.node)).node_interval()).await;
+        tokio::time::sleep(cluster_config(group.node).raft().timing.node_interval()).await;
         group.tick(false);
         heartbeat::beat(&transport, [&group], |_| is_running.load(Ordering::Relaxed));
     }

@@ -16,10 +16,8 @@ mod state_machine;
 mod write_back;
 
 pub use application::{
-    CanonicalScan, FeedEnd, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_DELETE_JOB,
-    PAYLOAD_DIGEST, PAYLOAD_ERASURE, PAYLOAD_FEED, PAYLOAD_RENUMBER,
+    row_by_row, CanonicalScan, GroupApplication, RowWriter, StoreAccess, PAYLOAD_BARRIER, PAYLOAD_DIGEST,
 };
-pub use application::{StoreAccess, CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_REPLICATION};
 pub use digests::{hash_rows, DigestStatus};
 pub use halt::undecodable;
 pub use meta::{GroupMeta, RaftPosition};

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::meta::RaftPosition;
 use super::state_machine::{GroupMachine, BUFFERED_BYTES_MAX};
 use super::write_back::lock;
-use crate::api::ErasureStep;
 use crate::raft::log::log_id;
 use crate::raft::types::{EntryPayload, RaftPayload};
 
@@ -25,11 +24,11 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// Applies an erasure step without a log entry, so that the restored position does not depend on the number of
-    /// steps.
-    pub fn erase(&mut self, step: ErasureStep) -> io::Result<()> {
+    /// Applies and writes a payload without advancing the applied index. Its effect must not depend on its position.
+    pub fn apply_unlogged(&mut self, payload: &Bytes) -> io::Result<()> {
         let mut core = lock(&self.core);
-        core.erase(&self.shared, step)?;
+        core.write_back(&self.shared)?;
+        core.buffer(self.shared.shard, RaftPosition::default(), payload)?;
         core.written = None;
         core.write_back(&self.shared)
     }

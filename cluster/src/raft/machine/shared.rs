@@ -1,29 +1,22 @@
 //! Access to a replica's state for the rest of the node while its state machine is running.
 
-use crate::api::{ReceiptHistory, ReplicationPage, TenantShard};
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 
-use actors::device::jobs::ExecutionCounts;
-use actors::device::{DeviceState, JobId, VersionFloor};
-use actors::feed::FeedId;
-use actors::id::{DeviceKey, ShardId, TenantId};
-use actors::time::Timestamp;
+use actors::id::ShardId;
 use actors::wire::codec;
-use tokio::sync::Notify;
 
-use super::application::{CanonicalScan, FeedEnd};
+use super::application::{CanonicalScan, GroupApplication};
 use super::digests::DigestStatus;
 use super::halt::ReplicaHalt;
 use super::meta::GroupMeta;
 use super::mismatched::MismatchedItems;
 use super::write_back::{lock, MachineCore};
-use crate::api::{ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey};
 use crate::background::BackgroundWorker;
 use crate::raft::types::{LogId, StoredMembership};
-use crate::skip_index::SkipIndex;
 use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
@@ -44,14 +37,7 @@ pub struct GroupShared {
     pub(super) mismatched: Mutex<MismatchedItems>,
     /// Set when the replica is being removed. Blocks further writes.
     closed: RwLock<bool>,
-    /// Incremented when the result of [`Self::tenant_shards`] has other roles.
-    pub role_changes: Arc<AtomicU64>,
-    /// The applied state of an edge's buffer.
-    pub outbox: tokio::sync::watch::Sender<crate::api::OutboxHeads>,
-    /// Notified when feed records or replication records are appended.
-    pub feed_appended: Notify,
-    /// Skip index over the devices in `store`.
-    pub index: Arc<SkipIndex>,
+    extension: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl GroupShared {
@@ -80,10 +66,7 @@ impl GroupShared {
             halt: ReplicaHalt::default(),
             mismatched: Mutex::default(),
             closed: RwLock::new(false),
-            role_changes: Arc::default(),
-            outbox: Default::default(),
-            feed_appended: Notify::new(),
-            index: Arc::new(SkipIndex::new()),
+            extension: OnceLock::new(),
         };
         shared.remove_stale_generations()?;
         Ok(shared)
@@ -206,116 +189,24 @@ impl GroupShared {
         }
     }
 
-    pub fn is_metered(&self) -> bool {
-        self.core().is_some_and(|core| lock(&core).app.is_metered())
+    /// Calls `access` with the application, between two chunks of entries. Returns `None` once the group has stopped,
+    /// or if its application is not an `A`.
+    pub fn with_application<A: GroupApplication, T>(&self, access: impl FnOnce(&mut A) -> T) -> Option<T> {
+        let core = self.core()?;
+        let mut core = lock(&core);
+        let app: &mut dyn Any = &mut *core.app;
+        app.downcast_mut().map(access)
     }
 
-    /// The applied state of a device, if it is in memory.
-    pub fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
-        lock(&*self.core()?).app.device(key)
-    }
-
-    /// See [`super::GroupApplication::registered_at`].
-    pub fn registered_at(&self, key: &DeviceKey) -> Option<Timestamp> {
-        lock(&*self.core()?).app.registered_at(key)
-    }
-
-    /// The applied number of registered devices per tenant.
-    pub fn device_counts(&self) -> BTreeMap<TenantId, u64> {
-        self.core()
-            .map(|core| lock(&core).app.device_counts())
-            .unwrap_or_default()
-    }
-
-    /// See [`super::GroupApplication::version_floor`].
-    pub fn version_floor(&self, tenant: TenantId) -> Option<VersionFloor> {
-        lock(&*self.core()?).app.version_floor(tenant)
-    }
-
-    /// See [`super::GroupApplication::tombstones_written`].
-    pub fn tombstones_written(&self) -> u64 {
-        self.core().map_or(0, |core| lock(&core).app.tombstones_written())
-    }
-
-    /// The applied execution counts of a job.
-    pub fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
-        self.core()
-            .map(|core| lock(&core).app.job_counts(tenant, job))
-            .unwrap_or_default()
-    }
-
-    /// The jobs that have executions in this group.
-    pub fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
-        self.core()
-            .map(|core| lock(&core).app.jobs_with_executions())
-            .unwrap_or_default()
-    }
-
-    /// See [`super::GroupApplication::tenant_shards`]; `None` once the group has stopped.
-    pub fn tenant_shards(&self) -> Option<BTreeMap<TenantId, TenantShard>> {
-        Some(lock(&*self.core()?).app.tenant_shards())
-    }
-
-    /// See [`super::GroupApplication::tenant_shard`].
-    pub fn tenant_shard(&self, tenant: TenantId) -> Option<(TenantShard, ReceiptHistory)> {
-        lock(&*self.core()?).app.tenant_shard(tenant)
-    }
-
-    /// See [`super::GroupApplication::replication_tail`].
-    pub fn replication_tail(&self, tenant: TenantId, from: u64, bytes_max: usize) -> Option<ReplicationPage> {
-        lock(&*self.core()?).app.replication_tail(tenant, from, bytes_max)
-    }
-
-    /// See [`super::GroupApplication::has_feeds`].
-    pub fn has_feeds(&self) -> bool {
-        self.core().is_some_and(|core| lock(&core).app.has_feeds())
-    }
-
-    /// See [`super::GroupApplication::feed_end`]; `None` once the group has stopped.
-    pub fn feed_end(&self, feed: FeedId, from: u64, bytes_max: usize) -> Option<FeedEnd> {
-        Some(lock(&*self.core()?).app.feed_end(feed, from, bytes_max))
-    }
-
-    /// See [`super::GroupApplication::feed_groups`].
-    pub fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
-        let core = self.core();
-        core.map(|core| lock(&core).app.feed_groups(tenant)).unwrap_or_default()
-    }
-
-    /// See [`super::GroupApplication::dead_letter_counts`].
-    pub fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
-        let core = self.core();
-        core.map(|core| lock(&core).app.dead_letter_counts())
-            .unwrap_or_default()
-    }
-
-    /// See [`super::GroupApplication::feed_group`].
-    pub fn feed_group(&self, key: &FeedGroupKey) -> Option<FeedGroup> {
-        lock(&*self.core()?).app.feed_group(key)
-    }
-
-    /// See [`super::GroupApplication::consumer_session`].
-    pub fn consumer_session(&self, key: &FeedGroupKey) -> Option<ConsumerSession> {
-        lock(&*self.core()?).app.consumer_session(key)
-    }
-
-    /// See [`super::GroupApplication::expired_sessions`].
-    pub fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
-        let core = self.core();
-        core.map(|core| lock(&core).app.expired_sessions(now, counted_from))
-            .unwrap_or_default()
+    /// The value that the application shares with readers that must not wait for it. A group has only one.
+    pub fn extension<T: Any + Default + Send + Sync>(&self) -> &T {
+        let extension = self.extension.get_or_init(|| Box::<T>::default());
+        extension.downcast_ref().expect("a group has one type of extension")
     }
 
     /// See [`super::GroupApplication::canonical_scan`]; `None` once the group has stopped.
     pub fn canonical_scan(&self) -> Option<CanonicalScan> {
         self.core().map(|core| lock(&core).app.canonical_scan())
-    }
-
-    /// See [`super::GroupApplication::evict_unused`].
-    pub fn evict_unused(&self) {
-        if let Some(core) = self.core() {
-            lock(&core).app.evict_unused();
-        }
     }
 
     /// Approximate number of buffered bytes.

@@ -78,9 +78,6 @@ impl GroupMachine {
                 }
             }
             core.app.chunk_applied();
-            if core.app.take_feed_appended() {
-                self.shared.feed_appended.notify_waiters();
-            }
             if core.buffered_bytes() >= BUFFERED_BYTES_MAX {
                 core.write_back(&self.shared)?;
             }
@@ -200,7 +197,7 @@ impl GroupMachine {
         core.write_failed = false;
         core.written = core.meta.applied;
         self.shared.publish(&core.meta);
-        core.app.on_snapshot_installed(generation)?;
+        core.app.reload(generation, None)?;
         Ok(old)
     }
 }

@@ -1,21 +1,18 @@
 //! Applies entries in memory and writes their changes back atomically with the applied index.
 
-use super::{StoreAccess, PAYLOAD_REPLICATION};
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 
 use actors::id::ShardId;
 use actors::wire::codec;
+use bytes::Bytes;
 
 use super::application::{
-    BufferedOps, GroupApplication, RowWriter, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_COMPRESSED, PAYLOAD_DELETE_JOB,
-    PAYLOAD_DIGEST, PAYLOAD_FEED,
+    BufferedOps, GroupApplication, RowWriter, StoreAccess, PAYLOAD_BARRIER, PAYLOAD_COMPRESSED, PAYLOAD_DIGEST,
 };
-use super::application::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION, PAYLOAD_ERASURE, PAYLOAD_RENUMBER};
 use super::halt::{is_undecodable, undecodable};
 use super::meta::{GroupMeta, RaftPosition};
 use super::shared::GroupShared;
-use crate::api::ErasureStep;
 use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, RaftPayload, StoredMembership};
 use crate::storage::compression;
 use crate::storage::keys::{self, KeySpace};
@@ -69,122 +66,51 @@ impl MachineCore {
         id: LogId,
         payload: &EntryPayload,
     ) -> io::Result<(ApplyResult, bool)> {
-        let mut applied = ApplyResult::default();
-        let mut digest = false;
-        let shard = shared.shard;
+        let mut is_digest = false;
         match payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(m) => self.meta.membership = StoredMembership::new(Some(id), m.clone()),
             EntryPayload::Normal(payload) => match payload.0.first() {
-                Some(&PAYLOAD_APP) => {
-                    let mut rows = RowWriter {
-                        space: self.space(shard),
-                        buffered: &mut self.buffered,
-                    };
-                    let at = RaftPosition {
-                        term: term_of(&id),
-                        index: id.index,
-                    };
-                    applied = self.app.apply(at, &payload.0.slice(1..), &mut rows)?;
-                }
                 Some(&PAYLOAD_COMPRESSED) => {
                     let original = RaftPayload(compression::decompress(payload.0.clone()).map_err(undecodable)?);
                     return self.apply_payload(shared, id, &EntryPayload::Normal(original));
                 }
-                Some(&PAYLOAD_DIGEST) => digest = true,
-                Some(&PAYLOAD_CATALOG_VERSION) => {
-                    let mut rows = RowWriter {
-                        space: self.space(shard),
-                        buffered: &mut self.buffered,
-                    };
-                    rows.put(rows.space.extra(CATALOG_VERSION_ROW), payload.0[1..].to_vec());
-                }
-                Some(&PAYLOAD_RENUMBER) => {
-                    let mut rows = RowWriter {
-                        space: self.space(shard),
-                        buffered: &mut self.buffered,
-                    };
-                    let now = codec::decode(&payload.0[1..]).map_err(undecodable)?;
-                    if !self.app.renumber(now, &mut rows)? {
-                        applied.mismatched.push(0);
-                    }
-                }
-                Some(&PAYLOAD_DELETE_JOB) => {
-                    let mut rows = RowWriter {
-                        space: self.space(shard),
-                        buffered: &mut self.buffered,
-                    };
-                    self.app
-                        .delete_job(codec::decode(&payload.0[1..]).map_err(undecodable)?, &mut rows);
-                }
-                Some(&PAYLOAD_FEED) => {
-                    let mut rows = RowWriter {
-                        space: self.space(shard),
-                        buffered: &mut self.buffered,
-                    };
-                    if !self.app.change_feeds(&payload.0[1..], &mut rows)? {
-                        applied.mismatched.push(0);
-                    }
-                }
-                Some(&PAYLOAD_REPLICATION) => {
-                    if !self.replicate(shared, id, &payload.0[1..])? {
-                        applied.mismatched.push(0);
-                    }
-                    return Ok((applied, false));
-                }
-                Some(&PAYLOAD_ERASURE) => {
-                    let step = codec::decode(&payload.0[1..]).map_err(undecodable)?;
-                    if !self.erase(shared, step)? {
-                        applied.mismatched.push(0);
-                    }
-                    // Feeds and erasure records are read from the store without a write-back.
-                    self.meta.advance(id);
-                    return self.write_back(shared).map(|()| (applied, false));
-                }
+                Some(&PAYLOAD_DIGEST) => is_digest = true,
                 Some(&PAYLOAD_BARRIER) | None => {}
-                Some(kind) => return Err(undecodable(format!("unknown kind {kind}"))),
+                Some(_) => return Ok((self.apply_application_entry(shared, id, &payload.0)?, false)),
             },
         }
         self.meta.advance(id);
-        Ok((applied, digest))
+        Ok((ApplyResult::default(), is_digest))
     }
 
-    /// Applies the entry `id` completely, and returns whether its command was accepted.
-    fn replicate(&mut self, shared: &GroupShared, id: LogId, payload: &[u8]) -> io::Result<bool> {
-        let (&access, command) = payload
-            .split_first()
-            .ok_or_else(|| undecodable("empty replication command"))?;
-        if access != StoreAccess::Buffered as u8 {
+    fn apply_application_entry(&mut self, shared: &GroupShared, id: LogId, payload: &Bytes) -> io::Result<ApplyResult> {
+        let access = self.app.store_access(payload);
+        if access != StoreAccess::Buffered {
             self.write_back(shared)?;
         }
-        let mut rows = RowWriter {
-            space: self.space(shared.shard),
-            buffered: &mut self.buffered,
-        };
         let at = RaftPosition {
             term: term_of(&id),
             index: id.index,
         };
-        let is_accepted = self.app.replicate(at, command, &mut rows)?;
+        let applied = self.buffer(shared.shard, at, payload)?;
         self.meta.advance(id);
-        if access != StoreAccess::Buffered as u8 {
+        if access != StoreAccess::Buffered {
             self.write_back(shared)?;
         }
-        if is_accepted && access == StoreAccess::Rewrite as u8 {
-            self.app.on_snapshot_installed(self.meta.generation)?;
-            shared.index.ignore_views_before(id.index);
+        if access == StoreAccess::Rewrite && applied.mismatched.is_empty() {
+            self.app.reload(self.meta.generation, Some(id.index))?;
         }
-        Ok(is_accepted)
+        Ok(applied)
     }
 
-    /// Buffers the changes of an erasure step, which reads the rows that it rewrites from the store.
-    pub(super) fn erase(&mut self, shared: &GroupShared, step: ErasureStep) -> io::Result<bool> {
-        self.write_back(shared)?;
+    /// Passes a payload to the application, and buffers its changes.
+    pub(super) fn buffer(&mut self, shard: ShardId, at: RaftPosition, payload: &Bytes) -> io::Result<ApplyResult> {
         let mut rows = RowWriter {
-            space: self.space(shared.shard),
+            space: self.space(shard),
             buffered: &mut self.buffered,
         };
-        self.app.erase(step, &mut rows)
+        self.app.apply(at, payload, &mut rows)
     }
 
     /// Writes all buffered changes and the applied index in one batch.

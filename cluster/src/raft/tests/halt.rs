@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::raft::machine::{PAYLOAD_DELETE_JOB, PAYLOAD_ERASURE, PAYLOAD_FEED, PAYLOAD_REPLICATION};
+use crate::payload::{PAYLOAD_DELETE_JOB, PAYLOAD_ERASURE, PAYLOAD_FEED, PAYLOAD_REPLICATION};
 use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::TestReplicaSet;
 use crate::testing::run;

@@ -124,7 +124,7 @@ impl HistoryGenerator {
         entry.push(key, version, at, &[event]);
         let applied = self
             .machine
-            .apply(RaftPosition { term: 1, index: 1 }, &entry.take().slice(1..), rows)?;
+            .apply(RaftPosition { term: 1, index: 1 }, &entry.take(), rows)?;
         self.machine.drain(rows);
         match applied.mismatched.is_empty() && applied.quarantined.is_empty() {
             true => Ok(()),

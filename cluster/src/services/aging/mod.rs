@@ -15,7 +15,7 @@ use actors::wire::codec;
 use crate::background::BackgroundWorker;
 use crate::config::ClusterConfig;
 use crate::node::disk::log_salt;
-use crate::raft::machine::{hash_rows, GroupApplication, GroupShared};
+use crate::raft::machine::{hash_rows, GroupShared};
 use crate::raft::{log, retire};
 use crate::shard::apply::ShardApply;
 use crate::shard::packs::visit_canonical_rows;

@@ -5,7 +5,7 @@ use actors::id::{DeviceKey, ShardId};
 use actors::wire::receipt::Receipt;
 
 use super::PlainLogEntry;
-use crate::raft::machine::PAYLOAD_APP;
+use crate::payload::PAYLOAD_APP;
 use crate::shard::batch;
 
 /// The telemetry messages in the entry, in order, each as its device and the receipt that its sender received.

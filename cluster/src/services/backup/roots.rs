@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::{BackupRow, PlainLogEntry};
 use crate::catalog::{AccessControl, Catalog, CatalogCommand, ACCESS_ROW, ROOT_ROW, ROW};
-use crate::raft::machine::PAYLOAD_APP;
+use crate::payload::PAYLOAD_APP;
 use crate::storage::keys::{DEVICE, EXTRA};
 
 /// Adds the root keys that wrap the keys in this row to `roots`.

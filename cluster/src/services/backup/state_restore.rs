@@ -1,7 +1,7 @@
 //! Rebuilds a state store from full backups and log entries, one Raft group at a time. All calls block, so use
 //! dedicated threads.
 
-use crate::raft::machine::PAYLOAD_REPLICATION;
+use crate::payload::PAYLOAD_REPLICATION;
 use crate::shard::replication::ReplicationCommand;
 use crate::storage::encryption::DataKeyStore;
 use std::io;
@@ -21,10 +21,9 @@ use super::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use crate::api::DeviceQuery;
 use crate::background::BackgroundWorker;
 use crate::catalog::{command_time, CatalogApply};
+use crate::payload::{PAYLOAD_APP, PAYLOAD_FEED};
 use crate::raft::log::log_id;
-use crate::raft::machine::{
-    hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_APP, PAYLOAD_BARRIER, PAYLOAD_FEED,
-};
+use crate::raft::machine::{hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_BARRIER};
 use crate::shard::apply::ShardApply;
 use crate::shard::{batch, reads, rows};
 use crate::storage::keys::{self, KeySpace};

@@ -54,7 +54,7 @@ impl StampService {
     ) -> Result<FetchedPages> {
         let (group, until) = (self.led_group(shard)?, Instant::now() + FETCH_WAIT);
         loop {
-            let mut appended = std::pin::pin!(group.shared.feed_appended.notified());
+            let mut appended = std::pin::pin!(group.shared.published().feed_appended.notified());
             appended.as_mut().enable();
             let states = group.shared.tenant_shards().ok_or(CallError::Unknown)?;
             let has_records = |(tenant, from): &&(TenantId, LogPosition)| {

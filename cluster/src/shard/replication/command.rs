@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::split::ShardSplit;
 use crate::api::{CopyProgress, ErasureStep, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard};
 use crate::feed::FeedChange;
-use crate::raft::machine::{RaftPosition, StoreAccess, PAYLOAD_REPLICATION};
+use crate::payload::PAYLOAD_REPLICATION;
+use crate::raft::machine::{RaftPosition, StoreAccess};
 
 /// A change that the active stamp has applied.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -12,7 +12,8 @@ use proptest::prelude::*;
 
 use super::generators;
 use crate::background::BackgroundWorker;
-use crate::raft::machine::{GroupApplication as _, GroupMachine, GroupShared, PAYLOAD_APP};
+use crate::payload::PAYLOAD_APP;
+use crate::raft::machine::{GroupMachine, GroupShared};
 use crate::raft::types::RaftEntry;
 use crate::shard::apply::ShardApply;
 use crate::shard::batch::ShardBatchItem;

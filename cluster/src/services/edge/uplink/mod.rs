@@ -158,7 +158,7 @@ impl EdgeUplink {
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
-        let heads = || group.shared.outbox.subscribe();
+        let heads = || group.shared.published().outbox.subscribe();
         futures::join!(
             self.poll_upstream(),
             self.upload_buffer(heads()),
@@ -182,7 +182,7 @@ impl EdgeUplink {
     }
 
     fn heads(&self) -> Result<crate::api::OutboxHeads> {
-        Ok(*self.group()?.shared.outbox.borrow())
+        Ok(*self.group()?.shared.published().outbox.borrow())
     }
 
     async fn connected(&self) {
