@@ -60,7 +60,7 @@ pub struct ClusterConfig {
     pub active_devices_max: usize,
     /// Size of the RocksDB block cache.
     pub block_cache_bytes: usize,
-    pub encryption: crate::storage::encryption::EncryptionMode,
+    pub encryption: crate::data_keys::EncryptionMode,
     /// Maximum time before applied state is flushed to disk; the log is retained until then. 1 s..=10 min.
     pub flush_interval: Duration,
     /// Log entries that each group retains below its flushed state, for slightly lagging followers.

@@ -12,11 +12,13 @@ use actors::id::ImageId;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::files::{ImageFiles, PartialImage};
 use crate::background::BackgroundWorker;
 use crate::catalog::images::IMAGE_BYTES_MAX;
 use crate::disk::DiskGuard;
 use crate::env::{NodeEnv, SystemEnv, WorkerPriority};
-use crate::storage::images::{ImageFiles, PartialImage};
+
+pub(crate) mod files;
 
 /// Maximum concurrent uploads per node.
 pub const UPLOADS_MAX: usize = 4;

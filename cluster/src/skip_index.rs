@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use actors::expr::{Fingerprint, Prefilter};
 
-use crate::storage::keys::KeyRange;
+use crate::keys::KeyRange;
 
 /// Number of devices in a new granule.
 const GRANULE_DEVICES: usize = 16;

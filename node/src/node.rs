@@ -1,8 +1,8 @@
 //! `holdfast node`: runs one production node.
 
 use cluster::api::ClusterStartError;
+use cluster::data_keys::DataKeyError;
 use cluster::fatal::{is_resource_exhaustion, FatalKind};
-use cluster::storage::encryption::DataKeyError;
 use node_cli::failure::{CliError, Exit};
 use node_cli::{bad_config, NodeArgs};
 

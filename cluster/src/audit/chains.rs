@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::redaction::attestation_seq;
 use super::{AuditChainHead, AuditChainKind, AuditHash, AuditRecord, ChainId, GENESIS};
+use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 /// Maximum number of expired records trimmed per append.

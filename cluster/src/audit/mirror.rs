@@ -10,8 +10,8 @@ use serde_bytes::ByteBuf;
 
 use super::chains::{invalid, AuditChainState, AuditRow};
 use super::{AuditChainKind, AuditHash};
+use crate::keys::KeyRange;
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::KeyRange;
 
 /// Consecutive rows of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

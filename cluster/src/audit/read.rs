@@ -11,8 +11,8 @@ use super::{
     AuditChainHead, AuditChainKind, AuditChainPage, AuditCursor, AuditOrder, AuditRecord, AuditSearch,
     AuditSearchResult, ChainId,
 };
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Maximum number of rows that one search scans per chain.

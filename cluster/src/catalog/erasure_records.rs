@@ -7,8 +7,8 @@ use actors::wire::codec;
 
 use super::rows::{self, invalid};
 use crate::api::{ErasureQuery, ErasureRecord};
+use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter};
-use crate::storage::keys::KeyRange;
 
 /// Followed by `tenant u32 | !id u64`, so that the newest record comes first.
 const ALL: &[u8] = b"erasure-record/";

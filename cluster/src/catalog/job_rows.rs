@@ -10,8 +10,8 @@ use actors::wire::codec;
 use super::jobs::{JobChange, JobKey, JobRegistry, ModifiedEntries};
 use super::plan::ShardDeviceList;
 use super::rows::{self, for_each, invalid, put};
+use crate::keys::KeySpace;
 use crate::raft::machine::{GroupShared, RowWriter};
-use crate::storage::keys::KeySpace;
 
 const HEAD: &[u8] = b"jobs";
 const JOBS: &[u8] = b"job/";

@@ -61,13 +61,13 @@ use rows::read;
 use crate::address::NodeAddress;
 use crate::api::ErasureStep;
 use crate::audit::chains::AuditChains;
+use crate::keys::{self, KeySpace};
 use crate::payload;
 use crate::raft::machine::{
     row_by_row, undecodable, CanonicalScan, GroupApplication, GroupMeta, GroupShared, RaftPosition, RowWriter,
     StoreAccess,
 };
 use crate::raft::types::ApplyResult;
-use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateStore};
 
 /// The replicated document.

@@ -5,8 +5,8 @@ use std::io;
 use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
+use crate::keys::{self, KeyRange};
 use crate::raft::machine::{GroupShared, RowWriter};
-use crate::storage::keys::{self, KeyRange};
 
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())

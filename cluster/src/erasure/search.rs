@@ -9,12 +9,12 @@ use super::ErasureMatcher;
 use crate::api::{ErasureSearchPage, ErasureStep, ErasureSubject, ReplicaSection};
 use crate::audit::{redaction, AuditChainKind};
 use crate::feed::dead_letters;
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::payload::PAYLOAD_APP;
 use crate::raft::group::RaftGroup;
 use crate::raft::machine::GroupShared;
 use crate::shard::job_executions::JobExecutionRow;
 use crate::shard::{batch, packs, rows};
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Bytes that one page reads.

@@ -8,8 +8,8 @@ use actors::feed::FeedId;
 use actors::wire::codec;
 
 use super::writing::BatchIndexEntry;
+use crate::keys;
 use crate::raft::machine::GroupShared;
-use crate::storage::keys;
 
 /// Counts the retained records in a range of offsets. Blocks, reading one small row per batch.
 pub(crate) fn count(shared: &GroupShared, feed: FeedId, offsets: Range<u64>) -> io::Result<u64> {

@@ -15,8 +15,8 @@ use crate::api::{
     DeadLetterChange, DeadLetterCount, DeadLetterHeader, DeadLetterId, DeadLetterPage, DeadLetterQuery,
     DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
+use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Followed by `tenant u32 | route | 0`. The value is `(RouteKey, Summary)`.
@@ -231,10 +231,10 @@ pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 3] {
 
 /// The device of a dead letter's row. `None` for any other row.
 pub fn device_of_row(key: &[u8], value: &[u8]) -> Option<actors::id::DeviceId> {
-    if crate::storage::keys::after_extra(key, HEADERS).is_some() {
+    if crate::keys::after_extra(key, HEADERS).is_some() {
         return Some(codec::decode::<HeaderRow>(value).ok()?.2.device);
     }
-    crate::storage::keys::after_extra(key, RECORDS)?;
+    crate::keys::after_extra(key, RECORDS)?;
     Some(codec::decode_prefix(value).ok()?.0)
 }
 

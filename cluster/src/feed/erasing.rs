@@ -10,8 +10,8 @@ use actors::id::{DeviceId, DeviceKey};
 use actors::time::Timestamp;
 
 use super::trimming;
+use crate::keys::{self, KeyRange};
 use crate::raft::machine::{GroupShared, RowWriter};
-use crate::storage::keys::{self, KeyRange};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// Erases the records at the ascending `offsets`, as far as this replica retains them.

@@ -12,8 +12,8 @@ use crate::api::{
     ConditionalCommit, ConsumerSession, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, SessionAction,
     SessionCommit, FEED_GROUPS_MAX,
 };
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateStore;
 
 /// The rest of a row's name is the encoded key.

@@ -11,8 +11,8 @@ use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
 use crate::api::{ManifestCommit, ManifestHead, ManifestPage, ManifestQuery, ManifestRecords};
+use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 const HEADS: &[u8] = b"manifest-head/";

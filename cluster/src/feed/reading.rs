@@ -14,9 +14,9 @@ use super::writing::BatchIndexEntry;
 use super::FeedEnd;
 use crate::api::{FeedPage, FeedQuery, FeedRun, FeedStart};
 use crate::background::BackgroundWorker;
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::group::RaftGroup;
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Maximum long-poll time.

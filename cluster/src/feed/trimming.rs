@@ -10,8 +10,8 @@ use actors::wire::codec::{self, CodecError};
 
 use super::writing::BatchIndexEntry;
 use crate::config::FeedLimits;
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateBatch, StateOp, StateView};
 
 /// Lists the feeds of a shard.

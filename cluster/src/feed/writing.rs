@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::api::{FeedRun, FEED_GAP_MIN};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{RaftPosition, RowWriter};
-use crate::storage::keys::{self, KeyRange, KeySpace};
-use crate::storage::{shared_packs, StateStore};
+use crate::shared_packs;
+use crate::storage::StateStore;
 
 /// The applied end of a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

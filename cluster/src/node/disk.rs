@@ -16,14 +16,17 @@ use super::damage_handler::NodeCorruptionHandler;
 use super::ledger::FileLedger;
 use crate::api::ClusterStartError;
 use crate::config::ClusterConfig;
+use crate::data_keys::{DataKeyError, DataKeyStore};
 use crate::disk::DiskGuard;
 use crate::env::NodeEnv;
 use crate::fatal::{FatalError, FatalKind, OnFatal};
+use crate::images;
 use crate::raft;
+use crate::shared_packs::SharedPackState;
 use crate::storage::corruption::{self, CorruptionFinding, CorruptionMarker};
 use crate::storage::corruption_detection::{CorruptionDetectingLog, CorruptionDetectingState};
 use crate::storage::disk_space::HasSpace;
-use crate::storage::encryption::{self, DataKeyError, DataKeyStore, ValueCipher};
+use crate::storage::encryption::{self, ValueCipher};
 use crate::storage::fault::DiskFaults;
 use crate::storage::identity::{DirIdentity, DirLock, ExpectedIdentity, IdentityError, IsFresh};
 use crate::storage::known_peers::KnownPeers;
@@ -31,8 +34,7 @@ use crate::storage::memory::{MemoryLog, MemoryState};
 use crate::storage::restore_marker::RestoreMarker;
 use crate::storage::rocks::{BlockCache, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
-use crate::storage::shared_packs::SharedPackState;
-use crate::storage::{images, log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
+use crate::storage::{log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
 
 pub struct OpenedDataDir {
     pub lock: DirLock,
@@ -90,7 +92,7 @@ fn disk_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Cluster
 
 fn outdated_key_file(dir: &Path, source: std::io::Error) -> ClusterStartError {
     DataKeyError::KeyFile {
-        file: dir.join(encryption::FILE),
+        file: dir.join(crate::data_keys::FILE),
         source,
     }
     .into()
@@ -116,11 +118,11 @@ fn is_ours(entry: &str) -> bool {
             | "state"
             | "peers"
             | "reserve"
-            | images::DIRECTORY
+            | images::files::DIRECTORY
             | shard_watermarks::FILE
             | log_watermark::FILE
             | corruption::FILE
-            | encryption::FILE
+            | crate::data_keys::FILE
     ) || entry.contains(".damaged-")
         || entry.ends_with(".scrub")
 }

@@ -11,7 +11,7 @@ use super::peers::PeerRegistry;
 use crate::aligned_tick;
 use crate::background::BackgroundWorker;
 use crate::disk::DiskGuard;
-use crate::storage::keys::KeyRange;
+use crate::keys::KeyRange;
 use crate::storage::reserve::DiskLevel;
 use crate::storage::StateStore;
 

@@ -15,12 +15,13 @@ use actors::wire::codec;
 use super::bootstrap::INITIAL_LISTEN_TIME;
 use super::replicas::ReplicaManager;
 use crate::catalog::{on_disk, Catalog, CatalogCommand};
+use crate::keys;
 use crate::payload::PAYLOAD_APP;
 use crate::raft::log::{self, GroupLog};
 use crate::raft::machine::GroupMeta;
 use crate::raft::types::{EntryPayload, RaftEntry};
 use crate::requests::replicas::{AckedEntry, ListAckedEntries};
-use crate::storage::{keys, StateStore};
+use crate::storage::StateStore;
 use crate::transport::HandshakeRejection;
 
 /// How long a starting node waits for unreachable peers before it opens its replicas.
@@ -235,9 +236,9 @@ mod tests {
     use super::*;
     use crate::audit::AuditContext;
     use crate::catalog::AccessChange;
+    use crate::keys::KeySpace;
     use crate::raft::machine::PAYLOAD_BARRIER;
     use crate::raft::types::TypeConfig;
-    use crate::storage::keys::KeySpace;
     use crate::storage::memory::{MemoryLog, MemoryState};
     use crate::storage::{StateBatch, StateOp};
     use crate::testing::{log_id, normal, run};

@@ -10,6 +10,7 @@ mod election_timer;
 pub mod group;
 pub mod heartbeat;
 mod in_sync;
+pub mod key_space;
 pub mod leader_liveness;
 pub mod log;
 pub mod machine;

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
 use crate::api::{AlarmPage, AlarmQuery, DeviceNotifications, NotificationPage, NotificationQuery, RuleNodeStats};
+use crate::keys::{self, DueKind, KeyRange};
 use crate::raft::machine::GroupShared;
 use crate::shard::alarms;
-use crate::storage::keys::{self, DueKind, KeyRange};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListAlarms {

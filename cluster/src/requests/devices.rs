@@ -295,7 +295,7 @@ impl NodeRequest for ListModules {
                 ModuleList::default(),
             );
             view.scan(&range.from, &range.to, &mut |key, row| {
-                let module = crate::storage::keys::parse_device(key).zip(crate::shard::rows::decode_core(row).ok());
+                let module = crate::keys::parse_device(key).zip(crate::shard::rows::decode_core(row).ok());
                 if let Some((key, (state, _))) = module {
                     match actors::device::device_view(&key.device, &state) {
                         Some(view) => modules.registered.push(view),

@@ -16,9 +16,9 @@ use super::devices::scan_shard;
 use super::{NodeRequest, RequestService, RpcClient};
 use crate::api::{DeviceQuery, MethodError, MethodResult, ScopeEntry};
 use crate::edge_links::{EdgeMethodCall, LinkSummary};
+use crate::keys::{self, KeyRange};
 use crate::shard::search::SearchContext;
 use crate::shard::{reads, rows};
-use crate::storage::keys::{self, KeyRange};
 
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(1);
 

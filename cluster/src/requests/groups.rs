@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
 use crate::api::{GroupAggregates, RULE_GROUPS_MAX};
-use crate::storage::keys::{self, KeyRange};
+use crate::keys::{self, KeyRange};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SumGroups {

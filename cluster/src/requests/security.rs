@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{NodeRequest, RequestService};
-use crate::storage::encryption::{DataKeyStatus, DataKeyStore};
+use crate::data_keys::{DataKeyStatus, DataKeyStore};
 
 /// The progress of the latest re-encryption since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{self, invalid};
 use crate::api::{AlarmEntry, AlarmPage, AlarmQuery, DeviceAlarms};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Maximum number of rows scanned per page.

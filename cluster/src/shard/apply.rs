@@ -36,13 +36,13 @@ use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::dead_letters::DeadLetters;
 use crate::feed::manifests::ManifestStore;
 use crate::feed::{erase_offsets, ConsumerGroupStore, FeedChange, FeedWriter};
+use crate::keys::{KeyRange, KeySpace};
 use crate::payload;
 use crate::raft::machine::{
     undecodable, CanonicalScan, GroupApplication, GroupShared, RaftPosition, RowWriter, StoreAccess,
 };
 use crate::raft::types::ApplyResult;
 use crate::skip_index::SkipIndex;
-use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::StateStore;
 
 mod queries;

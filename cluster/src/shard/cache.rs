@@ -264,7 +264,7 @@ mod tests {
     use actors::id::{GatewayId, ShardId};
 
     use super::*;
-    use crate::storage::keys::KeySpace;
+    use crate::keys::KeySpace;
     use crate::testing::fleet::{device, TestFleet};
 
     const SPACE: KeySpace = KeySpace {

@@ -7,8 +7,8 @@ use std::io;
 use actors::id::TenantId;
 use actors::wire::codec;
 
+use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 const ROW: &[u8] = b"census";

@@ -12,8 +12,8 @@ use actors::rules::RuleRequest;
 use actors::time::Timestamp;
 
 use super::expiry::TelemetryExpiry;
+use crate::keys::{self, DueKind, KeyRange, KeySpace};
 use crate::raft::machine::{GroupMeta, GroupShared};
-use crate::storage::keys::{self, DueKind, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Maximum number of devices per kind and sweep.

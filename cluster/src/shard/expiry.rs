@@ -9,7 +9,7 @@ use actors::id::DeviceKey;
 use actors::time::{Clock, ClockSteps, Timestamp};
 
 use super::{packs, rows};
-use crate::storage::keys::KeySpace;
+use crate::keys::KeySpace;
 use crate::storage::StateView;
 
 /// Expired messages are stored for up to one part in this many of the retention period.

@@ -9,8 +9,8 @@ use actors::wire::codec;
 use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
 
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{RaftPosition, RowWriter};
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// An execution as stored in its job's list.

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{invalid, RowSource};
 use crate::api::{FeedbackPage, FeedbackRow, MessagePage, MessageQuery, MessageRow, MessageSelection, MessageState};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::quota::Meters;
 use crate::raft::machine::{GroupShared, RaftPosition, RowWriter};
 use crate::slo::SloIndicator;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 
 /// Maximum content bytes per page. A page holds at least one message.
 const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use super::batch::ShardBatchItem;
 use super::rows::{invalid, RowSource};
 use crate::api::{OutboxChange, OutboxHeads, QueueSpan, RecordTotal};
+use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 const HEADS_ROW: &[u8] = b"outbox";

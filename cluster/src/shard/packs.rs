@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::rows;
 use crate::api::TelemetryRow;
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{RaftPosition, RowWriter};
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// A pack is closed when it reaches this size.

@@ -8,8 +8,8 @@ use std::io;
 use actors::device::{CloseCause, Command};
 use actors::id::{DeviceKey, GatewayId};
 
+use crate::keys::{self, KeyRange};
 use crate::raft::machine::{GroupMeta, GroupShared};
-use crate::storage::keys::{self, KeyRange};
 
 /// Maximum number of devices marked offline per sweep.
 const SWEEP_MAX: usize = 512;

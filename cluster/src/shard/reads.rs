@@ -19,8 +19,8 @@ use crate::api::{
     CountQuery, DeviceCount, DevicePage, DeviceQuery, FoundDevice, FoundPage, ReceiptState, TelemetryPage,
     TelemetryQuery, TelemetryRow,
 };
+use crate::keys::{self, KeySpace};
 use crate::raft::machine::{GroupMeta, GroupShared};
-use crate::storage::keys::{self, KeySpace};
 use crate::storage::StateView;
 
 /// Maximum number of rows that one filtered request scans.

@@ -16,9 +16,9 @@ use super::cache::StateCache;
 use super::messages;
 use super::rows::{self, invalid, DeviceIndexEntries};
 use crate::feed::FeedWriter;
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::group::RaftGroup;
 use crate::raft::machine::{GroupShared, RowWriter};
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Exists while the shard is not completely renumbered.

@@ -10,8 +10,8 @@ use actors::usage::DeviceUsage;
 use actors::wire::codec;
 
 use super::messages;
+use crate::keys::{DueKind, DueRow, KeySpace};
 use crate::raft::machine::{GroupShared, RowWriter};
-use crate::storage::keys::{DueKind, DueRow, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Approximate row size of a device with a session, excluding its windows.

@@ -14,8 +14,8 @@ use actors::time::Timestamp;
 use serde_json::Value as Json;
 
 use super::rows::{decode_core, invalid};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::skip_index::{CandidateRange, SkipIndex};
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Initial and maximum number of devices per read batch.

@@ -9,8 +9,8 @@ use actors::device::{ExecutionReason, JobId};
 use actors::id::TenantId;
 use actors::wire::codec;
 
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateStore;
 
 /// Row name prefix, followed by the encoded job.

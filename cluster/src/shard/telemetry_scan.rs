@@ -7,8 +7,8 @@ use actors::id::{DeviceKey, TenantId};
 
 use super::{packs, rows};
 use crate::api::{TelemetryScanCursor, TelemetryScanPage};
+use crate::keys::{self, KeyRange};
 use crate::raft::machine::GroupShared;
-use crate::storage::keys::{self, KeyRange};
 
 const PAGE_BYTES_MAX: usize = 1 << 20;
 const PAGE_DEVICES_MAX: usize = 1_000;

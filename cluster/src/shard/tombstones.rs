@@ -10,8 +10,8 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 
 use super::rows::{invalid, RowSource};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 const ROW: &[u8] = b"version-floors";

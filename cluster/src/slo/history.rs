@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::definition::WINDOW_MAX;
 use super::{BudgetingMethod, EventCounts, Objective};
-use crate::storage::keys::{self, KeyRange, KeySpace};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateOp, StateView};
 
 pub const MINUTE_MS: u64 = 60_000;

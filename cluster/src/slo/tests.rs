@@ -8,7 +8,7 @@ use serde_json::{json, Value};
 
 use super::history::{SloHead, SloHistory, SloKey, SloObservation, SloUpdate, MINUTE_MS};
 use super::*;
-use crate::storage::keys::KeySpace;
+use crate::keys::KeySpace;
 use crate::storage::memory::MemoryState;
 use crate::storage::{StateBatch, StateStore};
 

@@ -9,7 +9,7 @@ use actors::id::ShardId;
 use bytes::Bytes;
 
 use super::bulk_load::BulkLoad;
-use super::keys::{KeyRange, KeySpace};
+use super::keys::KeyRange;
 use super::{
     CompactionLoad, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, StateBatch, StateStore, StateView,
 };
@@ -91,8 +91,8 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.compact(from, to), &self.on_corruption)
     }
 
-    fn reclaim(&self, space: KeySpace, cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        checked(self.store.reclaim(space, cursor), &self.on_corruption)
+    fn reclaim(&self, shard: ShardId, generation: u32, cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        checked(self.store.reclaim(shard, generation, cursor), &self.on_corruption)
     }
 
     fn delete_files(&self, range: &KeyRange) -> io::Result<()> {

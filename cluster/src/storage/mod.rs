@@ -4,8 +4,6 @@
 //! The module also manages the data directory's identity, its known peers and free disk space.
 
 mod extent;
-pub(crate) mod file;
-mod sealed;
 
 pub mod bulk_load;
 pub mod compression;
@@ -14,8 +12,8 @@ pub mod corruption_detection;
 pub mod disk_space;
 pub mod encryption;
 pub mod fault;
+pub mod file;
 pub mod identity;
-pub mod images;
 pub mod keys;
 pub mod known_peers;
 pub mod log_watermark;
@@ -23,9 +21,9 @@ pub mod memory;
 pub mod reserve;
 pub mod restore_marker;
 pub mod rocks;
+pub mod sealed;
 pub mod segments;
 pub mod shard_watermarks;
-pub mod shared_packs;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -281,9 +279,9 @@ pub trait StateStore: Send + Sync + 'static {
         Ok(self.view())
     }
 
-    /// Deletes some [shared packs](shared_packs) of `space` that no row refers to any longer, and returns the cursor to
+    /// Deletes some shared values of a generation that no row refers to any longer, and returns the cursor to
     /// continue with. A pass from an empty cursor covers all earlier deletions. Blocks.
-    fn reclaim(&self, _space: keys::KeySpace, _cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    fn reclaim(&self, _shard: ShardId, _generation: u32, _cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
 

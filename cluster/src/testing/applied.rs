@@ -10,8 +10,8 @@ use super::SHARD;
 use crate::background::BackgroundWorker;
 use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
 use crate::shard::apply::ShardApply;
+use crate::shared_packs::SharedPackState;
 use crate::storage::memory::MemoryState;
-use crate::storage::shared_packs::SharedPackState;
 
 pub type AppliedReplica = (Arc<GroupShared>, GroupMachine);
 

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use actors::device::DeviceState;
 use actors::id::{DeviceKey, ShardId};
 
+use crate::keys::KeySpace;
 use crate::raft::group::seeded;
 use crate::raft::machine::GroupShared;
 use crate::raft::types::{EntryPayload, LogId, RaftEntry, RaftPayload};
 use crate::shard::{packs, rows};
-use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 pub const SHARD: ShardId = ShardId(0);
@@ -39,7 +39,7 @@ pub fn rows_of(store: &dyn StateStore, generation: u32) -> BTreeMap<Vec<u8>, Vec
     };
     let mut rows = BTreeMap::new();
     packs::visit_canonical_rows(&*store.view(), space, &mut |key, value| {
-        let key = key[crate::storage::keys::GENERATION_PREFIX_LEN..].to_vec();
+        let key = key[crate::keys::GENERATION_PREFIX_LEN..].to_vec();
         rows.insert(key, value.to_vec());
     })
     .unwrap();

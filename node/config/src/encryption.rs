@@ -1,6 +1,6 @@
 //! The keys `storage.encryption` and `backup.encryption`.
 
-use cluster::storage::encryption::EncryptionMode;
+use cluster::data_keys::EncryptionMode;
 use node_auth::identity::SecurityMode;
 
 use crate::reader::ConfigReader;

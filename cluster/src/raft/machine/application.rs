@@ -7,8 +7,9 @@ use std::io;
 use bytes::Bytes;
 
 use super::meta::RaftPosition;
+use crate::raft::key_space::KeySpace;
 use crate::raft::types::ApplyResult;
-use crate::storage::keys::{KeyRange, KeySpace};
+use crate::storage::keys::KeyRange;
 use crate::storage::{StateBatch, StateOp, StateView};
 
 // The first byte of a payload is its kind. The state machine handles these three, and the application all others.

@@ -4,7 +4,8 @@ use std::io;
 
 use super::application::CanonicalScan;
 use super::shared::GroupShared;
-use crate::storage::keys::{self, KeySpace};
+use crate::raft::key_space::KeySpace;
+use crate::storage::keys;
 use crate::storage::StateView;
 
 /// Number of digests retained per group.

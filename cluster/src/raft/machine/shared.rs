@@ -16,8 +16,9 @@ use super::meta::GroupMeta;
 use super::mismatched::MismatchedItems;
 use super::write_back::{lock, MachineCore};
 use crate::background::BackgroundWorker;
+use crate::raft::key_space::KeySpace;
 use crate::raft::types::{LogId, StoredMembership};
-use crate::storage::keys::{self, KeySpace};
+use crate::storage::keys;
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
 /// The shared view of a replica, updated after each chunk of entries.
@@ -138,7 +139,10 @@ impl GroupShared {
         let (space, mut next) = (self.space(), Some(Vec::new()));
         while let Some(cursor) = next {
             let store = self.store.clone();
-            next = self.background.call(move || store.reclaim(space, &cursor)).await??;
+            next = self
+                .background
+                .call(move || store.reclaim(space.shard, space.generation, &cursor))
+                .await??;
         }
         Ok(())
     }

@@ -14,9 +14,10 @@ use super::meta::GroupMeta;
 use super::shared::GroupShared;
 use super::snapshots::snapshot_from_view;
 use super::write_back::{lock, MachineCore};
+use crate::raft::key_space::KeySpace;
 use crate::raft::snapshot::RaftSnapshotPayload;
 use crate::raft::types::{payload_len, LogId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::storage::keys::{self, KeyRange, KeySpace};
+use crate::storage::keys::{self, KeyRange};
 use crate::storage::{StateBatch, StateOp};
 
 /// Maximum entries applied before yielding.

@@ -13,9 +13,10 @@ use super::application::{
 use super::halt::{is_undecodable, undecodable};
 use super::meta::{GroupMeta, RaftPosition};
 use super::shared::GroupShared;
+use crate::raft::key_space::KeySpace;
 use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, RaftPayload, StoredMembership};
 use crate::storage::compression;
-use crate::storage::keys::{self, KeySpace};
+use crate::storage::keys;
 
 /// The applied state, including changes that are not in the store yet.
 pub(super) struct MachineCore {

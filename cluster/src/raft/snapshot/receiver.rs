@@ -16,13 +16,14 @@ use super::{
     ChunkRows, RaftSnapshotPayload, SnapshotChunk, SnapshotHeader, SnapshotReply, SnapshotTrailer, CHUNK_DEADLINE,
     STORED_CHUNK_PREFIX,
 };
+use crate::raft::key_space::KeySpace;
 use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::raft::purge::TRANSFER_TIMEOUT;
 use crate::raft::rpc;
 use crate::raft::types::{RaftHandle, RaftVote, TypeConfig};
 use crate::storage::bulk_load::BulkLoad;
 use crate::storage::disk_space::HasSpace;
-use crate::storage::keys::{KeyRange, KeySpace};
+use crate::storage::keys::KeyRange;
 use crate::storage::{compression, StateBatch, StateOp};
 
 const BACKLOG_POLL: Duration = Duration::from_millis(100);

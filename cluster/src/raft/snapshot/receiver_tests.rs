@@ -7,12 +7,13 @@ use openraft::storage::RaftStateMachine;
 
 use super::*;
 use crate::background::BackgroundWorker;
+use crate::keys;
 use crate::raft::machine::GroupMachine;
 use crate::raft::snapshot::sender::read_chunk;
 use crate::shard::apply::ShardApply;
 use crate::storage::disk_space::unmonitored;
 use crate::storage::memory::MemoryState;
-use crate::storage::{keys, StateStore};
+use crate::storage::StateStore;
 use crate::testing::fleet::TestFleet;
 use crate::testing::tape::{crash_images, RecordingState, StoreEvent};
 use crate::testing::{fingerprint, normal, rows_of, run, SHARD};

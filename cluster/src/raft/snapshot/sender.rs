@@ -16,12 +16,13 @@ use super::{
     STORED_CHUNK_PREFIX,
 };
 use crate::raft::catch_up::CatchUpLimits;
+use crate::raft::key_space::KeySpace;
 use crate::raft::machine::GroupShared;
 use crate::raft::purge::{LogHolds, TransferProgress};
 use crate::raft::rpc;
 use crate::raft::types::{RaftVote, TypeConfig};
 use crate::storage::compression::ValueCompressor;
-use crate::storage::keys::{self, KeyRange, KeySpace};
+use crate::storage::keys::{self, KeyRange};
 use crate::storage::StateView;
 use crate::transport::{SendError, TrafficClass, Transport};
 

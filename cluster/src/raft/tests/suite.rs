@@ -13,12 +13,12 @@ use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, StorageError};
 
 use crate::background::BackgroundWorker;
+use crate::keys::{self, KeySpace};
 use crate::raft::log::GroupLog;
 use crate::raft::machine::{GroupMachine, GroupShared, MetadataSnapshotBuilder};
 use crate::raft::snapshot::RaftSnapshotPayload;
 use crate::raft::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::shard::apply::ShardApply;
-use crate::storage::keys::{self, KeySpace};
 use crate::storage::memory::{MemoryLog, MemoryState};
 use crate::storage::{StateBatch, StateOp};
 use crate::testing::{run, SHARD};

@@ -11,11 +11,11 @@ use actors::time::{ClockSteps, Timestamp};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
+use crate::keys::KeySpace;
 use crate::raft::machine::{GroupApplication, RaftPosition, RowWriter};
 use crate::shard::apply::ShardApply;
 use crate::shard::batch::BatchBuilder;
 use crate::shard::expiry::TelemetryExpiry;
-use crate::storage::keys::KeySpace;
 use crate::storage::memory::MemoryState;
 use crate::storage::StateOp;
 

@@ -14,17 +14,18 @@ use actors::wire::codec;
 
 use crate::background::BackgroundWorker;
 use crate::config::ClusterConfig;
+use crate::data_keys::DataKeyStore;
+use crate::keys;
 use crate::node::disk::log_salt;
 use crate::raft::machine::{hash_rows, GroupShared};
 use crate::raft::{log, retire};
 use crate::shard::apply::ShardApply;
 use crate::shard::packs::visit_canonical_rows;
-use crate::storage::encryption::DataKeyStore;
 use crate::storage::identity::{DirIdentity, DirLock};
 use crate::storage::reserve::disk_size;
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
-use crate::storage::{keys, submit_and_wait, LogOp, LogStore, StateBatch, StateOp, StateStore};
+use crate::storage::{submit_and_wait, LogOp, LogStore, StateBatch, StateOp, StateStore};
 pub use history::SyntheticHistory;
 
 /// About the size of a file that a compaction writes.

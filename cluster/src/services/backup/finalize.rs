@@ -14,11 +14,11 @@ use super::RaftPosition;
 use crate::api::{ErasureSubject, ReplicaSection};
 use crate::erasure::{search_rows, ErasureMatcher};
 use crate::feed;
+use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
 use crate::shard::batch::BatchBuilder;
 use crate::shard::renumbering::Renumbering;
 use crate::shard::rows;
-use crate::storage::keys::KeyRange;
 
 /// The number of terms to skip, because the original cluster may have used them after the restore point. Receipts from
 /// those terms are reported as absent.
@@ -124,7 +124,7 @@ pub(super) fn prepare_shard(shared: &GroupShared, erased: &[(DeviceKey, Timestam
     let KeyRange { from, to } = space.devices();
     let mut devices = 0;
     shared.store.view().scan(&from, &to, &mut |key, row| {
-        let is_device = crate::storage::keys::parse_device(key).is_some_and(|key| key.device.is_device());
+        let is_device = crate::keys::parse_device(key).is_some_and(|key| key.device.is_device());
         // A deleted or erased device leaves a row without a registration.
         let state = rows::decode_core(row);
         devices += u64::from(is_device && state.is_ok_and(|(state, _)| state.registration.is_some()));

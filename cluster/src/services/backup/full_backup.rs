@@ -6,8 +6,8 @@ use actors::id::ShardId;
 use actors::level::Level;
 use serde::{Deserialize, Serialize};
 
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{hash_rows, CanonicalScan, GroupShared, RaftPosition};
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// A key and a value. The key excludes the prefix with the shard and generation.

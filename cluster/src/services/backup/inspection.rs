@@ -9,7 +9,7 @@ use actors::id::DeviceKey;
 use super::{roots_of, GroupReplay};
 use crate::api::ErasureSubject;
 use crate::catalog::{erasure_records, erasures, ErasedDevice};
-use crate::storage::keys::{self, KeyRange};
+use crate::keys::{self, KeyRange};
 
 impl GroupReplay {
     /// The root keys that wrap keys in the applied state.

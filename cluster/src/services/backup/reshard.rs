@@ -7,10 +7,10 @@ use actors::id::{ShardId, ShardMap, TenantId};
 use super::state_restore::GENERATION;
 use super::{RestoredGroup, StateRestore};
 use crate::catalog;
+use crate::keys::{self, KeySpace};
 use crate::raft::machine::GroupShared;
 use crate::shard::replication::split::ShardSplit;
 use crate::shard::replication::split_copy;
-use crate::storage::keys::{self, KeySpace};
 use crate::storage::{StateBatch, StateOp};
 
 impl StateRestore {

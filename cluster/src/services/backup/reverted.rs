@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::state_restore::GENERATION;
 use super::{GroupReplay, StateRestore};
 use crate::catalog::restore::Grants;
-use crate::storage::keys::{self, KeyRange, KeySpace};
+use crate::keys::{self, KeyRange, KeySpace};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::{BackupRow, PlainLogEntry};
 use crate::catalog::{AccessControl, Catalog, CatalogCommand, ACCESS_ROW, ROOT_ROW, ROW};
+use crate::keys::{DEVICE, EXTRA};
 use crate::payload::PAYLOAD_APP;
-use crate::storage::keys::{DEVICE, EXTRA};
 
 /// Adds the root keys that wrap the keys in this row to `roots`.
 pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::Result<()> {

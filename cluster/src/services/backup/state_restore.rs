@@ -1,9 +1,9 @@
 //! Rebuilds a state store from full backups and log entries, one Raft group at a time. All calls block, so use
 //! dedicated threads.
 
+use crate::data_keys::DataKeyStore;
 use crate::payload::PAYLOAD_REPLICATION;
 use crate::shard::replication::ReplicationCommand;
-use crate::storage::encryption::DataKeyStore;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use super::{BackupRow, FullBackupHeader, PlainLogEntry, RaftPosition};
 use crate::api::DeviceQuery;
 use crate::background::BackgroundWorker;
 use crate::catalog::{command_time, CatalogApply};
+use crate::keys::{self, KeySpace};
 use crate::payload::{PAYLOAD_APP, PAYLOAD_FEED};
 use crate::raft::log::log_id;
 use crate::raft::machine::{hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_BARRIER};
 use crate::shard::apply::ShardApply;
 use crate::shard::{batch, reads, rows};
-use crate::storage::keys::{self, KeySpace};
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::{StateBatch, StateOp, StateStore};
 

@@ -10,8 +10,8 @@ use actix_rt::ArbiterHandle;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
+use crate::data_keys::DataKeyStatus;
 use crate::requests::security::ReencryptionState;
-use crate::storage::encryption::DataKeyStatus;
 use crate::Cluster;
 
 const ROTATION_INTERVAL_MS: u64 = 30 * 24 * 3_600_000;

@@ -9,9 +9,9 @@ use tokio::time::{sleep, Instant};
 
 use crate::api::ArbiterHandle;
 use crate::handle::Cluster;
+use crate::keys::{self, KeyRange};
 use crate::node::running::RunningNode;
 use crate::raft::group::RaftGroup;
-use crate::storage::keys::{self, KeyRange};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum time between the flushes that one purge requests.

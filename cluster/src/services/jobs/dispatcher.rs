@@ -24,11 +24,11 @@ use crate::catalog::plan::{condition, JobTarget, Rate};
 use crate::catalog::{job_rows, CatalogCommand, JobChange, JobRecord, JobRegistry};
 use crate::freshness::CatalogVersion;
 use crate::handle::Cluster;
+use crate::keys::{self, DueKind, KeyRange};
 use crate::requests::barrier;
 use crate::requests::catalog::ChangeCatalog;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::shard::{job_executions, reads};
-use crate::storage::keys::{self, DueKind, KeyRange};
 
 /// Interval between rounds while there are active jobs.
 const TICK: Duration = Duration::from_millis(500);

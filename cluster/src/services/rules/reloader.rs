@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 
 use crate::api::DeviceQuery;
 use crate::handle::Cluster;
+use crate::keys::{self, KeyRange};
 use crate::requests::barrier;
 use crate::shard::reads;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
-use crate::storage::keys::{self, KeyRange};
 
 /// Interval between leadership checks.
 const TICK: Duration = Duration::from_millis(500);

@@ -11,13 +11,13 @@ use actors::wire::codec;
 use super::{ItemOutcome, ShardApply};
 use crate::api::{CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard};
 use crate::feed::manifests;
+use crate::keys;
 use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::shard::batch_reader::BatchReader;
 use crate::shard::replication::split::ShardSplit;
 use crate::shard::replication::{
     rows as tenant_rows, split_copy, CopyPage, ReplicationCommand, ReplicationRecord, RoleChange,
 };
-use crate::storage::keys;
 
 /// The items of one tenant in one log entry.
 #[derive(Default)]

@@ -9,8 +9,8 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{UsageCounts, UsageEvent, USAGE_RETENTION_MS};
+use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::{KeyRange, KeySpace};
 
 /// Followed by the tenant.
 pub(super) const HEADS: &[u8] = b"usage-head/";

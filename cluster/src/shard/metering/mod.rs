@@ -19,8 +19,8 @@ pub use ledger::{rows_of, UsageLedger};
 
 use super::batch::ShardBatchItem;
 use super::rows::invalid;
+use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
-use crate::storage::keys::KeySpace;
 use crate::storage::StateStore;
 
 /// Exists once metering is enabled.

@@ -11,8 +11,8 @@ use actors::wire::codec;
 
 use super::ledger::{head_key, reading_key, MeterReading, UsageLedger, HEADS, HEARTBEAT_AFTER_MS};
 use crate::api::{UsageCounts, UsageReport};
+use crate::keys::{KeyRange, KeySpace};
 use crate::shard::rows::invalid;
-use crate::storage::keys::{KeyRange, KeySpace};
 use crate::storage::StateView;
 
 /// Stepping over more rows than this costs more than a seek.

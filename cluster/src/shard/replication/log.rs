@@ -13,9 +13,9 @@ use bytes::Bytes;
 
 use super::ReplicationRecord;
 use crate::api::{LogPosition, ReceiptHistory, ReplicationPage, TenantShard};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::shard::rows::invalid;
-use crate::storage::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateStore, StateView};
 
 /// Followed by the tenant. The value is `(TenantShard, ReceiptHistory)`.

@@ -10,11 +10,11 @@ use super::split::ShardSplit;
 use super::{log, CopyPage, SnapshotHeader};
 use crate::api::CopyProgress;
 use crate::feed::{dead_letters, ConsumerGroupStore};
+use crate::keys::{self, KeyRange, KeySpace, GENERATION_PREFIX_LEN};
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::shard::packs;
 use crate::shard::tallies::Tallies;
 use crate::shard::tombstones::VersionFloors;
-use crate::storage::keys::{self, KeyRange, KeySpace, GENERATION_PREFIX_LEN};
 use crate::storage::StateView;
 
 /// Index rows that one log entry scans to delete a tenant's.

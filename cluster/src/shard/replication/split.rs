@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{DeadLetterChange, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
 use crate::feed::{dead_letters, ConsumerGroupStore, FeedChange};
+use crate::keys::{self, KeySpace};
 use crate::shard::tallies::Tallies;
-use crate::storage::keys::{self, KeySpace};
 
 /// One shard of the larger cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

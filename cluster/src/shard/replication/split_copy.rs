@@ -10,11 +10,11 @@ use super::rows::{full_key, ranges};
 use super::split::ShardSplit;
 use crate::api::manifest_shard;
 use crate::feed::manifests;
+use crate::keys::{self, KeySpace, GENERATION_PREFIX_LEN};
 use crate::raft::machine::RowWriter;
 use crate::shard::census::TenantDeviceCounts;
 use crate::shard::job_executions::JobExecutionRow;
 use crate::shard::tallies::Tallies;
-use crate::storage::keys::{self, KeySpace, GENERATION_PREFIX_LEN};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
 const BATCH_BYTES: usize = 4 << 20;

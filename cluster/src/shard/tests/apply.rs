@@ -12,13 +12,13 @@ use proptest::prelude::*;
 
 use super::generators;
 use crate::background::BackgroundWorker;
+use crate::keys::{DueKind, DueRow};
 use crate::payload::PAYLOAD_APP;
 use crate::raft::machine::{GroupMachine, GroupShared};
 use crate::raft::types::RaftEntry;
 use crate::shard::apply::ShardApply;
 use crate::shard::batch::ShardBatchItem;
 use crate::shard::{job_executions, packs};
-use crate::storage::keys::{DueKind, DueRow};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};

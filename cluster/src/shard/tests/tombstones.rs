@@ -6,11 +6,11 @@ use actors::device::{CloudToDeviceMessage, Command, Event, ExecutionReason, JobE
 use actors::id::TenantId;
 
 use crate::background::BackgroundWorker;
+use crate::keys::KeyRange;
 use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
 use crate::shard::apply::ShardApply;
 use crate::shard::batch::ShardBatchItem;
 use crate::shard::tombstones::{page, VersionFloors};
-use crate::storage::keys::KeyRange;
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
 use crate::testing::SHARD;

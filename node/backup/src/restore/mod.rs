@@ -17,8 +17,8 @@ use actors::device::RootId;
 use actors::id::{DeviceKey, ShardId, ShardMap};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
+use cluster::data_keys::DataKeyStore;
 use cluster::services::backup::{active_root_in_entry, active_root_in_row, RestoredGroup, StateRestore};
-use cluster::storage::encryption::DataKeyStore;
 use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 

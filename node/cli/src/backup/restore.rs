@@ -8,7 +8,7 @@ use std::time::Instant;
 use actors::device::RootId;
 use actors::time::Timestamp;
 use clap::Args;
-use cluster::storage::encryption::EncryptionMode;
+use cluster::data_keys::EncryptionMode;
 use node_backup::restore::RestoredBackupState;
 use node_base::{clock, rfc3339};
 use serde_json::json;

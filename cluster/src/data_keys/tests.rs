@@ -8,6 +8,7 @@ use actors::time::Timestamp;
 use proptest::prelude::*;
 
 use super::*;
+use crate::storage::encryption::{is_missing_key, OVERHEAD_MAX};
 use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::{StateBatch, StateOp, StateStore, StorageOpenError};
 

@@ -1,3 +1,6 @@
+//! Encryption at rest of log entries and table files (`docs/adr/0099`). Everything above the stores sees plaintext, so
+//! encrypted and unencrypted replicas coexist.
+//!
 //! Converts values to and from their stored form: [checksummed](sealed), or encrypted with AES-256-GCM.
 //!
 //! ```text
@@ -29,7 +32,7 @@ pub const OVERHEAD_MAX: usize = HEADER_BYTES + MAX_TAG_LEN;
 pub struct DataKeyId([u8; 4]);
 
 impl DataKeyId {
-    pub(super) fn new([a, b, c]: [u8; 3]) -> Self {
+    pub fn new([a, b, c]: [u8; 3]) -> Self {
         Self([a, b, c, a ^ b ^ c ^ 0x5a])
     }
 }
@@ -61,7 +64,7 @@ struct CipherKeys {
 }
 
 impl ValueCipher {
-    pub(super) fn insert(&self, id: DataKeyId, key: &[u8; 32]) {
+    pub fn insert(&self, id: DataKeyId, key: &[u8; 32]) {
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("the key has 32 bytes"));
         self.0
             .write()
@@ -71,11 +74,11 @@ impl ValueCipher {
     }
 
     /// The key must be new, inserted and durable.
-    pub(super) fn activate(&self, id: DataKeyId) {
+    pub fn activate(&self, id: DataKeyId) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).active = Some(id);
     }
 
-    pub(super) fn contains(&self, id: DataKeyId) -> bool {
+    pub fn contains(&self, id: DataKeyId) -> bool {
         self.keys().all.contains_key(&id)
     }
 

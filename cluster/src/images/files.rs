@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use actors::id::ImageId;
 use sha2::{Digest as _, Sha256};
 
-use super::file::sync_dir;
+use crate::storage::file::sync_dir;
 
 /// Subdirectory of the data directory.
 pub const DIRECTORY: &str = "images";

@@ -9,7 +9,7 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use super::cipher::DataKeyId;
+use crate::storage::encryption::DataKeyId;
 use crate::storage::{file, sealed};
 
 pub const FILE: &str = "keys";

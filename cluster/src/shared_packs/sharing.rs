@@ -11,8 +11,8 @@ use actors::wire::codec::{self, FieldReader};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::references::{PackCursor, ReferenceRow};
+use crate::keys::{KeyRange, SharedPackId, TelemetrySpace};
 use crate::storage::compression::{self, ValueCompressor};
-use crate::storage::keys::{KeyRange, SharedPackId, TelemetrySpace};
 use crate::storage::{StateOp, StateStore};
 
 /// A smaller pack stays in its row. Sharing costs two more keys, and a random read for each reader.

@@ -8,8 +8,8 @@ use actors::wire::codec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::keys::{self, KeyRange, TelemetrySpace};
 use crate::storage::compression;
-use crate::storage::keys::{self, KeyRange, TelemetrySpace};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::device;
 
@@ -76,7 +76,7 @@ fn payloads(store: &dyn StateStore) -> Vec<Vec<u8>> {
 fn reclaim_all(store: &dyn StateStore) {
     let mut next = Some(Vec::new());
     while let Some(cursor) = next {
-        next = store.reclaim(SPACE, &cursor).unwrap();
+        next = store.reclaim(SPACE.shard, SPACE.generation, &cursor).unwrap();
     }
 }
 
@@ -276,7 +276,7 @@ fn stored_rows_can_be_copied_to_another_generation() {
         .unwrap();
     copy.inner.write(StateBatch { ops }).unwrap();
     assert_eq!(payloads(&*copy.inner).len(), 2);
-    assert_eq!(copy.shared.reclaim(space, &[]).unwrap(), None);
+    assert_eq!(copy.shared.reclaim(space.shard, space.generation, &[]).unwrap(), None);
     assert_eq!(
         payloads(&*copy.inner).len(),
         1,

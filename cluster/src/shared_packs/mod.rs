@@ -18,11 +18,12 @@ mod view;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use actors::id::ShardId;
 use actors::level::{CurrentLevel, Level};
 
-use super::bulk_load::BulkLoad;
-use super::keys::{KeyRange, KeySpace};
-use super::{CompactionLoad, StateBatch, StateOp, StateStore, StateView};
+use crate::keys::{KeyRange, KeySpace};
+use crate::storage::bulk_load::BulkLoad;
+use crate::storage::{CompactionLoad, StateBatch, StateOp, StateStore, StateView};
 
 pub use sharing::FEED_BYTES_MIN;
 
@@ -88,7 +89,8 @@ impl StateStore for SharedPackState {
         self.store.on_disk()
     }
 
-    fn reclaim(&self, space: KeySpace, cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    fn reclaim(&self, shard: ShardId, generation: u32, cursor: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let space = KeySpace { shard, generation };
         reclaim::run(&*self.store, space, cursor, || self.lock(space))
     }
 

@@ -3,7 +3,8 @@
 use std::io;
 
 use super::references::{is_reference, ReferenceResolver};
-use crate::storage::{keys, StateView};
+use crate::keys;
+use crate::storage::StateView;
 
 pub struct ResolvingView(pub Box<dyn StateView>);
 

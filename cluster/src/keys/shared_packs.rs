@@ -1,4 +1,4 @@
-//! Keys of the internal rows with which [`crate::storage::shared_packs`] stores a pack once.
+//! Keys of the internal rows with which [`crate::shared_packs`] stores a pack once.
 //!
 //! ```text
 //! 'S' | shard | generation | '~' | …

@@ -1,7 +1,7 @@
 //! Replaces the deletion of a short range of packs with a deletion of each key. After every range deletion, the next
 //! read sorts all range tombstones of RocksDB's memtable again.
 
-use crate::storage::keys::TelemetrySpace;
+use crate::keys::TelemetrySpace;
 use crate::storage::StateOp;
 
 const KEYS_MAX: u64 = 128;

@@ -11,7 +11,7 @@ use actors::wire::codec;
 
 use super::references::{corrupt, is_reference, ReferenceRow};
 use super::view::ResolvingView;
-use crate::storage::keys::{KeyRange, KeySpace, SharedPackId, TelemetrySpace, GENERATION_PREFIX_LEN};
+use crate::keys::{KeyRange, KeySpace, SharedPackId, TelemetrySpace, GENERATION_PREFIX_LEN};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
 /// Packs checked per write. The shard's other writes wait meanwhile.

@@ -1,5 +1,9 @@
 //! The life cycle of a node's data keys: loading, rotation and retirement.
 
+mod key_file;
+#[cfg(test)]
+mod tests;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -9,11 +13,23 @@ use actors::time::Timestamp;
 use ring::rand::{generate, SystemRandom};
 use serde::{Deserialize, Serialize};
 
-use super::cipher::{DataKeyId, ValueCipher};
-use super::key_file::{DataKeyFile, StoredDataKey, FILE};
-use super::EncryptionMode;
-use crate::api::DataKeyError;
+pub use crate::api::DataKeyError;
+use crate::storage::encryption::{DataKeyId, ValueCipher};
 use crate::storage::identity::DirIdentity;
+pub use key_file::FILE;
+use key_file::{DataKeyFile, StoredDataKey};
+
+/// Whether a node encrypts what it writes. It reads encrypted and unencrypted data in every mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EncryptionMode {
+    On,
+    Off,
+    /// As in the previous run; off in a new data directory.
+    #[default]
+    Unchanged,
+    /// As in the previous run; on in a new data directory.
+    OnIfNew,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataKeyStatus {

@@ -15,7 +15,7 @@ use actors::feed;
 use actors::wire::codec::{self, FieldReader};
 use serde_bytes::Bytes;
 
-use crate::storage::keys::{SharedPackId, TelemetrySpace};
+use crate::keys::{SharedPackId, TelemetrySpace};
 use crate::storage::{compression, StateView};
 
 /// Neither a pack's first seq nor the length of a feed record can have this value.
