@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use actors::device::Command;
 use actors::edge::{EdgeCommand, EdgeQueue};
 
-use crate::storage::fault::DiskFaults;
+use crate::faults::DiskFaults;
 use crate::storage::reserve::{DiskLevel, DiskReserve, DiskSpace, DiskWatermarks, FileSystemSpace};
 use crate::storage::CompactionLoad;
 

@@ -1,108 +1,26 @@
-//! Fatal errors, classified by whether a restart can help. Service managers use the class to decide whether to restart
-//! the node.
+//! Fatal errors, and the classification of those that end a node's tasks.
 
 use std::error::Error;
-use std::fmt;
-use std::io;
-use std::sync::Arc;
+
+pub use cluster_base::fatal::*;
 
 use crate::api::ClusterStartError;
 
-/// An error that requires the node to exit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FatalError {
-    pub reason: String,
-    pub kind: FatalKind,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FatalKind {
-    /// Stored data is corrupt or unreadable.
-    Corruption,
-    /// The disk is failing. A restart does not fix it.
-    Disk,
-    /// A task stopped or a resource was temporarily exhausted. A restart is likely to help.
-    Transient,
-}
-
-/// May be called from any thread and more than once; the first error wins.
-pub type OnFatal = Arc<dyn Fn(FatalError) + Send + Sync>;
-
-impl FatalError {
-    pub fn disk(reason: impl Into<String>) -> Self {
-        Self {
-            reason: reason.into(),
-            kind: FatalKind::Disk,
+/// Like [`FatalError::from_error`], for a task that may have failed to start a replica.
+pub(crate) fn from_task_error(task: &str, error: &(dyn Error + 'static)) -> FatalError {
+    let mut fatal = FatalError::from_error(task, error);
+    for cause in std::iter::successors(Some(error), |&error| error.source()) {
+        if let Some(ClusterStartError::Corrupt { .. } | ClusterStartError::Identity(_)) = cause.downcast_ref() {
+            fatal.kind = FatalKind::Corruption;
         }
     }
-
-    pub fn transient(reason: impl Into<String>) -> Self {
-        Self {
-            reason: reason.into(),
-            kind: FatalKind::Transient,
-        }
-    }
-
-    /// Classifies `error` by its source chain.
-    pub fn from_error(context: impl fmt::Display, error: &(dyn Error + 'static)) -> Self {
-        Self {
-            reason: format!("{context}: {error}"),
-            kind: kind_of(error),
-        }
-    }
-}
-
-impl fmt::Display for FatalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
-    }
-}
-
-fn kind_of(error: &(dyn Error + 'static)) -> FatalKind {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(ClusterStartError::Corrupt { .. } | ClusterStartError::Identity(_)) = error.downcast_ref() {
-            return FatalKind::Corruption;
-        }
-        if let Some(error) = error.downcast_ref::<io::Error>() {
-            return match is_corruption(error) {
-                true => FatalKind::Corruption,
-                false if is_resource_exhaustion(error) => FatalKind::Transient,
-                false => FatalKind::Disk,
-            };
-        }
-        next = error.source();
-    }
-    FatalKind::Transient
-}
-
-/// Whether an error means that durable data is corrupt or missing.
-pub fn is_corruption(error: &io::Error) -> bool {
-    // RocksDB only notices a deleted file when it opens it.
-    error.kind() == io::ErrorKind::InvalidData || error.to_string().contains("No such file or directory")
-}
-
-/// Whether the process or machine has temporarily run out of memory, file descriptors or threads.
-pub fn is_resource_exhaustion(error: &io::Error) -> bool {
-    const CODES: [i32; 4] = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EAGAIN];
-    // RocksDB reports errors as text.
-    const TEXTS: [&str; 4] = [
-        "Too many open files",
-        "Cannot allocate memory",
-        "Resource temporarily unavailable",
-        "Out of memory",
-    ];
-    match error.raw_os_error() {
-        Some(code) => CODES.contains(&code),
-        None => {
-            let text = error.to_string();
-            TEXTS.iter().any(|shortage| text.contains(shortage))
-        }
-    }
+    fatal
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     /// The service manager must restart the node unless its disk has failed.
@@ -130,24 +48,20 @@ mod tests {
                 FatalKind::Corruption,
             ),
         ] {
-            assert_eq!(FatalError::from_error("flusher", &error).kind, kind, "{error}");
+            assert_eq!(from_task_error("flusher", &error).kind, kind, "{error}");
             let text = error.to_string();
             let wrapped = ClusterStartError::Disk {
                 what: "reading".into(),
                 source: error,
             };
-            assert_eq!(
-                FatalError::from_error("replicas", &wrapped).kind,
-                kind,
-                "{text}, wrapped"
-            );
+            assert_eq!(from_task_error("replicas", &wrapped).kind, kind, "{text}, wrapped");
         }
         let corrupt = ClusterStartError::Corrupt {
             dir: "data".into(),
             reason: "a block".into(),
         };
-        assert_eq!(FatalError::from_error("replicas", &corrupt).kind, FatalKind::Corruption);
+        assert_eq!(from_task_error("replicas", &corrupt).kind, FatalKind::Corruption);
         let stopped = ClusterStartError::Other("the task ended without a result".into());
-        assert_eq!(FatalError::from_error("replicas", &stopped).kind, FatalKind::Transient);
+        assert_eq!(from_task_error("replicas", &stopped).kind, FatalKind::Transient);
     }
 }

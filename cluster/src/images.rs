@@ -301,7 +301,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
 
     use super::*;
-    use crate::storage::fault::DiskFaults;
+    use crate::faults::DiskFaults;
 
     #[derive(Default)]
     struct FullDiskFault(AtomicBool);

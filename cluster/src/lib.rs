@@ -4,9 +4,7 @@
 //! The `node` crates use [`Cluster`] and the plain types of [`api`]; openraft and RocksDB are not exposed.
 
 pub mod active_consumers;
-pub mod address;
 pub mod admin;
-pub mod aligned_tick;
 pub mod api;
 pub mod audit;
 mod background;
@@ -20,7 +18,6 @@ pub mod edge_links;
 pub mod env;
 mod erasure;
 pub mod fatal;
-pub mod faults;
 mod feed;
 pub mod fitness;
 pub mod freshness;
@@ -48,6 +45,7 @@ pub mod transport;
 pub mod write_gate;
 
 pub use address::NodeAddress;
+pub use cluster_base::{address, aligned_tick, faults};
 pub use erasure::ErasureMatcher;
 pub use handle::Cluster;
 pub use node::replicas::own_version;

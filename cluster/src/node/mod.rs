@@ -5,6 +5,8 @@ mod catching_up;
 pub mod damage_handler;
 mod definition_cache;
 pub mod disk;
+#[cfg(test)]
+mod disk_fault_tests;
 pub mod downlink_counters;
 pub mod flusher;
 mod full_disks;

@@ -31,7 +31,7 @@ use crate::api::ClusterStartError;
 use crate::background::BackgroundWorker;
 use crate::catalog::{Catalog, CatalogWatches};
 use crate::clock::ClockSyncTask;
-use crate::fatal::{FatalError, OnFatal};
+use crate::fatal::{from_task_error, FatalError, OnFatal};
 use crate::quota::{QuotaTracker, UsageFetcher};
 use crate::requests::node::GetTenantUsage;
 use crate::requests::RpcClient;
@@ -299,7 +299,7 @@ fn escalate_failure(
     (stop, fatal): (&StopSignal, &OnFatal),
 ) -> Result<(), TaskError> {
     match &done {
-        Err(error) if !stop.is_stopped() => fatal(FatalError::from_error(what, &**error)),
+        Err(error) if !stop.is_stopped() => fatal(from_task_error(what, &**error)),
         _ => {}
     }
     done

@@ -35,10 +35,10 @@ use super::types::{
     term_of, ClientWriteError, CompletionCallback, EntryPayload, RaftEntry, RaftHandle, RaftPayload, RaftVote,
     TypeConfig, WriteResult,
 };
-use crate::fatal::FatalError;
 use crate::storage::disk_space::HasSpace;
 use crate::storage::LogStore;
 use crate::transport::Transport;
+use cluster_base::fatal::FatalError;
 
 /// openraft's leader lease, which never expires in practice. A leader whose lease has expired rejects writes, which would
 /// turn a slow majority into an outage (ADR 0110).

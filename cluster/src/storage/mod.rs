@@ -11,7 +11,6 @@ pub mod corruption;
 pub mod corruption_detection;
 pub mod disk_space;
 pub mod encryption;
-pub mod fault;
 pub mod file;
 pub mod identity;
 pub mod keys;

@@ -7,7 +7,7 @@ use std::sync::{mpsc, Arc, Barrier, Mutex};
 use std::time::Duration;
 
 use cluster::fatal::{FatalError, FatalKind};
-use cluster::storage::fault::DiskFaults;
+use cluster::faults::DiskFaults;
 use cluster::storage::segments::{LogOptions, SegmentLog};
 use cluster::storage::{LogRecord, LogStore, StorageOpenError};
 

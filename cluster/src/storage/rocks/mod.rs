@@ -17,9 +17,9 @@ use nix::sys::resource::{getrlimit, Resource};
 use rocksdb::{BlockBasedOptions, Cache, Env, ErrorKind, Options};
 
 use super::corruption_detection::{unreadable, unreadable_from_text};
-use super::fault::DiskFaults;
 use super::StorageOpenError;
 use crate::fatal::is_corruption;
+use crate::faults::DiskFaults;
 
 pub use state::{RocksState, StateOptions};
 

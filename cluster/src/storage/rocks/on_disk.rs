@@ -12,7 +12,7 @@ use rocksdb::{Options, ReadOptions, DB};
 
 use super::state::{scan, verify_value};
 use super::{before_read, io_error};
-use crate::storage::fault::DiskFaults;
+use crate::faults::DiskFaults;
 use crate::storage::StateView;
 
 /// Block cache size. Each block is read only once.

@@ -22,10 +22,10 @@ use super::table_load::{unfinished_files, TableLoad};
 use super::{
     base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io, BlockCache,
 };
+use crate::faults::DiskFaults;
 use crate::storage::bulk_load::BulkLoad;
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::encryption::ValueCipher;
-use crate::storage::fault::DiskFaults;
 use crate::storage::keys::KeyRange;
 use crate::storage::{sealed, CompactionLoad, StateBatch, StateOp, StateStore, StateView, StorageOpenError};
 

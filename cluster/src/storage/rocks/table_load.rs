@@ -10,8 +10,8 @@ use rocksdb::{ErrorKind, IngestExternalFileOptions, Options, SstFileWriter, DB};
 use self_cell::self_cell;
 
 use super::io_error;
+use crate::faults::DiskFaults;
 use crate::storage::bulk_load::BulkLoad;
-use crate::storage::fault::DiskFaults;
 use crate::storage::sealed;
 
 const FILE_PREFIX: &str = "load-";

@@ -23,10 +23,10 @@ use super::recover::{self, RecoveredLog};
 use super::roll::{RelocationQueue, SEGMENT_SLACK};
 use super::shredder::{SegmentDeleter, SPENT};
 use super::writer::{LogFailureHandler, SegmentWriter};
+use crate::faults::DiskFaults;
 use crate::storage::corruption_detection::unreadable;
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::encryption::{self, ValueCipher};
-use crate::storage::fault::DiskFaults;
 use crate::storage::{sealed, DurableCallback, LogCounters, LogOp, LogRecord, LogStore, LogUsage, StorageOpenError};
 
 #[derive(Clone)]

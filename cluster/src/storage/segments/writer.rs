@@ -13,9 +13,9 @@ use super::files::{SegmentDirectory, SegmentFile};
 use super::queue::{LogWriteQueue, QueuedLogOp};
 use super::roll::RelocationQueue;
 use crate::fatal::{FatalError, OnFatal};
+use crate::faults::DiskFaults;
 use crate::storage::disk_space::{self, HasSpace};
 use crate::storage::encryption::ValueCipher;
-use crate::storage::fault::DiskFaults;
 use crate::storage::{LogOp, LogRecord};
 
 /// Called with the reason when the store fails permanently. The process then exits.

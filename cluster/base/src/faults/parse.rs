@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use actors::id::NodeId;
+use actor_types::id::NodeId;
 use serde_json::{Map, Value};
 
 use super::kind::{DiskOp, LinkDirection, NodeFault, PeerSelector};

@@ -1,6 +1,6 @@
 //! All faults that can be injected into a node, with their parameters.
 
-use actors::id::NodeId;
+use actor_types::id::NodeId;
 use serde::{Serialize, Serializer};
 
 /// The peers that a link fault applies to.

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 
-use actors::time::{Clock, Timestamp};
+use actor_types::time::{Clock, Timestamp};
 
 use super::kind::{FaultArea, NodeFault};
 use super::lease::Lease;

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use actors::id::NodeId;
-use actors::time::Clock;
+use actor_types::id::NodeId;
+use actor_types::time::Clock;
 use tokio::sync::watch;
 
 use super::clock::ClockSkew;
@@ -366,7 +366,7 @@ impl LeaseTable {
 
     #[cfg(feature = "planted")]
     fn sticks(&mut self, lease: &Arc<Lease>) -> bool {
-        let sticks = actors::planted::is(actors::planted::Planted::LeaseNotHealed);
+        let sticks = actor_types::planted::is(actor_types::planted::Planted::LeaseNotHealed);
         if sticks {
             self.stuck.push(lease.clone());
         }

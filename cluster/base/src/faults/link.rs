@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::id::NodeId;
+use actor_types::id::NodeId;
 use tokio::sync::watch;
 
 use super::kind::{FaultArea, LinkDirection, NodeFault};

@@ -14,6 +14,7 @@
 mod backup_store;
 mod clock;
 mod disk;
+mod disk_hook;
 mod kind;
 mod lease;
 mod link;
@@ -24,6 +25,7 @@ mod table;
 mod tests;
 
 pub use clock::DrillClock;
+pub use disk_hook::DiskFaults;
 pub use kind::{DiskOp, LinkDirection, NodeFault, PeerSelector, KINDS};
 pub use lease::{EndedLeaseView, LeaseView};
 pub use link::{ConnectOutcome, DisconnectKind, FrameEffects, PeerLinkFaults};

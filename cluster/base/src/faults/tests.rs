@@ -4,11 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{mpsc, Arc};
 use std::time::Duration;
 
-use actors::time::{Clock, Timestamp};
+use actor_types::time::{Clock, Timestamp};
 use serde_json::{json, Value};
 
 use super::*;
-use crate::storage::fault::DiskFaults as _;
 
 /// A clock that only advances manually.
 #[derive(Default)]
@@ -104,7 +103,7 @@ fn examples() -> Vec<Value> {
 
 #[test]
 fn every_kind_round_trips_and_is_documented() {
-    let page = include_str!("../../../docs/reference/chaos-leases.md");
+    let page = include_str!("../../../../docs/reference/chaos-leases.md");
     let kinds: Vec<&str> = examples()
         .iter()
         .map(|e| request(e.clone(), 100).fault.kind())
@@ -469,54 +468,4 @@ fn descriptors_are_exhausted_and_released() {
     assert!(hits(&faults, "x") > 0);
     faults.heal("x");
     eventually("descriptors are closed", || nulls() <= before);
-}
-
-/// The real log store is affected by disk faults and recovers when they end.
-#[test]
-fn log_store_observes_disk_faults() {
-    use crate::storage::segments::{LogOptions, SegmentLog};
-    use crate::storage::{LogOp, LogRecord, LogStore};
-    let dir = tempfile::tempdir().unwrap();
-    let (_, faults) = table();
-    let (fatal_tx, fatal) = mpsc::channel();
-    let options = LogOptions {
-        faults: Some(faults.clone()),
-        ..LogOptions::default()
-    };
-    let log = SegmentLog::open(
-        dir.path(),
-        options,
-        Box::new(move |reason| fatal_tx.send(reason).unwrap()),
-    )
-    .unwrap();
-    let write = || {
-        let (tx, rx) = mpsc::channel();
-        let op = LogOp::Put {
-            shard: actors::id::ShardId(0),
-            record: LogRecord::Vote,
-            value: bytes::Bytes::from_static(b"vote"),
-        };
-        log.submit(op, Box::new(move |result| tx.send(result).unwrap()));
-        rx
-    };
-    write().recv_timeout(TIMEOUT).unwrap().unwrap();
-    install(&faults, "stall", json!({ "kind": "disk.stall", "on": "sync" }));
-    let stalled = write();
-    eventually("the sync is stuck", || hits(&faults, "stall") == 1);
-    assert!(stalled.try_recv().is_err());
-    faults.heal("stall");
-    stalled.recv_timeout(TIMEOUT).unwrap().unwrap();
-
-    install(&faults, "eio", json!({ "kind": "disk.eio", "on": "read" }));
-    assert!(log.record(actors::id::ShardId(0), LogRecord::Vote).is_err());
-    faults.heal("eio");
-    assert!(log.record(actors::id::ShardId(0), LogRecord::Vote).unwrap().is_some());
-
-    install(&faults, "once", json!({ "kind": "disk.sync_fails_once" }));
-    write().recv_timeout(TIMEOUT).unwrap().unwrap_err();
-    fatal.recv_timeout(TIMEOUT).expect("a failed sync ends the process");
-    write()
-        .recv_timeout(TIMEOUT)
-        .unwrap()
-        .expect_err("later writes also fail");
 }

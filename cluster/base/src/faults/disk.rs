@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::kind::{DiskOp, FaultArea, NodeFault};
 use super::table::Faults;
-use crate::storage::fault::DiskFaults;
+use super::DiskFaults;
 
 impl DiskFaults for Faults {
     fn is_active(&self) -> bool {

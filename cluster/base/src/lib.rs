@@ -1,0 +1,6 @@
+//! What storage, transport and Raft share: addresses, fatal errors, aligned timers and fault injection.
+
+pub mod address;
+pub mod aligned_tick;
+pub mod fatal;
+pub mod faults;
