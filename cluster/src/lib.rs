@@ -38,7 +38,6 @@ mod shared_packs;
 mod skip_index;
 pub mod slo;
 mod startup;
-pub mod storage;
 #[cfg(test)]
 mod testing;
 pub mod transport;
@@ -46,6 +45,7 @@ pub mod write_gate;
 
 pub use address::NodeAddress;
 pub use cluster_base::{address, aligned_tick, faults};
+pub use cluster_storage as storage;
 pub use erasure::ErasureMatcher;
 pub use handle::Cluster;
 pub use node::replicas::own_version;

@@ -378,9 +378,7 @@ fn libraries_are_used_only_where_allowed() {
     let allowed: [(&str, PathFilter); 4] = [
         ("openraft", |path| path.starts_with("cluster/")),
         ("rocksdb", |path| {
-            path.starts_with("cluster/src/storage/")
-                || path.starts_with("cluster/tests/storage/")
-                || path.starts_with("cluster/rocksdb-")
+            path.starts_with("cluster/storage/") || path.starts_with("cluster/rocksdb-")
         }),
         ("chaos", |path| {
             ["chaos/", "node/bench/", "node/cli/", "tests/"]

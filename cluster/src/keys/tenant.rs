@@ -68,12 +68,6 @@ impl KeySpace {
     }
 }
 
-impl KeyRange {
-    pub fn contains(&self, key: &[u8]) -> bool {
-        *self.from <= *key && *key < *self.to
-    }
-}
-
 /// The device that a row belongs to. `None` for feeds, audit chains and group-level records.
 pub fn device_of(key: &[u8]) -> Option<DeviceKey> {
     match *key.get(PREFIX_LEN - 1)? {
