@@ -158,7 +158,7 @@ chaos: build ## run a brief version of every built-in drill; write the results t
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
 # One selection of packages for all steps, because each selection compiles the dependencies again.
-FUZZED := actors cluster cluster-storage actor-types dtdl $(addprefix node-,amqp auth backup config est http kafka mqtt oidc)
+FUZZED := actors cluster cluster-transport cluster-storage actor-types dtdl $(addprefix node-,amqp auth backup config est http kafka mqtt oidc)
 FUZZ := $(CARGO) test $(FLAGS) $(addprefix -p ,$(FUZZED))
 
 fuzz: export PROPTEST_RNG_SEED ?= $(NEW_SEED)
@@ -168,7 +168,7 @@ fuzz: setup-build ## fuzz the parsers of untrusted input, about a minute each
 	HOLDFAST_FUZZ_SECONDS=60 $(FUZZ) --test fuzz_parsers -- --nocapture
 	PROPTEST_CASES=200000 $(FUZZ) --lib proto::
 	PROPTEST_CASES=500000 $(FUZZ) --lib wire::tests -- --skip fuzzed_
-	PROPTEST_CASES=20000 $(FUZZ) --lib transport::tests::bad_input
+	PROPTEST_CASES=20000 $(FUZZ) --lib tests::bad_input
 	PROPTEST_CASES=100000 $(FUZZ) --lib fuzzed_
 	PROPTEST_CASES=20000 $(FUZZ) --test properties
 

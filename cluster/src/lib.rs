@@ -40,12 +40,12 @@ pub mod slo;
 mod startup;
 #[cfg(test)]
 mod testing;
-pub mod transport;
 pub mod write_gate;
 
 pub use address::NodeAddress;
 pub use cluster_base::{address, aligned_tick, faults};
 pub use cluster_storage as storage;
+pub use cluster_transport as transport;
 pub use erasure::ErasureMatcher;
 pub use handle::Cluster;
 pub use node::replicas::own_version;

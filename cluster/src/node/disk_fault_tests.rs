@@ -7,7 +7,7 @@ use serde_json::{json, Value};
 use crate::faults::{Faults, LeaseRequest};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{LogOp, LogRecord, LogStore};
-use crate::transport::tests::harness::{eventually, TokioTestClock, LONG};
+use crate::transport::testing::{eventually, TokioTestClock, LONG};
 
 fn install(faults: &Arc<Faults>, id: &str, fault: Value) {
     let request = LeaseRequest::parse(&json!({ "fault": fault, "ttl_ms": 60_000 })).unwrap();

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
     use crate::storage::memory::MemoryState;
     use crate::storage::{StateBatch, StateOp};
-    use crate::transport::tests::harness::eventually;
+    use crate::transport::testing::eventually;
 
     fn state(rows: u32) -> MemoryState {
         let state = MemoryState::new();

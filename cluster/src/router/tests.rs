@@ -8,7 +8,7 @@ use actors::ports::{CallReply, CallResult};
 use super::*;
 use crate::testing::fleet::device;
 use crate::testing::run;
-use crate::transport::tests::harness::{eventually, pair, TransportTestNode, DROP, ECHO, HOLD};
+use crate::transport::testing::{eventually, pair, TransportTestNode, DROP, ECHO, HOLD};
 
 fn first_term_leadership(_: NodeId) -> protocol::ShardLeadership {
     protocol::ShardLeadership {

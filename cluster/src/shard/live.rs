@@ -133,7 +133,7 @@ mod tests {
     use crate::testing::fleet::TestFleet;
     use crate::testing::replicas::{propose, TestReplicaSet};
     use crate::testing::{run, SHARD};
-    use crate::transport::tests::harness::eventually;
+    use crate::transport::testing::eventually;
 
     #[test]
     fn purged_entries_are_reported_as_one_gap() {

@@ -20,7 +20,7 @@ use crate::raft::machine::GroupShared;
 use crate::raft::{heartbeat, rpc};
 use crate::shard::apply::ShardApply;
 use crate::storage::disk_space::unmonitored;
-use crate::transport::tests::harness::{bind_loopback, config, eventually, MemoryPeerLedger};
+use crate::transport::testing::{bind_loopback, config, eventually, MemoryPeerLedger};
 use crate::transport::{PeerEvent, PeerResponder, TcpConnector, TrafficClass, Transport, TransportHandler};
 
 /// A simulated network that can be partitioned.

@@ -20,7 +20,7 @@ use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::tape::{appended, crash_images, StoreEvent};
 use crate::testing::{fingerprint, normal, rows_of, run, SHARD};
-use crate::transport::tests::harness::eventually;
+use crate::transport::testing::eventually;
 
 /// openraft retains 500 entries below a snapshot, so this many force a purge.
 const ENTRIES_TO_FORCE_PURGE: u64 = 700;

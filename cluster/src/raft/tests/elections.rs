@@ -8,7 +8,7 @@ use crate::faults::LeaseRequest;
 use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::run;
-use crate::transport::tests::harness::eventually;
+use crate::transport::testing::eventually;
 
 #[test]
 fn lagging_successor_does_not_increment_term() {

@@ -11,7 +11,7 @@ use crate::raft::machine::DigestStatus;
 use crate::testing::fleet::{device, TestFleet};
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::{fingerprint, run, stored};
-use crate::transport::tests::harness::eventually;
+use crate::transport::testing::eventually;
 
 fn last_seq(replica: &TestReplica, name: &str) -> u64 {
     stored(&replica.group.shared, &device(name)).telemetry.last_seq

@@ -16,7 +16,7 @@ use crate::storage::{LogRecord, LogStore, StateStore};
 use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::{fingerprint, log_id, rows_of, run, SHARD};
-use crate::transport::tests::harness::eventually;
+use crate::transport::testing::eventually;
 
 async fn write(replica: &TestReplica, fleet: &mut TestFleet, count: u8) {
     for i in 0..count {

@@ -10,7 +10,7 @@ use crate::raft::group::RaftRole;
 use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::{cluster_config, propose, TestReplica, TestReplicaSet};
 use crate::testing::run;
-use crate::transport::tests::harness::eventually;
+use crate::transport::testing::eventually;
 
 fn request_count(replicas: &TestReplicaSet) -> u64 {
     replicas

@@ -16,7 +16,7 @@ use crate::shard::journal::ShardJournal;
 use crate::testing::fleet::{device, register, telemetry, TestFleet};
 use crate::testing::replicas::TestReplicaSet;
 use crate::testing::{run, stored};
-use crate::transport::tests::harness::eventually;
+use crate::transport::testing::eventually;
 
 /// Ignores a poisoned lock, because this is also called while a failed test unwinds.
 fn record<T>(list: &Mutex<Vec<(usize, T)>>, number: usize, result: T) {

@@ -11,7 +11,7 @@ use crate::shard::presence::GatewayLiveness;
 use crate::shard::runtime::{mailbox, ShardEnv, ShardHandle, ShardMsg, ShardRuntime};
 use crate::testing::replicas::{cluster_config, TestReplicaSet};
 use crate::testing::run;
-use crate::transport::tests::harness::{TokioTestClock, LONG};
+use crate::transport::testing::{TokioTestClock, LONG};
 
 fn env(group: &RaftGroup, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sender<bool>) {
     let (stop, stopped) = watch::channel(false);
