@@ -23,6 +23,10 @@ pub fn run_script_with(python: &str, script: &str, scenario: &str, env: &[(&str,
         print_node_logs(directory.path());
     }
     assert_eq!(code, 0, "{text}");
+    // The test runner lists these in its summary.
+    for line in text.lines().filter(|line| line.starts_with("known failure: ")) {
+        println!("{line}");
+    }
 }
 
 /// Prints the end of every node's log below `path`, which is about to be deleted.

@@ -95,6 +95,7 @@ mod sim_kinds;
 mod sim_tls;
 mod sim_verdicts;
 mod stamps;
+mod state_operations;
 mod stored_data;
 mod sustained_ingest;
 mod tidy;

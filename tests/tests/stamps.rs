@@ -8,7 +8,7 @@ fn run(scenario: &str) {
 }
 
 #[test]
-fn a_switchover_moves_everything_of_one_tenant() {
+fn a_switchover_moves_one_tenant_and_its_clients() {
     run("whole_tenant");
 }
 

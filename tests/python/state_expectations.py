@@ -1,0 +1,65 @@
+"""Where `state_operations.py` expects a difference. A listed probe that does not differ fails the test."""
+
+from state_probes import PROBES
+
+REPLICATIONS = ["switchover", "failover", "online reshard"]
+RESTORES = ["restore", "offline reshard"]
+
+# Faults of the product: the operations, the probe, and what happens. Remove an entry with its fix.
+KNOWN_FAILURES = [
+    (REPLICATIONS, "archived history", "messages that only the archive has stay behind"),
+    (REPLICATIONS, "erasures", "the records of erasures from before the replication stay behind"),
+    (REPLICATIONS + RESTORES, "uploads", "the files stay in the store of the original cluster"),
+    (RESTORES, "image files", "images must be uploaded again"),
+    (["online reshard", "offline reshard"], "job totals", "the executions of erased devices are no longer counted"),
+    (["failback"], "SQL", "recovered messages that were already archived appear twice"),
+    (["failback"], "twin written on both stamps", "changes to different properties of a section are not merged"),
+    (["failback"], "edges", "an edge that was created within the lag comes back revoked"),
+    (["failback"], "open alarms", "they are listed as conflicts, but not raised again"),
+    (["failback"], "enrolled devices", "the membership is listed as a conflict, but not reapplied"),
+    (["failback"], "usage", "only what is reapplied is counted"),
+    (["erasure"], "uploads", "the files of the device remain"),
+    (["rewrap on a standby"], "credentials", "`cluster rewrap` fails at the first tenant that is a standby"),
+    (["export"], "modules", "they are omitted without a warning"),
+    (["export"], "module credentials", "they are omitted without a warning"),
+    (["export"], "issued certificates", "the device is imported without credentials"),
+]
+
+EXPORTED = {
+    *("devices", "device count", "gateways", "tags and desired"),
+    *("credentials", "issued certificates", "modules", "module credentials"),
+}
+
+# What an operation is not meant to carry, or an erasure to remove.
+BY_DESIGN: dict[str, set[str]] = {
+    **{operation: {"restore record"} for operation in REPLICATIONS + RESTORES},
+    "erasure": {"individual enrollments"},
+    "export": PROBES.keys() - EXPORTED,
+    "failback": {
+        # Listed as conflicts instead.
+        *("jobs", "job totals", "executions", "configurations", "applied configurations", "cleared alarms"),
+        # Continue from the replicated state.
+        *("sessions", "rule state", "notifications", "consumer offsets", "change feed", "SLO counts"),
+        *("dead messages", "message outcomes", "rejections", "edge conflicts"),
+    },
+}
+
+RESTORED = {"twin versions": "versions", "message outcomes": "seq", "jobs": "until", "erasures": "finished_at tiers"}
+RESHARDED = {"*": "shard receipt"}
+
+# The fields to which an operation gives new values, by probe. `*` stands for every probe.
+REASSIGNED = {
+    "rewrap": {"*": "etag updated_at"},
+    "failover": {"twin versions": "versions"},
+    "online reshard": RESHARDED,
+    "restore": RESTORED,
+    "offline reshard": RESTORED | RESHARDED,
+    "erasure": {"usage": "stored_bytes"},
+    "export": {"devices": "created_at etag"},
+    "failback": {
+        "*": "created_at updated_at added_at enqueued_at time device_time hf-recovered etag receipt seq index term",
+        "queued messages": "expires_at",
+        "dead letters": "number stored_at rejected_at bytes",
+        "audit log": "chain at since until hash what",
+    },
+}
