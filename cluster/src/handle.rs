@@ -2,6 +2,8 @@
 //! in `services`.
 
 mod edge_capacity;
+mod features;
+mod forwarding;
 mod history;
 pub(crate) mod merged;
 mod methods;
@@ -133,7 +135,7 @@ impl Cluster {
 
     /// # Errors
     /// Fails if a new device would exceed the tenant's quota.
-    pub(crate) async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
+    pub async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
         let quotas = &self.running.quotas;
         if quotas.admit_device(device.tenant).await {
             return Ok(());
@@ -342,20 +344,27 @@ impl Cluster {
         deadline: Duration,
     ) -> Result<(), CallError> {
         let command = CatalogCommand::SetDraining { node, draining };
-        let rpc = &self.running.rpc;
         // The catalog rejects unknown nodes; that result is ignored.
-        let _refused = match by {
-            None => {
-                let request = ChangeCatalog(command);
-                rpc.leader(ShardId::CATALOG, request, deadline).await?
-            }
+        self.change_catalog(by, command, deadline).await.map(drop)
+    }
+
+    /// Returns whether the catalog accepted the command. If `by` is set, the change is audited in the same commit.
+    pub async fn change_catalog(
+        &self,
+        by: Option<AuditOrigin>,
+        command: CatalogCommand,
+        deadline: Duration,
+    ) -> Result<bool, CallError> {
+        let rpc = &self.running.rpc;
+        let result = match by.map(Box::new) {
+            None => rpc.leader(ShardId::CATALOG, ChangeCatalog(command), deadline).await?,
             Some(by) => {
-                let (by, command) = (Box::new(by), Box::new(command));
+                let command = Box::new(command);
                 let request = AuditedCatalogChange { by, command };
                 rpc.leader(ShardId::CATALOG, request, deadline).await?
             }
         };
-        Ok(())
+        Ok(result.is_ok())
     }
 
     /// The active feature level.
@@ -374,14 +383,9 @@ impl Cluster {
             // Do not propose it: a member on an older version could not decode the log entry.
             return Ok(used);
         }
-        let request = AuditedCatalogChange {
-            by: Box::new(by),
-            command: Box::new(CatalogCommand::RaiseLevel(level)),
-        };
-        let rpc = &self.running.rpc;
         // Rejected if a node on an older version has joined in the meantime.
-        let raised = rpc.leader(ShardId::CATALOG, request, deadline).await?;
-        Ok(raised.map_or(used, |()| level))
+        let raise = self.change_catalog(Some(by), CatalogCommand::RaiseLevel(level), deadline);
+        Ok(if raise.await? { level } else { used })
     }
 
     /// Appends records to the audit log. A retry after an unknown outcome may duplicate them.

@@ -30,6 +30,7 @@ mod one_of;
 mod payload;
 pub mod quota;
 mod raft;
+pub mod replica;
 pub mod requests;
 mod router;
 pub mod services;
@@ -43,6 +44,7 @@ mod testing;
 pub mod write_gate;
 
 pub use address::NodeAddress;
+pub use clock::{EARLIEST as CLOCK_EARLIEST, OFFSET_MAX_MS as CLOCK_OFFSET_MAX_MS};
 pub use cluster_base::{address, aligned_tick, faults};
 pub use cluster_storage as storage;
 pub use cluster_transport as transport;

@@ -27,14 +27,14 @@ const TENANT_RANGE_SIZE: u64 = 10_000;
 
 /// The tenant's part of the catalog at a forced failover. What differs on the other stamp was not replicated.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct FailoverBaseline {
+pub struct FailoverBaseline {
     pub documents: DocumentHashes,
     /// The last record in the chain of changes.
     pub audit_seq: u64,
 }
 
 impl FailoverBaseline {
-    pub fn read(shared: &GroupShared, tenant: TenantId) -> io::Result<Self> {
+    pub(crate) fn read(shared: &GroupShared, tenant: TenantId) -> io::Result<Self> {
         shared.write_back()?;
         rows::read(shared, &Self::row(tenant))
     }

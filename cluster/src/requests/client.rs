@@ -19,8 +19,8 @@ use crate::transport::SendError;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub struct RpcClient {
-    pub router: Arc<Router>,
-    pub service: Arc<RequestService>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) service: Arc<RequestService>,
 }
 
 impl RpcClient {

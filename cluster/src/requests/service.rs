@@ -83,7 +83,7 @@ impl RequestService {
         self.admin.get().ok_or(not_ready)
     }
 
-    pub(super) fn shard_handle(&self, shard: ShardId) -> Result<ShardHandle, CallError> {
+    pub(crate) fn shard_handle(&self, shard: ShardId) -> Result<ShardHandle, CallError> {
         self.router
             .handle(shard)
             .ok_or(CallError::NotLeader { shard, leader: None })

@@ -15,7 +15,7 @@ mod rules;
 mod slo;
 pub mod stamps;
 mod supervisor;
-mod usage;
+pub mod usage;
 
 use crate::handle::Cluster;
 
@@ -28,13 +28,6 @@ pub fn start(cluster: &Cluster) {
     rules::start(cluster, arbiter);
     erasure::start(cluster, arbiter);
     encryption::start(cluster, arbiter);
-    let cluster = cluster.clone();
-    arbiter.spawn(async move {
-        let mut stop = cluster.running.stop.subscribe();
-        tokio::select! {
-            _ = stop.wait_for(|stopped| *stopped) => {}
-            () = supervisor::supervise("the usage recorder", || usage::run(cluster.clone())) => {}
-            () = supervisor::supervise("the SLO evaluator", || slo::run(cluster.clone())) => {}
-        }
-    });
+    usage::start(cluster);
+    slo::start(cluster);
 }

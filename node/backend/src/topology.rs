@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::{NodeId, ShardId, ShardMap, TenantId};
 use cluster::api::ListenerAddresses;
-use cluster::services::stamps::StampListeners;
+use cluster::requests::stamps::StampListeners;
 use futures::future::LocalBoxFuture;
 
 use super::KeyWrapping;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use actors::feed::FeedTopic;
 use actors::id::{NodeId, ShardId, ShardMap};
-use cluster::services::stamps::StampListeners;
+use cluster::requests::stamps::StampListeners;
 
 use super::brokers::{self, broker_id, BrokerEndpoint};
 use super::connection::KafkaClient;

@@ -23,18 +23,13 @@ pub(crate) async fn rows(cluster: &Cluster, tenant: TenantId) -> Result<Vec<Vec<
     let now = cluster.clock().now();
     let hours = now.minus_millis(USAGE_RETENTION_MS).0 / HOUR_MS..=now.0 / HOUR_MS + 1;
     let hours: Vec<_> = hours.map(|hour| Timestamp(hour * HOUR_MS)).collect();
-    let report = cluster.usage(&[tenant], &hours, SHARD_TIMEOUT).await;
+    let report = cluster::services::usage::tenant_usage(cluster, &[tenant], &hours, SHARD_TIMEOUT).await;
     if let Some(shard) = report.missing_shards.first() {
         return Err(unavailable(format!(
             "failed to read usage: shard {shard} did not respond"
         )));
     }
-    let name = cluster
-        .tenants()
-        .borrow()
-        .get(tenant)
-        .map(|it| it.name.clone())
-        .unwrap_or_default();
+    let name = cluster.tenant_name(tenant).unwrap_or_default();
     let rows = report.periods.into_iter().map(|((_, index), it)| {
         let (hour, mut row) = (hours[index as usize], vec![RecordValue::Text(name.clone())]);
         row.extend([hour.0 as i64, it.messages, it.bytes, it.units_4k, it.units_5k].map(RecordValue::Integer));

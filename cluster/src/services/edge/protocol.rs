@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::MethodResult;
 use crate::catalog::DefinitionKind;
 use crate::edge_links::EdgeNotices;
-pub use crate::shard::outbox::OutboxRow;
+pub use crate::replica::OutboxRow;
 
 /// The first byte of every request.
 pub const VERSION: u8 = 1;
@@ -23,7 +23,7 @@ pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Devices per [`EdgeRequest::Fetch`].
 pub const FETCH_DEVICES_MAX: usize = 256;
 /// Earlier times come from a clock that was not set: the start of 2026.
-pub const EARLIEST: Timestamp = crate::clock::EARLIEST;
+pub const EARLIEST: Timestamp = crate::CLOCK_EARLIEST;
 
 /// Each variant names the `T` of its response, a `Result<T, EdgeError>`. All are safe to repeat.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

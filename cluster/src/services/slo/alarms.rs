@@ -43,7 +43,7 @@ impl BurnAlarms {
         let mut due: Vec<_> = self
             .delivered
             .iter_mut()
-            .filter(|(slo, _)| cluster.is_tenant_served(slo.0))
+            .filter(|(slo, _)| super::is_tenant_served(cluster, slo.0))
             .collect();
         for (slo, last) in &mut due {
             last.take_if(|(level, _)| *level != statuses[*slo].level());
@@ -74,7 +74,7 @@ async fn send_verdict(
     let rounded = |value: Option<f64>, factor: f64| value.map(|value| (value * factor * 1000.0).floor() / 1000.0);
     let values = json!({
         "slo": name,
-        "tenant": cluster.running.tenants.borrow().get(*tenant).map(|it| it.name.clone()),
+        "tenant": cluster.tenant_name(*tenant),
         "attainment_percent": rounded(status.attainment(), 100.0),
         "budget_remaining_percent": rounded(status.budget_remaining(), 100.0),
         "burn_rate": rounded(status.burn_rate(minutes), 1.0),
@@ -106,7 +106,7 @@ pub fn count_events(cluster: &Cluster, slo: &SloKey, counts: EventCounts, has_do
         metrics::counter!("holdfast_slo_bad_events_total", &labels).increment(counts.bad);
     };
     match SCRAPE_INTERVAL_MAX
-        .checked_sub(cluster.running.service.meters.uptime())
+        .checked_sub(cluster.meters().uptime())
         .filter(|_| has_downtime)
     {
         Some(delay) => drop(tokio::task::spawn_local(
@@ -134,8 +134,5 @@ fn set_gauges(cluster: &Cluster, slo: &SloKey, status: Option<&SloStatus>) {
 }
 
 fn labels(cluster: &Cluster, (tenant, name): &SloKey) -> Option<[(&'static str, String); 2]> {
-    Some([
-        ("tenant", cluster.running.tenants.borrow().get(*tenant)?.name.clone()),
-        ("slo", name.clone()),
-    ])
+    Some([("tenant", cluster.tenant_name(*tenant)?), ("slo", name.clone())])
 }

@@ -15,9 +15,7 @@ use tokio::time::{timeout, Instant};
 use super::alarms::{count_events, BurnAlarms};
 use super::observation::ClusterSample;
 use super::Objectives;
-use crate::feed::FeedChange;
 use crate::handle::Cluster;
-use crate::requests::archive::read_current;
 use crate::slo::history::{SloHead, SloHistory, SloKey, SloUpdate};
 use crate::slo::{SloStatus, HISTORY_SHARD};
 
@@ -38,7 +36,7 @@ pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objecti
             let (objectives, started) = (definitions.borrow().clone(), Instant::now());
             has_objectives = !objectives.is_empty();
             super::observation::update_blocked_shards(cluster);
-            if !cluster.evaluates_slos() {
+            if !super::is_evaluator(cluster) {
                 leaderless.clear();
                 alarms.update(cluster, BTreeMap::new()).await;
             } else if started >= due || !has_objectives {
@@ -63,26 +61,17 @@ async fn evaluate(
     leaderless: &mut BTreeSet<ShardId>,
 ) -> Result<BTreeMap<SloKey, SloStatus>, CallError> {
     let (sample, planned) = (ClusterSample::collect(cluster, leaderless).await, objectives.clone());
-    let mut updates = read(cluster, move |history| plan(history, &planned, &sample)).await?;
+    let replica = cluster.local_shard(HISTORY_SHARD)?;
+    let mut updates = replica
+        .read_slo_history(move |history| plan(history, &planned, &sample))
+        .await?;
     // A stale catalog must not delete a history.
     let deletes = |update: &(String, SloUpdate)| update.1 == SloUpdate::Delete;
     updates.retain(|_, updates| cluster.caught_up() || !updates.iter().any(deletes));
     // A standby receives the history from the active stamp.
     updates.retain(|tenant, _| cluster.freshness().writes.is_open(*tenant));
-    let group = cluster
-        .running
-        .router
-        .handle(HISTORY_SHARD)
-        .ok_or(CallError::Unknown)?
-        .group;
     let writes = updates.into_iter().map(async |(tenant, updates)| {
-        let committed = group
-            .change_feeds(&FeedChange::Slo {
-                tenant,
-                updates: updates.clone(),
-            })
-            .await;
-        let is_stored = committed.map_err(|_| CallError::Unknown)?.mismatched.is_empty();
+        let is_stored = replica.update_slos(tenant, updates.clone()).await?;
         for (name, update) in updates.into_iter().filter(|_| is_stored) {
             if let SloUpdate::Advance { previous, head } = update {
                 let slo = (tenant, name);
@@ -101,13 +90,14 @@ async fn evaluate(
         .await
         .into_iter()
         .collect::<Result<BTreeSet<_>, CallError>>()?;
-    read(cluster, move |history| {
-        let evaluated = objectives.iter().filter(|(slo, _)| active.contains(&slo.0));
-        evaluated
-            .map(|(slo, objective)| Ok((slo.clone(), SloStatus::read(history, slo, objective)?)))
-            .collect()
-    })
-    .await
+    replica
+        .read_slo_history(move |history| {
+            let evaluated = objectives.iter().filter(|(slo, _)| active.contains(&slo.0));
+            evaluated
+                .map(|(slo, objective)| Ok((slo.clone(), SloStatus::read(history, slo, objective)?)))
+                .collect()
+        })
+        .await
 }
 
 fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSample) -> io::Result<TenantUpdates> {
@@ -133,15 +123,4 @@ fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSampl
         push(slo, SloUpdate::Advance { previous, head });
     }
     Ok(updates)
-}
-
-async fn read<T: Send + 'static>(
-    cluster: &Cluster,
-    rows: impl FnOnce(&SloHistory<'_>) -> io::Result<T> + Send + 'static,
-) -> Result<T, CallError> {
-    read_current(&cluster.running.service, HISTORY_SHARD, |shared| {
-        let (space, view) = shared.pinned()?;
-        rows(&SloHistory { view: &*view, space })
-    })
-    .await
 }

@@ -24,7 +24,7 @@ pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objecti
     while definitions.wait_for(|all| all.values().any(is_freshness)).await.is_ok() {
         let (objectives, started) = (definitions.borrow().clone(), Instant::now());
         for ((tenant, name), objective) in objectives.iter().filter(|(_, objective)| is_freshness(objective)) {
-            if !cluster.evaluates_slos() || !cluster.is_tenant_served(*tenant) {
+            if !super::is_evaluator(cluster) || !super::is_tenant_served(cluster, *tenant) {
                 continue;
             }
             match check(cluster, *tenant, objective).await {

@@ -7,65 +7,32 @@ mod observation;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actors::id::TenantId;
-use actors::ports::CallError;
 use tokio::sync::watch;
 
 use crate::catalog::{DefinitionKind, Definitions};
 use crate::handle::Cluster;
-use crate::requests::usage::ReadSloStatus;
 use crate::slo::history::SloKey;
-use crate::slo::{Objective, SloStatus, HISTORY_SHARD};
-
-/// Bounds the size of a request.
-const STATUS_BATCH_MAX: usize = 200;
+use crate::slo::{Objective, HISTORY_SHARD};
 
 type Objectives = BTreeMap<SloKey, Objective>;
 
-impl Cluster {
-    /// The status of the selected SLOs.
-    ///
-    /// # Errors
-    /// The shard that stores the counts did not respond.
-    pub async fn slo_status(
-        &self,
-        selects: impl Fn(TenantId, &str) -> bool,
-        timeout: Duration,
-    ) -> Result<BTreeMap<(TenantId, String), SloStatus>, CallError> {
-        let (definitions, mut found) = (self.definitions().borrow().clone(), BTreeMap::new());
-        let selected = definitions
-            .all(DefinitionKind::Slo)
-            .filter(|((tenant, _, name), _)| selects(*tenant, name));
-        let selected: Vec<_> = selected
-            .map(|((tenant, _, name), it)| ((*tenant, name.clone()), it.text.clone()))
-            .collect();
-        for batch in selected.chunks(STATUS_BATCH_MAX) {
-            found.extend(
-                self.running
-                    .rpc
-                    .leader(HISTORY_SHARD, ReadSloStatus(batch.to_vec()), timeout)
-                    .await?,
-            );
-        }
-        Ok(found)
-    }
-
-    fn evaluates_slos(&self) -> bool {
-        self.running
-            .router
-            .handle(HISTORY_SHARD)
-            .is_some_and(|handle| handle.group.role().leading)
-            && self.freshness().serves_devices()
-    }
-
-    fn is_tenant_served(&self, tenant: TenantId) -> bool {
-        self.freshness().writes.is_open(tenant) && self.running.tenants.borrow().is_enabled(tenant)
-    }
+/// Runs the service until the node stops. Call it once, and not on a quarantined node.
+pub fn start(cluster: &Cluster) {
+    let handle = cluster.clone();
+    cluster.supervise(&cluster.arbiters()[0], "the SLO evaluator", move || run(handle.clone()));
 }
 
-pub(super) async fn run(cluster: Cluster) {
+fn is_evaluator(cluster: &Cluster) -> bool {
+    cluster.led_shard(HISTORY_SHARD).is_ok() && cluster.freshness().serves_devices()
+}
+
+fn is_tenant_served(cluster: &Cluster, tenant: TenantId) -> bool {
+    cluster.freshness().writes.is_open(tenant) && cluster.tenants().borrow().is_enabled(tenant)
+}
+
+async fn run(cluster: Cluster) {
     let mut definitions = cluster.definitions();
     let current = definitions.borrow_and_update().clone();
     let (updates, objectives) = watch::channel(install(&cluster, &current));
@@ -84,7 +51,7 @@ pub(super) async fn run(cluster: Cluster) {
 
 /// Sets up this node's counters.
 fn install(cluster: &Cluster, definitions: &Definitions) -> Arc<Objectives> {
-    let meters = cluster.running.service.meters.all().into_iter();
+    let meters = cluster.meters().all().into_iter();
     let mut by_tenant: BTreeMap<_, _> = meters.map(|(tenant, _)| (tenant, BTreeMap::new())).collect();
     for ((tenant, _, name), definition) in definitions.all(DefinitionKind::Slo) {
         by_tenant

@@ -1,6 +1,7 @@
 //! Collects the counters of all nodes, and decides how much of the time since the last evaluation was downtime.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actors::id::{GatewayId, NodeId, ShardId};
@@ -29,12 +30,9 @@ pub struct ClusterSample {
 impl ClusterSample {
     pub async fn collect(cluster: &Cluster, leaderless: &mut BTreeSet<ShardId>) -> Self {
         let catalog = cluster.catalog();
-        let samples = catalog.present().map(async |(node, _)| {
-            Some((
-                node,
-                cluster.running.rpc.node(node, SampleSlis, SAMPLE_TIMEOUT).await.ok()?,
-            ))
-        });
+        let samples = catalog
+            .present()
+            .map(async |(node, _)| Some((node, cluster.rpc().node(node, SampleSlis, SAMPLE_TIMEOUT).await.ok()?)));
         let nodes: Vec<_> = join_all(samples).await.into_iter().flatten().collect();
         let led: BTreeSet<_> = nodes.iter().flat_map(|(_, node)| node.led.iter().copied()).collect();
         let before = std::mem::replace(
@@ -104,21 +102,11 @@ impl ClusterSample {
 }
 
 pub fn update_blocked_shards(cluster: &Cluster) {
-    let led = || {
-        cluster
-            .running
-            .router
-            .handles()
-            .iter()
-            .filter(|handle| handle.group.role().leading)
-            .count() as u16
-    };
     let is_blocked = cluster.is_disk_low() || cluster.telemetry_rejection_reason().is_some();
-    let blocked = if is_blocked { led() } else { 0 };
-    cluster
-        .running
-        .service
-        .meters
-        .blocked_shards
-        .store(blocked, std::sync::atomic::Ordering::Relaxed);
+    let blocked = if is_blocked {
+        cluster.led_shards().count() as u16
+    } else {
+        0
+    };
+    cluster.meters().blocked_shards.store(blocked, Relaxed);
 }

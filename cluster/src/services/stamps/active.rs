@@ -11,7 +11,7 @@ use super::rollback;
 use super::{Result, StampService};
 use crate::api::{LogPosition, ShardRole, TenantShard};
 use crate::catalog::stamps::{FailoverRecord, ReplicationPhase, TenantReplication, WitnessStage};
-use crate::shard::replication::ReplicationCommand;
+use crate::replica::ReplicationCommand;
 
 /// Digests are computed again after this time if one of the stamps has lost its result, as in a restart.
 const DIGEST_RETRY_MS: u64 = 600_000;
@@ -141,7 +141,8 @@ impl StampService {
         let is_drained = |(shard, state): (ShardId, &TenantShard)| pair.confirmed(shard, state) == Some(state.end);
         #[cfg(feature = "planted")]
         let is_drained = |it| actors::planted::is(actors::planted::Planted::SwitchoverEarly) || is_drained(it);
-        let has_catalog = theirs.catalog == self.catalog_mark(&self.snapshot(), tenant, theirs.offer.shards)?;
+        let has_catalog =
+            theirs.catalog == self.catalog_mark(&self.cluster.catalog_snapshot(), tenant, theirs.offer.shards)?;
         if theirs.record.phase != ReplicationPhase::Standby
             || !has_catalog
             || !self.shards().zip(states).all(is_drained)

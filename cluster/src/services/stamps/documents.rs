@@ -7,12 +7,12 @@ use actors::wire::codec;
 
 use super::protocol::{CatalogMark, LinkRequest};
 use super::{lock, Result, StampError, StampService};
-use crate::audit::mirror::{self, ChainSegment, SegmentStart};
+use crate::audit::mirror::{ChainSegment, SegmentStart};
 use crate::audit::{AuditChainKind, GENESIS};
 use crate::catalog::stamps::{StampChange, TenantReplication};
 use crate::catalog::tenant_documents::{CatalogSnapshot, DocumentChanges, DocumentHashes, DocumentKey};
+use crate::replica::LocalCatalog;
 
-const PAGE_BYTES: usize = 1 << 20;
 const LANES: [AuditChainKind; 2] = [AuditChainKind::Changes, AuditChainKind::Refusals];
 
 /// The hash of each tenant's documents at one version of the catalog.
@@ -43,7 +43,7 @@ impl StampService {
             audit: [(0, GENESIS); 2],
         };
         for (lane, last) in LANES.into_iter().zip(&mut mark.audit) {
-            if let Some(state) = mirror::state(&self.catalog_replica()?.shared, tenant, lane)? {
+            if let Some(state) = self.cluster.local_catalog()?.audit_state(tenant, lane)? {
                 *last = (state.head.last, state.head.hash);
             }
         }
@@ -57,15 +57,15 @@ impl StampService {
         record: &TenantReplication,
         theirs: CatalogMark,
     ) -> Result<()> {
-        let (snapshot, epoch) = (self.snapshot(), record.epoch);
+        let (snapshot, epoch) = (self.cluster.catalog_snapshot(), record.epoch);
         let own = self.catalog_mark(&snapshot, tenant, 0)?;
         let documents = async {
             let (known, mut after) = (snapshot.hashes(tenant, 0), None);
             loop {
                 let changes = self.fetch_documents(&record.peer, tenant, &known, after).await?;
                 let Some((last, _)) = changes.last() else { return Ok(()) };
-                let is_complete =
-                    codec::encode(&changes).len() < PAGE_BYTES / 2 && self.has_all(tenant, &changes, theirs);
+                let is_complete = codec::encode(&changes).len() < LocalCatalog::PAGE_BYTES / 2
+                    && self.has_all(tenant, &changes, theirs);
                 after = Some(last.clone());
                 self.change(StampChange::CopyDocuments { tenant, epoch, changes }, None)
                     .await
@@ -92,7 +92,7 @@ impl StampService {
 
     /// Whether the changes lead to `theirs`, which saves the round trip for an empty page.
     fn has_all(&self, tenant: TenantId, changes: &DocumentChanges, theirs: CatalogMark) -> bool {
-        let mut hashes = self.snapshot().hashes(tenant, 0);
+        let mut hashes = self.cluster.catalog_snapshot().hashes(tenant, 0);
         for (key, document) in changes {
             match document {
                 Some(document) => hashes.insert(key.clone(), document.hash()),
@@ -150,32 +150,6 @@ impl StampService {
             }
             start = SegmentStart::After(next.saturating_sub(1));
         }
-    }
-
-    pub(super) fn read_documents(
-        &self,
-        of: (TenantId, u16),
-        known: &DocumentHashes,
-        after: Option<&DocumentKey>,
-    ) -> Result<DocumentChanges> {
-        Ok(self
-            .snapshot()
-            .changes(&self.catalog_replica()?.shared, of, (known, after), PAGE_BYTES)?)
-    }
-
-    pub(super) async fn read_audit_records(
-        &self,
-        tenant: TenantId,
-        lane: AuditChainKind,
-        start: SegmentStart,
-    ) -> Result<ChainSegment> {
-        let shared = self.catalog_replica()?.shared.clone();
-        Ok(self
-            .cluster
-            .running
-            .service
-            .scan(move || mirror::segment(&shared, (tenant, lane), start, PAGE_BYTES))
-            .await?)
     }
 }
 

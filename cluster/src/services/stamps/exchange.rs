@@ -225,7 +225,7 @@ impl StampService {
         let stamps = self.stamps();
         let mut tenants = BTreeMap::new();
         if stamps.shared_with(caller).next().is_some() {
-            let (survey, snapshot) = (self.survey().await, self.snapshot());
+            let (survey, snapshot) = (self.survey().await, self.cluster.catalog_snapshot());
             for (tenant, record) in stamps.shared_with(caller) {
                 let mut report = self.tenant_report(tenant, record.epoch);
                 report.lag = self.lag(tenant, record).map(Age::from);

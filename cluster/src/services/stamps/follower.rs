@@ -9,14 +9,11 @@ use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use super::protocol::{FetchedPages, LinkRequest};
-use super::server::propose;
 use super::source::PAGE_BYTES_MAX;
 use super::{lock, Result, StampService, TICK};
 use crate::api::{CopyProgress, ReplicationPage, ShardRole, TenantShard};
 use crate::catalog::stamps::{ReplicationPhase, Stamps};
-use crate::raft::group::RaftGroup;
-use crate::shard::replication::split::ShardSplit;
-use crate::shard::replication::{CopyPage, ReplicationCommand, ReplicationRecord};
+use crate::replica::{CopyPage, LocalShard, ReplicationCommand, ReplicationRecord, ShardSplit};
 
 /// Interval for finding new work.
 const POLL: Duration = Duration::from_millis(100);
@@ -48,13 +45,12 @@ impl StampService {
         let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let stamps = self.stamps();
-            let handles = self.cluster.running.router.handles().into_iter();
-            for group in handles.map(|handle| handle.group).filter(|group| group.role().leading) {
-                for task in self.tasks_of(&stamps, &group) {
+            for replica in self.cluster.led_shards() {
+                for task in self.tasks_of(&stamps, &replica) {
                     let is_transfer = |(_, task): &&(ShardId, ShardTask)| !matches!(task, ShardTask::Follow(_));
-                    let (key, transfers) = ((group.shard, task), started.iter().filter(is_transfer).count());
+                    let (key, transfers) = ((replica.id(), task), started.iter().filter(is_transfer).count());
                     if (!is_transfer(&&key) || transfers < TRANSFERS_MAX) && started.insert(key.clone()) {
-                        running.push(self.run_task(group.clone(), key));
+                        running.push(self.run_task(replica.clone(), key));
                     }
                 }
             }
@@ -69,7 +65,7 @@ impl StampService {
         }
     }
 
-    fn tasks_of(&self, stamps: &Stamps, group: &RaftGroup) -> BTreeSet<ShardTask> {
+    fn tasks_of(&self, stamps: &Stamps, replica: &LocalShard<'_>) -> BTreeSet<ShardTask> {
         let task = |(tenant, state): (TenantId, TenantShard)| {
             let record = stamps.tenants.get(&tenant)?;
             match state.role {
@@ -81,30 +77,30 @@ impl StampService {
                 _ => None,
             }
         };
-        let states = group.shared.tenant_shards().unwrap_or_default();
+        let states = replica.replication_states().unwrap_or_default();
         states.into_iter().filter_map(task).collect()
     }
 
-    async fn run_task(&self, group: RaftGroup, key: (ShardId, ShardTask)) -> (ShardId, ShardTask) {
+    async fn run_task(&self, replica: LocalShard<'_>, key: (ShardId, ShardTask)) -> (ShardId, ShardTask) {
         let mut result = Ok(true);
-        while result == Ok(true) && group.role().leading {
+        while result == Ok(true) && replica.is_leader() {
             result = match &key.1 {
-                ShardTask::Follow(peer) => self.follow_step(&group, peer).await,
-                ShardTask::Copy(tenant) => self.copy_step(&group, *tenant).await,
-                ShardTask::Recover(tenant) => self.recover_step(&group, *tenant).await,
+                ShardTask::Follow(peer) => self.follow_step(&replica, peer).await,
+                ShardTask::Copy(tenant) => self.copy_step(&replica, *tenant).await,
+                ShardTask::Recover(tenant) => self.recover_step(&replica, *tenant).await,
             };
         }
         if let Err(error) = result {
-            tracing::debug!(shard = %group.shard, task = ?key.1, %error, "failed to replicate a shard; retrying");
+            tracing::debug!(shard = %replica.id(), task = ?key.1, %error, "failed to replicate a shard; retrying");
             tokio::time::sleep(TICK).await;
         }
         key
     }
 
     /// Each step returns whether its task continues.
-    async fn follow_step(&self, group: &RaftGroup, peer: &str) -> Result<bool> {
+    async fn follow_step(&self, replica: &LocalShard<'_>, peer: &str) -> Result<bool> {
         let (stamps, started) = (self.stamps(), Instant::now());
-        let mut states = group.shared.tenant_shards().unwrap_or_default();
+        let mut states = replica.replication_states().unwrap_or_default();
         states.retain(|tenant, state| {
             let is_followed = stamps
                 .tenants
@@ -116,7 +112,7 @@ impl StampService {
             return Ok(false);
         };
         let request = LinkRequest::Fetch {
-            shard: source.ancestor_of(group.shard),
+            shard: source.ancestor_of(replica.id()),
             cursors: states.iter().map(|(tenant, state)| (*tenant, state.end)).collect(),
             bytes_max: self.page_bytes(peer),
         };
@@ -128,13 +124,16 @@ impl StampService {
                 return Ok(true);
             }
         };
-        let split = ShardSplit::between(source, self.cluster.shard_map(), group.shard);
+        let split = ShardSplit::between(source, self.cluster.shard_map(), replica.id());
         let bytes: usize = pages.iter().map(|(_, page)| page.bytes()).sum();
         let applied = pages.into_iter().filter_map(|(tenant, page)| {
             let epoch = states.get(&tenant)?.epoch;
             Some(async move {
                 for page in divide(page) {
-                    if !propose(group, tenant, ReplicationCommand::Apply { epoch, page, split }).await? {
+                    if !replica
+                        .replicate(tenant, ReplicationCommand::Apply { epoch, page, split })
+                        .await?
+                    {
                         break;
                     }
                 }
@@ -149,41 +148,33 @@ impl StampService {
         Ok(true)
     }
 
-    async fn copy_step(&self, group: &RaftGroup, tenant: TenantId) -> Result<bool> {
-        let state = group
-            .shared
-            .tenant_shard(tenant)
-            .map(|(state, _)| state)
-            .unwrap_or_default();
+    async fn copy_step(&self, replica: &LocalShard<'_>, tenant: TenantId) -> Result<bool> {
+        let state = replica.replication_state(tenant);
         let record = self.stamps().tenants.get(&tenant).cloned();
         let (after, peer) = match (state.copy, record) {
             (Some(CopyProgress::Deleting(_)), _) => {
-                return propose(group, tenant, ReplicationCommand::DeleteRows).await
+                return Ok(replica.replicate(tenant, ReplicationCommand::DeleteRows).await?)
             }
             (Some(after), Some(record)) if record.phase == ReplicationPhase::Copying => (after, record.peer),
             _ => return Ok(false),
         };
         let request = LinkRequest::Copy {
             tenant,
-            target: group.shard,
+            target: replica.id(),
             shards: self.cluster.shard_count(),
             after: after.clone(),
             bytes_max: self.page_bytes(&peer).min(PROPOSAL_BYTES as u64),
         };
         let Some(page) = self.call_peer::<Option<Box<CopyPage>>>(&peer, request).await? else {
-            tracing::info!(shard = %group.shard, tenant = self.tenant_name(tenant), "the snapshot is gone; copying the shard again");
-            return propose(
-                group,
-                tenant,
-                ReplicationCommand::Reset {
-                    revision: state.revision,
-                    end: state.end,
-                },
-            )
-            .await;
+            tracing::info!(shard = %replica.id(), tenant = self.tenant_name(tenant), "the snapshot is gone; copying the shard again");
+            let TenantShard { revision, end, .. } = state;
+            let reset = ReplicationCommand::Reset { revision, end };
+            return Ok(replica.replicate(tenant, reset).await?);
         };
         let bytes = page.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
-        let is_accepted = propose(group, tenant, ReplicationCommand::CopyRows { after, page }).await?;
+        let is_accepted = replica
+            .replicate(tenant, ReplicationCommand::CopyRows { after, page })
+            .await?;
         self.pace(&peer, bytes).await;
         Ok(is_accepted)
     }

@@ -37,8 +37,7 @@ impl StampService {
     /// A stamp with a configured name numbers its tenants in its own range from the start.
     pub(super) async fn identify_at_start(&self) {
         let Some(name) = &self.settings.name else { return };
-        let mut level = self.cluster.running.level.clone();
-        let _ = level.wait_for(|level| *level >= Level::STAMPS).await;
+        self.cluster.wait_for_level(Level::STAMPS).await;
         while self.stamps().identity.is_none() {
             if self.identify(name).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -72,7 +71,7 @@ impl StampService {
                 self.change(
                     StampChange::Identify(StampIdentity {
                         name: name.to_owned(),
-                        salt: self.random()?,
+                        salt: self.cluster.random_bytes()?,
                     }),
                     None,
                 )
@@ -88,10 +87,7 @@ impl StampService {
     pub async fn invite(&self, invitee: &str, own_name: Option<&str>, by: AuditOrigin) -> Result<Invitation> {
         check_name(invitee)?;
         self.sync_catalog().await?;
-        let (stamps, cluster_id) = (
-            self.stamps(),
-            self.cluster.running.config.cluster_id.to_ascii_lowercase(),
-        );
+        let (stamps, cluster_id) = (self.stamps(), self.cluster.id().to_ascii_lowercase());
         let linked_as = stamps.name().filter(|_| !stamps.peers.is_empty());
         let name = own_name
             .or(linked_as)
@@ -109,7 +105,7 @@ impl StampService {
         self.check_capacity(invitee)?;
         self.identify(name).await?;
         let (secret, expires) = (
-            token::hex(&self.random()?),
+            token::hex(&self.cluster.random_bytes()?),
             self.now().plus_millis(INVITATION_LIFETIME_MS),
         );
         let pending = PendingInvitation {

@@ -44,7 +44,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use conflicts::Conflict;
-pub use forwarding::StampListeners;
 pub use linking::Invitation;
 pub use operations::{FailoverOptions, WitnessChange};
 pub use report::{Age, LinkReport, StampReport, TenantReport};
@@ -52,7 +51,6 @@ pub use root_keys::RootKeyStore;
 
 use crate::api::ArbiterHandle;
 use crate::catalog::stamps::{StampProfile, Stamps};
-use crate::catalog::tenant_documents::CatalogSnapshot;
 use crate::handle::Cluster;
 use crate::requests::stamps::StampRequestHandler;
 use crate::NodeAddress;
@@ -184,37 +182,23 @@ impl StampService {
             pacer: Mutex::default(),
         });
         let handler: Arc<dyn StampRequestHandler> = service.clone();
-        let _ = cluster.running.service.stamps.set(Arc::downgrade(&handler));
+        cluster.set_stamp_handler(Arc::downgrade(&handler));
         let running = service.clone();
-        arbiter.spawn_fn(move || drop(tokio::task::spawn_local(running.run())));
+        cluster.supervise(&arbiter, "the stamp service", move || running.clone().run());
         service
     }
 
     async fn run(self: Arc<Self>) {
-        let mut stop = self.cluster.running.stop.subscribe();
-        loop {
-            let service = self.clone();
-            let mut tasks = tokio::task::spawn_local(async move {
-                service.identify_at_start().await;
-                // An unlinked cluster does no periodic work.
-                let _ = service
-                    .cluster
-                    .tenants()
-                    .wait_for(|it| !it.stamps().peers.is_empty())
-                    .await;
-                futures::join!(
-                    service.coordinate(),
-                    service.follow_shards(),
-                    service.share_reports(),
-                    service.share_root_keys()
-                );
-            });
-            tokio::select! {
-                _ = stop.wait_for(|stopped| *stopped) => return tasks.abort(),
-                ended = &mut tasks => tracing::error!(?ended, "the stamp service failed; restarting"),
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
+        self.identify_at_start().await;
+        // An unlinked cluster does no periodic work.
+        let mut tenants = self.cluster.tenants();
+        let _ = tenants.wait_for(|it| !it.stamps().peers.is_empty()).await;
+        futures::join!(
+            self.coordinate(),
+            self.follow_shards(),
+            self.share_reports(),
+            self.share_root_keys()
+        );
     }
 
     /// Runs the tasks of the catalog's leader for as long as the term and the set of peers stay the same.
@@ -258,7 +242,7 @@ impl StampService {
 
     /// The links and replicated tenants as this node has applied them.
     pub fn stamps(&self) -> Arc<Stamps> {
-        self.cluster.running.tenants.borrow().stamps().clone()
+        self.cluster.tenants().borrow().stamps().clone()
     }
 
     /// What this stamp announces to its peers; `None` until it has a name.
@@ -283,29 +267,13 @@ impl StampService {
         })
     }
 
-    fn snapshot(&self) -> CatalogSnapshot {
-        let running = &self.cluster.running;
-        CatalogSnapshot {
-            catalog: running.catalog.borrow().clone(),
-            access: running.access.borrow().clone(),
-            tenants: running.tenants.borrow().clone(),
-            images: running.images.borrow().clone(),
-            jobs: running.jobs.borrow().clone(),
-            definitions: running.definitions.borrow().clone(),
-        }
-    }
-
     fn tenant_name(&self, tenant: TenantId) -> String {
-        let tenants = self.cluster.running.tenants.borrow();
-        tenants
-            .get(tenant)
-            .map_or_else(|| tenant.0.to_string(), |it| it.name.clone())
+        self.cluster.tenant_name(tenant).unwrap_or_else(|| tenant.0.to_string())
     }
 
     /// The term in which this node leads the catalog.
     fn led_term(&self) -> Option<u64> {
-        let role = self.cluster.running.service.catalog.get()?.role();
-        role.leading.then_some(role.term)
+        self.cluster.local_catalog().ok()?.led_term()
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardId> {

@@ -116,7 +116,7 @@ impl StampService {
         to: &str,
         known: Option<&TenantReplication>,
     ) -> Result<TenantReplication> {
-        let offer = LinkRequest::Offer(Box::new(self.offer(&self.snapshot(), tenant)?));
+        let offer = LinkRequest::Offer(Box::new(self.offer(&self.cluster.catalog_snapshot(), tenant)?));
         // Right after a stop, the other stamp is about to delete its copy.
         let is_recent = |it: &&TenantReplication| it.peer == to && self.now() < it.since.plus_millis(REMOVAL_WAIT_MS);
         while let Err(error) = self.call_peer::<()>(to, offer.clone()).await {

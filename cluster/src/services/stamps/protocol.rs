@@ -17,7 +17,7 @@ use crate::audit::{AuditChainKind, AuditHash};
 use crate::catalog::stamps::{StampProfile, TenantReplication};
 use crate::catalog::tenant_documents::{DocumentHashes, DocumentKey};
 use crate::catalog::TenantRecord;
-use crate::shard::replication::ReplicationCommand;
+use crate::replica::ReplicationCommand;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum LinkRequest {
@@ -89,7 +89,7 @@ pub(super) enum LinkRequest {
     Call(DeviceKey, Box<Command>),
     /// Returns the `Option<String>` of [`super::RootKeyStore::export`].
     RootKeys,
-    /// Returns the [`super::StampListeners`].
+    /// Returns the `StampListeners`.
     Listeners,
 }
 
@@ -134,10 +134,6 @@ pub(super) enum NodeCall {
     Command(ShardId, TenantId, ReplicationCommand),
     /// Returns the node's `StampReport` and its leases.
     Report,
-    /// Sends [`LinkRequest::Call`] to the active stamp, and returns its response.
-    Forward(DeviceKey, Box<Command>),
-    /// Sends [`LinkRequest::Listeners`] to the tenant's active stamp, and returns its response.
-    ActiveListeners(TenantId),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

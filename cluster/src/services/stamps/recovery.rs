@@ -22,18 +22,13 @@ use actors::wire::codec;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 
 use super::protocol::{FinalDevice, LinkRequest};
-use super::server::propose;
 use super::source::DEVICES_MAX;
 use super::{Conflict, Result, StampService};
 use crate::api::ReplicationPage;
 use crate::audit::{AuditEvent, AuditRecordKind};
-use crate::catalog::erasure_records;
 use crate::catalog::stamps::ReplicationPhase;
-use crate::erasure::ErasureMatcher;
-use crate::raft::group::RaftGroup;
-use crate::shard::batch::{self, ShardBatchItem};
-use crate::shard::replication::{ReplicationCommand, ReplicationRecord};
-use crate::shard::rows;
+use crate::replica::{batch_items, LocalShard, ReplicationCommand, ReplicationRecord, ShardBatchItem};
+use crate::ErasureMatcher;
 
 /// The property that marks recovered telemetry. Its value is the time at which the message was first stored.
 const RECOVERED_PROPERTY: &str = "hf-recovered";
@@ -319,12 +314,8 @@ impl StampService {
     }
 
     /// Recovers one page, and returns whether more may follow.
-    pub(super) async fn recover_step(&self, group: &RaftGroup, tenant: TenantId) -> Result<bool> {
-        let state = group
-            .shared
-            .tenant_shard(tenant)
-            .map(|(state, _)| state)
-            .unwrap_or_default();
+    pub(super) async fn recover_step(&self, replica: &LocalShard<'_>, tenant: TenantId) -> Result<bool> {
+        let state = replica.replication_state(tenant);
         let peer = self
             .stamps()
             .tenants
@@ -335,28 +326,20 @@ impl StampService {
         else {
             return Ok(false);
         };
-        let shard = source.ancestor_of(group.shard);
+        let shard = source.ancestor_of(replica.id());
         let page: Option<ReplicationPage> = self
             .call_peer(&peer, LinkRequest::Unreplicated { tenant, shard, from })
             .await?;
+        let advance = |to, through| replica.replicate(tenant, ReplicationCommand::Recovered { from, to, through });
         let Some(page) = page else {
-            propose(
-                group,
-                tenant,
-                ReplicationCommand::Recovered {
-                    from,
-                    to: None,
-                    through: (0, 0),
-                },
-            )
-            .await?;
+            advance(None, (0, 0)).await?;
             return Ok(false);
         };
         let PageContents {
             mut devices,
             audit,
             through,
-        } = self.read_page(group, tenant, &page)?;
+        } = self.read_page(replica, tenant, &page)?;
         let changed: Vec<DeviceId> = devices
             .iter()
             .filter(|(_, it)| it.has_changes())
@@ -381,7 +364,7 @@ impl StampService {
         let batch_key = &format!("recovered/{:x}/{}", page.start.timeline, page.start.offset);
         let recoveries = devices
             .into_iter()
-            .map(|(device, tail)| self.recover_device(group, DeviceKey::new(tenant, device), tail, batch_key));
+            .map(|(device, tail)| self.recover_device(replica, DeviceKey::new(tenant, device), tail, batch_key));
         let mut found: Vec<Conflict> = stream::iter(recoveries)
             .buffer_unordered(DEVICE_CONCURRENCY)
             .try_concat()
@@ -398,33 +381,23 @@ impl StampService {
             self.cluster.write_audit_notes(audit, DEVICE_DEADLINE).await?;
         }
         self.pace(&peer, page.bytes()).await;
-        propose(
-            group,
-            tenant,
-            ReplicationCommand::Recovered {
-                from,
-                to: Some(page.end()),
-                through,
-            },
-        )
-        .await
+        Ok(advance(Some(page.end()), through).await?)
     }
 
     /// Leaves out what has been erased here since the failover.
-    fn read_page(&self, group: &RaftGroup, tenant: TenantId, page: &ReplicationPage) -> Result<PageContents> {
-        let erasures = erasure_records::all(&self.catalog_replica()?.shared, false)?
-            .into_iter()
-            .map(|record| record.subject);
+    fn read_page(&self, replica: &LocalShard<'_>, tenant: TenantId, page: &ReplicationPage) -> Result<PageContents> {
+        let erasures = self.cluster.local_catalog()?.erasures()?.into_iter();
         let erasures = erasures
+            .map(|record| record.subject)
             .filter(|subject| subject.device.tenant == tenant)
             .flat_map(ErasureMatcher::new);
         let (erasures, mut contents): (Vec<_>, _) = (erasures.collect(), PageContents::default());
         for record in &page.records {
             if let Ok(ReplicationRecord::Items { at, items, .. }) = codec::decode(record) {
                 let is_own = |item: &ShardBatchItem| {
-                    item.key.tenant == tenant && self.cluster.shard_of(&item.key) == group.shard
+                    item.key.tenant == tenant && self.cluster.shard_of(&item.key) == replica.id()
                 };
-                batch::items(&items)
+                batch_items(&items)
                     .flatten()
                     .filter(is_own)
                     .for_each(|item| contents.add(item, &erasures));
@@ -436,7 +409,7 @@ impl StampService {
 
     async fn recover_device(
         &self,
-        group: &RaftGroup,
+        replica: &LocalShard<'_>,
         key: DeviceKey,
         tail: DeviceTail,
         batch_key: &str,
@@ -460,13 +433,8 @@ impl StampService {
             if let Err(refusal) = self.reapply(&key, RecoveryCommand::Changes(changes.clone())).await? {
                 found.push(Conflict::new(Some(&key.device), "changes", &refusal.to_string(), None));
             }
-            crate::requests::barrier(&self.replica(group.shard)?).await?;
-            let stored = || rows::load(&*group.shared.store, group.shared.space(), &key);
-            found.extend(conflicts(
-                &key.device,
-                &changes,
-                &group.shared.device(&key).map_or_else(stored, Ok)?,
-            ));
+            replica.barrier().await?;
+            found.extend(conflicts(&key.device, &changes, &replica.device(&key)?));
         }
         if !telemetry.is_empty() {
             let (count, messages) = (telemetry.len() as u64, telemetry.into_iter().map(|it| it.1).collect());

@@ -271,7 +271,7 @@ impl StampService {
             let is_up = report.links.get(peer).is_some_and(LinkReport::is_up);
             set("holdfast_stamp_link_up", ("stamp", peer), f64::from(u8::from(is_up)));
         }
-        for (tenant, meter) in self.cluster.running.service.meters.all() {
+        for (tenant, meter) in self.cluster.meters().all() {
             meter.slis.gauges().replication_lag =
                 stamps.tenants.get(&tenant).and_then(|record| self.lag(tenant, record));
         }

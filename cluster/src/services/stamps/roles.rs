@@ -11,7 +11,7 @@ use super::report::OVERFLOWS;
 use super::{lock, Result, StampService, CONCURRENCY, FAST_TICK, TICK};
 use crate::api::{LogPosition, ShardRole, TenantShard};
 use crate::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication, WitnessSetting, WitnessStage};
-use crate::shard::replication::{ReplicationCommand, RoleChange};
+use crate::replica::{ReplicationCommand, RoleChange};
 
 /// A switchover that takes longer is aborted, so that a failed link does not block devices.
 const DRAIN_TIMEOUT_MS: u64 = 10_000;

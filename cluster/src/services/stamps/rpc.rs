@@ -15,9 +15,8 @@ use super::protocol::{LinkRequest, NodeCall, ShardStatus, TenantShards};
 use super::{LinkCall, Result, StampError, StampService, CONCURRENCY};
 use crate::catalog::stamps::{LinkedStamp, StampChange, TenantReplication};
 use crate::catalog::CatalogCommand;
-use crate::requests::catalog::{AuditedCatalogChange, ChangeCatalog};
+use crate::replica::ReplicationCommand;
 use crate::requests::stamps::StampCall;
-use crate::shard::replication::ReplicationCommand;
 
 /// Timeout of a request within the cluster.
 pub(super) const DEADLINE: Duration = Duration::from_secs(3);
@@ -88,13 +87,13 @@ impl StampService {
     /// Returns the encoded response.
     pub(super) async fn send_to_leader(&self, shard: ShardId, call: &NodeCall, deadline: Duration) -> Result<Bytes> {
         let call = StampCall(Bytes::from(codec::encode(call)));
-        Ok(self.cluster.running.rpc.leader(shard, call, deadline).await?.0)
+        Ok(self.cluster.rpc().leader(shard, call, deadline).await?.0)
     }
 
     /// Returns the encoded response.
     pub(super) async fn send_to_node(&self, node: NodeId, call: &NodeCall, deadline: Duration) -> Result<Bytes> {
         let call = StampCall(Bytes::from(codec::encode(call)));
-        Ok(self.cluster.running.rpc.node(node, call, deadline).await?.0)
+        Ok(self.cluster.rpc().node(node, call, deadline).await?.0)
     }
 
     pub(super) async fn read_shard(&self, shard: ShardId) -> Result<ShardStatus> {
@@ -131,21 +130,12 @@ impl StampService {
 
     /// Returns once this node has applied the change. It is audited if `by` is set.
     pub(super) async fn change(&self, change: StampChange, by: Option<AuditOrigin>) -> Result<()> {
-        let (rpc, command) = (&self.cluster.running.rpc, CatalogCommand::Stamps(Box::new(change)));
-        let accepted = match by {
-            Some(by) => {
-                let request = AuditedCatalogChange {
-                    by: Box::new(by),
-                    command: Box::new(command),
-                };
-                rpc.leader(ShardId::CATALOG, request, DEADLINE).await?
-            }
-            None => rpc.leader(ShardId::CATALOG, ChangeCatalog(command), DEADLINE).await?,
-        };
+        let command = CatalogCommand::Stamps(Box::new(change));
+        let is_accepted = self.cluster.change_catalog(by, command, DEADLINE).await?;
         if self.led_term().is_none() {
             self.cluster.freshness().sync(DEADLINE).await;
         }
-        accepted.map_err(|_| changed_concurrently())
+        is_accepted.then_some(()).ok_or_else(changed_concurrently)
     }
 
     /// Replaces the record that has `record.revision`.
@@ -202,16 +192,7 @@ impl StampService {
 
     /// A random number other than 0.
     pub(super) fn new_timeline(&self) -> Result<u64> {
-        let bytes = self.random()?;
+        let bytes = self.cluster.random_bytes()?;
         Ok(bytes.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)) | 1)
-    }
-
-    pub(super) fn random(&self) -> Result<[u8; 32]> {
-        let admin = self.cluster.running.service.admin.get().ok_or(CallError::Unknown)?;
-        let mut bytes = [0; 32];
-        bytes
-            .chunks_mut(16)
-            .for_each(|half| half.copy_from_slice(&(admin.nonces)()));
-        Ok(bytes)
     }
 }

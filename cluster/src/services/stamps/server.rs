@@ -1,10 +1,11 @@
 //! Answers the requests of other stamps: identifies the caller, and passes each request to the node that has the data.
 
+use std::future::Future;
 use std::sync::Arc;
 
-use actors::id::{ShardId, TenantId};
+use actors::device::Command;
+use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::ports::CallError;
-
 use actors::wire::codec;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -14,30 +15,28 @@ use super::protocol::{LinkRequest, NodeCall, ShardStatus};
 use super::rpc::{encode, DEADLINE};
 use super::{Result, StampError, StampService};
 use crate::api::CopyProgress;
-use crate::raft::group::{ProposeError, RaftGroup};
-use crate::requests::barrier;
-use crate::requests::stamps::StampRequestHandler;
-use crate::shard::replication::ReplicationCommand;
-use crate::shard::runtime::ShardHandle;
+use crate::requests::stamps::{ForwardedResult, StampListeners, StampRequestHandler};
 
 impl StampRequestHandler for StampService {
     fn handle(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Result<Bytes, CallError>> {
         Box::pin(async move {
             let call = codec::decode(&request).map_err(|_| CallError::Unknown)?;
-            // The calling thread may carry the heartbeats of all groups.
-            let (mut respond, response) = tokio::sync::oneshot::channel();
-            self.arbiter.clone().spawn(async move {
-                tokio::select! {
-                    answer = self.answer(call) => drop(respond.send(answer)),
-                    () = respond.closed() => {}
-                }
-            });
-            match response.await.map_err(|_| CallError::Unknown)? {
+            let service = self.clone();
+            match self.on_arbiter(async move { service.answer(call).await }).await {
                 Ok(response) => Ok(response),
                 Err(StampError::Call(error)) => Err(error),
                 Err(error) => Ok(encode::<()>(&Err(error))),
             }
         })
+    }
+
+    fn forward(self: Arc<Self>, device: DeviceKey, command: Command) -> BoxFuture<'static, ForwardedResult> {
+        let call = self.call_active(device.tenant, LinkRequest::Call(device, Box::new(command)));
+        Box::pin(async { call.await.unwrap_or(Err(CallError::Unknown)) })
+    }
+
+    fn active_listeners(self: Arc<Self>, tenant: TenantId) -> BoxFuture<'static, Option<StampListeners>> {
+        Box::pin(self.call_active(tenant, LinkRequest::Listeners))
     }
 }
 
@@ -65,6 +64,21 @@ impl StampService {
         self.route(public_key, request)
             .await
             .unwrap_or_else(|error| encode::<()>(&Err(error)))
+    }
+
+    /// Runs `work` on the service's thread, because the calling thread may carry the heartbeats of all groups.
+    pub(super) async fn on_arbiter<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let (mut respond, response) = tokio::sync::oneshot::channel();
+        self.arbiter.spawn(async move {
+            tokio::select! {
+                result = work => drop(respond.send(result)),
+                () = respond.closed() => {}
+            }
+        });
+        response.await.map_err(|_| CallError::Unknown)?
     }
 
     async fn route(&self, public_key: &[u8], request: &[u8]) -> Result<Bytes> {
@@ -118,20 +132,16 @@ impl StampService {
         match call {
             NodeCall::Link(caller, request) => self.answer_peer(&caller, request).await,
             NodeCall::ReadShard(shard) => {
-                let handle = self.replica(shard)?;
-                barrier(&handle).await?;
-                let shared = &handle.group.shared;
-                let tenants = shared.tenant_shards().ok_or(CallError::Unknown)?;
+                let replica = self.cluster.local_shard(shard)?;
+                replica.barrier().await?;
                 respond(ShardStatus {
-                    tenants,
-                    devices: shared.device_counts(),
+                    tenants: replica.replication_states().ok_or(CallError::Unknown)?,
+                    devices: replica.device_counts(),
                 })
             }
             NodeCall::Command(shard, tenant, command) => {
-                respond(propose(&self.replica(shard)?.group, tenant, command).await?)
+                respond(self.cluster.local_shard(shard)?.replicate(tenant, command).await?)
             }
-            NodeCall::Forward(device, command) => respond(self.forward(device, command).await?),
-            NodeCall::ActiveListeners(tenant) => respond(self.active_listeners(tenant).await?),
             NodeCall::Report => respond((self.report(), self.cluster.freshness().writes.leases())),
         }
     }
@@ -163,14 +173,14 @@ impl StampService {
                 respond(self.final_devices(tenant, shard, devices).await?)
             }
             request => {
-                let admin = self.cluster.running.service.admin.get().ok_or(CallError::Unknown)?;
-                admin.sync_catalog().await?;
+                self.cluster.local_catalog()?.barrier().await?;
                 self.answer_as_leader(caller, request).await
             }
         }
     }
 
     async fn answer_as_leader(&self, caller: &str, request: LinkRequest) -> Result<Bytes> {
+        let catalog = self.cluster.local_catalog()?;
         match request {
             LinkRequest::Status { version, shards } => respond(self.status_for(caller, version, shards).await?),
             LinkRequest::Listeners => respond(self.listeners().await),
@@ -189,9 +199,9 @@ impl StampService {
                 shards,
                 known,
                 after,
-            } => respond(self.read_documents((tenant, shards), &known, after.as_ref())?),
+            } => respond(catalog.document_changes(tenant, shards, &known, after.as_ref())?),
             LinkRequest::AuditRecords { tenant, lane, start } => {
-                respond(self.read_audit_records(tenant, lane, start).await?)
+                respond(catalog.audit_segment(tenant, lane, start).await?)
             }
             LinkRequest::Image { tenant, id, offset } => respond(self.read_image(tenant, id, offset).await?),
             LinkRequest::Erase(record) => respond(self.accept_erasure(*record).await?),
@@ -208,29 +218,4 @@ impl StampService {
             record.peer == peer && record.phase != crate::catalog::stamps::ReplicationPhase::Unreplicated
         })
     }
-
-    pub(super) fn replica(&self, shard: ShardId) -> Result<ShardHandle> {
-        let handle = self.cluster.running.router.handle(shard);
-        Ok(handle.ok_or(CallError::NotLeader { shard, leader: None })?)
-    }
-
-    pub(super) fn catalog_replica(&self) -> Result<&RaftGroup> {
-        Ok(self.cluster.running.service.catalog.get().ok_or(CallError::Unknown)?)
-    }
-}
-
-/// Returns whether the shard accepted the command.
-pub(super) async fn propose(group: &RaftGroup, tenant: TenantId, mut command: ReplicationCommand) -> Result<bool> {
-    if let ReplicationCommand::SetRole(change) = &mut command {
-        change.terms = group.shared.with_meta(|meta| meta.terms.clone());
-    }
-    let shard = group.shard;
-    let committed = group
-        .propose_and_wait(command.encode(tenant))
-        .await
-        .map_err(|error| match error {
-            ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
-            ProposeError::Unknown => CallError::Unknown,
-        })?;
-    Ok(committed.mismatched.is_empty())
 }

@@ -13,11 +13,7 @@ use super::protocol::{FetchedPages, FinalDevice};
 use super::{lock, Result, StampError, StampService};
 use crate::api::{CopyProgress, LogPosition, ReplicationPage, ShardRole};
 use crate::catalog::stamps::ReplicationPhase;
-use crate::raft::group::RaftGroup;
-use crate::shard::replication::rows::TenantSnapshot;
-use crate::shard::replication::split::ShardSplit;
-use crate::shard::replication::{log, CopyPage};
-use crate::shard::rows;
+use crate::replica::{CopyPage, ShardSplit, TenantSnapshot};
 
 pub(super) const PAGE_BYTES_MAX: u64 = 2 << 20;
 /// Must never change: the boundaries of these pages identify recovered telemetry.
@@ -52,11 +48,11 @@ impl StampService {
         cursors: &[(TenantId, LogPosition)],
         bytes_max: u64,
     ) -> Result<FetchedPages> {
-        let (group, until) = (self.led_group(shard)?, Instant::now() + FETCH_WAIT);
+        let (replica, until) = (self.cluster.led_shard(shard)?, Instant::now() + FETCH_WAIT);
         loop {
-            let mut appended = std::pin::pin!(group.shared.published().feed_appended.notified());
+            let mut appended = std::pin::pin!(replica.appended());
             appended.as_mut().enable();
-            let states = group.shared.tenant_shards().ok_or(CallError::Unknown)?;
+            let states = replica.replication_states().ok_or(CallError::Unknown)?;
             let has_records = |(tenant, from): &&(TenantId, LogPosition)| {
                 states.get(tenant).is_some_and(|it| {
                     it.role.has_log()
@@ -68,28 +64,12 @@ impl StampService {
             let share = usize::try_from(bytes_max.min(PAGE_BYTES_MAX)).unwrap_or_default() / ready.len().max(1);
             let mut pages = Vec::new();
             for (tenant, from) in ready {
-                pages.push((*tenant, self.read_log(&group, *tenant, from.offset, share).await?));
+                pages.push((*tenant, replica.read_log(*tenant, from.offset, share).await?));
             }
             if !pages.is_empty() || timeout_at(until, appended).await.is_err() {
                 return Ok(pages);
             }
         }
-    }
-
-    async fn read_log(
-        &self,
-        group: &RaftGroup,
-        tenant: TenantId,
-        from: u64,
-        bytes_max: usize,
-    ) -> Result<ReplicationPage> {
-        if let Some(page) = group.shared.replication_tail(tenant, from, bytes_max) {
-            return Ok(page);
-        }
-        let (shared, service) = (group.shared.clone(), &self.cluster.running.service);
-        Ok(service
-            .scan(move || log::stored_page(&shared, tenant, from, bytes_max))
-            .await?)
     }
 
     /// `None` if this node no longer has the snapshot.
@@ -114,7 +94,7 @@ impl StampService {
         let name = (self.cluster.gateway().node, id);
         let bytes_max = usize::try_from(bytes_max.clamp(1, PAGE_BYTES_MAX)).unwrap_or(1);
         let read = move || lock(&snapshot).page(name, &from, bytes_max);
-        let page = self.cluster.running.service.scan(read).await?;
+        let page = self.cluster.scan(read).await?;
         if page.header.is_some() {
             lock(&self.snapshots).0.remove(&id);
         }
@@ -123,8 +103,8 @@ impl StampService {
 
     fn open_snapshot(&self, tenant: TenantId, target: ShardId, targets: ShardMap) -> Result<u64> {
         let own = self.cluster.shard_map();
-        let group = self.led_group(own.ancestor_of(target))?;
-        let snapshot = TenantSnapshot::take(&group.shared, tenant, ShardSplit::between(own, targets, target))?;
+        let replica = self.cluster.led_shard(own.ancestor_of(target))?;
+        let snapshot = replica.tenant_snapshot(tenant, ShardSplit::between(own, targets, target))?;
         let (id, mut snapshots) = (self.new_timeline()?, lock(&self.snapshots));
         snapshots.0.retain(|_, open| open.reader != (tenant, target));
         if snapshots.0.len() >= SNAPSHOTS_MAX {
@@ -151,12 +131,8 @@ impl StampService {
         shard: ShardId,
         from: LogPosition,
     ) -> Result<Option<ReplicationPage>> {
-        let group = self.led_group(shard)?;
-        let state = group
-            .shared
-            .tenant_shard(tenant)
-            .map(|(state, _)| state)
-            .unwrap_or_default();
+        let replica = self.cluster.led_shard(shard)?;
+        let state = replica.replication_state(tenant);
         if self.stamps().phase(tenant) != ReplicationPhase::Fenced || state.role != ShardRole::Fenced {
             return Err(StampError::Conflict("the other stamp is not fenced yet".to_owned()));
         }
@@ -170,7 +146,7 @@ impl StampService {
             return Ok(None);
         }
         match offset < state.end.offset {
-            true => Ok(Some(self.read_log(&group, tenant, offset, RECOVERY_PAGE_BYTES).await?)),
+            true => Ok(Some(replica.read_log(tenant, offset, RECOVERY_PAGE_BYTES).await?)),
             false => Ok(None),
         }
     }
@@ -181,32 +157,15 @@ impl StampService {
         shard: ShardId,
         devices: Vec<DeviceId>,
     ) -> Result<Vec<FinalDevice>> {
-        let handle = self.replica(shard)?;
-        crate::requests::barrier(&handle).await?;
-        let read = move || {
-            let (space, view) = handle.group.shared.pinned()?;
-            let load = |device| {
-                let mut state = rows::load(&*view, space, &DeviceKey::new(tenant, device))?;
-                Ok(FinalDevice {
-                    sections: state.twin.take_documents(),
-                    queued: state.messages().queue.iter().map(|queued| queued.number).collect(),
-                    registration: state.registration,
-                })
-            };
-            devices.into_iter().take(DEVICES_MAX).map(load).collect()
-        };
-        Ok(self.cluster.running.service.scan(read).await?)
-    }
-
-    fn led_group(&self, shard: ShardId) -> Result<RaftGroup> {
-        let group = self.replica(shard)?.group;
-        match group.role() {
-            role if role.leading => Ok(group),
-            role => Err(CallError::NotLeader {
-                shard,
-                leader: role.leader,
-            }
-            .into()),
-        }
+        let replica = self.cluster.local_shard(shard)?;
+        replica.barrier().await?;
+        let keys = devices.into_iter().map(|device| DeviceKey::new(tenant, device));
+        let states = replica.devices(keys.take(DEVICES_MAX).collect()).await?;
+        let devices = states.into_iter().map(|mut state| FinalDevice {
+            sections: state.twin.take_documents(),
+            queued: state.messages().queue.iter().map(|queued| queued.number).collect(),
+            registration: state.registration,
+        });
+        Ok(devices.collect())
     }
 }

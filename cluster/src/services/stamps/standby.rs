@@ -22,7 +22,7 @@ use super::rpc::ShardSurvey;
 use super::{lock, Age, Result, StampError, StampService};
 use crate::api::{LogPosition, ShardRole, TenantShard};
 use crate::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication};
-use crate::shard::replication::ReplicationCommand;
+use crate::replica::ReplicationCommand;
 
 /// Maximum of replicated tenants times shards, which bounds the size of a status.
 const TENANT_SHARDS_MAX: usize = 16_384;
@@ -238,7 +238,7 @@ impl StampService {
 
     /// Checks that this stamp can be the tenant's standby.
     pub(super) async fn check_offer(&self, peer: &str, offer: &TenantOffer, survey: &ShardSurvey) -> Result<()> {
-        let (snapshot, stamps, tenant) = (self.snapshot(), self.stamps(), &offer.tenant);
+        let (snapshot, stamps, tenant) = (self.cluster.catalog_snapshot(), self.stamps(), &offer.tenant);
         let (here, shards) = (stamps.name().unwrap_or_default(), self.cluster.shard_count());
         self.check_requirements(offer).map_err(StampError::Conflict)?;
         let refuse = |reason: String| Err(StampError::Conflict(reason));

@@ -9,19 +9,27 @@ use futures::future::join_all;
 use tokio::time::{timeout, Instant};
 
 use crate::api::UsageEvent;
-use crate::feed::FeedChange;
 use crate::handle::Cluster;
-use crate::raft::group::RaftGroup;
+use crate::replica::LocalShard;
 use crate::requests::usage::RecordUsage;
-use crate::shard::metering::query::heartbeats_due;
 
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The interval during an upgrade and shortly after it.
 const UPGRADE_INTERVAL: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// Runs the recorder until the node stops. Call it once, and not on a quarantined node.
+pub fn start(cluster: &Cluster) {
+    let handle = cluster.clone();
+    cluster.supervise(
+        &cluster.arbiters()[0],
+        "the usage recorder",
+        move || run(handle.clone()),
+    );
+}
+
 /// A failed step is repeated in the next round.
-pub async fn run(cluster: Cluster) {
+async fn run(cluster: Cluster) {
     let (mut archive_sizes, mut upgraded_at) = (BTreeMap::new(), Instant::now());
     loop {
         crate::aligned_tick::sleep(if upgraded_at.elapsed() < DEADLINE {
@@ -34,37 +42,25 @@ pub async fn run(cluster: Cluster) {
             upgraded_at = Instant::now();
             continue;
         }
-        let handles = cluster.running.router.handles();
-        let led = handles.iter().filter(|handle| handle.group.role().leading);
-        join_all(led.map(|handle| timeout(DEADLINE, maintain(&cluster, &handle.group)))).await;
+        let led = cluster.led_shards();
+        join_all(led.map(|replica| timeout(DEADLINE, maintain(&cluster, replica)))).await;
         let _ = timeout(DEADLINE, record_archive_sizes(&cluster, &mut archive_sizes)).await;
     }
 }
 
-async fn maintain(cluster: &Cluster, group: &RaftGroup) {
-    let (at, shared) = (cluster.clock().now(), &group.shared);
-    if !shared.is_metered() {
-        let _ = group.change_feeds(&FeedChange::EnableMetering(at)).await;
-    }
+async fn maintain(cluster: &Cluster, replica: LocalShard<'_>) {
+    let at = cluster.clock().now();
+    let _ = replica.enable_metering(at).await;
     // A row that is not written back yet causes at most a needless heartbeat.
-    let due = heartbeats_due(&*shared.store.view(), shared.space(), at).unwrap_or_default();
+    let due = replica.heartbeats_due(at).unwrap_or_default();
     let active = due
         .into_iter()
         .filter(|tenant| cluster.freshness().writes.is_open(*tenant));
-    join_all(active.map(async |tenant| {
-        group
-            .change_feeds(&FeedChange::Usage {
-                tenant,
-                at,
-                event: UsageEvent::Heartbeat,
-            })
-            .await
-    }))
-    .await;
+    join_all(active.map(|tenant| replica.record_usage(tenant, at, UsageEvent::Heartbeat))).await;
 }
 
 async fn record_archive_sizes(cluster: &Cluster, recorded: &mut BTreeMap<TenantId, u64>) {
-    for (tenant, meter) in cluster.running.service.meters.all() {
+    for (tenant, meter) in cluster.meters().all() {
         let Some(bytes) = meter
             .slis
             .gauges()
@@ -82,7 +78,7 @@ async fn record_archive_sizes(cluster: &Cluster, recorded: &mut BTreeMap<TenantI
             at: cluster.clock().now(),
             event,
         };
-        if recorded.get(&tenant) != Some(&bytes) && cluster.running.rpc.leader(shard, request, DEADLINE).await.is_ok() {
+        if recorded.get(&tenant) != Some(&bytes) && cluster.rpc().leader(shard, request, DEADLINE).await.is_ok() {
             recorded.insert(tenant, bytes);
         }
     }

@@ -43,7 +43,11 @@ async fn read(context: &HttpRequestContext, query: &UsageParams) -> Result<Usage
     let boundaries = periods::boundaries(query, length, now, ROWS_MAX / tenants.len().max(1))?;
     context.reserve_page().await?;
     let ids: Vec<TenantId> = tenants.iter().map(|tenant| tenant.id).collect();
-    let report = within_deadline(context, cluster.usage(&ids, &boundaries, shard_timeout(context))).await?;
+    let report = within_deadline(
+        context,
+        cluster::services::usage::tenant_usage(cluster, &ids, &boundaries, shard_timeout(context)),
+    )
+    .await?;
     let current = cluster.quotas().usage().await;
 
     let times: Vec<String> = boundaries.iter().copied().map(rfc3339::text).collect();
@@ -83,15 +87,9 @@ pub async fn of_devices(
     let keys = devices
         .iter()
         .map(|found| DeviceKey::new(context.tenant, found.view.id.clone()));
-    context
-        .finish(
-            context
-                .data_services()?
-                .cluster
-                .device_usage(keys.collect(), context.remaining()),
-            AccessKind::Read,
-        )
-        .await
+    let usage =
+        cluster::services::usage::device_usage(&context.data_services()?.cluster, keys.collect(), context.remaining());
+    context.finish(usage, AccessKind::Read).await
 }
 
 /// Sorted by name. A cluster token can select any tenant, so it may also read all at once.

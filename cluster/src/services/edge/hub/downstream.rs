@@ -15,6 +15,7 @@ use crate::api::{digest_of, MessageQuery, MessageSelection, ScopeEntry};
 use crate::catalog::DefinitionKind;
 use crate::freshness::CatalogVersion;
 use crate::requests::edges::{images_in_desired, EdgeScope};
+use crate::services::edge::calls::{edge_scope, read_state};
 use crate::services::edge::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, FETCH_DEVICES_MAX};
 use crate::services::edge::{Result, DEADLINE};
 
@@ -25,7 +26,7 @@ const MESSAGES_PER_FETCH: u32 = 8;
 impl EdgeHub {
     pub(super) async fn scan(&self, edge: &DeviceKey) -> Result<EdgeScope> {
         let _permit = self.scans.acquire().await;
-        Ok(self.cluster.edge_scope(edge).await?)
+        Ok(edge_scope(&self.cluster, edge).await?)
     }
 
     pub(super) async fn list_scope(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<ScopeEntry>>> {
@@ -55,7 +56,7 @@ impl EdgeHub {
 
     async fn snapshot(&self, edge: &DeviceKey, fetch: DeviceFetch) -> Result<FetchResult, CallError> {
         let key = DeviceKey::new(edge.tenant, fetch.device);
-        let state = self.cluster.read_state(&key).await?;
+        let state = read_state(&self.cluster, &key).await?;
         let found = ScopeEntry::of(&key.device, &state).zip(state.registration.as_ref());
         let Some((entry, registration)) = found.filter(|_| state.is_in_scope(&key.device, &edge.device)) else {
             return Ok(FetchResult::OutOfScope);
@@ -234,10 +235,7 @@ impl EdgeHub {
         device: DeviceId,
         (id, offset): (ImageId, u64),
     ) -> Result<Bytes> {
-        let state = self
-            .cluster
-            .read_state(&DeviceKey::new(edge.tenant, device.clone()))
-            .await?;
+        let state = read_state(&self.cluster, &DeviceKey::new(edge.tenant, device.clone())).await?;
         let is_named = state.is_in_scope(&device, &edge.device) && images_in_desired(&state).any(|named| named == id);
         let size = self
             .cluster

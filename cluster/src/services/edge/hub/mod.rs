@@ -25,8 +25,9 @@ pub use registry::{EdgeInvitation, EdgeStatus};
 use self::upload_slots::UploadSlots;
 use super::protocol::{EdgeError, EdgeRequest, Enrollment, Poll, PollResponse};
 use super::Result;
-use crate::api::{EdgeReport, MethodError, MethodResult, METHOD_BYTES_MAX};
+use crate::api::{ArbiterHandle, EdgeReport, MethodError, MethodResult, METHOD_BYTES_MAX};
 use crate::edge_links::LinkSummary;
+use crate::services::edge::calls::{call_for_state, read_state};
 use crate::Cluster;
 
 const POLL_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -54,7 +55,7 @@ pub struct EdgeHub {
 
 impl EdgeHub {
     /// Runs the monitor on `arbiter` until the node stops.
-    pub fn start(cluster: &Cluster, settings: HubSettings, arbiter: &actix_rt::ArbiterHandle) -> Arc<Self> {
+    pub fn start(cluster: &Cluster, settings: HubSettings, arbiter: &ArbiterHandle) -> Arc<Self> {
         let hub = Arc::new(Self {
             cluster: cluster.clone(),
             settings,
@@ -62,7 +63,7 @@ impl EdgeHub {
             scans: Semaphore::new(SCANS_MAX),
         });
         let running = hub.clone();
-        super::supervise(cluster, arbiter, move || running.clone().monitor());
+        cluster.supervise(arbiter, "the edge service", move || running.clone().monitor());
         hub
     }
 
@@ -70,7 +71,7 @@ impl EdgeHub {
     /// a failover and a new cluster secret.
     pub async fn server_seed(&self, edge: &DeviceKey) -> Result<[u8; 32]> {
         self.check_exists(edge)?;
-        self.seed_of(edge, &self.cluster.read_state(edge).await?)
+        self.seed_of(edge, &read_state(&self.cluster, edge).await?)
     }
 
     fn seed_of(&self, edge: &DeviceKey, state: &DeviceState) -> Result<[u8; 32]> {
@@ -98,7 +99,7 @@ impl EdgeHub {
     pub async fn authorize(&self, edge: &DeviceKey, public_key: &[u8]) -> Result<DeviceState> {
         self.check_exists(edge)?;
         let (state, name) = (
-            self.cluster.call_for_state(edge, EdgeCommand::ReadForWrite).await?,
+            call_for_state(&self.cluster, edge, EdgeCommand::ReadForWrite).await?,
             &edge.device,
         );
         let identity = state.edge_identity().ok_or_else(|| not_found(edge))?;
@@ -112,7 +113,7 @@ impl EdgeHub {
             .is_some_and(|it| it.status == RegistrationStatus::Disabled)
         {
             format!("the device {name}, which represents the edge, is disabled upstream")
-        } else if !self.cluster.running.tenants.borrow().is_enabled(edge.tenant) {
+        } else if !self.cluster.tenants().borrow().is_enabled(edge.tenant) {
             "the edge's tenant is disabled upstream".to_owned()
         } else {
             return Ok(state);
@@ -163,11 +164,7 @@ impl EdgeHub {
                 codec::encode(&self.read_image(edge, device, (id, offset)).await)
             }
             EdgeRequest::MethodResponse { call, result } => {
-                self.cluster
-                    .running
-                    .service
-                    .edge_links
-                    .complete_call(edge, call, checked(result));
+                self.cluster.edge_links().complete_call(edge, call, checked(result));
                 codec::encode(&Ok::<_, EdgeError>(()))
             }
         })
@@ -185,7 +182,7 @@ impl EdgeHub {
             token_hash: Sha256::digest(token).into(),
             public_key: public_key.to_vec(),
         };
-        match self.cluster.call_for_state(edge, audited(by, enroll.into())).await {
+        match call_for_state(&self.cluster, edge, audited(by, enroll.into())).await {
             Err(CallError::Refused(Refusal::Edge { reason })) => return Err(EdgeError::Denied(reason)),
             result => result?,
         };
@@ -202,10 +199,7 @@ impl EdgeHub {
             .filter(|json| json.len() <= REPORT_BYTES_MAX)
             .and_then(|json| serde_json::from_str(json).ok());
         let report: EdgeReport = report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
-        let state = self
-            .cluster
-            .call_for_state(edge, EdgeCommand::Report(poll.report))
-            .await?;
+        let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report)).await?;
         let now = self.cluster.clock().now();
         let summary = LinkSummary {
             node: self.cluster.gateway().node,
@@ -219,9 +213,7 @@ impl EdgeHub {
         };
         let open = self
             .cluster
-            .running
-            .service
-            .edge_links
+            .edge_links()
             .open_poll(edge, (poll.id, poll.previous), summary);
         tokio::select! {
             () = open.wake.notified() => {}
@@ -239,13 +231,7 @@ impl EdgeHub {
     }
 
     fn tenant_name(&self, edge: &DeviceKey) -> String {
-        self.cluster
-            .running
-            .tenants
-            .borrow()
-            .get(edge.tenant)
-            .map(|tenant| tenant.name.clone())
-            .unwrap_or_default()
+        self.cluster.tenant_name(edge.tenant).unwrap_or_default()
     }
 }
 

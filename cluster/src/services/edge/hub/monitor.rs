@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::EdgeHub;
 use crate::catalog::DefinitionKind;
 use crate::edge_links::LinkSummary;
+use crate::services::edge::calls::read_state;
 use crate::services::edge::{metrics, Result, DEADLINE};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -46,7 +47,7 @@ impl EdgeHub {
     }
 
     fn link(&self, edge: &DeviceKey) -> Option<LinkSummary> {
-        self.cluster.running.service.edge_links.summary(edge)
+        self.cluster.edge_links().summary(edge)
     }
 
     async fn share_contacts(&self) {
@@ -54,9 +55,9 @@ impl EdgeHub {
         loop {
             // A leader may have failed between a commit and its notification, and a module may wait for its artifact.
             if leaders.borrow_and_update().has_changed() || images.borrow_and_update().has_changed() {
-                self.cluster.running.service.edge_links.resync_all();
+                self.cluster.edge_links().resync_all();
             }
-            self.cluster.running.rpc.refresh_edge_links().await;
+            self.cluster.rpc().refresh_edge_links().await;
             let mut contacts = BTreeMap::new();
             for edge in self.all_edges() {
                 if let Some(link) = self.link(&edge).filter(|link| link.is_connected) {
@@ -106,7 +107,7 @@ impl EdgeHub {
     }
 
     async fn handle_outage(&self, edge: &DeviceKey, link: Option<LinkSummary>) -> Result<()> {
-        let state = self.cluster.read_state(edge).await?;
+        let state = read_state(&self.cluster, edge).await?;
         let is_active = !self.cluster.policy().get().rules.disabled.contains(&edge.tenant);
         let is_expected = is_active
             && state

@@ -20,6 +20,7 @@ use crate::api::EdgeReport;
 use crate::catalog::{DefinitionChange, DefinitionKey, DefinitionKind};
 use crate::edge_links::LinkSummary;
 use crate::requests::edges::{ListFormerDevices, ScopedDevice};
+use crate::services::edge::calls::{administer, call_for_state, edge_scope, read_state};
 use crate::services::edge::protocol::EdgeError;
 use crate::services::edge::{Result, DEADLINE};
 
@@ -78,29 +79,22 @@ impl EdgeHub {
             token: (Sha256::digest(invitation.token).into(), invitation.expires_at),
             may_replace: invitation.may_replace,
         };
-        let state = self
-            .cluster
-            .call_for_state(edge, audited(by.clone(), invite.into()))
-            .await?;
+        let state = call_for_state(&self.cluster, edge, audited(by.clone(), invite.into())).await?;
         let rule = (edge.tenant, DefinitionKind::Rule, EDGE_OFFLINE.to_owned());
         if self.names(edge.tenant).is_empty() && definitions.get(&rule).is_none() {
-            match self
-                .cluster
-                .change_for_edge(Some(by.clone()), put(rule, offline_rule(), Some(0)))
-                .await
-            {
+            match administer(&self.cluster, Some(by.clone()), put(rule, offline_rule(), Some(0))).await {
                 Err(EdgeError::Invalid(reason)) => tracing::warn!(reason, "failed to create the rule {EDGE_OFFLINE}"),
                 result => result?,
             }
         }
-        self.cluster.change_for_edge(Some(by), definition).await?;
+        administer(&self.cluster, Some(by), definition).await?;
         self.cluster.freshness().sync(DEADLINE).await;
         self.seed_of(edge, &state)
     }
 
     /// The edges of a tenant, sorted.
     pub fn names(&self, tenant: TenantId) -> Vec<DeviceKey> {
-        let definitions = self.cluster.running.definitions.borrow();
+        let definitions = self.cluster.definitions().borrow().clone();
         let names = definitions
             .for_tenant(tenant, DefinitionKind::Edge)
             .filter_map(|(name, _)| DeviceId::parse(name).ok());
@@ -112,13 +106,13 @@ impl EdgeHub {
     pub async fn statuses(&self, edges: Vec<DeviceKey>) -> Result<Vec<EdgeStatus>> {
         edges.iter().try_for_each(|edge| self.check_exists(edge))?;
         if !edges.is_empty() {
-            self.cluster.running.rpc.refresh_edge_links().await;
+            self.cluster.rpc().refresh_edge_links().await;
         }
         let statuses = stream::iter(edges).map(|edge| async move {
-            let state = self.cluster.read_state(&edge).await?;
+            let state = read_state(&self.cluster, &edge).await?;
             Ok(EdgeStatus {
                 options: self.options(&edge).unwrap_or_default(),
-                link: self.cluster.running.service.edge_links.summary(&edge),
+                link: self.cluster.edge_links().summary(&edge),
                 report: state
                     .edge_identity()
                     .and_then(|identity| serde_json::from_str(&identity.report).ok()),
@@ -132,7 +126,7 @@ impl EdgeHub {
     /// The devices of an edge, including its own.
     pub async fn devices(&self, edge: &DeviceKey) -> Result<Vec<ScopedDevice>> {
         self.check_exists(edge)?;
-        Ok(self.cluster.edge_scope(edge).await?.devices)
+        Ok(edge_scope(&self.cluster, edge).await?.devices)
     }
 
     /// Rejects all further requests of the edge, and returns the devices whose current keys it may have. Idempotent.
@@ -143,9 +137,7 @@ impl EdgeHub {
             by: by.who.clone(),
             note: "the edge was revoked".to_owned(),
         };
-        self.cluster
-            .call_for_state(edge, audited(by, EdgeCommand::Revoke.into()))
-            .await?;
+        call_for_state(&self.cluster, edge, audited(by, EdgeCommand::Revoke.into())).await?;
         // Fails if there is no such alarm.
         let _ = self.cluster.call(edge, Command::Rules(clear), DEADLINE).await;
         let assigned = self
@@ -159,12 +151,7 @@ impl EdgeHub {
             .shards()
             .map(|shard| (shard, ListFormerDevices(shard, edge.clone())))
             .collect();
-        let former = self
-            .cluster
-            .running
-            .rpc
-            .all_leaders(requests.into_iter(), DEADLINE)
-            .await?;
+        let former = self.cluster.rpc().all_leaders(requests.into_iter(), DEADLINE).await?;
         Ok(assigned
             .map(|it| it.entry.device)
             .chain(former.into_iter().flat_map(|list| list.0))
@@ -185,7 +172,7 @@ impl EdgeHub {
                 "devices such as {device} are still assigned to the edge; rotate their keys, then move or delete them"
             )));
         }
-        if self.cluster.read_state(edge).await?.edge_identity().is_some() {
+        if read_state(&self.cluster, edge).await?.edge_identity().is_some() {
             let delete = audited(
                 by.clone(),
                 Command::DeleteDevice {
@@ -197,14 +184,14 @@ impl EdgeHub {
                 Err(error) => return Err(error.into()),
             }
         }
-        self.cluster
-            .change_for_edge(
-                Some(by),
-                Box::new(DefinitionChange::Remove {
-                    at: definition_key(edge),
-                }),
-            )
-            .await
+        administer(
+            &self.cluster,
+            Some(by),
+            Box::new(DefinitionChange::Remove {
+                at: definition_key(edge),
+            }),
+        )
+        .await
     }
 
     /// Whether a device must not authenticate upstream, because it is an edge or must connect to one.
@@ -214,8 +201,7 @@ impl EdgeHub {
     pub async fn excludes(&self, device: &DeviceKey) -> Result<bool, CallError> {
         if self
             .cluster
-            .running
-            .definitions
+            .definitions()
             .borrow()
             .for_tenant(device.tenant, DefinitionKind::Edge)
             .next()
@@ -227,12 +213,12 @@ impl EdgeHub {
             .cluster
             .policy()
             .get()
-            .edge_of(device, &self.cluster.read_state(device).await?);
+            .edge_of(device, &read_state(&self.cluster, device).await?);
         Ok(edge.is_some_and(|edge| edge == *device || self.options(&edge).is_some_and(|it| !it.allow_direct)))
     }
 
     fn options(&self, edge: &DeviceKey) -> Option<EdgeOptions> {
-        let definitions = self.cluster.running.definitions.borrow();
+        let definitions = self.cluster.definitions().borrow().clone();
         Some(serde_json::from_str(&definitions.get(&definition_key(edge))?.text).unwrap_or_default())
     }
 

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 use super::EdgeUplink;
 use crate::api::digest_of;
 use crate::catalog::{DefinitionChange, DefinitionKind};
+use crate::services::edge::calls::administer;
 use crate::services::edge::protocol::{EdgeDefinition, EdgeError, EdgeRequest};
 use crate::services::edge::Result;
 
@@ -33,9 +34,12 @@ impl EdgeUplink {
         for (at, _) in
             obsolete.filter(|((_, kind, name), _)| !known.iter().any(|it| (it.kind, &it.name) == (*kind, name)))
         {
-            self.cluster
-                .change_for_edge(None, Box::new(DefinitionChange::Remove { at: at.clone() }))
-                .await?;
+            administer(
+                &self.cluster,
+                None,
+                Box::new(DefinitionChange::Remove { at: at.clone() }),
+            )
+            .await?;
         }
         for EdgeDefinition { kind, name, mut text } in known.iter().cloned() {
             if kind == DefinitionKind::Rule {
@@ -56,7 +60,7 @@ impl EdgeUplink {
                 if_revision: None,
             };
             if installed.unchanged_by(&put).is_none() {
-                self.cluster.change_for_edge(None, Box::new(put)).await?;
+                administer(&self.cluster, None, Box::new(put)).await?;
             }
         }
         self.track("install a rule", failure);

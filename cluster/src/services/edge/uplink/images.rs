@@ -12,6 +12,7 @@ use serde_json::value::{to_raw_value, RawValue};
 
 use super::EdgeUplink;
 use crate::catalog::{Image, ImageChange};
+use crate::services::edge::calls::{administer, edge_scope};
 use crate::services::edge::protocol::{EdgeError, EdgeRequest};
 use crate::services::edge::Result;
 
@@ -22,12 +23,7 @@ type JsonMembers = BTreeMap<String, Box<RawValue>>;
 
 impl EdgeUplink {
     fn is_registered(&self, id: ImageId) -> bool {
-        self.cluster
-            .running
-            .images
-            .borrow()
-            .get(TenantId::DEFAULT, id)
-            .is_some()
+        self.cluster.images().borrow().get(TenantId::DEFAULT, id).is_some()
     }
 
     /// Requests the missing `images` of a device. Until its firmware image is cached, the device keeps the order in
@@ -129,7 +125,7 @@ impl EdgeUplink {
             return Ok(());
         }
         let (tenant, registry) = (TenantId::DEFAULT, self.cluster.images().borrow().clone());
-        let devices = self.cluster.edge_scope(&self.key()).await?.devices;
+        let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
         let needed: BTreeSet<ImageId> = devices
             .into_iter()
             .flat_map(|it| it.images)
@@ -137,9 +133,7 @@ impl EdgeUplink {
             .collect();
         // Their files stay for another hour, so an image that is needed again soon is not downloaded twice.
         for (id, _) in registry.for_tenant(tenant).filter(|(id, _)| !needed.contains(id)) {
-            self.cluster
-                .change_for_edge(None, ImageChange::Remove { tenant, id })
-                .await?;
+            administer(&self.cluster, None, ImageChange::Remove { tenant, id }).await?;
         }
         let image = Image {
             name: "cached from upstream".to_owned(),
@@ -147,17 +141,17 @@ impl EdgeUplink {
             added: Timestamp(0),
             added_by: String::new(),
         };
-        self.cluster
-            .change_for_edge(
-                None,
-                ImageChange::Add {
-                    tenant,
-                    id,
-                    image,
-                    bytes_max: self.settings.image_bytes_max,
-                },
-            )
-            .await
+        administer(
+            &self.cluster,
+            None,
+            ImageChange::Add {
+                tenant,
+                id,
+                image,
+                bytes_max: self.settings.image_bytes_max,
+            },
+        )
+        .await
     }
 }
 

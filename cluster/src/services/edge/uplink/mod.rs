@@ -17,7 +17,6 @@ mod sync;
 mod uploader;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,11 +33,10 @@ pub use status::UplinkStatus;
 
 use super::protocol::{decode_response, EdgeError, EdgeRequest};
 use super::{lock, Result, DEADLINE};
-use crate::api::OutboxChange;
+use crate::api::{ArbiterHandle, OutboxChange, OutboxHeads};
 use crate::edge_admission::{EdgeAdmission, EdgeLimits};
-use crate::feed::FeedChange;
-use crate::raft::group::RaftGroup;
-use crate::shard::outbox::OutboxReader;
+use crate::replica::LocalShard;
+use crate::services::edge::calls::read_state;
 use crate::Cluster;
 
 /// An edge has one shard.
@@ -124,11 +122,11 @@ impl EdgeUplink {
         cluster: &Cluster,
         settings: UplinkSettings,
         transport: Arc<dyn UplinkTransport>,
-        arbiter: &actix_rt::ArbiterHandle,
+        arbiter: &ArbiterHandle,
     ) -> Option<Arc<Self>> {
         let uplink = Arc::new(Self {
             cluster: cluster.clone(),
-            admission: cluster.running.config.edge.clone()?,
+            admission: cluster.edge_admission()?,
             settings,
             transport,
             connection: watch::Sender::default(),
@@ -138,7 +136,7 @@ impl EdgeUplink {
             agent_contact: Mutex::default(),
         });
         let running = uplink.clone();
-        super::supervise(cluster, arbiter, move || running.clone().run());
+        cluster.supervise(arbiter, "the edge service", move || running.clone().run());
         Some(uplink)
     }
 
@@ -152,17 +150,16 @@ impl EdgeUplink {
 
     async fn run(self: Arc<Self>) {
         // A read succeeds once the log has been replayed.
-        let group = loop {
-            match self.cluster.read_state(&self.key()).await.and(self.group()) {
-                Ok(group) => break group,
+        let replica = loop {
+            match read_state(&self.cluster, &self.key()).await.and(self.replica()) {
+                Ok(replica) => break replica,
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
-        let heads = || group.shared.published().outbox.subscribe();
         futures::join!(
             self.poll_upstream(),
-            self.upload_buffer(heads()),
-            self.enforce_limits(heads()),
+            self.upload_buffer(replica.outbox_heads()),
+            self.enforce_limits(replica.outbox_heads()),
             self.sync_devices(),
             self.cache_images()
         );
@@ -173,16 +170,12 @@ impl EdgeUplink {
         local_key(&self.admission.name)
     }
 
-    fn group(&self) -> Result<RaftGroup, CallError> {
-        let handle = self.cluster.running.router.handle(SHARD);
-        handle.map(|handle| handle.group).ok_or(CallError::NotLeader {
-            shard: SHARD,
-            leader: None,
-        })
+    fn replica(&self) -> Result<LocalShard<'_>, CallError> {
+        self.cluster.local_shard(SHARD)
     }
 
-    fn heads(&self) -> Result<crate::api::OutboxHeads> {
-        Ok(*self.group()?.shared.published().outbox.borrow())
+    fn heads(&self) -> Result<OutboxHeads> {
+        Ok(*self.replica()?.outbox_heads().borrow())
     }
 
     async fn connected(&self) {
@@ -201,24 +194,10 @@ impl EdgeUplink {
         result.inspect_err(|_| self.transport.reconnect(is_bulk))
     }
 
-    async fn read_outbox<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&OutboxReader) -> io::Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let pinned = self.group()?.shared.pinned()?;
-        Ok(self
-            .cluster
-            .running
-            .service
-            .feeds
-            .call(move || read(&OutboxReader::new(pinned)?))
-            .await??)
-    }
-
     /// Returns `false` if the buffer has changed since the change was derived.
     async fn change_outbox(&self, change: OutboxChange) -> Result<bool> {
-        match tokio::time::timeout(DEADLINE, self.group()?.change_feeds(&FeedChange::Outbox(change))).await {
-            Ok(Ok(committed)) => Ok(committed.mismatched.is_empty()),
+        match tokio::time::timeout(DEADLINE, self.replica()?.change_outbox(change)).await {
+            Ok(Ok(is_accepted)) => Ok(is_accepted),
             _ => Err(EdgeError::Unavailable(
                 "failed to write to the edge's log; check its disk".to_owned(),
             )),

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::{local_key, Connection, EdgeUplink};
 use crate::api::OutboxChange;
-use crate::clock::OFFSET_MAX_MS;
 use crate::edge_links::EdgeMethodCall;
 use crate::services::edge::protocol::{EdgeRequest, Poll, PollResponse};
 use crate::services::edge::{metrics, millis, Result};
+use crate::CLOCK_OFFSET_MAX_MS;
 
 const IDLE_WAIT_MS: u64 = 4_000;
 /// While the edge uploads or synchronizes, its status is reported more often.
@@ -86,7 +86,7 @@ impl EdgeUplink {
         let response: PollResponse = self.request(EdgeRequest::Poll(poll)).await?;
         let (now, heads) = (clock.now(), self.heads()?);
         let is_clock_right =
-            (sent_at.minus_millis(OFFSET_MAX_MS)..=now.plus_millis(OFFSET_MAX_MS)).contains(&response.now);
+            (sent_at.minus_millis(CLOCK_OFFSET_MAX_MS)..=now.plus_millis(CLOCK_OFFSET_MAX_MS)).contains(&response.now);
         let last_contact = Some((Instant::now(), if is_clock_right { now } else { response.now }));
 
         let interval_ms = CONTACT_INTERVAL_MS.min(millis(self.admission.limits().offline_max) / 8);

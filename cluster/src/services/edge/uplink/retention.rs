@@ -96,7 +96,7 @@ impl EdgeUplink {
     async fn trim(&self, heads: OutboxHeads, expired: [u64; 4]) -> Result<bool> {
         let limit = self.admission.limits().buffer_bytes;
         let (target, step) = (limit / 32 * 31, STEP_BYTES_MAX.min(limit / 32));
-        let needs_space = heads.pending_bytes() + heads.retained_bytes() > target || self.is_disk_low();
+        let needs_space = heads.pending_bytes() + heads.retained_bytes() > target || self.cluster.is_disk_low();
         let releasable = EdgeQueue::ALL.into_iter().rev().map(|queue| {
             let head = heads.queue(queue);
             (
@@ -117,6 +117,7 @@ impl EdgeUplink {
                 None => return Ok(false),
             };
         let span = self
+            .replica()?
             .read_outbox(move |outbox| outbox.scan(queue, numbers, step, drop))
             .await?;
         Ok(span.to > span.from && self.change_outbox(change(span)).await?)

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::EdgeUplink;
 use crate::api::EdgeReport;
-use crate::clock::OFFSET_MAX_MS;
 use crate::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
+use crate::services::edge::calls::read_state;
 use crate::services::edge::modules::specification_problem;
 use crate::services::edge::protocol::{EdgeError, OutboxRow, EARLIEST};
 use crate::services::edge::{lock, millis, Result, DEADLINE};
-use crate::storage::reserve::DiskLevel;
+use crate::CLOCK_OFFSET_MAX_MS;
 
 /// The agent reports every few seconds.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ impl EdgeUplink {
     /// Fails while the node starts, or if its disk cannot be read.
     pub async fn status(&self) -> Result<UplinkStatus> {
         let (state, heads, limits) = (
-            self.cluster.read_state(&self.key()).await?,
+            read_state(&self.cluster, &self.key()).await?,
             self.heads()?,
             self.admission.limits(),
         );
@@ -50,13 +50,7 @@ impl EdgeUplink {
             None
         };
         let connection = self.connection.borrow().clone();
-        let devices = self
-            .group()?
-            .shared
-            .device_counts()
-            .get(&TenantId::DEFAULT)
-            .copied()
-            .unwrap_or(0);
+        let devices = self.replica()?.device_counts().remove(&TenantId::DEFAULT).unwrap_or(0);
 
         let is_synchronized =
             self.wanted.borrow().is_empty() && !self.work.borrow().is_due() && !self.work.borrow().is_busy;
@@ -69,10 +63,11 @@ impl EdgeUplink {
                 .load(Relaxed)
                 .then(|| OFFLINE_TOO_LONG.to_owned()),
         );
-        problems
-            .extend(self.is_disk_low().then(|| {
-                "the edge's disk is nearly full, so it acknowledges no telemetry; free some space".to_owned()
-            }));
+        problems.extend(
+            self.cluster
+                .is_disk_low()
+                .then(|| "the edge's disk is nearly full, so it acknowledges no telemetry; free some space".to_owned()),
+        );
         problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
         Ok(UplinkStatus {
             name: self.admission.name.clone(),
@@ -103,7 +98,7 @@ impl EdgeUplink {
     /// # Errors
     /// `Unavailable` until the edge has received its twin.
     pub async fn report_modules(&self, reported: String) -> Result<DeviceState> {
-        let state = self.cluster.read_state(&self.key()).await?;
+        let state = read_state(&self.cluster, &self.key()).await?;
         if state.registration.is_none() {
             return Err(EdgeError::Unavailable(
                 "the edge has not reached upstream yet".to_owned(),
@@ -111,7 +106,7 @@ impl EdgeUplink {
         }
         *lock(&self.agent_contact) = Some(Instant::now());
         // A module that keeps crashing must not use the space that is reserved for alarms. The agent repeats its report.
-        if !self.admission.is_full.load(Relaxed) && !self.is_disk_low() {
+        if !self.admission.is_full.load(Relaxed) && !self.cluster.is_disk_low() {
             let stored = self
                 .cluster
                 .call(&self.key(), EdgeCommand::ReplaceReported(reported).into(), DEADLINE)
@@ -121,12 +116,9 @@ impl EdgeUplink {
         Ok(state)
     }
 
-    pub(super) fn is_disk_low(&self) -> bool {
-        self.cluster.running.replicas.env.disk.level() > DiskLevel::Ample
-    }
-
     async fn oldest_unsent(&self) -> Result<Option<Timestamp>> {
-        let firsts = self.read_outbox(|outbox| {
+        let replica = self.replica()?;
+        let firsts = replica.read_outbox(|outbox| {
             EdgeQueue::ALL
                 .into_iter()
                 .map(|queue| outbox.pending(queue, 1))
@@ -162,7 +154,7 @@ impl EdgeUplink {
         move |row| {
             let correction_ms =
                 best.minus_millis(steps.elapsed_ms(row.at, now)).0.cast_signed() - row.at.0.cast_signed();
-            if row.run == run && correction_ms.unsigned_abs() > OFFSET_MAX_MS {
+            if row.run == run && correction_ms.unsigned_abs() > CLOCK_OFFSET_MAX_MS {
                 correction_ms
             } else {
                 0
@@ -173,17 +165,13 @@ impl EdgeUplink {
     fn clock_problem(&self) -> Option<String> {
         let (now, best) = (self.cluster.clock().now(), self.best_time());
         // The node's time ignores a system clock that jumps.
-        let offset_ms = self
-            .cluster
-            .running
-            .peers
-            .time
-            .get()
-            .map_or(0, |clock| clock.local_offset_ms());
+        let offset_ms = self.cluster.system_clock_offset_ms();
         let system = Timestamp(now.0.saturating_add_signed(offset_ms));
         let fault = match system.0.abs_diff(best.0) {
             _ if system < EARLIEST => format!("is not set: it shows {:.10}", system.to_string()),
-            off_ms if off_ms > 3 * OFFSET_MAX_MS => format!("is wrong by about {} min", (off_ms + 30_000) / 60_000),
+            off_ms if off_ms > 3 * CLOCK_OFFSET_MAX_MS => {
+                format!("is wrong by about {} min", (off_ms + 30_000) / 60_000)
+            }
             _ => return None,
         };
         Some(format!("the edge's clock {fault}; set it. Messages are kept, and their times are corrected if the edge reconnects before it restarts"))

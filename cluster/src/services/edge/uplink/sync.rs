@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout_at, Instant};
 
 use super::{local_key, EdgeUplink, SyncWork, RETRY_PAUSE};
 use crate::api::{digest_of, ScopeEntry};
+use crate::services::edge::calls::{call_for_state, edge_scope, read_state};
 use crate::services::edge::protocol::{
     DeviceFetch, EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX,
 };
@@ -102,7 +103,7 @@ impl EdgeUplink {
     /// Removes the devices that upstream no longer lists, and adds the outdated ones to `changed`. Returns those whose
     /// status or credentials differ.
     async fn compare_scopes(&self, changed: &mut BTreeSet<DeviceId>) -> Result<Vec<DeviceId>> {
-        let devices = self.cluster.edge_scope(&self.key()).await?.devices;
+        let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
 
         let local: Vec<ScopeEntry> = devices.into_iter().map(|device| device.entry).collect();
         let Some(upstream): Option<Vec<ScopeEntry>> = self
@@ -148,7 +149,7 @@ impl EdgeUplink {
             let reads = join_all(
                 batch
                     .iter()
-                    .map(|id| async { self.cluster.read_state(&local_key(id)).await }),
+                    .map(|id| async { read_state(&self.cluster, &local_key(id)).await }),
             )
             .await;
             let states = reads.into_iter().map(|read| match read {
@@ -237,10 +238,7 @@ impl EdgeUplink {
             .filter(|_| !is_recreated);
         self.use_cached_images((id, desired), &mut sync, images);
         let last_queued = sync.snapshot.queued.last().copied();
-        let state = self
-            .cluster
-            .call_for_state(&key, EdgeCommand::Sync(Box::new(sync)))
-            .await?;
+        let state = call_for_state(&self.cluster, &key, EdgeCommand::Sync(Box::new(sync))).await?;
         if state
             .mirror()
             .is_some_and(|mirror| Some(mirror.last_message) < last_queued)

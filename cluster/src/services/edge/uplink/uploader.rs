@@ -56,7 +56,8 @@ impl EdgeUplink {
     async fn upload(&self, budget: u64) -> Result<(u64, bool)> {
         // Reserved records cannot be dropped, so they must not fill the buffer.
         let (low_max, correction_ms) = (self.admission.limits().buffer_bytes / 64, self.time_correction());
-        let read = self.read_outbox(move |outbox| {
+        let replica = self.replica()?;
+        let read = replica.read_outbox(move |outbox| {
             let (mut rows, mut bytes, mut low_end) = (Vec::new(), 0, 0);
             for queue in EdgeQueue::ALL {
                 let left = budget.saturating_sub(bytes);

@@ -9,12 +9,11 @@ use crate::audit::chains::AuditRow;
 use crate::audit::mirror::{ChainSegment, SegmentStart};
 use crate::audit::{AuditChainKind, AuditEvent};
 use crate::catalog::jobs::JobStage;
-use crate::catalog::stamp_changes::FailoverBaseline;
 use crate::catalog::stamps::{StampChange, TenantReplication};
 use crate::catalog::tenant_documents::{DocumentKey, TenantDocument};
 use crate::catalog::{DefinitionKind, TenantRecord};
 use crate::services::stamps::protocol::LinkRequest;
-use crate::services::stamps::{Conflict, Result, StampService};
+use crate::services::stamps::{Conflict, Result, StampError, StampService};
 
 enum Resolution {
     Apply(Option<TenantDocument>),
@@ -76,7 +75,7 @@ impl StampService {
         tenant: TenantId,
         record: &TenantReplication,
     ) -> Result<()> {
-        let baseline = FailoverBaseline::read(&self.catalog_replica()?.shared, tenant)?;
+        let baseline = self.cluster.local_catalog()?.failover_baseline(tenant)?;
         let mut after = None;
         loop {
             let page = self
@@ -84,7 +83,7 @@ impl StampService {
                 .await?;
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
-            let snapshot = self.snapshot();
+            let snapshot = self.cluster.catalog_snapshot();
             let (own, mut changes, mut conflicts) = (snapshot.documents(tenant, 0), Vec::new(), Vec::new());
             for (key, theirs) in page {
                 match resolve(
@@ -120,7 +119,7 @@ impl StampService {
                     changes: vec![(key, document)],
                 };
                 match self.change(change, None).await {
-                    Err(super::super::StampError::Conflict(_)) => conflicts.push(Conflict::new(
+                    Err(StampError::Conflict(_)) => conflicts.push(Conflict::new(
                         None,
                         &object,
                         "it conflicts with the current state",
