@@ -40,8 +40,7 @@ pub use dead_letters::{
     DeadLetterChange, DeadLetterCount, DeadLetterCounts, DeadLetterHeader, DeadLetterId, DeadLetterPage,
     DeadLetterQuery, DeadLetterRecord, RouteKey, DEAD_LETTERS_MAX, DEAD_LETTER_BYTES_MAX,
 };
-pub(crate) use edges::digest_of;
-pub use edges::{EdgeReport, ScopeEntry};
+pub use edges::{digest_of, ScopeEntry};
 pub use erasure::{
     ErasureQuery, ErasureRecord, ErasureSearchPage, ErasureSelection, ErasureStep, ErasureSubject, PurgeStatus,
     ReplicaSection,

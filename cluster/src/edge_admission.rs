@@ -41,10 +41,10 @@ pub struct EdgeAdmission {
     pub name: DeviceId,
     limits: RwLock<Arc<EdgeLimits>>,
     /// Set by the uplink service, like `is_expired`.
-    pub(crate) is_full: AtomicBool,
-    pub(crate) is_expired: AtomicBool,
+    pub is_full: AtomicBool,
+    pub is_expired: AtomicBool,
     /// An edge with an empty data directory is fetching its devices.
-    pub(crate) is_initializing: AtomicBool,
+    pub is_initializing: AtomicBool,
 }
 
 impl EdgeAdmission {

@@ -1,42 +1,11 @@
-//! The status of an edge, and the summaries by which an edge and upstream compare their devices.
+//! The summaries by which an edge and upstream compare their devices.
 
 use actors::device::{DeviceCredentials, DeviceState, TwinSection};
 use actors::edge::Presence;
 use actors::id::{DeviceId, GatewayId};
-use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
-
-/// What an edge reports about itself. Sent and stored as JSON, so fields can be added.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct EdgeReport {
-    pub version: String,
-    pub devices: u64,
-    pub buffer_bytes: u64,
-    /// The backlog, in the order of [`actors::edge::EdgeQueue::ALL`].
-    pub queues: [super::RecordTotal; 4],
-    pub oldest_unsent_at: Option<Timestamp>,
-    pub uploaded: u64,
-    pub dropped: u64,
-    pub rejected: u64,
-    /// Whether `holdfast edge agent` has reported recently.
-    pub has_agent: bool,
-    /// Whether the edge has applied all upstream changes that it knows of.
-    pub is_synchronized: bool,
-    pub problems: Vec<String>,
-}
-
-impl EdgeReport {
-    pub fn backlog(&self) -> super::RecordTotal {
-        let sum = |part: fn(&super::RecordTotal) -> u64| self.queues.iter().map(part).fold(0, u64::saturating_add);
-        super::RecordTotal {
-            records: sum(|it| it.records),
-            bytes: sum(|it| it.bytes),
-        }
-    }
-}
 
 /// Equal on both sides if the mirror is current. Part of the edge protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +64,6 @@ impl ScopeEntry {
 }
 
 /// Never 0.
-pub(crate) fn digest_of(value: &impl Serialize) -> u64 {
+pub fn digest_of(value: &impl Serialize) -> u64 {
     xxh3_64(&codec::encode(value)).max(1)
 }

@@ -112,7 +112,7 @@ impl ErasureMatcher {
     }
 
     /// Whether an event of the subject's device is selected.
-    pub(crate) fn matches_event(&self, at: Timestamp, event: &Event) -> bool {
+    pub fn matches_event(&self, at: Timestamp, event: &Event) -> bool {
         match event {
             Event::TelemetryRecorded(recorded) => self.matches(at, &recorded.telemetry, None),
             Event::DeviceDeleted => false,

@@ -1,10 +1,9 @@
-//! The features built on the replicated state. Each service has one folder for its `Cluster` methods and its background
-//! tasks (`docs/adr/0083`).
+//! Services built on the replicated state. Each service has one folder for its `Cluster` methods and its
+//! background tasks (`docs/adr/0083`).
 
 pub mod aging;
 mod archive;
 pub mod backup;
-pub mod edge;
 mod encryption;
 mod erasure;
 pub(crate) mod feed;
@@ -12,10 +11,7 @@ pub(crate) mod images;
 pub mod jobs;
 pub mod restore;
 mod rules;
-mod slo;
-pub mod stamps;
 mod supervisor;
-pub mod usage;
 
 use crate::handle::Cluster;
 
@@ -28,6 +24,4 @@ pub fn start(cluster: &Cluster) {
     rules::start(cluster, arbiter);
     erasure::start(cluster, arbiter);
     encryption::start(cluster, arbiter);
-    usage::start(cluster);
-    slo::start(cluster);
 }

@@ -99,7 +99,7 @@ impl SliCounters {
         }
     }
 
-    pub(crate) fn add(&self, id: &(String, Timestamp), counts: EventCounts) {
+    pub fn add(&self, id: &(String, Timestamp), counts: EventCounts) {
         let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(counter) = counters.iter().find(|counter| counter.id == *id) {
             counter.good.fetch_add(counts.good, Relaxed);
@@ -112,7 +112,7 @@ impl SliCounters {
     }
 
     /// Keeps the counts of the SLOs that continue.
-    pub(crate) fn install(&self, objectives: &BTreeMap<String, Objective>) {
+    pub fn install(&self, objectives: &BTreeMap<String, Objective>) {
         let mut counters = self.counters.write().unwrap_or_else(PoisonError::into_inner);
         counters.retain(|counter| objectives.get(&counter.id.0).is_some_and(|it| it.since == counter.id.1));
         for (name, objective) in objectives {

@@ -1,9 +1,9 @@
 //! Service level objectives: their definition, the counters on each node, and the stored history (`docs/adr/0105`).
-//! `services::slo` connects them.
+//! `node/slo` evaluates them.
 
 mod counters;
 mod definition;
-pub(crate) mod history;
+pub mod history;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -13,4 +13,4 @@ pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};
 pub use status::{BurnLevel, BurnRule, SloStatus, BURN_RULES};
 
 /// Stores the history of all SLOs. Unlike the catalog, a shard is replicated to standbys entry by entry.
-pub(crate) const HISTORY_SHARD: actors::id::ShardId = actors::id::ShardId(0);
+pub const HISTORY_SHARD: actors::id::ShardId = actors::id::ShardId(0);

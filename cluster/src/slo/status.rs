@@ -92,7 +92,7 @@ pub struct SloStatus {
 }
 
 impl SloStatus {
-    pub(crate) fn read(history: &SloHistory<'_>, slo: &SloKey, objective: &Objective) -> io::Result<Self> {
+    pub fn read(history: &SloHistory<'_>, slo: &SloKey, objective: &Objective) -> io::Result<Self> {
         let head = history.head(slo)?.filter(|head| head.since == objective.since);
         let (head, method) = (
             head.unwrap_or_else(|| SloHead::new(objective.since)),

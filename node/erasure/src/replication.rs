@@ -67,7 +67,7 @@ impl ErasureService {
             return Ok(TierStatus::Done);
         };
         let device = &record.subject.device;
-        let unavailable = |error: cluster::services::stamps::StampError| ErasureError::Unavailable(error.to_string());
+        let unavailable = |error: node_regions::StampError| ErasureError::Unavailable(error.to_string());
         let (retained_from, end) = self.stamps.retained_log(device).await.map_err(unavailable)?;
         let erased_end = *progress.log_end.get_or_insert(end);
         if erased_end.timeline == end.timeline && retained_from < erased_end.offset {

@@ -1,6 +1,6 @@
 //! The handle through which the rest of the node creates, reads and verifies erasures.
 
-use cluster::services::stamps::StampService;
+use node_regions::StampService;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;

@@ -122,7 +122,7 @@ pub struct DataServices {
     pub archive: Archive,
     pub sql: SqlService,
     pub erasures: ErasureService,
-    pub stamps: Arc<cluster::services::stamps::StampService>,
+    pub stamps: Arc<node_regions::StampService>,
     pub link: node_link::LinkServer,
     pub edges: crate::EdgeServices,
 }

@@ -6,7 +6,7 @@ use actix_web::{web, HttpRequest, HttpResponse};
 use actix_ws::{Message, MessageStream, Session};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use bytes::BytesMut;
-use cluster::services::edge::protocol::EdgeError;
+use node_edge::protocol::EdgeError;
 use node_link::{CHUNK_BYTES, PING_INTERVAL, SERVER_SILENCE_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 //! 429 and 503 mean that nothing was committed; 504 means that the outcome is unknown. Handlers choose a
 //! [`AuditRecordKind`], never a status code.
 
-use cluster::services::stamps::StampError;
+use node_regions::StampError;
 use std::fmt;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::config::ClusterSecret;
-use cluster::services::stamps::{LinkCall, LinkTransport};
 use futures::future::BoxFuture;
+use node_regions::{LinkCall, LinkTransport};
 use tokio::runtime::Handle;
 
 use crate::connection::{Connection, Dialer};

@@ -3,7 +3,7 @@
 use actors::wire::codec;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine as _;
-use cluster::services::stamps::Invitation;
+use node_regions::Invitation;
 
 const PREFIX: &str = "hfs1-";
 

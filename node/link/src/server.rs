@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::config::ClusterSecret;
-use cluster::services::stamps::StampService;
 use futures::future::BoxFuture;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
+use node_regions::StampService;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 use tokio::sync::{watch, OwnedSemaphorePermit, Semaphore};

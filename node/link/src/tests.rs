@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
 use cluster::config::ClusterSecret;
-use cluster::services::stamps::{LinkCall, LinkTransport as _};
 use futures::future::BoxFuture;
 use futures::{SinkExt as _, StreamExt as _};
+use node_regions::{LinkCall, LinkTransport as _};
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;

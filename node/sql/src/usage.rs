@@ -23,7 +23,7 @@ pub(crate) async fn rows(cluster: &Cluster, tenant: TenantId) -> Result<Vec<Vec<
     let now = cluster.clock().now();
     let hours = now.minus_millis(USAGE_RETENTION_MS).0 / HOUR_MS..=now.0 / HOUR_MS + 1;
     let hours: Vec<_> = hours.map(|hour| Timestamp(hour * HOUR_MS)).collect();
-    let report = cluster::services::usage::tenant_usage(cluster, &[tenant], &hours, SHARD_TIMEOUT).await;
+    let report = node_usage::tenant_usage(cluster, &[tenant], &hours, SHARD_TIMEOUT).await;
     if let Some(shard) = report.missing_shards.first() {
         return Err(unavailable(format!(
             "failed to read usage: shard {shard} did not respond"

@@ -3,11 +3,11 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use actors::id::TenantId;
-use cluster::services::edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings};
 use cluster::Cluster;
 use node_auth::identity::SecurityMode;
 use node_config::control::Control;
 use node_config::NodeConfig;
+use node_edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings};
 use node_http::EdgeServices;
 use node_images::ImageServer;
 use node_link::edge::{UplinkClient, UplinkServer};

@@ -141,6 +141,8 @@ async fn serve(
     watch_memory(cluster.clone(), control);
     if cluster.quarantine().is_none() {
         cluster::services::start(&cluster);
+        node_usage::start(&cluster);
+        node_slo::start(&cluster);
     }
     let authority = tls::authority(control);
     let backups = backup::start(&config, &cluster);

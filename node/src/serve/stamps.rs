@@ -7,13 +7,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use actix_rt::Arbiter;
 use actors::device::RootId;
-use cluster::services::stamps::{RootKeyStore, StampService, StampSettings};
 use cluster::{Cluster, NodeAddress};
 use node_auth::identity::SecurityMode;
 use node_auth::keys::Keyring;
 use node_config::control::Control;
 use node_config::NodeConfig;
 use node_link::{LinkClient, LinkServer};
+use node_regions::{RootKeyStore, StampService, StampSettings};
 
 /// Runs the links to other stamps and to edges.
 pub struct LinkThread {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use actors::device::RootId;
 use bytes::Bytes;
-use cluster::services::stamps::{LinkCall, LinkTransport, RootKeyStore, StampService, StampSettings};
 use cluster::Cluster;
 use futures::future::BoxFuture;
+use node_regions::{LinkCall, LinkTransport, RootKeyStore, StampService, StampSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::machine::env::SimulatedEnv;

@@ -15,14 +15,14 @@ use actors::shell::LivePolicy;
 use actors::time::{Clock, ClockSteps, Timestamp};
 use cluster::config::{ClusterConfig, ClusterMember, ClusterSecret, FeedLimits};
 use cluster::fitness::UnhealthyReason;
-use cluster::services::edge::{EdgeHub, EdgeUplink};
-use cluster::services::stamps::StampService;
 use cluster::{Cluster, NodeAddress};
 use node_auth::identity::{Authenticator, HubHosts, SecurityMode};
 use node_base::audit::AuditBuffer;
 use node_base::limiter::ShardLimiters;
 use node_base::pipe::{Pipe, PipeAcceptor};
+use node_edge::{EdgeHub, EdgeUplink};
 use node_mqtt::{GatewayConfig, MqttGateway, MqttLimits, Registry};
+use node_regions::StampService;
 use rand::Rng;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::Notify;
@@ -168,6 +168,8 @@ async fn serve(
     }
     let _ = control.cluster.set(cluster.clone());
     cluster::services::start(&cluster);
+    node_usage::start(&cluster);
+    node_slo::start(&cluster);
     match cluster_id.as_str() {
         CLUSTER_ID => {}
         uplink::UPSTREAM => drop(control.hub.set(uplink::start_hub(&cluster, &env))),

@@ -9,9 +9,9 @@ use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use bytes::Bytes;
 use cluster::edge_admission::{EdgeAdmission, EdgeLimits};
-use cluster::services::edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings, UplinkTransport};
 use cluster::Cluster;
 use futures::future::BoxFuture;
+use node_edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings, UplinkTransport};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::link::{frame, read_frame, LINK_PORT};

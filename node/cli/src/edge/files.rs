@@ -7,10 +7,10 @@ use std::os::unix::fs::{chown, symlink, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cluster::services::edge::protocol::Enrollment;
 use cluster::NodeAddress;
 use node_auth::tls::ca::CertificateSubject;
 use node_config::edge::is_loopback;
+use node_edge::protocol::Enrollment;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkRoute};
 use serde_json::json;
 

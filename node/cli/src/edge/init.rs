@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster::services::edge::protocol::{decode_response, EdgeError, EdgeRequest, Enrollment, EARLIEST};
-use cluster::services::edge::UplinkTransport as _;
 use node_auth::tls::certificates;
 use node_config::edge::{parse_upstream, EdgeSection};
+use node_edge::protocol::{decode_response, EdgeError, EdgeRequest, Enrollment, EARLIEST};
+use node_edge::UplinkTransport as _;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkClient, UplinkRoute};
 use node_link::HttpProxy;
 use serde_json::json;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::{web, HttpResponse};
 use actors::edge::EdgeOptions;
-use cluster::services::edge::protocol::EdgeError;
-use cluster::services::edge::{EdgeHub, EdgeInvitation, EdgeUplink};
 use node_api::edges::{CreateEdgeBody, EdgeConflictList, EdgeList, EdgeRevocationView, EdgeTokenView, EdgeView};
 use node_base::clock::now;
 use node_base::{random, rfc3339};
+use node_edge::protocol::EdgeError;
+use node_edge::{EdgeHub, EdgeInvitation, EdgeUplink};
 use node_link::edge::{EdgeAccess, SecretKind, UplinkServer};
 
 use super::body::{HttpRequestBody, JSON};

@@ -3,11 +3,10 @@
 use actors::device::DeviceState;
 use actors::edge::{EdgeQueue, TwinConflict};
 use actors::id::DeviceId;
-use cluster::api::EdgeReport;
-use cluster::services::edge::protocol::EdgeError;
-use cluster::services::edge::{module_health, EdgeStatus, UplinkStatus};
 use node_api::edges::{EdgeBacklogView, EdgeConflictView, EdgeModuleStatus, EdgeModuleView, EdgeView};
 use node_base::rfc3339;
+use node_edge::protocol::{EdgeError, EdgeReport};
+use node_edge::{module_health, EdgeStatus, UplinkStatus};
 
 pub fn of_edge(status: EdgeStatus) -> EdgeView {
     let identity = status.state.edge_identity();

@@ -8,13 +8,13 @@ use std::time::Duration;
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::{web, HttpResponse};
 use cluster::catalog::stamps::ReplicationPhase;
-use cluster::services::stamps::StampService;
 use node_api::stamps::{
     CreateInvitationBody, InvitationView, LinkStampBody, PendingInvitationView, StampLinkView, StampsView,
 };
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_link::invitation;
+use node_regions::StampService;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;

@@ -5,13 +5,13 @@ use actix_web::http::StatusCode;
 use actix_web::{web, HttpResponse};
 use cluster::catalog::stamps::ReplicationPhase;
 use cluster::catalog::TenantRecord;
-use cluster::services::stamps::{FailoverOptions, StampService, WitnessChange};
 use node_api::stamps::{
     ConflictList, ConflictView, FailoverBody, FailoverView, ReplicateBody, ReplicationView, ResumeBody, SwitchoverBody,
     VerificationView,
 };
 use node_auth::access::permission::Permission;
 use node_base::rfc3339;
+use node_regions::{FailoverOptions, StampService, WitnessChange};
 use serde::Deserialize;
 
 use super::{millis, service};

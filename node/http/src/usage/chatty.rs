@@ -55,11 +55,10 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
 async fn analyze(context: &HttpRequestContext, cluster: &Cluster, by: &FieldPath, property: &str) -> ChattyReport {
     let now = cluster.clock().now();
     let mut fleet = FleetActivity::new(now);
-    let missing =
-        cluster::services::usage::scan_device_usage(cluster, context.tenant, by, shard_timeout(context), |device| {
-            fleet.add(&device)
-        })
-        .await;
+    let missing = node_usage::scan_device_usage(cluster, context.tenant, by, shard_timeout(context), |device| {
+        fleet.add(&device)
+    })
+    .await;
     let mut problems = Vec::from_iter(super::describe_missing(&missing));
     problems.extend(
         fleet

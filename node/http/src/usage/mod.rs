@@ -45,7 +45,7 @@ async fn read(context: &HttpRequestContext, query: &UsageParams) -> Result<Usage
     let ids: Vec<TenantId> = tenants.iter().map(|tenant| tenant.id).collect();
     let report = within_deadline(
         context,
-        cluster::services::usage::tenant_usage(cluster, &ids, &boundaries, shard_timeout(context)),
+        node_usage::tenant_usage(cluster, &ids, &boundaries, shard_timeout(context)),
     )
     .await?;
     let current = cluster.quotas().usage().await;
@@ -87,8 +87,7 @@ pub async fn of_devices(
     let keys = devices
         .iter()
         .map(|found| DeviceKey::new(context.tenant, found.view.id.clone()));
-    let usage =
-        cluster::services::usage::device_usage(&context.data_services()?.cluster, keys.collect(), context.remaining());
+    let usage = node_usage::device_usage(&context.data_services()?.cluster, keys.collect(), context.remaining());
     context.finish(usage, AccessKind::Read).await
 }
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster::services::edge::UplinkTransport;
 use futures::future::BoxFuture;
+use node_edge::UplinkTransport;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 use rustls::pki_types::CertificateDer;
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use actors::id::DeviceKey;
-use cluster::services::edge::protocol::{EdgeError, REQUEST_BYTES_MAX};
-use cluster::services::edge::EdgeHub;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _};
+use node_edge::protocol::{EdgeError, REQUEST_BYTES_MAX};
+use node_edge::EdgeHub;
 use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch, OwnedSemaphorePermit, Semaphore};

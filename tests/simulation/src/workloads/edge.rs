@@ -12,12 +12,12 @@ use actors::device::{
 use actors::id::{NodeId, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
-use cluster::api::{EdgeReport, TelemetryQuery};
+use cluster::api::TelemetryQuery;
 use cluster::catalog::{DefinitionChange, DefinitionKind};
-use cluster::services::edge::protocol::{decode_response, EdgeError, EdgeRequest, Enrollment};
-use cluster::services::edge::EdgeInvitation;
 use cluster::Cluster;
 use futures::future::join_all;
+use node_edge::protocol::{decode_response, EdgeError, EdgeReport, EdgeRequest, Enrollment};
+use node_edge::EdgeInvitation;
 use rand::Rng as _;
 
 use super::{admin, device_key, retry_rejection};

@@ -13,9 +13,9 @@ use actors::id::{NodeId, TenantId};
 use actors::ports::CallError;
 use cluster::api::{epoch_of_term, TelemetryQuery};
 use cluster::catalog::stamps::ReplicationPhase;
-use cluster::services::stamps::{FailoverOptions, StampError, StampService, WitnessChange};
 use cluster::Cluster;
 use futures::future::{join_all, try_join_all};
+use node_regions::{FailoverOptions, StampError, StampService, WitnessChange};
 use rand::Rng as _;
 
 use super::{await_ready, device_key};

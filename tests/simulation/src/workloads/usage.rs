@@ -35,7 +35,7 @@ async fn stored(node: &Cluster) -> Result<u64, CallError> {
 
 async fn metered(node: &Cluster) -> Result<u64, CallError> {
     let period = [Timestamp(DAY_MS), Timestamp(1_000_000 * DAY_MS)];
-    let report = cluster::services::usage::tenant_usage(node, &[TenantId::DEFAULT], &period, REQUEST_DEADLINE).await;
+    let report = node_usage::tenant_usage(node, &[TenantId::DEFAULT], &period, REQUEST_DEADLINE).await;
     let messages = report.periods.values().map(|counts| counts.messages as u64).sum();
     report
         .missing_shards

@@ -6,14 +6,14 @@ use actors::device::{SectionWrite, TelemetryMessage, TwinSection, WriteMode};
 use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord, TwinProposal};
 use actors::id::{DeviceId, ImageId};
 use actors::wire::codec;
-use cluster::services::edge::protocol::{
-    decode_response, DeviceFetch, EdgeError, EdgeRequest, FetchResult, OutboxRow, UploadResponse, UploadRow,
-};
-use cluster::services::edge::UplinkTransport as _;
 use node_api::edges::EdgeRevocationView;
 use node_api::twins::TwinResponse;
 use node_bench::edge::EdgeSite;
 use node_bench::harness::{HarnessError, Interrupt};
+use node_edge::protocol::{
+    decode_response, DeviceFetch, EdgeError, EdgeRequest, FetchResult, OutboxRow, UploadResponse, UploadRow,
+};
+use node_edge::UplinkTransport as _;
 use node_link::edge::{UplinkClient, UplinkRoute};
 use reqwest::Method;
 use serde::de::DeserializeOwned;

@@ -1,0 +1,253 @@
+//! Everything that an edge can read: its own devices, and the rules, table rows and artifacts that they need.
+
+use std::collections::BTreeSet;
+
+use actors::device::{DeviceState, KeyOwner, TwinSection};
+use actors::edge::{DeviceSnapshot, UpstreamMessage};
+use actors::id::{DeviceId, DeviceKey, ImageId, TenantId};
+use actors::ports::CallError;
+use actors::wire::codec;
+use bytes::Bytes;
+use cluster::api::{digest_of, MessageQuery, MessageSelection, ScopeEntry};
+use cluster::catalog::DefinitionKind;
+use cluster::freshness::CatalogVersion;
+use cluster::requests::edges::{images_in_desired, EdgeScope};
+use futures::{stream, StreamExt};
+
+use super::EdgeHub;
+use crate::calls::{edge_scope, read_state};
+use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, FETCH_DEVICES_MAX};
+use crate::{Result, DEADLINE};
+
+/// The size at which a response is closed, so that a slow uplink transfers it in time.
+const RESPONSE_BYTES: usize = 256 * 1024;
+const MESSAGES_PER_FETCH: u32 = 8;
+
+impl EdgeHub {
+    pub(super) async fn scan(&self, edge: &DeviceKey) -> Result<EdgeScope> {
+        let _permit = self.scans.acquire().await;
+        Ok(edge_scope(&self.cluster, edge).await?)
+    }
+
+    pub(super) async fn list_scope(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<ScopeEntry>>> {
+        let entries: Vec<_> = self
+            .scan(edge)
+            .await?
+            .devices
+            .into_iter()
+            .map(|device| device.entry)
+            .collect();
+        Ok((digest_of(&entries) != known).then_some(entries))
+    }
+
+    pub(super) async fn fetch(&self, edge: &DeviceKey, devices: Vec<DeviceFetch>) -> Result<Vec<FetchResult>> {
+        let mut reads = stream::iter(devices)
+            .take(FETCH_DEVICES_MAX)
+            .map(|device| self.snapshot(edge, device))
+            .buffered(32);
+        let (mut results, mut bytes) = (Vec::new(), 0);
+        while let Some(read) = reads.next().await.filter(|_| bytes < RESPONSE_BYTES) {
+            let result = read.unwrap_or_else(|error| FetchResult::Failed(error.to_string()));
+            bytes += codec::encode(&result).len();
+            results.push(result);
+        }
+        Ok(results)
+    }
+
+    async fn snapshot(&self, edge: &DeviceKey, fetch: DeviceFetch) -> Result<FetchResult, CallError> {
+        let key = DeviceKey::new(edge.tenant, fetch.device);
+        let state = read_state(&self.cluster, &key).await?;
+        let found = ScopeEntry::of(&key.device, &state).zip(state.registration.as_ref());
+        let Some((entry, registration)) = found.filter(|_| state.is_in_scope(&key.device, &edge.device)) else {
+            return Ok(FetchResult::OutOfScope);
+        };
+        let known = fetch
+            .known
+            .filter(|(created_at, _)| *created_at == registration.created_at);
+        let protection = self.cluster.policy().get().keys;
+        // The edge's own key is the one that upstream proves to it.
+        let credentials = registration.credentials.as_ref().filter(|_| key != *edge);
+        let credentials =
+            credentials.map(|it| it.map_keys(|secret| protection.to_plaintext(secret, &KeyOwner::Device(&key))));
+        let sections = TwinSection::ALL.map(|section| {
+            let stored = state.twin.section(section);
+            let json = stored
+                .json
+                .as_deref()
+                .filter(|_| section != TwinSection::Reported || known.is_none());
+            (stored.version, json.unwrap_or("{}").to_owned())
+        });
+        let mut snapshot = DeviceSnapshot {
+            digest: entry.digest,
+            created_at: registration.created_at,
+            status: registration.status,
+            credentials: credentials.transpose()?.map(Box::new),
+            sections,
+            connection: entry.connection,
+            queued: state.messages().queue.iter().map(|queued| queued.number).collect(),
+            messages: self
+                .messages_after(&key, &state, known.map_or(0, |(_, number)| number))
+                .await?,
+            alarm_requests: state
+                .edge
+                .as_ref()
+                .map(|edge| edge.alarm_requests.clone())
+                .unwrap_or_default(),
+        };
+        let (registry, ids) = (
+            self.cluster.images().borrow().clone(),
+            BTreeSet::from_iter(images_in_desired(&state)),
+        );
+        if key == *edge && ids.iter().any(|id| registry.get(edge.tenant, *id).is_none()) {
+            // The edge fetches its modules again at each resync, until their artifacts have been uploaded.
+            snapshot.digest = 0;
+        }
+        let images = ids
+            .into_iter()
+            .filter_map(|id| Some((id, registry.get(edge.tenant, id)?.size)));
+        Ok(FetchResult::Device(Box::new(snapshot), images.collect()))
+    }
+
+    async fn messages_after(
+        &self,
+        key: &DeviceKey,
+        state: &DeviceState,
+        after_number: u64,
+    ) -> Result<Vec<UpstreamMessage>, CallError> {
+        if state
+            .messages()
+            .queue
+            .last()
+            .is_none_or(|last| last.number <= after_number)
+        {
+            return Ok(Vec::new());
+        }
+        let query = MessageQuery {
+            which: MessageSelection::Queue,
+            after_number,
+            limit: MESSAGES_PER_FETCH,
+        };
+        let (page, now) = (
+            self.cluster.messages(key, query, DEADLINE).await?,
+            self.cluster.clock().now(),
+        );
+        // Later messages may have been queued after the device left the edge.
+        let messages = page.rows.into_iter().filter_map(|row| {
+            let ttl_ms = state.messages().queued(row.number)?.expires_at.0.saturating_sub(now.0);
+            Some(UpstreamMessage {
+                number: row.number,
+                ttl_ms,
+                message: row.message,
+            })
+        });
+        Ok(messages.collect())
+    }
+
+    /// See [`crate::protocol::PollResponse::definitions`].
+    pub(super) fn definitions_version(&self, tenant: TenantId) -> u64 {
+        let (rule_set, definitions) = (
+            self.cluster.policy().get().rules,
+            self.cluster.definitions().borrow().clone(),
+        );
+        let rules = rule_set.for_tenant(tenant).into_iter().flat_map(|rules| &rules.all);
+        let rules: Vec<u64> = rules
+            .filter(|rule| rule.runs_at_edge)
+            .map(|rule| rule.revision)
+            .collect();
+        let tables: Vec<u64> = definitions
+            .for_tenant(tenant, DefinitionKind::Table)
+            .chain(definitions.for_tenant(tenant, DefinitionKind::Decoder))
+            .map(|(_, table)| table.revision)
+            .collect();
+        if rules.is_empty() {
+            0
+        } else {
+            digest_of(&(rules, tables))
+        }
+    }
+
+    pub(super) async fn definitions_changed(&self, tenant: TenantId, known: u64) {
+        loop {
+            let definitions = self.cluster.freshness().installed().definitions + 1;
+            if self.definitions_version(tenant) != known {
+                return;
+            }
+            self.cluster
+                .freshness()
+                .wait_installed(CatalogVersion {
+                    definitions,
+                    ..CatalogVersion::default()
+                })
+                .await;
+        }
+    }
+
+    pub(super) async fn definitions(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<EdgeDefinition>>> {
+        // The poll that announced the change may have reached another node.
+        if !self.cluster.freshness().sync(DEADLINE).await {
+            return Err(EdgeError::Unavailable("the upstream node is not ready".to_owned()));
+        }
+        let stored = self.cluster.definitions().borrow().clone();
+        self.cluster
+            .freshness()
+            .wait_installed(CatalogVersion {
+                definitions: stored.version,
+                ..CatalogVersion::default()
+            })
+            .await;
+        let (rule_set, scope) = (self.cluster.policy().get().rules, self.scan(edge).await?.rules);
+        let text_of = |kind, name: &String| Some(stored.get(&(edge.tenant, kind, name.clone()))?.text.clone());
+        let tables = scope.tables.into_iter().filter_map(|(name, keys)| {
+            let text = match keys {
+                Some(keys) => rule_set.for_tenant(edge.tenant)?.tables.get(&name)?.excerpt(&keys),
+                None => text_of(DefinitionKind::Table, &name),
+            };
+            Some(EdgeDefinition {
+                kind: DefinitionKind::Table,
+                text: text?,
+                name,
+            })
+        });
+        let has_rules = !scope.rules.is_empty();
+        let decoders = stored
+            .for_tenant(edge.tenant, DefinitionKind::Decoder)
+            .filter(|_| has_rules);
+        let decoders = decoders.map(|(name, decoder)| EdgeDefinition {
+            kind: DefinitionKind::Decoder,
+            text: decoder.text.clone(),
+            name: name.to_owned(),
+        });
+        let kind = DefinitionKind::Rule;
+        let rules = scope.rules.into_iter().filter_map(|name| {
+            Some(EdgeDefinition {
+                kind,
+                text: text_of(kind, &name)?,
+                name,
+            })
+        });
+        let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
+        Ok((digest_of(&all) != known).then_some(all))
+    }
+
+    pub(super) async fn read_image(
+        &self,
+        edge: &DeviceKey,
+        device: DeviceId,
+        (id, offset): (ImageId, u64),
+    ) -> Result<Bytes> {
+        let state = read_state(&self.cluster, &DeviceKey::new(edge.tenant, device.clone())).await?;
+        let is_named = state.is_in_scope(&device, &edge.device) && images_in_desired(&state).any(|named| named == id);
+        let size = self
+            .cluster
+            .images()
+            .borrow()
+            .get(edge.tenant, id)
+            .map(|image| image.size);
+        if !is_named || size <= Some(offset) {
+            return Err(EdgeError::NotFound(format!(
+                "the device {device} needs no artifact {id}"
+            )));
+        }
+        Ok(self.cluster.image_store().read(id, offset, RESPONSE_BYTES).await?)
+    }
+}

@@ -1,0 +1,262 @@
+//! The upstream side: authorizes each request of an edge and answers it. [`registry`] has the operator's commands.
+
+mod downstream;
+mod ingest;
+mod monitor;
+mod registry;
+mod upload_slots;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::audit::AuditOrigin;
+use actors::device::{Command, DeviceCredentials, DeviceState, KeyOwner, Refusal, RegistrationStatus};
+use actors::edge::{EdgeCommand, EdgeContact};
+use actors::id::DeviceKey;
+use actors::ports::CallError;
+use actors::wire::codec;
+use bytes::Bytes;
+use cluster::api::{ArbiterHandle, MethodError, MethodResult, METHOD_BYTES_MAX};
+use cluster::edge_links::LinkSummary;
+use cluster::Cluster;
+use futures::future::BoxFuture;
+use sha2::{Digest, Sha256};
+use tokio::sync::Semaphore;
+
+pub use registry::{EdgeInvitation, EdgeStatus};
+
+use self::upload_slots::UploadSlots;
+use crate::calls::{call_for_state, read_state};
+use crate::protocol::{EdgeError, EdgeReport, EdgeRequest, Enrollment, Poll, PollResponse};
+use crate::Result;
+
+const POLL_WAIT_MAX: Duration = Duration::from_secs(5);
+const REPORT_BYTES_MAX: usize = 8 * 1024;
+/// A larger request is decoded only with an upload slot, because it expands in memory.
+const SMALL_REQUEST_BYTES: usize = 2 * METHOD_BYTES_MAX;
+/// Scans of all shards that one node runs at once for its edges.
+const SCANS_MAX: usize = 2;
+/// A restore or failover raises a device's version by more than this; see [`actors::device::after_restore`].
+const ERA_SHIFT: u32 = 24;
+
+/// What a new edge copies from this cluster's configuration.
+#[derive(Clone)]
+pub struct HubSettings {
+    pub is_production: bool,
+    pub device_ca: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+pub struct EdgeHub {
+    cluster: Cluster,
+    settings: HubSettings,
+    uploads: UploadSlots,
+    scans: Semaphore,
+}
+
+impl EdgeHub {
+    /// Runs the monitor on `arbiter` until the node stops.
+    pub fn start(cluster: &Cluster, settings: HubSettings, arbiter: &ArbiterHandle) -> Arc<Self> {
+        let hub = Arc::new(Self {
+            cluster: cluster.clone(),
+            settings,
+            uploads: UploadSlots::default(),
+            scans: Semaphore::new(SCANS_MAX),
+        });
+        let running = hub.clone();
+        cluster.supervise(arbiter, "the edge service", move || running.clone().monitor());
+        hub
+    }
+
+    /// The seed of the key that this cluster proves to an edge. It is stored with the edge, so it survives a restore,
+    /// a failover and a new cluster secret.
+    pub async fn server_seed(&self, edge: &DeviceKey) -> Result<[u8; 32]> {
+        self.check_exists(edge)?;
+        self.seed_of(edge, &read_state(&self.cluster, edge).await?)
+    }
+
+    fn seed_of(&self, edge: &DeviceKey, state: &DeviceState) -> Result<[u8; 32]> {
+        let credentials = state
+            .edge_identity()
+            .and(state.registration.as_ref())
+            .and_then(|it| it.credentials.as_deref());
+        let Some(DeviceCredentials::Keys { primary, .. }) = credentials else {
+            return Err(not_found(edge));
+        };
+        let key = self
+            .cluster
+            .policy()
+            .get()
+            .keys
+            .to_plaintext(primary, &KeyOwner::Device(edge));
+        Ok(key.map_err(CallError::Refused)?.sign(b"edge uplink"))
+    }
+
+    /// Returns the edge's state if `public_key` is its key and it may connect. The read is linearizable, so a
+    /// revocation applies to the next request.
+    ///
+    /// # Errors
+    /// `Denied` with the reason.
+    pub async fn authorize(&self, edge: &DeviceKey, public_key: &[u8]) -> Result<DeviceState> {
+        self.check_exists(edge)?;
+        let (state, name) = (
+            call_for_state(&self.cluster, edge, EdgeCommand::ReadForWrite).await?,
+            &edge.device,
+        );
+        let identity = state.edge_identity().ok_or_else(|| not_found(edge))?;
+        let reason = if let Some(at) = identity.revoked_at {
+            format!("the edge {name} was revoked at {at}; to upload its buffer, run `holdfast edge create {name}` upstream and `holdfast edge init` on its directory")
+        } else if identity.public_key.is_empty() || identity.public_key != public_key {
+            format!("the edge {name} is enrolled with another key; to use this machine, run `holdfast edge create {name} --replace` upstream and `holdfast edge init` on its directory")
+        } else if state
+            .registration
+            .as_ref()
+            .is_some_and(|it| it.status == RegistrationStatus::Disabled)
+        {
+            format!("the device {name}, which represents the edge, is disabled upstream")
+        } else if !self.cluster.tenants().borrow().is_enabled(edge.tenant) {
+            "the edge's tenant is disabled upstream".to_owned()
+        } else {
+            return Ok(state);
+        };
+        Err(EdgeError::Denied(reason))
+    }
+
+    /// Answers a request from a client that has proved `public_key` and claims to be `edge`.
+    pub fn serve<'a>(&'a self, edge: &'a DeviceKey, public_key: &'a [u8], request: &'a [u8]) -> BoxFuture<'a, Bytes> {
+        Box::pin(async move {
+            let response = self.dispatch(edge, public_key, request).await;
+            response
+                .unwrap_or_else(|error| codec::encode(&Err::<(), _>(error)))
+                .into()
+        })
+    }
+
+    async fn dispatch(&self, edge: &DeviceKey, public_key: &[u8], request: &[u8]) -> Result<Vec<u8>> {
+        let mut slot = None;
+        if request.len() > SMALL_REQUEST_BYTES {
+            self.authorize(edge, public_key).await?;
+            slot = Some(self.uploads.acquire(edge).await?);
+        }
+        let request = EdgeRequest::decode(request)?;
+        let state = match request {
+            EdgeRequest::Enroll { .. } => DeviceState::default(),
+            _ => self.authorize(edge, public_key).await?,
+        };
+        Ok(match request {
+            EdgeRequest::Enroll { token } => codec::encode(&self.enroll(edge, public_key, token).await),
+            EdgeRequest::Poll(poll) => codec::encode(&self.poll(edge, public_key, poll).await),
+            EdgeRequest::Upload { era, .. } if era != state.version >> ERA_SHIFT => {
+                return Err(EdgeError::Unavailable(
+                    "upstream was restored or has failed over".to_owned(),
+                ))
+            }
+            EdgeRequest::Upload { rows, .. } => {
+                let _slot = match slot {
+                    Some(slot) => slot,
+                    None => self.uploads.acquire(edge).await?,
+                };
+                codec::encode(&self.ingest(edge, rows).await)
+            }
+            EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
+            EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
+            EdgeRequest::Definitions { digest } => codec::encode(&self.definitions(edge, digest).await),
+            EdgeRequest::Image { device, id, offset } => {
+                codec::encode(&self.read_image(edge, device, (id, offset)).await)
+            }
+            EdgeRequest::MethodResponse { call, result } => {
+                self.cluster.edge_links().complete_call(edge, call, checked(result));
+                codec::encode(&Ok::<_, EdgeError>(()))
+            }
+        })
+    }
+
+    async fn enroll(&self, edge: &DeviceKey, public_key: &[u8], token: [u8; 32]) -> Result<Enrollment> {
+        self.check_exists(edge)?;
+        let by = AuditOrigin {
+            who: format!("edge:{}", edge.device),
+            node: self.cluster.gateway().node,
+            what: "enroll".to_owned(),
+            ..AuditOrigin::default()
+        };
+        let enroll = EdgeCommand::Enroll {
+            token_hash: Sha256::digest(token).into(),
+            public_key: public_key.to_vec(),
+        };
+        match call_for_state(&self.cluster, edge, audited(by, enroll.into())).await {
+            Err(CallError::Refused(Refusal::Edge { reason })) => return Err(EdgeError::Denied(reason)),
+            result => result?,
+        };
+        tracing::info!(%edge, "an edge has enrolled");
+        Ok(Enrollment {
+            tenant: self.tenant_name(edge),
+            is_production: self.settings.is_production,
+            device_ca: (self.settings.device_ca)(),
+        })
+    }
+
+    async fn poll(&self, edge: &DeviceKey, public_key: &[u8], poll: Poll) -> Result<PollResponse> {
+        let report = Some(&poll.report)
+            .filter(|json| json.len() <= REPORT_BYTES_MAX)
+            .and_then(|json| serde_json::from_str(json).ok());
+        let report: EdgeReport = report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
+        let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report)).await?;
+        let now = self.cluster.clock().now();
+        let summary = LinkSummary {
+            node: self.cluster.gateway().node,
+            is_connected: true,
+            contact: EdgeContact {
+                connected_at: now,
+                watermark: now.minus_millis(poll.lag_ms),
+            },
+            last_contact: now,
+            figures: crate::metrics::figures(&report, poll.lag_ms, &state),
+        };
+        let open = self
+            .cluster
+            .edge_links()
+            .open_poll(edge, (poll.id, poll.previous), summary);
+        tokio::select! {
+            () = open.wake.notified() => {}
+            () = self.definitions_changed(edge.tenant, poll.definitions) => {}
+            () = tokio::time::sleep(Duration::from_millis(poll.wait_ms).min(POLL_WAIT_MAX)) => {}
+        }
+        // The edge may have been revoked during the wait, and method calls have payloads.
+        let era = self.authorize(edge, public_key).await?.version >> ERA_SHIFT;
+        Ok(PollResponse {
+            now: self.cluster.clock().now(),
+            era,
+            definitions: self.definitions_version(edge.tenant),
+            notices: open.finish(),
+        })
+    }
+
+    fn tenant_name(&self, edge: &DeviceKey) -> String {
+        self.cluster.tenant_name(edge.tenant).unwrap_or_default()
+    }
+}
+
+/// Applies the checks of the MQTT gateway to a response that came through an edge.
+fn checked(result: MethodResult) -> MethodResult {
+    let is_valid = |payload: &str| {
+        payload.len() <= METHOD_BYTES_MAX && serde_json::from_str::<serde::de::IgnoredAny>(payload).is_ok()
+    };
+    match result {
+        Ok(response) if !is_valid(&response.payload) => Err(MethodError::InvalidResponse {
+            reason: "the response is not JSON, or is too large".to_owned(),
+        }),
+        // It would make the caller send the call again.
+        Err(MethodError::NotHere) => Err(MethodError::Unknown),
+        result => result,
+    }
+}
+
+fn audited(by: AuditOrigin, command: Command) -> Command {
+    Command::Audited {
+        by: Box::new(by),
+        command: Box::new(command),
+    }
+}
+
+fn not_found(edge: &DeviceKey) -> EdgeError {
+    EdgeError::NotFound(format!("there is no edge {}", edge.device))
+}

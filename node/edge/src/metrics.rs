@@ -1,0 +1,45 @@
+//! The metrics of an edge. The edge and all upstream nodes export the same series.
+
+use actors::device::DeviceState;
+use cluster::edge_links::EdgeFigures;
+
+use crate::protocol::EdgeReport;
+
+pub(crate) fn figures(report: &EdgeReport, oldest_unsent_ms: u64, edge: &DeviceState) -> EdgeFigures {
+    let modules = crate::module_health(edge, report.has_agent).into_values();
+    EdgeFigures {
+        backlog: report.backlog(),
+        buffer_bytes: report.buffer_bytes,
+        oldest_unsent_ms,
+        dropped: report.dropped,
+        rejected: report.rejected,
+        unhealthy_modules: modules.filter(|module| !module.is_healthy()).count() as u64,
+        problems: report.problems.len() as u64,
+    }
+}
+
+/// `None` exports NaN, which no alert matches: for an edge that is not enrolled, or for figures that are unknown.
+pub(crate) fn export((tenant, edge): (&str, &str), is_connected: Option<bool>, figures: Option<EdgeFigures>) {
+    let labels = [("tenant", tenant.to_owned()), ("edge", edge.to_owned())];
+    for (name, value) in [
+        ("holdfast_edge_connected", is_connected.map(u64::from)),
+        ("holdfast_edge_backlog_messages", figures.map(|it| it.backlog.records)),
+        ("holdfast_edge_backlog_bytes", figures.map(|it| it.backlog.bytes)),
+        ("holdfast_edge_buffer_limit_bytes", figures.map(|it| it.buffer_bytes)),
+        (
+            "holdfast_edge_oldest_unsent_seconds",
+            figures.map(|it| it.oldest_unsent_ms / 1000),
+        ),
+        (
+            "holdfast_edge_modules_unhealthy",
+            figures.map(|it| it.unhealthy_modules),
+        ),
+        ("holdfast_edge_problems", figures.map(|it| it.problems)),
+    ] {
+        metrics::gauge!(name, &labels).set(value.map_or(f64::NAN, |value| value as f64));
+    }
+    if let Some(figures) = figures {
+        metrics::counter!("holdfast_edge_dropped_messages_total", &labels).absolute(figures.dropped);
+        metrics::counter!("holdfast_edge_rejected_messages_total", &labels).absolute(figures.rejected);
+    }
+}

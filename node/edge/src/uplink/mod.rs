@@ -1,0 +1,228 @@
+//! The service on the edge. Devices never wait for it: it only moves data while the uplink works.
+//!
+//! | Task | Responsibility |
+//! | --- | --- |
+//! | `poller` | Reports the status, learns of changes and runs method calls. The other tasks wait until it is connected |
+//! | `uploader` | Sends the buffer, by priority |
+//! | `retention` | Keeps the buffer within its limit, and enforces `offline_max` |
+//! | `sync` | Mirrors the devices, with their `definitions` |
+//! | `images` | Caches artifacts |
+
+mod definitions;
+mod images;
+mod poller;
+mod retention;
+mod status;
+mod sync;
+mod uploader;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use actors::id::{DeviceId, DeviceKey, ImageId, ShardId, TenantId};
+use actors::ports::CallError;
+use actors::time::Timestamp;
+use bytes::Bytes;
+use cluster::api::{ArbiterHandle, OutboxChange, OutboxHeads};
+use cluster::edge_admission::{EdgeAdmission, EdgeLimits};
+use cluster::replica::LocalShard;
+use cluster::Cluster;
+use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub use status::UplinkStatus;
+
+use crate::calls::read_state;
+use crate::protocol::{decode_response, EdgeError, EdgeRequest};
+use crate::{lock, Result, DEADLINE};
+
+/// An edge has one shard.
+const SHARD: ShardId = ShardId(0);
+/// The transport detects a dead connection much earlier.
+const BULK_TIMEOUT: Duration = Duration::from_secs(900);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// So that all problems fit into a status report.
+const PROBLEM_CHARS_MAX: usize = 300;
+
+/// Carries requests to [`crate::EdgeHub::serve`], confidentially and with mutual authentication.
+pub trait UplinkTransport: Send + Sync + 'static {
+    /// Requests without `is_bulk` go to one node, and are not delayed by the others.
+    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Makes the next request of this kind use a new connection, preferably to another node.
+    fn reconnect(&self, is_bulk: bool);
+}
+
+#[derive(Clone)]
+pub struct UplinkSettings {
+    /// The name of the edge's tenant upstream. On the edge, its devices belong to the default tenant.
+    pub tenant: String,
+    pub version: String,
+    /// Limit of the cached artifacts.
+    pub image_bytes_max: u64,
+    /// Signs a link from which devices download a cached image until the given time.
+    pub image_link: Arc<dyn Fn(ImageId, Timestamp) -> String + Send + Sync>,
+    /// Whether a destination with this name is configured on the edge.
+    pub has_destination: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Connection {
+    /// Why the last poll failed.
+    error: Option<EdgeError>,
+    /// The last successful poll of this process, with the time upstream. That is the local time if the two agree.
+    last_contact: Option<(Instant, Timestamp)>,
+}
+
+impl Connection {
+    fn is_up(&self) -> bool {
+        self.error.is_none() && self.last_contact.is_some()
+    }
+}
+
+/// What the `sync` task has to do.
+#[derive(Default)]
+struct SyncWork {
+    needs_resync: bool,
+    needs_definitions: bool,
+    /// Whether the tenant has any edge rules.
+    has_rules: bool,
+    changed: BTreeSet<DeviceId>,
+    /// The task has taken work, and has not finished it.
+    is_busy: bool,
+}
+
+impl SyncWork {
+    fn is_due(&self) -> bool {
+        self.needs_resync || self.needs_definitions || !self.changed.is_empty()
+    }
+}
+
+pub struct EdgeUplink {
+    cluster: Cluster,
+    admission: Arc<EdgeAdmission>,
+    settings: UplinkSettings,
+    transport: Arc<dyn UplinkTransport>,
+    connection: watch::Sender<Connection>,
+    work: watch::Sender<SyncWork>,
+    /// The artifacts to download, with their sizes and the devices that need them.
+    wanted: watch::Sender<BTreeMap<ImageId, (u64, BTreeSet<DeviceId>)>>,
+    /// The current failure of each activity.
+    problems: Mutex<BTreeMap<&'static str, String>>,
+    agent_contact: Mutex<Option<Instant>>,
+}
+
+impl EdgeUplink {
+    /// Runs the service on `arbiter` until the node stops. `None` if the node is not configured as an edge.
+    pub fn start(
+        cluster: &Cluster,
+        settings: UplinkSettings,
+        transport: Arc<dyn UplinkTransport>,
+        arbiter: &ArbiterHandle,
+    ) -> Option<Arc<Self>> {
+        let uplink = Arc::new(Self {
+            cluster: cluster.clone(),
+            admission: cluster.edge_admission()?,
+            settings,
+            transport,
+            connection: watch::Sender::default(),
+            work: watch::Sender::default(),
+            wanted: watch::Sender::default(),
+            problems: Mutex::default(),
+            agent_contact: Mutex::default(),
+        });
+        let running = uplink.clone();
+        cluster.supervise(arbiter, "the edge service", move || running.clone().run());
+        Some(uplink)
+    }
+
+    /// Applies a reloaded configuration, which may also have other destinations.
+    pub fn reconfigure(&self, limits: EdgeLimits) {
+        self.admission.set_limits(limits);
+        self.work.send_modify(|work| work.needs_definitions = true);
+        // Wakes the retention task.
+        self.connection.send_modify(|_| ());
+    }
+
+    async fn run(self: Arc<Self>) {
+        // A read succeeds once the log has been replayed.
+        let replica = loop {
+            match read_state(&self.cluster, &self.key()).await.and(self.replica()) {
+                Ok(replica) => break replica,
+                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            }
+        };
+        futures::join!(
+            self.poll_upstream(),
+            self.upload_buffer(replica.outbox_heads()),
+            self.enforce_limits(replica.outbox_heads()),
+            self.sync_devices(),
+            self.cache_images()
+        );
+    }
+
+    /// The device that represents this edge.
+    fn key(&self) -> DeviceKey {
+        local_key(&self.admission.name)
+    }
+
+    fn replica(&self) -> Result<LocalShard<'_>, CallError> {
+        self.cluster.local_shard(SHARD)
+    }
+
+    fn heads(&self) -> Result<OutboxHeads> {
+        Ok(*self.replica()?.outbox_heads().borrow())
+    }
+
+    async fn connected(&self) {
+        let _ = self.connection.subscribe().wait_for(Connection::is_up).await;
+    }
+
+    async fn request<T: DeserializeOwned>(&self, request: EdgeRequest) -> Result<T> {
+        let is_bulk = !matches!(request, EdgeRequest::Poll(_) | EdgeRequest::MethodResponse { .. });
+        let call = self.transport.call(request.encode(), is_bulk);
+        drop(request);
+        let response = tokio::time::timeout(if is_bulk { BULK_TIMEOUT } else { CONTROL_TIMEOUT }, call).await;
+        let response = response.unwrap_or_else(|_| Err("upstream did not respond in time".to_owned()));
+        let result = response
+            .map_err(EdgeError::Unavailable)
+            .and_then(|bytes| decode_response(&bytes));
+        result.inspect_err(|_| self.transport.reconnect(is_bulk))
+    }
+
+    /// Returns `false` if the buffer has changed since the change was derived.
+    async fn change_outbox(&self, change: OutboxChange) -> Result<bool> {
+        match tokio::time::timeout(DEADLINE, self.replica()?.change_outbox(change)).await {
+            Ok(Ok(is_accepted)) => Ok(is_accepted),
+            _ => Err(EdgeError::Unavailable(
+                "failed to write to the edge's log; check its disk".to_owned(),
+            )),
+        }
+    }
+
+    /// Records whether an activity, such as "upload", has failed. The status shows it, and the log has the first failure.
+    fn track<T>(&self, activity: &'static str, result: Result<T>) -> Option<T> {
+        let mut problems = lock(&self.problems);
+        match &result {
+            Ok(_) => drop(problems.remove(activity)),
+            Err(error) => {
+                let text = format!("failed to {activity}: {error}")
+                    .chars()
+                    .take(PROBLEM_CHARS_MAX)
+                    .collect();
+                if problems.insert(activity, text).is_none() {
+                    tracing::warn!(%error, "failed to {activity}; retrying");
+                }
+            }
+        }
+        result.ok()
+    }
+}
+
+fn local_key(device: &DeviceId) -> DeviceKey {
+    DeviceKey::new(TenantId::DEFAULT, device.clone())
+}

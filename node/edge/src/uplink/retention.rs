@@ -1,0 +1,125 @@
+//! Keeps the buffer within `buffer_bytes`, deletes confirmed records, and enforces `offline_max`.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use actors::edge::EdgeQueue;
+use cluster::api::{OutboxChange, OutboxHeads};
+use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
+use tokio::sync::watch;
+use tokio::time::{sleep, Instant};
+
+use super::{EdgeUplink, RETRY_PAUSE};
+use crate::{millis, Result};
+
+/// How long confirmed records are kept, for an upstream cluster that loses them in a failover or restore.
+const CONFIRMED_RETENTION: Duration = Duration::from_secs(3_600);
+const MARK_INTERVAL: Duration = Duration::from_secs(60);
+/// Bytes that one step deletes at most.
+const STEP_BYTES_MAX: u64 = 16 << 20;
+/// The shortest interval between two checks, and between two warnings about dropped messages.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The confirmed position of each queue at some time.
+type ConfirmedMark = (Instant, [u64; 4]);
+
+impl EdgeUplink {
+    pub(super) async fn enforce_limits(&self, mut changes: watch::Receiver<OutboxHeads>) {
+        let (mut marks, mut connection) = (VecDeque::new(), self.connection.subscribe());
+        let (mut warn_at, mut warned) = (Instant::now(), changes.borrow().dropped);
+        loop {
+            let heads = *changes.borrow_and_update();
+            self.update_admission(&heads);
+            if heads.dropped > warned && warn_at <= Instant::now() {
+                tracing::warn!(
+                    dropped = heads.dropped - warned,
+                    "the buffer is full; dropped the oldest low-priority messages"
+                );
+                (warn_at, warned) = (Instant::now() + WARNING_INTERVAL, heads.dropped);
+            }
+            let expired = self.expired_positions(&heads, &mut marks);
+            match self.track("trim the buffer", self.trim(heads, expired).await) {
+                Some(true) => continue,
+                Some(false) => {}
+                None => sleep(RETRY_PAUSE).await,
+            }
+            // The connection changes with every poll, whether it succeeds or not.
+            tokio::select! {
+                _ = changes.changed() => sleep(CHECK_INTERVAL).await,
+                _ = connection.changed() => {}
+            }
+        }
+    }
+
+    fn update_admission(&self, heads: &OutboxHeads) {
+        let (limits, clock) = (self.admission.limits(), self.cluster.clock());
+        let offline_ms = match self.connection.borrow().last_contact {
+            Some((instant, _)) => millis(instant.elapsed()),
+            None => heads
+                .contact_at
+                .map_or(0, |at| clock.steps().elapsed_ms(at, clock.now())),
+        };
+        let is_expired = offline_ms > millis(limits.offline_max) && !self.connection.borrow().is_up();
+        if !self.admission.is_expired.swap(is_expired, Relaxed) && is_expired {
+            tracing::error!("{OFFLINE_TOO_LONG}. Until then it accepts no connections and no messages");
+        }
+        // A draining buffer is refilled at once, so the flag is cleared only well below the limit.
+        let was_full = self.admission.is_full.load(Relaxed);
+        let is_full = limits.is_full(heads) || was_full && heads.guaranteed_bytes() > limits.buffer_bytes / 8 * 7;
+        self.admission.is_full.store(is_full, Relaxed);
+        match (was_full, is_full) {
+            (false, true) => tracing::error!("{BUFFER_FULL}. Until then it withholds acknowledgements"),
+            // Connects and disconnects were not recorded.
+            (true, false) => self.work.send_modify(|work| work.needs_resync = true),
+            _ => {}
+        }
+    }
+
+    /// The positions below which confirmed records are old enough. None are during an outage, which may be a failover.
+    fn expired_positions(&self, heads: &OutboxHeads, marks: &mut VecDeque<ConfirmedMark>) -> [u64; 4] {
+        if !self.connection.borrow().is_up() {
+            return [0; 4];
+        }
+        if marks.back().is_none_or(|(at, _)| at.elapsed() >= MARK_INTERVAL) {
+            marks.push_back((Instant::now(), heads.queues.map(|queue| queue.confirmed)));
+        }
+        let is_old = |(at, _): &&ConfirmedMark| at.elapsed() >= CONFIRMED_RETENTION;
+        while marks.get(1).filter(is_old).is_some() {
+            marks.pop_front();
+        }
+        marks.front().filter(is_old).map_or([0; 4], |(_, positions)| *positions)
+    }
+
+    /// Deletes one span if necessary, and returns whether it did.
+    async fn trim(&self, heads: OutboxHeads, expired: [u64; 4]) -> Result<bool> {
+        let limit = self.admission.limits().buffer_bytes;
+        let (target, step) = (limit / 32 * 31, STEP_BYTES_MAX.min(limit / 32));
+        let needs_space = heads.pending_bytes() + heads.retained_bytes() > target || self.cluster.is_disk_low();
+        let releasable = EdgeQueue::ALL.into_iter().rev().map(|queue| {
+            let head = heads.queue(queue);
+            (
+                queue,
+                head.start
+                    ..head
+                        .confirmed
+                        .min(if needs_space { u64::MAX } else { expired[queue as usize] }),
+            )
+        });
+        let droppable = heads.droppable_from..heads.queue(EdgeQueue::Low).end;
+        let ((queue, numbers), change): (_, fn(_) -> _) =
+            match releasable.into_iter().find(|(_, numbers)| !numbers.is_empty()) {
+                Some(found) => (found, OutboxChange::Release),
+                None if heads.pending_bytes() > target && !droppable.is_empty() => {
+                    ((EdgeQueue::Low, droppable), OutboxChange::Drop)
+                }
+                None => return Ok(false),
+            };
+        let span = self
+            .replica()?
+            .read_outbox(move |outbox| outbox.scan(queue, numbers, step, drop))
+            .await?;
+        Ok(span.to > span.from && self.change_outbox(change(span)).await?)
+    }
+}

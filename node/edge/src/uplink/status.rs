@@ -1,0 +1,178 @@
+//! The edge's view of itself: backlog, clock, modules and current problems.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use actors::device::DeviceState;
+use actors::edge::{EdgeCommand, EdgeQueue};
+use actors::id::{DeviceId, TenantId};
+use actors::time::Timestamp;
+use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
+use cluster::CLOCK_OFFSET_MAX_MS;
+use tokio::time::Instant;
+
+use super::EdgeUplink;
+use crate::calls::read_state;
+use crate::modules::specification_problem;
+use crate::protocol::{EdgeError, EdgeReport, OutboxRow, EARLIEST};
+use crate::{lock, millis, Result, DEADLINE};
+
+/// The agent reports every few seconds.
+const AGENT_SILENCE_MAX: Duration = Duration::from_secs(20);
+
+pub struct UplinkStatus {
+    pub name: DeviceId,
+    pub tenant: String,
+    pub is_connected: bool,
+    /// Why the last attempt to reach upstream failed.
+    pub error: Option<EdgeError>,
+    pub last_contact: Option<Timestamp>,
+    pub report: EdgeReport,
+    /// 0 without a backlog.
+    pub oldest_unsent_ms: u64,
+    /// Of the device that represents the edge.
+    pub state: DeviceState,
+}
+
+impl EdgeUplink {
+    /// # Errors
+    /// Fails while the node starts, or if its disk cannot be read.
+    pub async fn status(&self) -> Result<UplinkStatus> {
+        let (state, heads, limits) = (
+            read_state(&self.cluster, &self.key()).await?,
+            self.heads()?,
+            self.admission.limits(),
+        );
+        let oldest_unsent_at = if heads.pending_bytes() > 0 {
+            self.oldest_unsent().await?
+        } else {
+            None
+        };
+        let connection = self.connection.borrow().clone();
+        let devices = self.replica()?.device_counts().remove(&TenantId::DEFAULT).unwrap_or(0);
+
+        let is_synchronized =
+            self.wanted.borrow().is_empty() && !self.work.borrow().is_due() && !self.work.borrow().is_busy;
+        let mut problems = Vec::from_iter(self.clock_problem());
+        problems.extend(specification_problem(&state));
+        problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
+        problems.extend(
+            self.admission
+                .is_expired
+                .load(Relaxed)
+                .then(|| OFFLINE_TOO_LONG.to_owned()),
+        );
+        problems.extend(
+            self.cluster
+                .is_disk_low()
+                .then(|| "the edge's disk is nearly full, so it acknowledges no telemetry; free some space".to_owned()),
+        );
+        problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
+        Ok(UplinkStatus {
+            name: self.admission.name.clone(),
+            tenant: self.settings.tenant.clone(),
+            is_connected: connection.is_up(),
+            error: connection.error,
+            last_contact: connection.last_contact.map(|(_, at)| at).or(heads.contact_at),
+            oldest_unsent_ms: oldest_unsent_at.map_or(0, |at| self.best_time().0.saturating_sub(at.0)),
+            report: EdgeReport {
+                version: self.settings.version.clone(),
+                devices: devices.saturating_sub(u64::from(state.registration.is_some())),
+                buffer_bytes: limits.buffer_bytes,
+                queues: heads.queues.map(|queue| queue.pending),
+                oldest_unsent_at,
+                uploaded: heads.uploaded,
+                dropped: heads.dropped,
+                rejected: heads.rejected,
+                has_agent: lock(&self.agent_contact).is_some_and(|at| at.elapsed() < AGENT_SILENCE_MAX),
+                is_synchronized,
+                problems,
+            },
+            state,
+        })
+    }
+
+    /// Stores the agent's report as the reported properties of the edge, and returns the edge's state.
+    ///
+    /// # Errors
+    /// `Unavailable` until the edge has received its twin.
+    pub async fn report_modules(&self, reported: String) -> Result<DeviceState> {
+        let state = read_state(&self.cluster, &self.key()).await?;
+        if state.registration.is_none() {
+            return Err(EdgeError::Unavailable(
+                "the edge has not reached upstream yet".to_owned(),
+            ));
+        }
+        *lock(&self.agent_contact) = Some(Instant::now());
+        // A module that keeps crashing must not use the space that is reserved for alarms. The agent repeats its report.
+        if !self.admission.is_full.load(Relaxed) && !self.cluster.is_disk_low() {
+            let stored = self
+                .cluster
+                .call(&self.key(), EdgeCommand::ReplaceReported(reported).into(), DEADLINE)
+                .await;
+            self.track("store the state of the modules", stored.map_err(EdgeError::from));
+        }
+        Ok(state)
+    }
+
+    async fn oldest_unsent(&self) -> Result<Option<Timestamp>> {
+        let replica = self.replica()?;
+        let firsts = replica.read_outbox(|outbox| {
+            EdgeQueue::ALL
+                .into_iter()
+                .map(|queue| outbox.pending(queue, 1))
+                .collect::<std::io::Result<Vec<_>>>()
+        });
+        let (rows, correction_ms) = (
+            firsts.await?.into_iter().flat_map(|(_, rows)| rows),
+            self.time_correction(),
+        );
+        Ok(rows
+            .map(|row| Timestamp(row.at.0.saturating_add_signed(correction_ms(&row))))
+            .min())
+    }
+
+    /// See [`actors::edge::LocalEdge::run`].
+    pub(super) fn run_id(&self) -> u64 {
+        self.cluster.policy().get().local_edge.map_or(0, |edge| edge.run)
+    }
+
+    /// The time upstream, as far as the edge knows.
+    fn best_time(&self) -> Timestamp {
+        let contact = self.connection.borrow().last_contact;
+        contact.map_or_else(
+            || self.cluster.clock().now(),
+            |(instant, at)| at.plus_millis(millis(instant.elapsed())),
+        )
+    }
+
+    /// Returns what to add to the times in a row. The age of a row is known only if this process has written it.
+    pub(super) fn time_correction(&self) -> impl Fn(&OutboxRow) -> i64 {
+        let (clock, run, best) = (self.cluster.clock(), self.run_id(), self.best_time());
+        let (now, steps) = (clock.now(), clock.steps());
+        move |row| {
+            let correction_ms =
+                best.minus_millis(steps.elapsed_ms(row.at, now)).0.cast_signed() - row.at.0.cast_signed();
+            if row.run == run && correction_ms.unsigned_abs() > CLOCK_OFFSET_MAX_MS {
+                correction_ms
+            } else {
+                0
+            }
+        }
+    }
+
+    fn clock_problem(&self) -> Option<String> {
+        let (now, best) = (self.cluster.clock().now(), self.best_time());
+        // The node's time ignores a system clock that jumps.
+        let offset_ms = self.cluster.system_clock_offset_ms();
+        let system = Timestamp(now.0.saturating_add_signed(offset_ms));
+        let fault = match system.0.abs_diff(best.0) {
+            _ if system < EARLIEST => format!("is not set: it shows {:.10}", system.to_string()),
+            off_ms if off_ms > 3 * CLOCK_OFFSET_MAX_MS => {
+                format!("is wrong by about {} min", (off_ms + 30_000) / 60_000)
+            }
+            _ => return None,
+        };
+        Some(format!("the edge's clock {fault}; set it. Messages are kept, and their times are corrected if the edge reconnects before it restarts"))
+    }
+}

@@ -1,0 +1,266 @@
+//! Mirrors the edge's devices. It fetches their current state, never their history, and revocations first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use actors::device::{DeviceState, KeyOwner, Refusal, TwinSection};
+use actors::edge::{DeviceSnapshot, DeviceSync, EdgeCommand, EdgeQueue};
+use actors::id::{DeviceId, ImageId};
+use actors::ports::CallError;
+use cluster::api::{digest_of, ScopeEntry};
+use futures::future::join_all;
+use futures::{stream, StreamExt};
+use tokio::time::{sleep, timeout_at, Instant};
+
+use super::{local_key, EdgeUplink, SyncWork, RETRY_PAUSE};
+use crate::calls::{call_for_state, edge_scope, read_state};
+use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
+use crate::{Result, DEADLINE};
+
+/// How often devices are checked whose twin waits for an upload, and how long a device that failed waits.
+const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
+const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct SyncProgress {
+    /// For a device with an unconfirmed twin proposal: its id, and a position in the state queue after it.
+    proposals: BTreeMap<DeviceId, (u64, u64)>,
+    /// The devices that could not be mirrored, and when to try again.
+    failed: BTreeMap<DeviceId, (EdgeError, Instant)>,
+    /// As upstream last sent them.
+    definitions: Vec<EdgeDefinition>,
+}
+
+impl EdgeUplink {
+    pub(super) async fn sync_devices(&self) {
+        let (mut work, mut progress) = (self.work.subscribe(), SyncProgress::default());
+        loop {
+            let has_work = work.wait_for(SyncWork::is_due);
+            match progress.proposals.is_empty() && progress.failed.is_empty() {
+                true => drop(has_work.await),
+                false => drop(timeout_at(Instant::now() + PROPOSAL_INTERVAL, has_work).await),
+            }
+            self.connected().await;
+            let mut taken = SyncWork::default();
+            self.work.send_modify(|work| {
+                (taken.has_rules, taken.is_busy) = (work.has_rules, true);
+                std::mem::swap(work, &mut taken);
+            });
+            if self
+                .track("synchronize", self.sync_round(taken, &mut progress).await)
+                .is_none()
+            {
+                self.work.send_modify(|work| work.needs_resync = true);
+                sleep(RETRY_PAUSE).await;
+            }
+            self.admission.is_initializing.store(false, Relaxed);
+            let failure = progress
+                .failed
+                .iter()
+                .next()
+                .map(|(id, (error, _))| EdgeError::Invalid(format!("{id}: {error}")));
+            self.track("synchronize a device", failure.map_or(Ok(()), Err));
+            self.work
+                .send_modify(|work| work.is_busy = !progress.proposals.is_empty() || !progress.failed.is_empty());
+        }
+    }
+
+    async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
+        if work.needs_resync {
+            let revoked = self.compare_scopes(&mut work.changed).await?;
+            self.fetch_all(revoked, false, progress).await?;
+        }
+        let needs_definitions = work.needs_resync || work.needs_definitions;
+        if needs_definitions {
+            self.sync_definitions(&mut progress.definitions).await?;
+        }
+        let confirmed = self.heads()?.queue(EdgeQueue::State).confirmed;
+        work.changed.extend(
+            progress
+                .proposals
+                .iter()
+                .filter(|(_, (_, end))| *end <= confirmed)
+                .map(|(id, _)| id.clone()),
+        );
+        work.changed.extend(
+            progress
+                .failed
+                .iter()
+                .filter(|(_, (_, at))| *at <= Instant::now())
+                .map(|(id, _)| id.clone()),
+        );
+        self.fetch_all(
+            Vec::from_iter(work.changed),
+            work.has_rules && !needs_definitions,
+            progress,
+        )
+        .await
+    }
+
+    /// Removes the devices that upstream no longer lists, and adds the outdated ones to `changed`. Returns those whose
+    /// status or credentials differ.
+    async fn compare_scopes(&self, changed: &mut BTreeSet<DeviceId>) -> Result<Vec<DeviceId>> {
+        let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
+
+        let local: Vec<ScopeEntry> = devices.into_iter().map(|device| device.entry).collect();
+        let Some(upstream): Option<Vec<ScopeEntry>> = self
+            .request(EdgeRequest::Scope {
+                digest: digest_of(&local),
+            })
+            .await?
+        else {
+            return Ok(Vec::new());
+        };
+        let mut local: BTreeMap<_, _> = local.into_iter().map(|entry| (entry.device.clone(), entry)).collect();
+        let (mut revoked, mut announced) = (Vec::new(), Vec::new());
+        for entry in upstream {
+            match local.remove(&entry.device) {
+                Some(own) if own == entry => {}
+                Some(own) if own.access != entry.access => revoked.push(entry.device),
+                Some(own) if own.digest == entry.digest => {
+                    announced.push((entry.device, EdgeCommand::AnnouncePresence))
+                }
+                _ => drop(changed.insert(entry.device)),
+            }
+        }
+        let commands = local
+            .into_keys()
+            .map(|device| (device, EdgeCommand::Remove))
+            .chain(announced);
+        let mut calls = stream::iter(commands)
+            .map(|(device, command)| async move { self.apply(&device, command).await })
+            .buffer_unordered(FETCH_DEVICES_MAX);
+        while calls.next().await.transpose()?.is_some() {}
+        Ok(revoked)
+    }
+
+    /// With `may_need_rules`, a device that is new or has other tags gets its rules before it can connect.
+    async fn fetch_all(
+        &self,
+        mut devices: Vec<DeviceId>,
+        mut may_need_rules: bool,
+        progress: &mut SyncProgress,
+    ) -> Result<()> {
+        while !devices.is_empty() {
+            let batch = &devices[..devices.len().min(FETCH_DEVICES_MAX)];
+            let reads = join_all(
+                batch
+                    .iter()
+                    .map(|id| async { read_state(&self.cluster, &local_key(id)).await }),
+            )
+            .await;
+            let states = reads.into_iter().map(|read| match read {
+                // The command that follows fails too, and only for this device.
+                Err(CallError::Refused(Refusal::Quarantined)) => Ok(DeviceState::default()),
+                read => read,
+            });
+            let (states, heads) = (states.collect::<Result<Vec<_>, _>>()?, self.heads()?);
+            let fetches = batch.iter().zip(&states).map(|(device, state)| DeviceFetch {
+                device: device.clone(),
+                known: state.mirror().map(|mirror| (mirror.created_at, mirror.last_message)),
+            });
+            let results: Vec<FetchResult> = self.request(EdgeRequest::Fetch(fetches.collect())).await?;
+            if may_need_rules
+                && results
+                    .iter()
+                    .zip(&states)
+                    .any(|(result, state)| may_change_rules(result, state))
+            {
+                self.sync_definitions(&mut progress.definitions).await?;
+                may_need_rules = false;
+            }
+
+            let queue = heads.queue(EdgeQueue::State);
+            let updates = batch.iter().zip(&states).zip(results).map(|((id, state), result)| {
+                let proposal = state.mirror().map_or(0, |mirror| mirror.last_proposal);
+                let end = progress
+                    .proposals
+                    .remove(id)
+                    .filter(|(known, _)| *known == proposal)
+                    .map_or(queue.end, |(_, end)| end);
+                let confirmed_proposal = if end <= queue.confirmed { proposal } else { 0 };
+                async move {
+                    let sync = |snapshot: Box<DeviceSnapshot>| DeviceSync {
+                        snapshot: *snapshot,
+                        era: heads.era,
+                        confirmed_proposal,
+                        awaits_image: false,
+                    };
+                    match result {
+                        FetchResult::Device(snapshot, images) => {
+                            self.update_mirror((id, state), sync(snapshot), &images).await
+                        }
+                        FetchResult::OutOfScope => self.apply(id, EdgeCommand::Remove).await.map(|()| 0),
+                        FetchResult::Failed(reason) => Err(EdgeError::Unavailable(reason)),
+                    }
+                }
+            });
+            let (outcomes, end) = (join_all(updates).await, self.heads()?.queue(EdgeQueue::State).end);
+            for (id, outcome) in devices.drain(..outcomes.len().max(1)).zip(outcomes) {
+                progress.failed.remove(&id);
+                match outcome {
+                    Ok(0) => {}
+                    Ok(proposal) => drop(progress.proposals.insert(id, (proposal, end))),
+                    Err(error) => drop(progress.failed.insert(id, (error, Instant::now() + FAILURE_PAUSE))),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the proposal that kept the twin from being updated, or 0.
+    async fn update_mirror(
+        &self,
+        (id, state): (&DeviceId, &DeviceState),
+        mut sync: DeviceSync,
+        images: &[(ImageId, u64)],
+    ) -> Result<u64> {
+        let (key, protection) = (local_key(id), self.cluster.policy().get().keys);
+        let is_recreated = state
+            .mirror()
+            .is_some_and(|mirror| mirror.created_at != sync.snapshot.created_at);
+        if is_recreated {
+            self.apply(id, EdgeCommand::Remove).await?;
+        }
+        if let Some(credentials) = &mut sync.snapshot.credentials {
+            **credentials = credentials
+                .map_keys(|secret| protection.import(secret, &KeyOwner::Device(&key)))
+                .map_err(CallError::Refused)?;
+        }
+        let desired = state
+            .twin
+            .section(TwinSection::Desired)
+            .json
+            .as_deref()
+            .filter(|_| !is_recreated);
+        self.use_cached_images((id, desired), &mut sync, images);
+        let last_queued = sync.snapshot.queued.last().copied();
+        let state = call_for_state(&self.cluster, &key, EdgeCommand::Sync(Box::new(sync))).await?;
+        if state
+            .mirror()
+            .is_some_and(|mirror| Some(mirror.last_message) < last_queued)
+        {
+            self.work.send_modify(|work| work.changed.extend([id.clone()]));
+        }
+        Ok(state.mirror().map_or(0, |mirror| mirror.last_proposal))
+    }
+
+    /// Succeeds also if the device does not exist.
+    async fn apply(&self, device: &DeviceId, command: EdgeCommand) -> Result<()> {
+        match self.cluster.call(&local_key(device), command.into(), DEADLINE).await {
+            Ok(_) | Err(CallError::Refused(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+fn may_change_rules(result: &FetchResult, state: &DeviceState) -> bool {
+    let tags = TwinSection::Tags as usize;
+    match result {
+        FetchResult::Device(snapshot, _) => state
+            .mirror()
+            .is_none_or(|mirror| mirror.versions[tags] != snapshot.sections[tags].0),
+        FetchResult::OutOfScope | FetchResult::Failed(_) => false,
+    }
+}

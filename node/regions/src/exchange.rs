@@ -1,0 +1,275 @@
+//! Polls a peer's status and decides each shared tenant's next phase from it.
+//!
+//! The stamp with the higher epoch is right. A record is read before the status is requested and is replaced only if it
+//! is unchanged, so no decision rests on a status that is older than the record.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use actors::id::TenantId;
+use actors::ports::CallError;
+use cluster::api::ShardRole;
+use cluster::catalog::stamps::{LinkedStamp, ReplicationPhase, StampChange, Stamps, TenantReplication};
+use cluster::catalog::tenant_documents::CatalogSnapshot;
+use cluster::catalog::DefinitionKind;
+use futures::{stream, StreamExt as _};
+
+use crate::protocol::{LinkRequest, StampStatus, TenantOffer, TenantShards, TenantStatus};
+use crate::roles::settled;
+use crate::standby::LagMarks;
+use crate::{lock, Age, Result, StampService, CONCURRENCY, FAST_TICK, TICK};
+
+/// One tenant on both stamps.
+pub(crate) struct TenantPair<'a> {
+    pub tenant: TenantId,
+    pub record: &'a TenantReplication,
+    /// Read after the peer's status.
+    pub shards: TenantShards,
+    pub theirs: &'a TenantStatus,
+    /// Since the status was requested.
+    pub requested: Age,
+}
+
+impl StampService {
+    pub(crate) async fn exchange_with(&self, peer: &str) {
+        let (mut versions, marks) = (self.peer_versions.subscribe(), Mutex::default());
+        loop {
+            let (stamps, requested) = (self.stamps(), Age::now());
+            let seen = versions.borrow_and_update().get(peer).copied();
+            let request = LinkRequest::Status {
+                version: stamps.version,
+                shards: self.cluster.shard_count(),
+            };
+            let status = self.call_peer::<StampStatus>(peer, request).await;
+            self.report_link(peer, &status, requested);
+            if let Ok(status) = &status {
+                self.reconcile((peer, &stamps), status, requested, &marks).await;
+            }
+            let is_draining = |status: &StampStatus| status.tenants.values().any(|it| it.record.phase.is_transient());
+            let interval = match stamps.shared_with(peer).map(|(_, it)| it.phase.is_transient()).max() {
+                Some(is_transient) if status.as_ref().is_ok_and(|it| is_transient || is_draining(it)) => FAST_TICK,
+                // The measured lag exceeds the real one by up to two intervals.
+                Some(_) if status.is_ok() && lock(&marks).values().any(LagMarks::is_behind) => TICK / 2,
+                Some(_) => TICK,
+                None => TICK * 4,
+            };
+            tokio::select! {
+                () = self.pause_after(&stamps, interval.saturating_sub(requested.get()).max(FAST_TICK)) => {}
+                _ = versions.wait_for(|all| all.get(peer).copied() != seen) => {}
+            }
+        }
+    }
+
+    fn report_link(&self, peer: &str, status: &Result<StampStatus>, requested: Age) {
+        let mut report = lock(&self.report);
+        let link = report.links.entry(peer.to_owned()).or_default();
+        let error = status.as_ref().err().map(ToString::to_string);
+        match (&link.error, &error) {
+            (None, Some(error)) => tracing::warn!(stamp = peer, error, "the link to a stamp is down"),
+            (Some(_), None) => tracing::info!(stamp = peer, "the link to a stamp is up"),
+            _ => {}
+        }
+        link.error = error;
+        if let Ok(status) = status {
+            (link.contact, link.round_trip, link.rate_bytes) = (Some(Age::now()), requested.get(), status.rate_bytes);
+        }
+    }
+
+    async fn reconcile(
+        &self,
+        (peer, stamps): (&str, &Stamps),
+        status: &StampStatus,
+        requested: Age,
+        marks: &Mutex<BTreeMap<TenantId, LagMarks>>,
+    ) {
+        let moved = stamps
+            .peers
+            .get(peer)
+            .filter(|it| it.profile != status.profile && status.profile.name == peer);
+        if let Some(known) = moved {
+            let linked = LinkedStamp {
+                profile: status.profile.clone(),
+                ..known.clone()
+            };
+            let _retried = self
+                .change(StampChange::Link(linked), Some(self.actor("address changed")))
+                .await;
+        }
+        let is_replicated = |tenant: &TenantId| stamps.phase(*tenant) != ReplicationPhase::Unreplicated;
+        let is_shared = |tenant: &TenantId| is_replicated(tenant) && stamps.tenants[tenant].peer == peer;
+        let offered = status
+            .tenants
+            .iter()
+            .filter(|(id, it)| it.record.phase == ReplicationPhase::Active && !is_shared(id));
+        let offered: Vec<&TenantStatus> = offered.map(|(_, theirs)| theirs).collect();
+        let shared: Vec<_> = stamps
+            .shared_with(peer)
+            .filter(|(tenant, _)| is_replicated(tenant))
+            .collect();
+        lock(marks).retain(|tenant, _| stamps.phase(*tenant).is_follower());
+        let mut refusals = BTreeMap::new();
+        if !(offered.is_empty() && shared.is_empty()) {
+            let survey = &self.survey().await;
+            for theirs in offered {
+                if let Err(error) = self.add_standby(peer, theirs, survey).await {
+                    refusals.insert(theirs.offer.tenant.id, error.to_string());
+                }
+            }
+            let steps = shared.into_iter().map(|(tenant, record)| async move {
+                let result = match status.tenants.get(&tenant) {
+                    Some(theirs) => {
+                        let pair = TenantPair {
+                            tenant,
+                            record,
+                            shards: survey.of(tenant),
+                            theirs,
+                            requested,
+                        };
+                        self.step(&pair, marks).await
+                    }
+                    None => {
+                        self.step_alone(tenant, record, status.refusals.get(&tenant), &survey.of(tenant))
+                            .await
+                    }
+                };
+                match result {
+                    Ok(problem) => self.update_report(tenant, record.epoch, |report| report.problem = problem),
+                    Err(error) => {
+                        tracing::debug!(tenant = self.tenant_name(tenant), %error, "failed to replicate; retrying")
+                    }
+                }
+            });
+            stream::iter(steps).buffer_unordered(CONCURRENCY).collect::<()>().await;
+        }
+        lock(&self.report).links.entry(peer.to_owned()).or_default().refusals = refusals;
+    }
+
+    /// Returns the problem to report, if there is one.
+    async fn step(&self, pair: &TenantPair<'_>, marks: &Mutex<BTreeMap<TenantId, LagMarks>>) -> Result<Option<String>> {
+        use ReplicationPhase::{Active, Copying, Draining, Fenced, Moved, Promoting, Removing, Standby, Unreplicated};
+        let (tenant, record, theirs) = (pair.tenant, pair.record, &pair.theirs.record);
+        self.update_report(tenant, record.epoch, |report| {
+            report.peer = Some((theirs.epoch, theirs.phase))
+        });
+        let (is_newer, is_current) = (theirs.epoch > record.epoch, theirs.epoch >= record.epoch);
+        let is_larger = pair.theirs.offer.shards > self.cluster.shard_count();
+        let (phase, cause) = match (record.phase, theirs.phase) {
+            (Active | Draining | Promoting, _) if is_newer => (Fenced, "the other stamp has taken over"),
+            (Active | Draining, Unreplicated) => {
+                let refusal =
+                    "it serves the tenant itself; stop the replication, and delete the devices on one stamp".to_owned();
+                return self.step_alone(tenant, record, Some(&refusal), &pair.shards).await;
+            }
+            (Active | Draining, _) => return self.step_active(pair).await,
+            (Promoting, Fenced) if is_current => {
+                let is_fenced = |state: &Option<cluster::api::TenantShard>| {
+                    state.as_ref().is_some_and(|it| it.role == ShardRole::Fenced)
+                };
+                if pair.theirs.shards.iter().all(is_fenced) {
+                    lock(&self.expired_leases).insert(tenant, record.epoch);
+                }
+                return Ok(None);
+            }
+            (Fenced, Active | Draining) if is_current && !theirs.awaits_recovery() => (
+                if is_larger { Moved } else { Copying },
+                "the unreplicated writes were recovered",
+            ),
+            (Fenced, Unreplicated) if is_current => (Moved, "the other stamp has stopped replicating"),
+            (Standby, Standby | Moved | Fenced) if is_newer => {
+                let is_forced = theirs.phase == Fenced;
+                return self
+                    .promote(tenant, record, (theirs.epoch, is_forced), self.actor("handover"))
+                    .await
+                    .map(|()| None);
+            }
+            (Copying | Standby, Active | Draining) if is_current => return self.step_standby(pair, marks).await,
+            (Copying, Unreplicated) if settled(record, &pair.shards).is_none() => {
+                return Ok(self.occupied_problem(pair))
+            }
+            (Copying | Standby, Unreplicated) if is_current => (Removing, "the other stamp has stopped replicating"),
+            _ => return Ok(None),
+        };
+        let next = TenantReplication {
+            epoch: theirs.epoch,
+            ..record.entering(phase, self.now())
+        };
+        self.advance(tenant, next, cause).await.map(|()| None)
+    }
+
+    /// The peer has no copy of the tenant.
+    async fn step_alone(
+        &self,
+        tenant: TenantId,
+        record: &TenantReplication,
+        refusal: Option<&String>,
+        shards: &TenantShards,
+    ) -> Result<Option<String>> {
+        self.update_report(tenant, record.epoch, |report| report.peer = None);
+        let peer = &record.peer;
+        if record.phase == ReplicationPhase::Active && record.awaits_recovery() {
+            self.finish_recovery(tenant, record, shards).await?;
+        }
+        Ok(match refusal {
+            Some(reason) => Some(format!("stamp {peer} has not created the standby: {reason}")),
+            None if record.phase.is_source() || record.phase == ReplicationPhase::Removing => None,
+            None => Some(format!(
+                "stamp {peer} no longer replicates the tenant, and may have been rebuilt or restored; fail over to keep \
+                 this copy, or stop the replication to delete it"
+            )),
+        })
+    }
+
+    pub(crate) async fn status_for(&self, caller: &str, version: u64, shards: u16) -> Result<StampStatus> {
+        self.peer_versions
+            .send_if_modified(|all| all.insert(caller.to_owned(), version) != Some(version));
+        let stamps = self.stamps();
+        let mut tenants = BTreeMap::new();
+        if stamps.shared_with(caller).next().is_some() {
+            let (survey, snapshot) = (self.survey().await, self.cluster.catalog_snapshot());
+            for (tenant, record) in stamps.shared_with(caller) {
+                let mut report = self.tenant_report(tenant, record.epoch);
+                report.lag = self.lag(tenant, record).map(Age::from);
+                let status = TenantStatus {
+                    offer: self.offer(&snapshot, tenant)?,
+                    record: record.clone(),
+                    shards: survey.of(tenant),
+                    catalog: self.catalog_mark(&snapshot, tenant, shards)?,
+                    report,
+                };
+                tenants.insert(tenant, status);
+            }
+        }
+        Ok(StampStatus {
+            profile: self.profile().ok_or(CallError::Unknown)?,
+            rate_bytes: self.settings.rate_bytes,
+            tenants,
+            refusals: lock(&self.report)
+                .links
+                .get(caller)
+                .map(|it| it.refusals.clone())
+                .unwrap_or_default(),
+        })
+    }
+
+    pub(crate) fn offer(&self, snapshot: &CatalogSnapshot, tenant: TenantId) -> Result<TenantOffer> {
+        let record = snapshot.tenants.get(tenant).ok_or(CallError::Unknown)?;
+        let mut destinations = (self.settings.destinations)(&record.name);
+        destinations.retain(|name| {
+            let (quoted, kinds) = (
+                serde_json::json!(name).to_string(),
+                [DefinitionKind::Route, DefinitionKind::Rule, DefinitionKind::Slo],
+            );
+            let mut users = kinds
+                .into_iter()
+                .flat_map(|kind| snapshot.definitions.for_tenant(tenant, kind));
+            users.any(|(_, definition)| definition.text.contains(&quoted))
+        });
+        Ok(TenantOffer {
+            tenant: record.clone(),
+            shards: self.cluster.shard_count(),
+            has_feeds: self.cluster.has_feeds(),
+            root_keys: self.settings.root_keys.ids(),
+            destinations,
+        })
+    }
+}

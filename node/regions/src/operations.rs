@@ -1,0 +1,447 @@
+//! The operator's commands for a replicated tenant. Each checks the current state, records the next phase in the catalog
+//! and returns; the catalog's leader does the rest.
+
+use std::time::Duration;
+
+use actors::audit::AuditOrigin;
+use actors::id::{ShardId, TenantId};
+use actors::ports::CallError;
+use actors::time::Timestamp;
+use cluster::catalog::stamps::{ReplicationPhase, TenantReplication, WitnessSetting, WitnessStage};
+
+use crate::linking::not_linked;
+use crate::protocol::{ClaimVerdict, LinkRequest};
+use crate::report::LinkReport;
+use crate::standby::RESTORED_COPY;
+use crate::{lock, Result, StampError, StampService};
+
+/// Writes pause for about as long as the lag.
+const SWITCHOVER_LAG_MAX: Duration = Duration::from_secs(3);
+/// How long after a stop a new replication waits for the deletion of the previous copy.
+const REMOVAL_WAIT_MS: u64 = 5_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WitnessChange {
+    Keep,
+    Set(String),
+    Remove,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FailoverOptions {
+    /// Removes the witness instead of asking it, so both stamps may accept writes until they have contact again.
+    pub ignore_witness: bool,
+}
+
+fn conflict<T>(reason: String) -> Result<T> {
+    Err(StampError::Conflict(reason))
+}
+
+/// Why a command does not apply in the tenant's phase.
+fn wrong_phase<T>(record: &TenantReplication, needed: &str) -> Result<T> {
+    conflict(format!(
+        "the tenant's state on this stamp is {}, with stamp {}; {needed}",
+        record.phase.name(),
+        record.peer
+    ))
+}
+
+impl StampService {
+    /// Starts to replicate the tenant, or changes its witness. Idempotent.
+    ///
+    /// # Errors
+    /// Fails with the reason if the other stamp cannot be the standby.
+    pub async fn replicate(&self, tenant: TenantId, to: &str, witness: WitnessChange, by: AuditOrigin) -> Result<()> {
+        self.sync_catalog().await?;
+        let stamps = self.stamps();
+        let shards = stamps.peers.get(to).ok_or_else(|| not_linked(to))?.profile.shards;
+        let known = stamps.tenants.get(&tenant);
+        let mut record = match known.filter(|known| known.phase != ReplicationPhase::Unreplicated) {
+            Some(known) if known.phase != ReplicationPhase::Active => {
+                return wrong_phase(known, "run this on the active stamp")
+            }
+            Some(known) if known.peer != to => {
+                return conflict(format!(
+                    "the tenant has a standby on stamp {}; remove it with --stop first",
+                    known.peer
+                ));
+            }
+            Some(known) => known.clone(),
+            None => self.first_record(tenant, to, known).await?,
+        };
+        match (witness, &mut record.witness) {
+            (WitnessChange::Keep, _) | (WitnessChange::Remove, None) => {}
+            (WitnessChange::Remove, Some(current)) => current.stage = WitnessStage::Leaving,
+            (WitnessChange::Set(stamp), Some(current))
+                if current.stamp == stamp && current.stage != WitnessStage::Leaving => {}
+            (WitnessChange::Set(_), Some(current)) => {
+                return conflict(format!(
+                    "the tenant has the witness {}; remove it with --no-witness first",
+                    current.stamp
+                ));
+            }
+            (WitnessChange::Set(stamp), None) => {
+                if stamp == to || stamps.name() == Some(&stamp) || shards != self.cluster.shard_count() {
+                    let rule = "a witness must be a third stamp, and the other two must have the same number of shards";
+                    return Err(StampError::Invalid(rule.to_owned()));
+                }
+                stamps.peers.get(&stamp).ok_or_else(|| not_linked(&stamp))?;
+                self.call_peer::<Vec<()>>(&stamp, LinkRequest::Leases(Vec::new()))
+                    .await?;
+                self.call_peer::<()>(to, LinkRequest::CheckWitness(stamp.clone()))
+                    .await?;
+                record.witness = Some(WitnessSetting {
+                    stamp,
+                    stage: WitnessStage::Joining,
+                });
+            }
+        }
+        match known {
+            Some(known) if *known == record => Ok(()),
+            known => {
+                self.set_tenant(
+                    tenant,
+                    record,
+                    known.is_none_or(|it| it.phase != ReplicationPhase::Active),
+                    by,
+                )
+                .await
+            }
+        }
+    }
+
+    async fn first_record(
+        &self,
+        tenant: TenantId,
+        to: &str,
+        known: Option<&TenantReplication>,
+    ) -> Result<TenantReplication> {
+        let offer = LinkRequest::Offer(Box::new(self.offer(&self.cluster.catalog_snapshot(), tenant)?));
+        // Right after a stop, the other stamp is about to delete its copy.
+        let is_recent = |it: &&TenantReplication| it.peer == to && self.now() < it.since.plus_millis(REMOVAL_WAIT_MS);
+        while let Err(error) = self.call_peer::<()>(to, offer.clone()).await {
+            if !matches!(error, StampError::Conflict(_)) || known.filter(is_recent).is_none() {
+                return Err(error);
+            }
+            tokio::time::sleep(crate::TICK).await;
+        }
+        self.new_record(tenant, to, known).await
+    }
+
+    /// The stamp that offers a tenant of which this one has an unreplicated copy, as after a restore.
+    async fn rival_of(&self, tenant: TenantId) -> Result<Option<String>> {
+        self.sync_catalog().await?;
+        if self.stamps().tenants.contains_key(&tenant) {
+            return Ok(None);
+        }
+        let mut links = self.current_report().await.links.into_iter();
+        let is_rival = |link: &LinkReport| link.refusals.get(&tenant).is_some_and(|it| it.ends_with(RESTORED_COPY));
+        Ok(links.find(|(_, link)| is_rival(link)).map(|(peer, _)| peer))
+    }
+
+    async fn new_record(
+        &self,
+        tenant: TenantId,
+        to: &str,
+        known: Option<&TenantReplication>,
+    ) -> Result<TenantReplication> {
+        // A restored cluster has its epoch only in the shards.
+        let epochs: Option<Vec<u64>> = self
+            .survey()
+            .await
+            .of(tenant)
+            .into_iter()
+            .map(|it| Some(it?.epoch))
+            .collect();
+        let epochs = epochs.ok_or(CallError::NotLeader {
+            shard: ShardId(0),
+            leader: None,
+        })?;
+        Ok(TenantReplication {
+            revision: known.map_or(0, |known| known.revision),
+            confirmed_revision: 0,
+            peer: to.to_owned(),
+            epoch: epochs
+                .into_iter()
+                .chain(known.map(|known| known.epoch))
+                .max()
+                .unwrap_or(0),
+            phase: ReplicationPhase::Active,
+            since: self.now(),
+            timeline: self.new_timeline()?,
+            witness: None,
+            failover: None,
+            verify_from: Timestamp(0),
+        })
+    }
+
+    pub(crate) async fn check_witness(&self, witness: &str) -> Result<()> {
+        let stamps = self.stamps();
+        if !stamps.peers.contains_key(witness) {
+            return conflict(format!(
+                "stamp {} is not linked to the witness {witness}; link them first",
+                stamps.name().unwrap_or_default()
+            ));
+        }
+        self.call_peer::<Vec<()>>(witness, LinkRequest::Leases(Vec::new()))
+            .await
+            .map(drop)
+    }
+
+    /// On the active stamp, ends the replication; the standby then deletes its copy. On the other stamp, deletes the
+    /// copy, which requires `force` unless the tenant has moved.
+    ///
+    /// # Errors
+    /// Fails if data could be lost or both stamps could become active, unless `force` is set.
+    pub async fn stop_replication(&self, tenant: TenantId, force: bool, by: AuditOrigin) -> Result<()> {
+        if let Some(peer) = self.rival_of(tenant).await?.filter(|_| force) {
+            let record = self.new_record(tenant, &peer, None).await?;
+            let removing = record.entering(ReplicationPhase::Removing, self.now());
+            return self.set_tenant(tenant, removing, false, by).await;
+        }
+        let (record, now) = (self.replicated(tenant).await?, self.now());
+        let is_reachable = self
+            .current_report()
+            .await
+            .links
+            .get(&record.peer)
+            .is_some_and(|link| link.is_up());
+        let (peer, peer_state) = (&record.peer, self.tenant_report(tenant, record.epoch).peer);
+        let is_peer_active = peer_state.is_some_and(|(_, phase)| phase.is_source());
+        let next = match record.phase {
+            ReplicationPhase::Removing => return Ok(()),
+            phase if phase.is_transient() => {
+                return wrong_phase(&record, "wait until the switchover or failover has ended")
+            }
+            ReplicationPhase::Active if !force && record.awaits_recovery() => {
+                return conflict(format!(
+                    "stamp {peer} may hold unreplicated writes; add --force to give them up"
+                ));
+            }
+            ReplicationPhase::Active if !force && !is_reachable => {
+                return conflict(format!(
+                    "stamp {peer} is unreachable and may have taken over; add --force if it has not and will not"
+                ));
+            }
+            ReplicationPhase::Active => record.entering(ReplicationPhase::Unreplicated, now),
+            ReplicationPhase::Moved => record.entering(ReplicationPhase::Removing, now),
+            ReplicationPhase::Standby if is_reachable && is_peer_active => {
+                return conflict(format!(
+                    "stamp {peer} is active and would create the standby again; run this there"
+                ));
+            }
+            _ if force => record.entering(ReplicationPhase::Removing, now),
+            _ => {
+                return wrong_phase(
+                    &record,
+                    "run this on the active stamp, or add --force to delete this copy",
+                )
+            }
+        };
+        self.set_tenant(
+            tenant,
+            TenantReplication {
+                witness: None,
+                failover: None,
+                ..next
+            },
+            false,
+            by,
+        )
+        .await
+    }
+
+    /// Starts a switchover to the stamp `to`, from either stamp. Idempotent.
+    ///
+    /// # Errors
+    /// Fails if the standby is not ready, unless `force` is set.
+    pub async fn switchover(&self, tenant: TenantId, to: Option<&str>, force: bool, by: AuditOrigin) -> Result<()> {
+        let (record, stamps) = (self.replicated(tenant).await?, self.stamps());
+        let is_here = match to {
+            None => !record.phase.is_source(),
+            Some(to) if stamps.name() == Some(to) => true,
+            Some(to) if to == record.peer => false,
+            Some(to) => {
+                return Err(StampError::Invalid(format!(
+                    "the tenant is replicated with stamp {}, not {to}",
+                    record.peer
+                )))
+            }
+        };
+        match (record.phase, is_here) {
+            (ReplicationPhase::Active | ReplicationPhase::Draining, false) => {
+                self.start_switchover(tenant, force, by).await
+            }
+            (ReplicationPhase::Standby, true) => {
+                self.call_peer(&record.peer, LinkRequest::Switchover { tenant, force, by })
+                    .await
+            }
+            (ReplicationPhase::Active | ReplicationPhase::Promoting, true) => Ok(()),
+            (
+                ReplicationPhase::Copying
+                | ReplicationPhase::Standby
+                | ReplicationPhase::Moved
+                | ReplicationPhase::Fenced,
+                false,
+            ) => Ok(()),
+            _ => wrong_phase(&record, "only a complete standby can take over"),
+        }
+    }
+
+    pub(crate) async fn start_switchover(&self, tenant: TenantId, force: bool, by: AuditOrigin) -> Result<()> {
+        let record = self.replicated(tenant).await?;
+        if record.phase != ReplicationPhase::Active {
+            return Ok(());
+        }
+        let link_error = self
+            .current_report()
+            .await
+            .links
+            .get(&record.peer)
+            .and_then(|link| link.error.clone());
+        let (report, lag) = (
+            self.tenant_report(tenant, record.epoch),
+            self.lag(tenant, &record).unwrap_or_default(),
+        );
+        if let Some(error) = link_error {
+            return Err(StampError::Unreachable(format!(
+                "{error}; a switchover needs both stamps"
+            )));
+        }
+        if report.peer != Some((record.epoch, ReplicationPhase::Standby)) {
+            return conflict(format!(
+                "stamp {} has no complete copy yet; wait with `holdfast tenant replicate --wait`",
+                record.peer
+            ));
+        }
+        let late = (lag > SWITCHOVER_LAG_MAX).then(|| {
+            format!(
+                "the replication lag is {} s, and writes would pause for that long",
+                lag.as_secs()
+            )
+        });
+        let images =
+            (report.missing_images > 0).then(|| format!("the standby lacks {} firmware images", report.missing_images));
+        if let Some(reason) = report.blocker.or(late).or(images).filter(|_| !force) {
+            return conflict(format!("{reason}; --force switches over anyway"));
+        }
+        self.set_tenant(
+            tenant,
+            record.entering(ReplicationPhase::Draining, self.now()),
+            false,
+            by,
+        )
+        .await
+    }
+
+    /// # Errors
+    /// Fails unless the tenant is still draining here.
+    pub async fn abort_switchover(&self, tenant: TenantId, by: AuditOrigin) -> Result<()> {
+        let record = self.replicated(tenant).await?;
+        match record.phase {
+            ReplicationPhase::Draining => {
+                self.set_tenant(tenant, record.entering(ReplicationPhase::Active, self.now()), false, by)
+                    .await
+            }
+            ReplicationPhase::Active => Ok(()),
+            _ => wrong_phase(&record, "the switchover can no longer be aborted"),
+        }
+    }
+
+    /// Makes this stamp active without the other one. Idempotent.
+    ///
+    /// # Errors
+    /// Fails if this stamp has no complete copy, or the witness is unreachable.
+    pub async fn failover(&self, tenant: TenantId, options: FailoverOptions, by: AuditOrigin) -> Result<()> {
+        let mut record = self.replicated(tenant).await?;
+        let had_witness = options.ignore_witness && record.witness.take().is_some();
+        match record.phase {
+            ReplicationPhase::Standby | ReplicationPhase::Fenced => {}
+            ReplicationPhase::Promoting if had_witness => return self.set_tenant(tenant, record, false, by).await,
+            ReplicationPhase::Promoting => return Ok(()),
+            ReplicationPhase::Active if record.current_failover().is_some() => return Ok(()),
+            ReplicationPhase::Active | ReplicationPhase::Draining => {
+                return wrong_phase(&record, "run the failover on the standby")
+            }
+            _ => {
+                return wrong_phase(
+                    &record,
+                    "only a complete standby can take over; restore a backup instead",
+                )
+            }
+        }
+        let mut epoch = record.epoch + 1;
+        if let Some(witness) = record.witness_in_force() {
+            let advice = |error| {
+                StampError::Unreachable(format!("{error}; if the other stamp is certainly down, add --ignore-witness to fail over without {witness}"))
+            };
+            while let ClaimVerdict::Superseded(claimed) =
+                self.claim(tenant, &record, epoch, None).await.map_err(advice)?
+            {
+                epoch = claimed.max(epoch).saturating_add(1);
+            }
+        }
+        self.current_report().await;
+        lock(&self.expired_leases).remove(&tenant);
+        self.promote(tenant, &record, (epoch, true), by).await
+    }
+
+    /// Accepts writes again without a confirmation by the other stamp, and removes the witness.
+    ///
+    /// # Errors
+    /// Fails unless the tenant is active here.
+    pub async fn resume(&self, tenant: TenantId, by: AuditOrigin) -> Result<()> {
+        let record = self.replicated(tenant).await?;
+        match record.phase {
+            ReplicationPhase::Active if self.accepts_writes(tenant) => Ok(()),
+            ReplicationPhase::Active => {
+                self.set_tenant(
+                    tenant,
+                    TenantReplication {
+                        witness: None,
+                        ..record
+                    },
+                    true,
+                    by,
+                )
+                .await
+            }
+            _ => wrong_phase(
+                &record,
+                "only the active stamp can resume; a standby takes over with `holdfast tenant failover`",
+            ),
+        }
+    }
+
+    /// Has the digests of all shards compared again. Returns the time that [`crate::TenantReport::verified_at`] reaches
+    /// if they are equal.
+    ///
+    /// # Errors
+    /// Fails unless the tenant is active here and both stamps have the same number of shards.
+    pub async fn verify(&self, tenant: TenantId, by: AuditOrigin) -> Result<Timestamp> {
+        let (record, verify_from) = (self.replicated(tenant).await?, self.now());
+        if record.phase != ReplicationPhase::Active {
+            return wrong_phase(&record, "run this on the active stamp");
+        }
+        self.current_report().await;
+        if self.tenant_report(tenant, record.epoch).peer == Some((record.epoch, ReplicationPhase::Copying)) {
+            return conflict("the standby is still copying; wait with `holdfast tenant replicate --wait`".to_owned());
+        }
+        if self.shard_map_of(&record.peer) != Some(self.cluster.shard_map()) {
+            return conflict("digests can only be compared between stamps with the same number of shards".to_owned());
+        }
+        self.set_tenant(tenant, TenantReplication { verify_from, ..record }, false, by)
+            .await?;
+        Ok(verify_from)
+    }
+
+    async fn replicated(&self, tenant: TenantId) -> Result<TenantReplication> {
+        self.sync_catalog().await?;
+        let record = self.stamps().tenants.get(&tenant).cloned();
+        let missing =
+            || StampError::Conflict("the tenant is not replicated; see `holdfast tenant replicate`".to_owned());
+        record
+            .filter(|record| record.phase != ReplicationPhase::Unreplicated)
+            .ok_or_else(missing)
+    }
+}

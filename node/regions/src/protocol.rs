@@ -1,0 +1,222 @@
+//! The requests between stamps, and between the nodes of one stamp. Stamps of different versions communicate, so only
+//! append variants. Each request names the type of its response, which is sent as `Result<_, StampError>`.
+
+use std::collections::BTreeMap;
+
+use actors::audit::AuditOrigin;
+use actors::device::Command;
+use actors::device::{DeviceRegistration, RootId};
+use actors::id::DeviceKey;
+use actors::id::{DeviceId, ImageId, ShardId, TenantId};
+use cluster::api::{CopyProgress, ErasureRecord, LogPosition, ReplicationPage, TenantShard};
+use cluster::audit::mirror::SegmentStart;
+use cluster::audit::{AuditChainKind, AuditHash};
+use cluster::catalog::stamps::{StampProfile, TenantReplication};
+use cluster::catalog::tenant_documents::{DocumentHashes, DocumentKey};
+use cluster::catalog::TenantRecord;
+use cluster::replica::ReplicationCommand;
+use serde::{Deserialize, Serialize};
+
+use crate::TenantReport;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum LinkRequest {
+    /// The only request that an unknown key may send. Returns the inviter's [`StampProfile`].
+    Join { secret: String, profile: StampProfile },
+    /// Returns [`StampStatus`]. `version` is that of the caller's replication state.
+    Status { version: u64, shards: u16 },
+    /// Returns `()` if the tenant could get a standby there.
+    Offer(Box<TenantOffer>),
+    /// Returns `()` if the stamp can reach this witness.
+    CheckWitness(String),
+    /// Returns a [`LeaseVerdict`] for each.
+    Leases(Vec<LeaseRequest>),
+    /// To a witness. Returns a [`ClaimVerdict`]. With `silence_ms`, the other stamp must have been silent for that long.
+    Claim {
+        lease: LeaseRequest,
+        silence_ms: Option<u64>,
+    },
+    /// Returns `DocumentChanges`.
+    Documents {
+        tenant: TenantId,
+        shards: u16,
+        known: DocumentHashes,
+        after: Option<DocumentKey>,
+    },
+    /// Returns a `ChainSegment`.
+    AuditRecords {
+        tenant: TenantId,
+        lane: AuditChainKind,
+        start: SegmentStart,
+    },
+    /// Waits briefly for records, and returns a `Vec<(TenantId, ReplicationPage)>`.
+    Fetch {
+        shard: ShardId,
+        cursors: Vec<(TenantId, LogPosition)>,
+        bytes_max: u64,
+    },
+    /// Returns the next `CopyPage` for a shard of the caller, or `None` if the snapshot is gone.
+    Copy {
+        tenant: TenantId,
+        target: ShardId,
+        shards: u16,
+        after: CopyProgress,
+        bytes_max: u64,
+    },
+    /// To a fenced stamp. Returns the next [`ReplicationPage`], or `None` if it has no unreplicated writes.
+    Unreplicated {
+        tenant: TenantId,
+        shard: ShardId,
+        from: LogPosition,
+    },
+    /// To a fenced stamp. Returns a [`FinalDevice`] for each.
+    Devices {
+        tenant: TenantId,
+        shard: ShardId,
+        devices: Vec<DeviceId>,
+    },
+    /// Returns `Bytes`.
+    Image { tenant: TenantId, id: ImageId, offset: u64 },
+    /// Starts the erasure there if it is new, and returns whether it has finished.
+    Erase(Box<ErasureRecord>),
+    /// To the active stamp. Returns `()` once the switchover has started.
+    Switchover {
+        tenant: TenantId,
+        force: bool,
+        by: AuditOrigin,
+    },
+    /// To the active stamp, for the provisioning of a device. Returns a `Result<CommandResponse, CallError>`.
+    Call(DeviceKey, Box<Command>),
+    /// Returns the `Option<String>` of [`crate::RootKeyStore::export`].
+    RootKeys,
+    /// Returns the `StampListeners`.
+    Listeners,
+}
+
+impl LinkRequest {
+    /// The tenant whose data the request concerns. It must be shared with the caller.
+    pub fn tenant(&self) -> Option<TenantId> {
+        match self {
+            Self::Documents { tenant, .. }
+            | Self::AuditRecords { tenant, .. }
+            | Self::Copy { tenant, .. }
+            | Self::Unreplicated { tenant, .. }
+            | Self::Devices { tenant, .. }
+            | Self::Image { tenant, .. }
+            | Self::Switchover { tenant, .. } => Some(*tenant),
+            Self::Erase(record) => Some(record.subject.device.tenant),
+            Self::Call(device, _) => Some(device.tenant),
+            Self::Join { .. }
+            | Self::Status { .. }
+            | Self::RootKeys
+            | Self::Listeners
+            | Self::Offer(_)
+            | Self::CheckWitness(_)
+            | Self::Leases(_)
+            | Self::Claim { .. }
+            | Self::Fetch { .. } => None,
+        }
+    }
+
+    pub fn is_bulk(&self) -> bool {
+        let is_small = matches!(self, Self::Call(..) | Self::Erase(_) | Self::Switchover { .. });
+        !is_small && (self.tenant().is_some() || matches!(self, Self::Fetch { .. }))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum NodeCall {
+    /// A request of the named stamp, passed on to the node that can answer it.
+    Link(String, LinkRequest),
+    /// To a shard's leader. Returns a [`ShardStatus`] that covers all acknowledged writes.
+    ReadShard(ShardId),
+    /// To a shard's leader. Returns whether the command was accepted.
+    Command(ShardId, TenantId, ReplicationCommand),
+    /// Returns the node's `StampReport` and its leases.
+    Report,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ShardStatus {
+    pub tenants: BTreeMap<TenantId, TenantShard>,
+    pub devices: BTreeMap<TenantId, u64>,
+}
+
+/// A tenant's state in each shard; `None` where the shard did not respond.
+pub(crate) type TenantShards = Vec<Option<TenantShard>>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StampStatus {
+    pub profile: StampProfile,
+    pub rate_bytes: u64,
+    /// The tenants that the stamp shares with the caller.
+    pub tenants: BTreeMap<TenantId, TenantStatus>,
+    /// Why it has not created standbys for the caller's tenants.
+    pub refusals: BTreeMap<TenantId, String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TenantStatus {
+    pub offer: TenantOffer,
+    pub record: TenantReplication,
+    pub shards: TenantShards,
+    pub catalog: CatalogMark,
+    pub report: TenantReport,
+}
+
+/// A tenant, and what its standby needs in order to serve it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TenantOffer {
+    pub tenant: TenantRecord,
+    pub shards: u16,
+    pub has_feeds: bool,
+    pub root_keys: Vec<RootId>,
+    pub destinations: Vec<String>,
+}
+
+/// Equal on two stamps if their catalogs have the same contents for a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CatalogMark {
+    pub documents: u64,
+    /// The last record of each audit chain, by lane.
+    pub audit: [(u64, AuditHash); 2],
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseRequest {
+    pub tenant: TenantId,
+    pub epoch: u64,
+    /// The caller's counterpart for this tenant.
+    pub peer: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum LeaseVerdict {
+    Granted,
+    Denied,
+    /// The other stamp has claimed this epoch.
+    Superseded(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ClaimVerdict {
+    /// The leases that the witness gave the other stamp expire within this many milliseconds.
+    Accepted {
+        wait_ms: u64,
+    },
+    /// The other stamp renews its lease.
+    StillActive,
+    Superseded(u64),
+}
+
+/// A device on a fenced stamp.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct FinalDevice {
+    pub registration: Option<DeviceRegistration>,
+    /// In the order of `TwinSection::ALL`.
+    pub sections: [Option<Box<str>>; 3],
+    /// The numbers of its undelivered messages.
+    pub queued: Vec<u64>,
+}
+
+pub(crate) type FetchedPages = Vec<(TenantId, ReplicationPage)>;

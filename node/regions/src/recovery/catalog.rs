@@ -1,0 +1,173 @@
+//! Recovers the unreplicated changes to a tenant's part of the catalog, by comparing both stamps with the state at the
+//! failover.
+
+use actors::id::TenantId;
+use actors::wire::codec;
+use cluster::audit::chains::AuditRow;
+use cluster::audit::mirror::{ChainSegment, SegmentStart};
+use cluster::audit::{AuditChainKind, AuditEvent};
+use cluster::catalog::jobs::JobStage;
+use cluster::catalog::stamps::{StampChange, TenantReplication};
+use cluster::catalog::tenant_documents::{DocumentKey, TenantDocument};
+use cluster::catalog::{DefinitionKind, TenantRecord};
+
+use super::{recovered_origin, CHANGED_ON_BOTH, DEVICE_DEADLINE};
+use crate::protocol::LinkRequest;
+use crate::{Conflict, Result, StampError, StampService};
+
+enum Resolution {
+    Apply(Option<TenantDocument>),
+    Skip,
+    Conflict(&'static str),
+}
+
+/// `baseline` is the hash at the failover.
+fn resolve(
+    key: &DocumentKey,
+    baseline: Option<u64>,
+    own: Option<&TenantDocument>,
+    theirs: Option<&TenantDocument>,
+) -> Resolution {
+    let (own_hash, their_hash) = (own.map(TenantDocument::hash), theirs.map(TenantDocument::hash));
+    match (key, own, theirs) {
+        _ if own_hash == their_hash => Resolution::Skip,
+        (DocumentKey::Definition(DefinitionKind::Conflict, _), ..) => Resolution::Skip,
+        (_, Some(TenantDocument::Job(own, _)), Some(TenantDocument::Job(theirs, _)))
+            if matches!(theirs.stage, JobStage::Stopping(_) | JobStage::Stopped(_)) && own.stage.is_active() =>
+        {
+            Resolution::Conflict("the job was stopped on the other stamp, but not on this one")
+        }
+        // The job is paused here, and its executions show how far it had come.
+        (DocumentKey::Job(_), ..) if baseline.is_some() => Resolution::Skip,
+        (DocumentKey::Job(_) | DocumentKey::Configuration(_), ..) => {
+            Resolution::Conflict("jobs and configurations are not reapplied")
+        }
+        (_, Some(TenantDocument::Tenant(own)), Some(TenantDocument::Tenant(theirs))) => {
+            let settings = |it: &TenantRecord| (it.hosts.clone(), it.id_scope.clone(), it.quota, it.enabled);
+            if settings(own) == settings(theirs) {
+                Resolution::Skip
+            } else if own_hash == baseline {
+                Resolution::Apply(Some(TenantDocument::Tenant(TenantRecord {
+                    updated: own.updated,
+                    ..theirs.clone()
+                })))
+            } else if own.enabled && !theirs.enabled {
+                Resolution::Apply(Some(TenantDocument::Tenant(TenantRecord {
+                    enabled: false,
+                    ..own.clone()
+                })))
+            } else {
+                Resolution::Conflict(CHANGED_ON_BOTH)
+            }
+        }
+        (DocumentKey::Token(_) | DocumentKey::Policy(_) | DocumentKey::Enrollment(_), _, None) => {
+            Resolution::Apply(None)
+        }
+        _ if own_hash == baseline => Resolution::Apply(theirs.cloned()),
+        _ => Resolution::Conflict(CHANGED_ON_BOTH),
+    }
+}
+
+impl StampService {
+    /// Idempotent, except that audit records may be repeated.
+    pub(crate) async fn recover_catalog(&self, tenant: TenantId, record: &TenantReplication) -> Result<()> {
+        let baseline = self.cluster.local_catalog()?.failover_baseline(tenant)?;
+        let mut after = None;
+        loop {
+            let page = self
+                .fetch_documents(&record.peer, tenant, &baseline.documents, after)
+                .await?;
+            let Some((last, _)) = page.last() else { break };
+            after = Some(last.clone());
+            let snapshot = self.cluster.catalog_snapshot();
+            let (own, mut changes, mut conflicts) = (snapshot.documents(tenant, 0), Vec::new(), Vec::new());
+            for (key, theirs) in page {
+                match resolve(
+                    &key,
+                    baseline.documents.get(&key).copied(),
+                    own.get(&key),
+                    theirs.as_ref(),
+                ) {
+                    Resolution::Apply(document) => changes.push((key, document)),
+                    Resolution::Skip => {}
+                    Resolution::Conflict(reason) => {
+                        let value = match &theirs {
+                            Some(TenantDocument::Definition(definition)) => Some(definition.text.clone()),
+                            Some(TenantDocument::Job(job, _)) => Some(job.request_json.clone()),
+                            Some(TenantDocument::Tenant(it)) => Some(
+                                serde_json::json!({ "hosts": it.hosts, "id_scope": it.id_scope, "enabled": it.enabled, "quota": it.quota })
+                                    .to_string(),
+                            ),
+                            _ => None,
+                        };
+                        conflicts.push(Conflict::new(None, &key.to_string(), reason, value.as_deref()));
+                    }
+                }
+            }
+            for (key, document) in changes {
+                let (object, expected) = (
+                    key.to_string(),
+                    own.get(&key).map(|it| (key.clone(), it.hash())).into_iter().collect(),
+                );
+                let change = StampChange::RecoverDocuments {
+                    tenant,
+                    expected,
+                    changes: vec![(key, document)],
+                };
+                match self.change(change, None).await {
+                    Err(StampError::Conflict(_)) => conflicts.push(Conflict::new(
+                        None,
+                        &object,
+                        "it conflicts with the current state",
+                        None,
+                    )),
+                    result => result?,
+                }
+            }
+            self.add_conflicts(tenant, record.epoch, conflicts).await?;
+        }
+        self.recover_audit_records(tenant, &record.peer, baseline.audit_seq)
+            .await
+    }
+
+    async fn recover_audit_records(&self, tenant: TenantId, peer: &str, mut after: u64) -> Result<()> {
+        loop {
+            let request = LinkRequest::AuditRecords {
+                tenant,
+                lane: AuditChainKind::Changes,
+                start: SegmentStart::After(after),
+            };
+            let segment: ChainSegment = self.call_peer(peer, request).await?;
+            let records = segment
+                .rows
+                .iter()
+                .flat_map(|row| codec::decode::<AuditRow>(row))
+                .map(|row| row.record);
+            let notes = records.map(|it| AuditEvent {
+                tenant,
+                kind: it.kind,
+                by: recovered_origin(actors::audit::AuditOrigin {
+                    who: it.who,
+                    name: it.name,
+                    from: it.from,
+                    node: it.node,
+                    what: it.what,
+                    detail: String::new(),
+                }),
+                object: it.object,
+                before: it.before,
+                after: it.after,
+                since: it.since,
+                until: it.until,
+                count: it.count,
+            });
+            if !segment.rows.is_empty() {
+                self.cluster.write_audit_notes(notes.collect(), DEVICE_DEADLINE).await?;
+            }
+            if segment.is_last || segment.rows.is_empty() {
+                return Ok(());
+            }
+            after = segment.first + segment.rows.len() as u64 - 1;
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Serves a shard's data to the other stamp: the replication log, snapshots for the first copy, and the unreplicated
+//! writes of a fenced stamp.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
+use actors::ports::CallError;
+use cluster::api::{CopyProgress, LogPosition, ReplicationPage, ShardRole};
+use cluster::catalog::stamps::ReplicationPhase;
+use cluster::replica::{CopyPage, ShardSplit, TenantSnapshot};
+use tokio::time::{timeout_at, Instant};
+
+use crate::protocol::{FetchedPages, FinalDevice};
+use crate::{lock, Result, StampError, StampService};
+
+pub(crate) const PAGE_BYTES_MAX: u64 = 2 << 20;
+/// Must never change: the boundaries of these pages identify recovered telemetry.
+const RECOVERY_PAGE_BYTES: usize = 256 << 10;
+pub(crate) const DEVICES_MAX: usize = 64;
+const FETCH_WAIT: Duration = Duration::from_secs(2);
+/// Maximum number of snapshots that one node holds.
+const SNAPSHOTS_MAX: usize = 32;
+const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(120);
+
+struct OpenSnapshot {
+    /// The tenant and the shard that copies it.
+    reader: (TenantId, ShardId),
+    used: Instant,
+    snapshot: Arc<Mutex<TenantSnapshot>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Snapshots(BTreeMap<u64, OpenSnapshot>);
+
+impl Snapshots {
+    pub fn expire(&mut self) {
+        self.0.retain(|_, open| open.used.elapsed() < SNAPSHOT_IDLE_MAX);
+    }
+}
+
+impl StampService {
+    /// Returns a page for each tenant with records at its cursor, as soon as there is one.
+    pub(crate) async fn fetch(
+        &self,
+        shard: ShardId,
+        cursors: &[(TenantId, LogPosition)],
+        bytes_max: u64,
+    ) -> Result<FetchedPages> {
+        let (replica, until) = (self.cluster.led_shard(shard)?, Instant::now() + FETCH_WAIT);
+        loop {
+            let mut appended = std::pin::pin!(replica.appended());
+            appended.as_mut().enable();
+            let states = replica.replication_states().ok_or(CallError::Unknown)?;
+            let has_records = |(tenant, from): &&(TenantId, LogPosition)| {
+                states.get(tenant).is_some_and(|it| {
+                    it.role.has_log()
+                        && it.end.timeline == from.timeline
+                        && (it.retained_from..it.end.offset).contains(&from.offset)
+                })
+            };
+            let ready: Vec<_> = cursors.iter().filter(has_records).collect();
+            let share = usize::try_from(bytes_max.min(PAGE_BYTES_MAX)).unwrap_or_default() / ready.len().max(1);
+            let mut pages = Vec::new();
+            for (tenant, from) in ready {
+                pages.push((*tenant, replica.read_log(*tenant, from.offset, share).await?));
+            }
+            if !pages.is_empty() || timeout_at(until, appended).await.is_err() {
+                return Ok(pages);
+            }
+        }
+    }
+
+    /// `None` if this node no longer has the snapshot.
+    pub(crate) async fn copy_page(
+        &self,
+        tenant: TenantId,
+        (target, shards): (ShardId, u16),
+        after: CopyProgress,
+        bytes_max: u64,
+    ) -> Result<Option<CopyPage>> {
+        let (id, from) = match after {
+            CopyProgress::Copying { snapshot, next } => (snapshot.1, next),
+            _ => (self.open_snapshot(tenant, target, ShardMap::new(shards))?, Vec::new()),
+        };
+        let snapshot = match lock(&self.snapshots).0.get_mut(&id) {
+            Some(open) if open.reader == (tenant, target) => {
+                open.used = Instant::now();
+                open.snapshot.clone()
+            }
+            _ => return Ok(None),
+        };
+        let name = (self.cluster.gateway().node, id);
+        let bytes_max = usize::try_from(bytes_max.clamp(1, PAGE_BYTES_MAX)).unwrap_or(1);
+        let read = move || lock(&snapshot).page(name, &from, bytes_max);
+        let page = self.cluster.scan(read).await?;
+        if page.header.is_some() {
+            lock(&self.snapshots).0.remove(&id);
+        }
+        Ok(Some(page))
+    }
+
+    fn open_snapshot(&self, tenant: TenantId, target: ShardId, targets: ShardMap) -> Result<u64> {
+        let own = self.cluster.shard_map();
+        let replica = self.cluster.led_shard(own.ancestor_of(target))?;
+        let snapshot = replica.tenant_snapshot(tenant, ShardSplit::between(own, targets, target))?;
+        let (id, mut snapshots) = (self.new_timeline()?, lock(&self.snapshots));
+        snapshots.0.retain(|_, open| open.reader != (tenant, target));
+        if snapshots.0.len() >= SNAPSHOTS_MAX {
+            return Err(StampError::Unreachable(
+                "the other stamp is serving too many copies".to_owned(),
+            ));
+        }
+        let snapshot = Arc::new(Mutex::new(snapshot));
+        snapshots.0.insert(
+            id,
+            OpenSnapshot {
+                reader: (tenant, target),
+                used: Instant::now(),
+                snapshot,
+            },
+        );
+        Ok(id)
+    }
+
+    /// A log of another timeline is returned from its start, because the caller has none of it.
+    pub(crate) async fn unreplicated(
+        &self,
+        tenant: TenantId,
+        shard: ShardId,
+        from: LogPosition,
+    ) -> Result<Option<ReplicationPage>> {
+        let replica = self.cluster.led_shard(shard)?;
+        let state = replica.replication_state(tenant);
+        if self.stamps().phase(tenant) != ReplicationPhase::Fenced || state.role != ShardRole::Fenced {
+            return Err(StampError::Conflict("the other stamp is not fenced yet".to_owned()));
+        }
+        let offset = if from.timeline == state.end.timeline {
+            from.offset
+        } else {
+            0
+        };
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::FailbackSkipsTail) {
+            return Ok(None);
+        }
+        match offset < state.end.offset {
+            true => Ok(Some(replica.read_log(tenant, offset, RECOVERY_PAGE_BYTES).await?)),
+            false => Ok(None),
+        }
+    }
+
+    pub(crate) async fn final_devices(
+        &self,
+        tenant: TenantId,
+        shard: ShardId,
+        devices: Vec<DeviceId>,
+    ) -> Result<Vec<FinalDevice>> {
+        let replica = self.cluster.local_shard(shard)?;
+        replica.barrier().await?;
+        let keys = devices.into_iter().map(|device| DeviceKey::new(tenant, device));
+        let states = replica.devices(keys.take(DEVICES_MAX).collect()).await?;
+        let devices = states.into_iter().map(|mut state| FinalDevice {
+            sections: state.twin.take_documents(),
+            queued: state.messages().queue.iter().map(|queued| queued.number).collect(),
+            registration: state.registration,
+        });
+        Ok(devices.collect())
+    }
+}

@@ -1,0 +1,126 @@
+//! Adds the nodes' counts to the stored history of each SLO.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::id::{ShardId, TenantId};
+use actors::ports::CallError;
+use actors::usage::HOUR_MS;
+use cluster::slo::history::{SloHead, SloHistory, SloKey, SloUpdate};
+use cluster::slo::{SloStatus, HISTORY_SHARD};
+use cluster::Cluster;
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{timeout, Instant};
+
+use crate::alarms::{count_events, BurnAlarms};
+use crate::observation::ClusterSample;
+use crate::Objectives;
+
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Rounded up to the next leader check, this is 5 s.
+const INTERVAL: Duration = Duration::from_millis(4_500);
+const DEADLINE: Duration = Duration::from_secs(10);
+
+type TenantUpdates = BTreeMap<TenantId, Vec<(String, SloUpdate)>>;
+
+pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objectives>>) {
+    let (mut alarms, mut leaderless) = (BurnAlarms::default(), BTreeSet::new());
+    while definitions.wait_for(|all| !all.is_empty()).await.is_ok() {
+        // Runs once more after the last SLO is deleted, to delete its history.
+        let (mut due, mut has_objectives) = (Instant::now(), true);
+        while has_objectives {
+            cluster::aligned_tick::sleep(LEADER_CHECK_INTERVAL).await;
+            let (objectives, started) = (definitions.borrow().clone(), Instant::now());
+            has_objectives = !objectives.is_empty();
+            crate::observation::update_blocked_shards(cluster);
+            if !crate::is_evaluator(cluster) {
+                leaderless.clear();
+                alarms.update(cluster, BTreeMap::new()).await;
+            } else if started >= due || !has_objectives {
+                match timeout(DEADLINE, evaluate(cluster, objectives, &mut leaderless))
+                    .await
+                    .unwrap_or(Err(CallError::Unknown))
+                {
+                    Ok(statuses) => {
+                        due = started + INTERVAL;
+                        alarms.update(cluster, statuses).await;
+                    }
+                    Err(error) => tracing::debug!(%error, "failed to evaluate the SLOs; retrying"),
+                }
+            }
+        }
+    }
+}
+
+async fn evaluate(
+    cluster: &Cluster,
+    objectives: Arc<Objectives>,
+    leaderless: &mut BTreeSet<ShardId>,
+) -> Result<BTreeMap<SloKey, SloStatus>, CallError> {
+    let (sample, planned) = (ClusterSample::collect(cluster, leaderless).await, objectives.clone());
+    let replica = cluster.local_shard(HISTORY_SHARD)?;
+    let mut updates = replica
+        .read_slo_history(move |history| plan(history, &planned, &sample))
+        .await?;
+    // A stale catalog must not delete a history.
+    let deletes = |update: &(String, SloUpdate)| update.1 == SloUpdate::Delete;
+    updates.retain(|_, updates| cluster.caught_up() || !updates.iter().any(deletes));
+    // A standby receives the history from the active stamp.
+    updates.retain(|tenant, _| cluster.freshness().writes.is_open(*tenant));
+    let writes = updates.into_iter().map(async |(tenant, updates)| {
+        let is_stored = replica.update_slos(tenant, updates.clone()).await?;
+        for (name, update) in updates.into_iter().filter(|_| is_stored) {
+            if let SloUpdate::Advance { previous, head } = update {
+                let slo = (tenant, name);
+                let added = head.totals.since(previous);
+                count_events(
+                    cluster,
+                    &slo,
+                    added.counts(objectives[&slo].budgeting_method),
+                    added.down_ms > 0,
+                );
+            }
+        }
+        Ok(tenant)
+    });
+    let active = join_all(writes)
+        .await
+        .into_iter()
+        .collect::<Result<BTreeSet<_>, CallError>>()?;
+    replica
+        .read_slo_history(move |history| {
+            let evaluated = objectives.iter().filter(|(slo, _)| active.contains(&slo.0));
+            evaluated
+                .map(|(slo, objective)| Ok((slo.clone(), SloStatus::read(history, slo, objective)?)))
+                .collect()
+        })
+        .await
+}
+
+fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSample) -> io::Result<TenantUpdates> {
+    let (mut heads, mut updates) = (history.heads()?, TenantUpdates::new());
+    let mut push = |(tenant, name): &SloKey, update| updates.entry(*tenant).or_default().push((name.clone(), update));
+    heads.retain(|slo, head| {
+        let is_current = objectives
+            .get(slo)
+            .is_some_and(|objective| objective.since == head.since);
+        if !is_current {
+            push(slo, SloUpdate::Delete);
+        }
+        is_current
+    });
+    for (slo, objective) in objectives {
+        let mut head = Box::new(heads.remove(slo).unwrap_or_else(|| SloHead::new(objective.since)));
+        let (previous, mut observed) = (head.totals, sample.observe(slo, objective, &head));
+        if observed.down_ms > 0 {
+            let hour = history.window(slo, &head, HOUR_MS)?;
+            observed.events_per_ms = hour.events.total() as f64 / hour.time_ms.max(1_000) as f64;
+        }
+        head.advance(objective, observed);
+        push(slo, SloUpdate::Advance { previous, head });
+    }
+    Ok(updates)
+}

@@ -1,0 +1,74 @@
+//! The SLO service. Every node counts events; the leader of the history shard stores the counts and raises the alarms.
+
+mod alarms;
+mod evaluator;
+mod freshness;
+mod observation;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actors::id::TenantId;
+use cluster::catalog::{DefinitionKind, Definitions};
+use cluster::slo::history::SloKey;
+use cluster::slo::{Objective, HISTORY_SHARD};
+use cluster::Cluster;
+use tokio::sync::watch;
+
+type Objectives = BTreeMap<SloKey, Objective>;
+
+/// Runs the service until the node stops. Call it once, and not on a quarantined node.
+pub fn start(cluster: &Cluster) {
+    let handle = cluster.clone();
+    cluster.supervise(&cluster.arbiters()[0], "the SLO evaluator", move || run(handle.clone()));
+}
+
+fn is_evaluator(cluster: &Cluster) -> bool {
+    cluster.led_shard(HISTORY_SHARD).is_ok() && cluster.freshness().serves_devices()
+}
+
+fn is_tenant_served(cluster: &Cluster, tenant: TenantId) -> bool {
+    cluster.freshness().writes.is_open(tenant) && cluster.tenants().borrow().is_enabled(tenant)
+}
+
+async fn run(cluster: Cluster) {
+    let mut definitions = cluster.definitions();
+    let current = definitions.borrow_and_update().clone();
+    let (updates, objectives) = watch::channel(install(&cluster, &current));
+    let follow = async {
+        while definitions.changed().await.is_ok() {
+            let current = definitions.borrow_and_update().clone();
+            updates.send_replace(install(&cluster, &current));
+        }
+    };
+    tokio::join!(
+        follow,
+        evaluator::run(&cluster, objectives.clone()),
+        freshness::run(&cluster, objectives)
+    );
+}
+
+/// Sets up this node's counters.
+fn install(cluster: &Cluster, definitions: &Definitions) -> Arc<Objectives> {
+    let meters = cluster.meters().all().into_iter();
+    let mut by_tenant: BTreeMap<_, _> = meters.map(|(tenant, _)| (tenant, BTreeMap::new())).collect();
+    for ((tenant, _, name), definition) in definitions.all(DefinitionKind::Slo) {
+        by_tenant
+            .entry(*tenant)
+            .or_default()
+            .extend(Objective::from_stored(&definition.text).map(|it| (name.clone(), it)));
+    }
+    let mut all = Objectives::new();
+    for (tenant, objectives) in by_tenant {
+        cluster.quotas().meter(tenant).slis.install(&objectives);
+        all.extend(
+            objectives
+                .into_iter()
+                .map(|(name, objective)| ((tenant, name), objective)),
+        );
+    }
+    // `increase()` needs a sample from before this node becomes the evaluator.
+    all.keys()
+        .for_each(|slo| alarms::count_events(cluster, slo, Default::default(), false));
+    Arc::new(all)
+}
