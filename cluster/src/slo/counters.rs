@@ -39,7 +39,7 @@ impl EventCounts {
         *self = self.combine(other, u64::saturating_add);
     }
 
-    pub(super) fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+    pub fn combine(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             good: with(self.good, other.good),
             bad: with(self.bad, other.bad),

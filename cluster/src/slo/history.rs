@@ -11,7 +11,7 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::definition::WINDOW_MAX;
-use super::{BudgetingMethod, EventCounts, Objective};
+use super::{BudgetingMethod, EventCounts};
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::storage::{StateOp, StateView};
 
@@ -22,10 +22,6 @@ const RESOLUTIONS: [(u64, u64); 2] = [(MINUTE_MS, 3 * DAY_MS), (HOUR_MS, WINDOW_
 const HEADS: &[u8] = b"slo-head/";
 /// Followed by the tenant, the name, a zero, the resolution in minutes, and the time.
 const INTERVALS: &[u8] = b"slo/";
-/// Downtime costs at least one bad event in this time, so that it counts without traffic.
-const DOWN_MS_PER_EVENT_MAX: f64 = 5_000.0;
-/// Cursors kept for processes that did not respond.
-const ABSENT_CURSORS_MAX: usize = 32;
 
 pub type SloKey = (TenantId, String);
 
@@ -65,20 +61,9 @@ pub struct SloHead {
     pub since: Timestamp,
     pub totals: SloTotals,
     /// The totals when the unfinished minute began.
-    minute_start: SloTotals,
+    pub minute_start: SloTotals,
     /// The counts of each process that `totals` includes, most recently seen first.
-    cursors: Vec<(GatewayId, EventCounts)>,
-}
-
-/// What happened since the previous evaluation.
-pub struct SloObservation {
-    pub at: Timestamp,
-    /// The running counts of each process that responded.
-    pub counters: Vec<(GatewayId, EventCounts)>,
-    pub sampled: EventCounts,
-    pub down_ms: u64,
-    /// The event rate at which downtime is charged.
-    pub events_per_ms: f64,
+    pub cursors: Vec<(GatewayId, EventCounts)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,47 +83,6 @@ impl SloHead {
             totals,
             minute_start: totals,
             cursors: Vec::new(),
-        }
-    }
-
-    pub fn advance(&mut self, objective: &Objective, observed: SloObservation) {
-        let (mut events, mut cursors) = (observed.sampled, observed.counters);
-        for (process, counts) in &cursors {
-            let known = self.cursors.iter().position(|cursor| cursor.0 == *process);
-            events.add(counts.combine(
-                known.map(|at| self.cursors.remove(at).1).unwrap_or_default(),
-                u64::saturating_sub,
-            ));
-        }
-        cursors.extend(self.cursors.iter().take(ABSENT_CURSORS_MAX));
-        self.cursors = cursors;
-        // The failures that were seen during the downtime are part of the estimate.
-        let charge = |down_ms: u64| {
-            (down_ms as f64 * observed.events_per_ms)
-                .max(down_ms as f64 / DOWN_MS_PER_EVENT_MAX)
-                .ceil() as u64
-        };
-        // The difference carries fractions of an event over to the next evaluation.
-        events.bad = events
-            .bad
-            .max(charge(self.totals.down_ms + observed.down_ms) - charge(self.totals.down_ms));
-
-        let ended = (observed.at.0 / MINUTE_MS).saturating_sub(self.totals.time_ms / MINUTE_MS);
-        self.totals.time_ms = observed.at.0;
-        self.totals.events.add(events);
-        self.totals.down_ms += observed.down_ms;
-        if ended > 0 {
-            let slice = self.totals.since(self.minute_start);
-            let is_good = slice.down_ms == 0
-                && slice.events.good as f64 >= objective.timeslice_target * slice.events.total() as f64;
-            if slice.events.total() + slice.down_ms > 0 {
-                // Without downtime, several minutes can only have ended because the clock was set.
-                self.totals.minutes.add(EventCounts::of(
-                    is_good,
-                    ended.min(1 + observed.down_ms.div_ceil(MINUTE_MS)),
-                ));
-            }
-            self.minute_start = self.totals;
         }
     }
 }

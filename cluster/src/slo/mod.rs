@@ -5,8 +5,6 @@ mod counters;
 mod definition;
 pub mod history;
 mod status;
-#[cfg(test)]
-mod tests;
 
 pub use counters::{EventCounts, SliCounters, SliSample, TenantGauges};
 pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};

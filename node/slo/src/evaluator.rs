@@ -15,6 +15,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
+use crate::accounting::advance;
 use crate::alarms::{count_events, BurnAlarms};
 use crate::observation::ClusterSample;
 use crate::Objectives;
@@ -119,7 +120,7 @@ fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSampl
             let hour = history.window(slo, &head, HOUR_MS)?;
             observed.events_per_ms = hour.events.total() as f64 / hour.time_ms.max(1_000) as f64;
         }
-        head.advance(objective, observed);
+        advance(&mut head, objective, observed);
         push(slo, SloUpdate::Advance { previous, head });
     }
     Ok(updates)

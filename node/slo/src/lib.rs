@@ -1,9 +1,15 @@
 //! The SLO service. Every node counts events; the leader of the history shard stores the counts and raises the alarms.
+//!
+//! The definition, the counters and the stored history are in [`cluster::slo`], because the write path uses them.
 
+mod accounting;
 mod alarms;
 mod evaluator;
 mod freshness;
 mod observation;
+#[cfg(test)]
+mod tests;
+mod view;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,6 +20,8 @@ use cluster::slo::history::SloKey;
 use cluster::slo::{Objective, HISTORY_SHARD};
 use cluster::Cluster;
 use tokio::sync::watch;
+
+pub use view::view;
 
 type Objectives = BTreeMap<SloKey, Objective>;
 

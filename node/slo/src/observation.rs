@@ -7,10 +7,12 @@ use std::time::Duration;
 use actors::id::{GatewayId, NodeId, ShardId};
 use actors::time::{ClockSteps, Timestamp};
 use cluster::requests::usage::{NodeSliSample, SampleSlis};
-use cluster::slo::history::{SloHead, SloKey, SloObservation};
+use cluster::slo::history::{SloHead, SloKey};
 use cluster::slo::{EventCounts, Objective, SloIndicator};
 use cluster::Cluster;
 use futures::future::join_all;
+
+use crate::accounting::SloObservation;
 
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A longer time between two evaluations means that the history shard had no quorum. A failover takes less.

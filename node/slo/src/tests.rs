@@ -3,14 +3,15 @@
 use actors::id::{GatewayId, TenantId};
 use actors::time::Timestamp;
 use actors::usage::DAY_MS;
+use cluster::keys::KeySpace;
+use cluster::slo::history::{SloHead, SloHistory, SloKey, SloUpdate, MINUTE_MS};
+use cluster::slo::*;
+use cluster::storage::memory::MemoryState;
+use cluster::storage::{StateBatch, StateStore};
 use proptest::prelude::*;
 use serde_json::{json, Value};
 
-use super::history::{SloHead, SloHistory, SloKey, SloObservation, SloUpdate, MINUTE_MS};
-use super::*;
-use crate::keys::KeySpace;
-use crate::storage::memory::MemoryState;
-use crate::storage::{StateBatch, StateStore};
+use crate::accounting::{advance, SloObservation};
 
 const SPACE: KeySpace = KeySpace {
     shard: HISTORY_SHARD,
@@ -36,13 +37,12 @@ struct StoredSlo {
 impl StoredSlo {
     fn new(changes: &Value) -> Self {
         let since = Timestamp(20_000 * DAY_MS);
+        let mut objective = parse(changes).unwrap();
+        objective.since = since;
         Self {
             store: MemoryState::new(),
             key: (TenantId::DEFAULT, "a".into()),
-            objective: Objective {
-                since,
-                ..parse(changes).unwrap()
-            },
+            objective,
             head: SloHead::new(since),
         }
     }
@@ -58,7 +58,7 @@ impl StoredSlo {
             events_per_ms: 0.0,
         };
         change(&mut observed);
-        self.head.advance(&self.objective, observed);
+        advance(&mut self.head, &self.objective, observed);
         let ops = SloUpdate::Advance {
             previous,
             head: Box::new(self.head.clone()),

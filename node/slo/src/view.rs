@@ -1,0 +1,59 @@
+//! Derives the state of an SLO, and presents it in its API form.
+
+use std::time::Duration;
+
+use actors::time::Timestamp;
+use actors::wire::duration;
+use cluster::catalog::Definition;
+use cluster::slo::{BurnLevel, Objective, SloStatus};
+use node_api::slos::SloView;
+use node_base::rfc3339;
+
+const STALE_AFTER_MS: u64 = 15_000;
+
+/// Without a status, the SLO is `stale`.
+pub fn view(
+    (tenant, name): (&str, &str),
+    definition: &Definition,
+    status: Option<&SloStatus>,
+    now: Timestamp,
+) -> SloView {
+    let defined = SloView {
+        name: name.to_owned(),
+        tenant: tenant.to_owned(),
+        spec: serde_json::from_str(&definition.text).unwrap_or_default(),
+        since: rfc3339::text(Objective::from_stored(&definition.text).map_or(definition.changed, |it| it.since)),
+        updated_at: rfc3339::text(definition.changed),
+        by: definition.changed_by.clone(),
+        state: "stale".to_owned(),
+        ..SloView::default()
+    };
+    let Some(status) = status else { return defined };
+    let state = match (status.level(), status.budget_remaining()) {
+        _ if status.evaluated_at.plus_millis(STALE_AFTER_MS) < now => "stale",
+        (Some(BurnLevel::Fast), _) => "fast_burn",
+        (_, Some(..=0.0)) => "spent",
+        (Some(BurnLevel::Slow), _) => "slow_burn",
+        (None, None) => "no_data",
+        (None, Some(_)) => "ok",
+    };
+    let rate = |minutes: &u64| {
+        (
+            duration::show(Duration::from_secs(minutes * 60)),
+            status.burn_rate(*minutes),
+        )
+    };
+    SloView {
+        state: state.to_owned(),
+        evaluated_at: Some(rfc3339::text(status.evaluated_at)),
+        good: status.counts.good,
+        bad: status.counts.bad,
+        total: status.counts.total(),
+        downtime_secs: status.down_ms.div_ceil(1000),
+        attainment: status.attainment(),
+        budget_remaining: status.budget_remaining(),
+        burn_rate: status.burn_rate(60),
+        burn_rates: status.recent.keys().map(rate).collect(),
+        ..defined
+    }
+}
