@@ -32,6 +32,14 @@ pub fn parse(text: &str) -> Option<Timestamp> {
         .map(Timestamp)
 }
 
+/// Like [`parse`], and also accepts a time before `now`, such as `-24h`.
+pub fn parse_relative(text: &str, now: Timestamp) -> Option<Timestamp> {
+    let Some(Ok(ago)) = text.trim().strip_prefix('-').map(actors::wire::duration::parse) else {
+        return parse(text);
+    };
+    Some(now.minus_millis(u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,9 +10,11 @@ mod sizing;
 #[cfg(test)]
 mod tests;
 pub mod units;
+mod view;
 mod workload;
 
 pub use forecast::{CostForecast, ForecastOptions};
 pub use machine::{measures, MachineProfile};
 pub use prices::PriceList;
+pub use view::forecast_view;
 pub use workload::FleetWorkload;

@@ -219,8 +219,8 @@ resources! { ApiPaths describes API, api, "/api",
     }
     "/v1/decoders/{name}/test" { get Token(DevicesRead) => decoders::test }
     "/v1/usage" { get Token(DevicesRead) => usage::get }
-    "/v1/usage/chatty" { get Token(DevicesRead) => usage::chatty::get }
-    "/v1/usage/forecast" { get Token(DevicesRead) => usage::forecast::get }
+    "/v1/usage/chatty" { get Token(DevicesRead) => usage::chatty }
+    "/v1/usage/forecast" { get Token(DevicesRead) => usage::forecast }
     "/v1/dashboards" { get Token(DevicesRead) => dashboards::list }
     "/v1/dashboards/{name}" {
         get Token(DevicesRead) => dashboards::get,

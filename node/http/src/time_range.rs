@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use actors::time::Timestamp;
-use actors::wire::duration;
 use node_base::rfc3339;
 
 use crate::problem::{HttpProblem, ProblemKind};
@@ -49,11 +48,8 @@ fn is_now(text: &str) -> bool {
 
 /// Parses an absolute or relative time parameter.
 pub fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpProblem> {
-    let trimmed = text.trim();
-    let ago = trimmed.strip_prefix('-').and_then(|text| duration::parse(text).ok());
-    let at = ago.map(|ago| before(now, ago)).or_else(|| rfc3339::parse(trimmed));
     let expected = "RFC 3339 (with + written as %2B), milliseconds since 1970, or a relative time such as -24h";
-    at.ok_or_else(|| bad_param(name, text, expected))
+    rfc3339::parse_relative(text, now).ok_or_else(|| bad_param(name, text, expected))
 }
 
 pub fn before(at: Timestamp, ago: Duration) -> Timestamp {

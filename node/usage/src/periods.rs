@@ -5,9 +5,10 @@ use actors::usage::{DAY_MS, HOUR_MS};
 use node_api::usage::UsageParams;
 use node_base::rfc3339;
 
-use super::bad_parameter;
-use crate::problem::HttpProblem;
+use crate::{bad_parameter, UsageParamError};
 
+/// Tenants times periods in one response.
+pub const ROWS_MAX: usize = 100_000;
 /// An end that is this recent means "now", and includes the current hour.
 const CURRENT_MS: u64 = 60_000;
 
@@ -20,7 +21,7 @@ pub enum PeriodLength {
 
 impl PeriodLength {
     /// `None` for a single period.
-    pub fn parse(by: &str) -> Result<Option<Self>, HttpProblem> {
+    pub fn parse(by: &str) -> Result<Option<Self>, UsageParamError> {
         let lower = by.to_ascii_lowercase();
         match lower.split(',').map(str::trim).filter(|name| *name != "tenant").collect::<Vec<_>>()[..] {
             [] => Ok(None),
@@ -50,7 +51,7 @@ pub fn boundaries(
     length: Option<PeriodLength>,
     now: Timestamp,
     periods_max: usize,
-) -> Result<Vec<Timestamp>, HttpProblem> {
+) -> Result<Vec<Timestamp>, UsageParamError> {
     let hour_of = |time: Timestamp| time.0 / HOUR_MS * HOUR_MS;
     let start = parse_time("from", query.from.as_deref().unwrap_or("-30d"), now)?;
     let end = query
@@ -70,8 +71,7 @@ pub fn boundaries(
     while time < to {
         if all.len() > periods_max {
             return Err(bad_parameter(format!(
-                "the result would exceed {} rows; select one tenant, a shorter time, or longer periods",
-                super::ROWS_MAX
+                "the result would exceed {ROWS_MAX} rows; select one tenant, a shorter time, or longer periods"
             )));
         }
         time = length.map_or(to, |length| length.end_of(time).min(to));
@@ -80,7 +80,7 @@ pub fn boundaries(
     Ok(all)
 }
 
-fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpProblem> {
+fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, UsageParamError> {
     let text = text.trim();
     let date = ["T00:00:00Z", "-01T00:00:00Z"]
         .iter()
@@ -89,7 +89,7 @@ fn parse_time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, HttpP
     let is_short_number = text.len() < 10 && text.parse::<f64>().is_ok();
     let time = date
         .or((text == "now").then_some(now))
-        .or_else(|| crate::time_range::parse_time(name, text, now).ok());
+        .or_else(|| rfc3339::parse_relative(text, now));
     time.filter(|_| !is_short_number).ok_or_else(|| {
         bad_parameter(format!(
             "{name} must be a month (2026-11), a date (2026-11-01), an RFC 3339 time (in a URL, write + as %2B), \

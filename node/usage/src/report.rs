@@ -1,0 +1,119 @@
+//! The usage of tenants by period, and the reasons why it may be incomplete.
+
+use std::time::Duration;
+
+use actors::time::Timestamp;
+use actors::usage::HOUR_MS;
+use cluster::api::{UsageCounts, UsageReport, USAGE_RETENTION_MS};
+use cluster::catalog::TenantRecord;
+use cluster::Cluster;
+use node_api::usage::{UsageParams, UsageRow, UsageView};
+use node_base::rfc3339;
+
+use crate::periods::{self, PeriodLength, ROWS_MAX};
+use crate::reads::{describe_missing, tenant_usage};
+use crate::UsageParamError;
+
+pub struct UsageQuery {
+    tenants: Vec<TenantRecord>,
+    length: Option<PeriodLength>,
+    boundaries: Vec<Timestamp>,
+    now: Timestamp,
+}
+
+impl UsageQuery {
+    pub fn parse(params: &UsageParams, tenants: Vec<TenantRecord>, now: Timestamp) -> Result<Self, UsageParamError> {
+        let length = PeriodLength::parse(params.by.as_deref().unwrap_or("tenant"))?;
+        Ok(Self {
+            boundaries: periods::boundaries(params, length, now, ROWS_MAX / tenants.len().max(1))?,
+            tenants,
+            length,
+            now,
+        })
+    }
+
+    /// A shard that does not answer within `shard_timeout` is reported as missing.
+    pub async fn read(&self, cluster: &Cluster, shard_timeout: Duration) -> UsageReport {
+        let ids: Vec<_> = self.tenants.iter().map(|tenant| tenant.id).collect();
+        tenant_usage(cluster, &ids, &self.boundaries, shard_timeout).await
+    }
+
+    /// Presents the result of [`Self::read`], with the tenants' current use of their quotas.
+    pub async fn view(&self, cluster: &Cluster, report: &UsageReport) -> UsageView {
+        let current = cluster.quotas().usage().await;
+
+        let times: Vec<String> = self.boundaries.iter().copied().map(rfc3339::text).collect();
+        let mut items = Vec::new();
+        for tenant in &self.tenants {
+            for (index, period) in (0..).zip(times.windows(2)) {
+                let counts = report.periods.get(&(tenant.id, index)).copied();
+                items.extend(
+                    counts
+                        .or(self.length.is_none().then(UsageCounts::default))
+                        .map(|counts| row(&tenant.name, period, &counts)),
+                );
+            }
+        }
+        let problems = self.problems(cluster, report);
+        let used = self
+            .tenants
+            .iter()
+            .filter_map(|tenant| Some((tenant, current.get(&tenant.id)?)));
+        UsageView {
+            from: times[0].clone(),
+            to: times[times.len() - 1].clone(),
+            as_of: rfc3339::text(self.now),
+            complete: problems.is_empty(),
+            missing_shards: report.missing_shards.iter().map(|shard| shard.0).collect(),
+            problems,
+            devices: used.clone().map(|(_, used)| used.devices).sum(),
+            warnings: used.flat_map(|(tenant, used)| used.quota_warnings(tenant)).collect(),
+            items,
+        }
+    }
+
+    fn problems(&self, cluster: &Cluster, report: &UsageReport) -> Vec<String> {
+        let from = self.boundaries[0];
+        let mut problems = Vec::from_iter(describe_missing(&report.missing_shards));
+        if let Some(since) = report.counted_since.filter(|since| from < *since) {
+            problems.push(format!(
+                "usage is counted only since the upgrade at {}",
+                rfc3339::text(since)
+            ));
+        }
+        if from.plus_millis(USAGE_RETENTION_MS + HOUR_MS) < self.now {
+            problems.push("usage is retained for 400 days, and the period begins earlier".to_owned());
+        }
+        let stamps = cluster.tenants().borrow().stamps().clone();
+        let standbys = self
+            .tenants
+            .iter()
+            .filter(|tenant| !stamps.phase(tenant.id).accepts_writes());
+        problems.extend(standbys.map(|tenant| {
+            format!(
+                "tenant {} is not active on this stamp, so its counts may lag",
+                tenant.name
+            )
+        }));
+        problems
+    }
+}
+
+fn row(tenant: &str, period: &[String], counts: &UsageCounts) -> UsageRow {
+    UsageRow {
+        tenant: tenant.to_owned(),
+        from: period[0].clone(),
+        to: period[1].clone(),
+        messages: counts.messages,
+        bytes: counts.bytes,
+        units_4k: counts.units_4k,
+        units_5k: counts.units_5k,
+        twin_updates: counts.twin_updates,
+        messages_to_devices: counts.messages_to_devices,
+        method_calls: counts.method_calls,
+        connects: counts.connects,
+        connected_minutes: counts.connected_minutes(),
+        stored_bytes: counts.stored_bytes,
+        archive_bytes: counts.archive_bytes,
+    }
+}
