@@ -14,7 +14,7 @@ use cluster::catalog::tenant_documents::CatalogSnapshot;
 use cluster::catalog::DefinitionKind;
 use futures::{stream, StreamExt as _};
 
-use crate::protocol::{LinkRequest, StampStatus, TenantOffer, TenantShards, TenantStatus};
+use crate::protocol::{LinkRequest, StampStatus, StandbyRefusal, TenantOffer, TenantShards, TenantStatus};
 use crate::roles::settled;
 use crate::standby::LagMarks;
 use crate::{lock, Age, Result, StampService, CONCURRENCY, FAST_TICK, TICK};
@@ -112,7 +112,7 @@ impl StampService {
             let survey = &self.survey().await;
             for theirs in offered {
                 if let Err(error) = self.add_standby(peer, theirs, survey).await {
-                    refusals.insert(theirs.offer.tenant.id, error.to_string());
+                    refusals.insert(theirs.offer.tenant.id, error.to_string().into());
                 }
             }
             let steps = shared.into_iter().map(|(tenant, record)| async move {
@@ -156,8 +156,8 @@ impl StampService {
         let (phase, cause) = match (record.phase, theirs.phase) {
             (Active | Draining | Promoting, _) if is_newer => (Fenced, "the other stamp has taken over"),
             (Active | Draining, Unreplicated) => {
-                let refusal =
-                    "it serves the tenant itself; stop the replication, and delete the devices on one stamp".to_owned();
+                let reason = "it serves the tenant itself; stop the replication, and delete the devices on one stamp";
+                let refusal = StandbyRefusal::Other(reason.to_owned());
                 return self.step_alone(tenant, record, Some(&refusal), &pair.shards).await;
             }
             (Active | Draining, _) => return self.step_active(pair).await,
@@ -201,7 +201,7 @@ impl StampService {
         &self,
         tenant: TenantId,
         record: &TenantReplication,
-        refusal: Option<&String>,
+        refusal: Option<&StandbyRefusal>,
         shards: &TenantShards,
     ) -> Result<Option<String>> {
         self.update_report(tenant, record.epoch, |report| report.peer = None);

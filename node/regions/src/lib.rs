@@ -50,6 +50,7 @@ use tokio::sync::watch;
 pub use conflicts::Conflict;
 pub use linking::Invitation;
 pub use operations::{FailoverOptions, WitnessChange};
+pub use protocol::StandbyRefusal;
 pub use report::{Age, LinkReport, StampReport, TenantReport};
 pub use root_keys::RootKeyStore;
 

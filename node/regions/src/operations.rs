@@ -10,9 +10,8 @@ use actors::time::Timestamp;
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication, WitnessSetting, WitnessStage};
 
 use crate::linking::not_linked;
-use crate::protocol::{ClaimVerdict, LinkRequest};
+use crate::protocol::{ClaimVerdict, LinkRequest, StandbyRefusal};
 use crate::report::LinkReport;
-use crate::standby::RESTORED_COPY;
 use crate::{lock, Result, StampError, StampService};
 
 /// Writes pause for about as long as the lag.
@@ -135,7 +134,7 @@ impl StampService {
             return Ok(None);
         }
         let mut links = self.current_report().await.links.into_iter();
-        let is_rival = |link: &LinkReport| link.refusals.get(&tenant).is_some_and(|it| it.ends_with(RESTORED_COPY));
+        let is_rival = |link: &LinkReport| matches!(link.refusals.get(&tenant), Some(StandbyRefusal::RestoredCopy(_)));
         Ok(links.find(|(_, link)| is_rival(link)).map(|(peer, _)| peer))
     }
 

@@ -152,7 +152,37 @@ pub(crate) struct StampStatus {
     /// The tenants that the stamp shares with the caller.
     pub tenants: BTreeMap<TenantId, TenantStatus>,
     /// Why it has not created standbys for the caller's tenants.
-    pub refusals: BTreeMap<TenantId, String>,
+    pub refusals: BTreeMap<TenantId, StandbyRefusal>,
+}
+
+/// Why a stamp has not created a standby. Only the text is exchanged, so decoding recovers the variant from it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(from = "String", into = "String")]
+pub enum StandbyRefusal {
+    /// The stamp serves a restored copy of the tenant, which `--stop --force` deletes.
+    #[error("{0}{advice}", advice = RESTORED_COPY_ADVICE)]
+    RestoredCopy(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Part of the protocol: nodes of other versions recognize this text.
+const RESTORED_COPY_ADVICE: &str = ". If it was restored from a backup and was replicated before, \
+     `holdfast tenant replicate NAME --stop --force` there deletes it, and makes that stamp the standby";
+
+impl From<String> for StandbyRefusal {
+    fn from(text: String) -> Self {
+        match text.strip_suffix(RESTORED_COPY_ADVICE) {
+            Some(reason) => Self::RestoredCopy(reason.to_owned()),
+            None => Self::Other(text),
+        }
+    }
+}
+
+impl From<StandbyRefusal> for String {
+    fn from(refusal: StandbyRefusal) -> Self {
+        refusal.to_string()
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

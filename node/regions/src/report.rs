@@ -13,7 +13,7 @@ use cluster::write_gate::WriteAccess;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::protocol::NodeCall;
+use crate::protocol::{NodeCall, StandbyRefusal};
 use crate::rpc::decode;
 use crate::{lock, Result, StampService, FAST_TICK, TICK};
 
@@ -72,7 +72,7 @@ pub struct LinkReport {
     /// Whether this stamp is the witness of one of that stamp's tenants.
     pub(crate) is_witnessed: bool,
     /// Why this stamp has not created standbys for tenants of that one.
-    pub refusals: BTreeMap<TenantId, String>,
+    pub refusals: BTreeMap<TenantId, StandbyRefusal>,
 }
 
 impl LinkReport {

@@ -30,6 +30,7 @@ pub(crate) fn is_standby_ahead(record: &TenantReplication, own: &TenantShards, t
         })
 }
 
+/// Part of the protocol: nodes of other versions recognize this text in a report.
 pub(crate) fn problem(peer: &str) -> String {
     format!(
         "stamp {peer} has writes that this stamp has lost, as after restoring its disks from a snapshot. To keep them, \

@@ -18,7 +18,7 @@ use cluster::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication}
 use cluster::replica::ReplicationCommand;
 
 use crate::exchange::TenantPair;
-use crate::protocol::{TenantOffer, TenantStatus};
+use crate::protocol::{StandbyRefusal, TenantOffer, TenantStatus};
 use crate::report::DIVERGENCES;
 use crate::roles::settled;
 use crate::rpc::ShardSurvey;
@@ -27,9 +27,6 @@ use crate::{lock, Age, Result, StampError, StampService};
 /// Maximum of replicated tenants times shards, which bounds the size of a status.
 const TENANT_SHARDS_MAX: usize = 16_384;
 const MARKS_MAX: usize = 128;
-/// Ends the refusal of an offer that `--stop --force` can resolve.
-pub(crate) const RESTORED_COPY: &str = ". If it was restored from a backup and was replicated before, \
-     `holdfast tenant replicate NAME --stop --force` there deletes it, and makes that stamp the standby";
 /// Time for all shards to adopt a new role.
 const ADOPTION_MS: u64 = 10_000;
 
@@ -288,10 +285,11 @@ impl StampService {
                 let is_same = (known.id, &known.name, known.created) == (tenant.id, &tenant.name, tenant.created);
                 let is_restored = snapshot.definitions.restore_revision().is_some();
                 if is_same && is_restored && !stamps.tenants.contains_key(&known.id) {
-                    let name = &known.name;
-                    return refuse(format!(
-                        "stamp {here} serves a tenant {name} itself, and it is not empty{RESTORED_COPY}"
-                    ));
+                    let reason = format!(
+                        "stamp {here} serves a tenant {} itself, and it is not empty",
+                        known.name
+                    );
+                    return refuse(StandbyRefusal::RestoredCopy(reason).into());
                 }
                 let same = if known.name == tenant.name {
                     "name".to_owned()
