@@ -45,10 +45,8 @@ pub async fn edge_scope(cluster: &Cluster, edge: &DeviceKey) -> Result<EdgeScope
         after: None,
         definitions,
     };
-    let (mut pending, mut scope): (Vec<_>, _) = (
-        cluster.shard_map().shards().map(request).collect(),
-        EdgeScope::default(),
-    );
+    let mut pending: Vec<_> = cluster.shard_map().shards().map(request).collect();
+    let mut scope = EdgeScope::default();
     while !pending.is_empty() {
         let requests: Vec<_> = pending.iter().map(|request| (request.shard, request.clone())).collect();
         let pages = cluster.rpc().all_leaders(requests.into_iter(), DEADLINE).await?;

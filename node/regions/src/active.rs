@@ -21,10 +21,8 @@ const DIGESTS_MAX: usize = 4;
 impl TenantPair<'_> {
     /// The standby's shards that follow one of this stamp's.
     fn followers_of(&self, shard: ShardId) -> impl Iterator<Item = Option<&TenantShard>> {
-        let (own, theirs) = (
-            ShardMap::new(self.shards.len() as u16),
-            ShardMap::new(self.theirs.offer.shards),
-        );
+        let own = ShardMap::new(self.shards.len() as u16);
+        let theirs = ShardMap::new(self.theirs.offer.shards);
         let state = |shard: ShardId| self.theirs.shards.get(usize::from(shard.0))?.as_ref();
         theirs.descendants_of(shard, own).map(state)
     }
@@ -49,7 +47,9 @@ impl TenantPair<'_> {
 
 impl StampService {
     pub(crate) async fn step_active(&self, pair: &TenantPair<'_>) -> Result<Option<String>> {
-        let (tenant, record, theirs) = (pair.tenant, pair.record, pair.theirs);
+        let TenantPair {
+            tenant, record, theirs, ..
+        } = *pair;
         let is_current = theirs.record.epoch == record.epoch;
         if record.awaits_recovery() && is_current {
             return self.step_recovery(pair).await;
@@ -97,10 +97,13 @@ impl StampService {
 
     /// The trims and digest markers that are due.
     fn upkeep(&self, pair: &TenantPair<'_>) -> Vec<(ShardId, ReplicationCommand)> {
-        let (now, interval_ms) = (self.now(), self.settings.digest_interval.as_millis() as u64);
+        let now = self.now();
+        let interval_ms = self.settings.digest_interval.as_millis() as u64;
         let compares = pair.theirs.record.phase == ReplicationPhase::Standby
             && pair.theirs.offer.shards == self.cluster.shard_count();
-        let (mut commands, mut markers, mut computing) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut markers = Vec::new();
+        let mut computing = 0;
         for (shard, state) in self
             .shards()
             .zip(&pair.shards)
@@ -134,7 +137,9 @@ impl StampService {
 
     /// Gives up the tenant once the standby has everything. The standby promotes itself when it sees the new epoch.
     async fn hand_over(&self, pair: &TenantPair<'_>) -> Result<()> {
-        let (tenant, record, theirs) = (pair.tenant, pair.record, pair.theirs);
+        let TenantPair {
+            tenant, record, theirs, ..
+        } = *pair;
         let Some(states) = settled(record, &pair.shards) else {
             return Ok(());
         };
@@ -198,7 +203,7 @@ impl StampService {
 
     /// The leaders of the shards recover their parts by themselves.
     async fn step_recovery(&self, pair: &TenantPair<'_>) -> Result<Option<String>> {
-        let (tenant, record) = (pair.tenant, pair.record);
+        let TenantPair { tenant, record, .. } = *pair;
         if pair.theirs.record.phase == ReplicationPhase::Fenced {
             let is_done = |states: Vec<&TenantShard>| states.iter().all(|state| state.recovery.is_none());
             if !settled(record, &pair.shards).is_some_and(is_done) {
@@ -218,7 +223,9 @@ impl StampService {
         shards: &TenantShards,
     ) -> Result<()> {
         let pending = self.shards().zip(shards).filter_map(|(shard, state)| {
-            let (from, to, through) = (state.as_ref()?.recovery?, None, (0, 0));
+            let from = state.as_ref()?.recovery?;
+            let to = None;
+            let through = (0, 0);
             Some((shard, ReplicationCommand::Recovered { from, to, through }))
         });
         if settled(record, shards).is_none() || !self.command_all(tenant, pending.collect()).await {

@@ -57,10 +57,12 @@ impl StampService {
         record: &TenantReplication,
         theirs: CatalogMark,
     ) -> Result<()> {
-        let (snapshot, epoch) = (self.cluster.catalog_snapshot(), record.epoch);
+        let snapshot = self.cluster.catalog_snapshot();
+        let epoch = record.epoch;
         let own = self.catalog_mark(&snapshot, tenant, 0)?;
         let documents = async {
-            let (known, mut after) = (snapshot.hashes(tenant, 0), None);
+            let known = snapshot.hashes(tenant, 0);
+            let mut after = None;
             loop {
                 let changes = self.fetch_documents(&record.peer, tenant, &known, after).await?;
                 let Some((last, _)) = changes.last() else { return Ok(()) };

@@ -32,9 +32,11 @@ pub(crate) struct TenantPair<'a> {
 
 impl StampService {
     pub(crate) async fn exchange_with(&self, peer: &str) {
-        let (mut versions, marks) = (self.peer_versions.subscribe(), Mutex::default());
+        let mut versions = self.peer_versions.subscribe();
+        let marks = Mutex::default();
         loop {
-            let (stamps, requested) = (self.stamps(), Age::now());
+            let stamps = self.stamps();
+            let requested = Age::now();
             let seen = versions.borrow_and_update().get(peer).copied();
             let request = LinkRequest::Status {
                 version: stamps.version,
@@ -147,11 +149,14 @@ impl StampService {
     /// Returns the problem to report, if there is one.
     async fn step(&self, pair: &TenantPair<'_>, marks: &Mutex<BTreeMap<TenantId, LagMarks>>) -> Result<Option<String>> {
         use ReplicationPhase::{Active, Copying, Draining, Fenced, Moved, Promoting, Removing, Standby, Unreplicated};
-        let (tenant, record, theirs) = (pair.tenant, pair.record, &pair.theirs.record);
+        let tenant = pair.tenant;
+        let record = pair.record;
+        let theirs = &pair.theirs.record;
         self.update_report(tenant, record.epoch, |report| {
             report.peer = Some((theirs.epoch, theirs.phase))
         });
-        let (is_newer, is_current) = (theirs.epoch > record.epoch, theirs.epoch >= record.epoch);
+        let is_newer = theirs.epoch > record.epoch;
+        let is_current = theirs.epoch >= record.epoch;
         let is_larger = pair.theirs.offer.shards > self.cluster.shard_count();
         let (phase, cause) = match (record.phase, theirs.phase) {
             (Active | Draining | Promoting, _) if is_newer => (Fenced, "the other stamp has taken over"),
@@ -225,7 +230,8 @@ impl StampService {
         let stamps = self.stamps();
         let mut tenants = BTreeMap::new();
         if stamps.shared_with(caller).next().is_some() {
-            let (survey, snapshot) = (self.survey().await, self.cluster.catalog_snapshot());
+            let survey = self.survey().await;
+            let snapshot = self.cluster.catalog_snapshot();
             for (tenant, record) in stamps.shared_with(caller) {
                 let mut report = self.tenant_report(tenant, record.epoch);
                 report.lag = self.lag(tenant, record).map(Age::from);
@@ -255,10 +261,8 @@ impl StampService {
         let record = snapshot.tenants.get(tenant).ok_or(CallError::Unknown)?;
         let mut destinations = (self.settings.destinations)(&record.name);
         destinations.retain(|name| {
-            let (quoted, kinds) = (
-                serde_json::json!(name).to_string(),
-                [DefinitionKind::Route, DefinitionKind::Rule, DefinitionKind::Slo],
-            );
+            let quoted = serde_json::json!(name).to_string();
+            let kinds = [DefinitionKind::Route, DefinitionKind::Rule, DefinitionKind::Slo];
             let mut users = kinds
                 .into_iter()
                 .flat_map(|kind| snapshot.definitions.for_tenant(tenant, kind));

@@ -42,13 +42,15 @@ pub(crate) struct Pacer {
 
 impl StampService {
     pub(crate) async fn follow_shards(&self) {
-        let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut started = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
         loop {
             let stamps = self.stamps();
             for replica in self.cluster.led_shards() {
                 for task in self.tasks_of(&stamps, &replica) {
                     let is_transfer = |(_, task): &&(ShardId, ShardTask)| !matches!(task, ShardTask::Follow(_));
-                    let (key, transfers) = ((replica.id(), task), started.iter().filter(is_transfer).count());
+                    let key = (replica.id(), task);
+                    let transfers = started.iter().filter(is_transfer).count();
                     if (!is_transfer(&&key) || transfers < TRANSFERS_MAX) && started.insert(key.clone()) {
                         running.push(self.run_task(replica.clone(), key));
                     }
@@ -99,7 +101,8 @@ impl StampService {
 
     /// Each step returns whether its task continues.
     async fn follow_step(&self, replica: &LocalShard<'_>, peer: &str) -> Result<bool> {
-        let (stamps, started) = (self.stamps(), Instant::now());
+        let stamps = self.stamps();
+        let started = Instant::now();
         let mut states = replica.replication_states().unwrap_or_default();
         states.retain(|tenant, state| {
             let is_followed = stamps
@@ -213,7 +216,8 @@ impl StampService {
             return;
         };
         let until = {
-            let (mut pacer, now) = (lock(&self.pacer), Instant::now());
+            let mut pacer = lock(&self.pacer);
+            let now = Instant::now();
             let start = pacer.free_at.map_or(now, |free_at| free_at.max(now));
             *pacer
                 .free_at
@@ -225,7 +229,8 @@ impl StampService {
 
 /// Divides a page into proposals.
 fn divide(page: ReplicationPage) -> Vec<ReplicationPage> {
-    let (mut parts, mut position) = (Vec::<ReplicationPage>::new(), page.start);
+    let mut parts = Vec::<ReplicationPage>::new();
+    let mut position = page.start;
     let mut room = 0;
     for record in page.records {
         let is_alone = ReplicationRecord::needs_current_store(&record);

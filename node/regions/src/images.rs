@@ -33,7 +33,8 @@ impl StampService {
 
     /// The tenant's images that this node lacks, with their sizes.
     pub(crate) fn missing_images(&self, tenant: TenantId) -> Vec<(ImageId, u64)> {
-        let (images, store) = (self.cluster.images().borrow().clone(), self.cluster.image_store());
+        let images = self.cluster.images().borrow().clone();
+        let store = self.cluster.image_store();
         let all = images.for_tenant(tenant).map(|(id, image)| (id, image.size));
         all.filter(|(id, _)| store.size(*id).is_none()).collect()
     }

@@ -61,7 +61,8 @@ impl StampService {
     pub(crate) async fn renew_leases_at(&self, stamp: &str) {
         let leading_since = Instant::now();
         loop {
-            let (stamps, started) = (self.stamps(), Instant::now());
+            let stamps = self.stamps();
+            let started = Instant::now();
             let witnessed = stamps
                 .tenants
                 .iter()
@@ -175,10 +176,8 @@ impl StampService {
         epoch: u64,
         silence: Option<Duration>,
     ) -> Result<ClaimVerdict> {
-        let (lease, silence_ms) = (
-            lease_request(tenant, record, epoch),
-            silence.map(|it| it.as_millis() as u64),
-        );
+        let lease = lease_request(tenant, record, epoch);
+        let silence_ms = silence.map(|it| it.as_millis() as u64);
         self.call_peer(
             record.witness_in_force().unwrap_or_default(),
             LinkRequest::Claim { lease, silence_ms },
@@ -190,7 +189,8 @@ impl StampService {
     pub(crate) fn grant(&self, holder: &str, requests: &[LeaseRequest]) -> Vec<LeaseVerdict> {
         // Reading the catalog under the lock orders each grant with the check of a promotion.
         let mut grants = lock(&self.grants);
-        let (stamps, term) = (self.stamps(), self.led_term());
+        let stamps = self.stamps();
+        let term = self.led_term();
         let decide = |request: &LeaseRequest| {
             let key = LeaseKey::new(request.tenant, [holder, &request.peer]);
             let verdict = match stamps.name() == Some(&request.peer) {

@@ -87,7 +87,8 @@ impl StampService {
     pub async fn invite(&self, invitee: &str, own_name: Option<&str>, by: AuditOrigin) -> Result<Invitation> {
         check_name(invitee)?;
         self.sync_catalog().await?;
-        let (stamps, cluster_id) = (self.stamps(), self.cluster.id().to_ascii_lowercase());
+        let stamps = self.stamps();
+        let cluster_id = self.cluster.id().to_ascii_lowercase();
         let linked_as = stamps.name().filter(|_| !stamps.peers.is_empty());
         let name = own_name
             .or(linked_as)
@@ -104,10 +105,8 @@ impl StampService {
         }
         self.check_capacity(invitee)?;
         self.identify(name).await?;
-        let (secret, expires) = (
-            token::hex(&self.cluster.random_bytes()?),
-            self.now().plus_millis(INVITATION_LIFETIME_MS),
-        );
+        let secret = token::hex(&self.cluster.random_bytes()?);
+        let expires = self.now().plus_millis(INVITATION_LIFETIME_MS);
         let pending = PendingInvitation {
             hash: token::hash(&secret),
             expires,
@@ -160,7 +159,8 @@ impl StampService {
 
     pub(crate) async fn admit(&self, public_key: &[u8], secret: &str, profile: StampProfile) -> Result<StampProfile> {
         self.sync_catalog().await?;
-        let (stamps, name) = (self.stamps(), profile.name.clone());
+        let stamps = self.stamps();
+        let name = profile.name.clone();
         let is_repeated = stamps
             .peers
             .get(&name)

@@ -198,14 +198,16 @@ impl StampService {
             let removing = record.entering(ReplicationPhase::Removing, self.now());
             return self.set_tenant(tenant, removing, false, by).await;
         }
-        let (record, now) = (self.replicated(tenant).await?, self.now());
+        let record = self.replicated(tenant).await?;
+        let now = self.now();
         let is_reachable = self
             .current_report()
             .await
             .links
             .get(&record.peer)
             .is_some_and(|link| link.is_up());
-        let (peer, peer_state) = (&record.peer, self.tenant_report(tenant, record.epoch).peer);
+        let peer = &record.peer;
+        let peer_state = self.tenant_report(tenant, record.epoch).peer;
         let is_peer_active = peer_state.is_some_and(|(_, phase)| phase.is_source());
         let next = match record.phase {
             ReplicationPhase::Removing => return Ok(()),
@@ -255,7 +257,8 @@ impl StampService {
     /// # Errors
     /// Fails if the standby is not ready, unless `force` is set.
     pub async fn switchover(&self, tenant: TenantId, to: Option<&str>, force: bool, by: AuditOrigin) -> Result<()> {
-        let (record, stamps) = (self.replicated(tenant).await?, self.stamps());
+        let record = self.replicated(tenant).await?;
+        let stamps = self.stamps();
         let is_here = match to {
             None => !record.phase.is_source(),
             Some(to) if stamps.name() == Some(to) => true,
@@ -298,10 +301,8 @@ impl StampService {
             .links
             .get(&record.peer)
             .and_then(|link| link.error.clone());
-        let (report, lag) = (
-            self.tenant_report(tenant, record.epoch),
-            self.lag(tenant, &record).unwrap_or_default(),
-        );
+        let report = self.tenant_report(tenant, record.epoch);
+        let lag = self.lag(tenant, &record).unwrap_or_default();
         if let Some(error) = link_error {
             return Err(StampError::Unreachable(format!(
                 "{error}; a switchover needs both stamps"
@@ -418,7 +419,8 @@ impl StampService {
     /// # Errors
     /// Fails unless the tenant is active here and both stamps have the same number of shards.
     pub async fn verify(&self, tenant: TenantId, by: AuditOrigin) -> Result<Timestamp> {
-        let (record, verify_from) = (self.replicated(tenant).await?, self.now());
+        let record = self.replicated(tenant).await?;
+        let verify_from = self.now();
         if record.phase != ReplicationPhase::Active {
             return wrong_phase(&record, "run this on the active stamp");
         }

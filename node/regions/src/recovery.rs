@@ -240,17 +240,16 @@ struct PageContents {
 
 impl PageContents {
     fn add(&mut self, item: ShardBatchItem, erasures: &[ErasureMatcher]) {
-        let (key, at) = (item.key, item.at);
+        let key = item.key;
+        let at = item.at;
         let is_erased = |event: &Event| {
             erasures
                 .iter()
                 .any(|it| it.subject.device == key && it.matches_event(at, event))
         };
-        let (tail, mut is_recovered, count) = (
-            self.devices.entry(key.device.clone()).or_default(),
-            false,
-            item.events.len(),
-        );
+        let tail = self.devices.entry(key.device.clone()).or_default();
+        let mut is_recovered = false;
+        let count = item.events.len();
         let upload = item.events.iter().find_map(upload_cursor);
         let automated_from = first_automated(&item.events);
         for (index, event) in item
@@ -391,7 +390,8 @@ impl StampService {
             .map(|record| record.subject)
             .filter(|subject| subject.device.tenant == tenant)
             .flat_map(ErasureMatcher::new);
-        let (erasures, mut contents): (Vec<_>, _) = (erasures.collect(), PageContents::default());
+        let erasures: Vec<_> = erasures.collect();
+        let mut contents = PageContents::default();
         for record in &page.records {
             if let Ok(ReplicationRecord::Items { at, items, .. }) = codec::decode(record) {
                 let is_own = |item: &ShardBatchItem| {
@@ -437,7 +437,8 @@ impl StampService {
             found.extend(conflicts(&key.device, &changes, &replica.device(&key)?));
         }
         if !telemetry.is_empty() {
-            let (count, messages) = (telemetry.len() as u64, telemetry.into_iter().map(|it| it.1).collect());
+            let count = telemetry.len() as u64;
+            let messages = telemetry.into_iter().map(|it| it.1).collect();
             match self.reapply(&key, RecoveryCommand::Telemetry { key: batch_key.to_owned(), messages }).await? {
                 Ok(()) => metrics::counter!("holdfast_replication_recovered_messages_total", "tenant" => self.tenant_name(key.tenant)).increment(count),
                 // The device was deleted, or an earlier attempt stored the page before an erasure changed it.

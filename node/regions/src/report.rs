@@ -166,7 +166,8 @@ impl StampService {
 
     /// What an operator should attend to, if anything.
     pub fn problem(&self, tenant: TenantId, record: &TenantReplication) -> Option<String> {
-        let (report, peer) = (self.tenant_report(tenant, record.epoch), &record.peer);
+        let report = self.tenant_report(tenant, record.epoch);
+        let peer = &record.peer;
         let link_error = |stamp: &String| {
             let error = lock(&self.report).links.get(stamp)?.error.clone()?;
             Some(match error.contains(&format!("stamp {stamp}")) {
@@ -225,7 +226,8 @@ impl StampService {
     /// A leader that has just started asks the other nodes for their leases instead: only a restart of the whole stamp
     /// casts doubt on its role.
     async fn copy_report(&self) {
-        let (writes, requested) = (&self.cluster.freshness().writes, Instant::now());
+        let writes = &self.cluster.freshness().writes;
+        let requested = Instant::now();
         if self.led_term().is_none() {
             let response = self
                 .send_to_leader(ShardId::CATALOG, &NodeCall::Report, REPORT_DEADLINE)
@@ -278,7 +280,8 @@ impl StampService {
         let mut problems = Vec::new();
         for (tenant, record) in &stamps.tenants {
             let Some(lag) = self.lag(*tenant, record) else { continue };
-            let (name, measured) = (self.tenant_name(*tenant), self.tenant_report(*tenant, record.epoch));
+            let name = self.tenant_name(*tenant);
+            let measured = self.tenant_report(*tenant, record.epoch);
             let is_closed =
                 record.phase == ReplicationPhase::Active && !self.cluster.freshness().writes.is_open(*tenant);
             let conflicts = definitions.for_tenant(*tenant, DefinitionKind::Conflict).count();

@@ -138,7 +138,8 @@ impl StampService {
 
     /// Drops the oldest quarter of a full log. The standby then needs a new copy of that shard.
     async fn limit_backlog(&self, tenant: TenantId, record: &TenantReplication, shards: &TenantShards) {
-        let (limit, mut total) = (self.settings.backlog_bytes, 0);
+        let limit = self.settings.backlog_bytes;
+        let mut total = 0;
         let mut commands: Vec<(ShardId, ReplicationCommand)> = Vec::new();
         for (shard, state) in self
             .shards()
@@ -157,7 +158,8 @@ impl StampService {
         }
         self.update_report(tenant, record.epoch, |report| report.backlog_bytes = total);
         if !commands.is_empty() {
-            let (name, shards) = (self.tenant_name(tenant), commands.len());
+            let name = self.tenant_name(tenant);
+            let shards = commands.len();
             tracing::warn!(
                 tenant = name,
                 shards,

@@ -66,10 +66,8 @@ impl StampService {
             let status = status.await.ok().and_then(Result::ok);
             let survey = self.survey().await;
             for (tenant, record) in closed.iter().filter(|(_, record)| record.peer == *peer) {
-                let (own, theirs) = (
-                    survey.of(**tenant),
-                    status.as_ref().and_then(|it| it.tenants.get(tenant)),
-                );
+                let own = survey.of(**tenant);
+                let theirs = status.as_ref().and_then(|it| it.tenants.get(tenant));
                 if theirs.is_some_and(|theirs| is_standby_ahead(record, &own, theirs)) {
                     lock(&self.rollbacks).insert(**tenant, record.revision);
                 }

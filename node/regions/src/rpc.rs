@@ -65,7 +65,8 @@ impl StampService {
     }
 
     pub(crate) async fn call_stamp<T: DeserializeOwned>(&self, stamp: &LinkedStamp, request: LinkRequest) -> Result<T> {
-        let (name, is_bulk) = (&stamp.profile.name, request.is_bulk());
+        let name = &stamp.profile.name;
+        let is_bulk = request.is_bulk();
         let call = self.transport.call(LinkCall {
             salt: self.stamps().identity.as_ref().map(|it| it.salt).unwrap_or_default(),
             caller: self.stamps().name().unwrap_or_default().to_owned(),
@@ -146,7 +147,9 @@ impl StampService {
         is_confirmed: bool,
         by: AuditOrigin,
     ) -> Result<()> {
-        let (state, epoch, cause) = (record.phase.name(), record.epoch, by.what.clone());
+        let state = record.phase.name();
+        let epoch = record.epoch;
+        let cause = by.what.clone();
         let change = StampChange::SetTenant {
             tenant,
             if_revision: record.revision,

@@ -48,7 +48,8 @@ impl StampService {
         cursors: &[(TenantId, LogPosition)],
         bytes_max: u64,
     ) -> Result<FetchedPages> {
-        let (replica, until) = (self.cluster.led_shard(shard)?, Instant::now() + FETCH_WAIT);
+        let replica = self.cluster.led_shard(shard)?;
+        let until = Instant::now() + FETCH_WAIT;
         loop {
             let mut appended = std::pin::pin!(replica.appended());
             appended.as_mut().enable();
@@ -105,7 +106,8 @@ impl StampService {
         let own = self.cluster.shard_map();
         let replica = self.cluster.led_shard(own.ancestor_of(target))?;
         let snapshot = replica.tenant_snapshot(tenant, ShardSplit::between(own, targets, target))?;
-        let (id, mut snapshots) = (self.new_timeline()?, lock(&self.snapshots));
+        let id = self.new_timeline()?;
+        let mut snapshots = lock(&self.snapshots);
         snapshots.0.retain(|_, open| open.reader != (tenant, target));
         if snapshots.0.len() >= SNAPSHOTS_MAX {
             return Err(StampError::Unreachable(

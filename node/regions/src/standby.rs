@@ -96,7 +96,9 @@ impl StampService {
         pair: &TenantPair<'_>,
         marks: &Mutex<BTreeMap<TenantId, LagMarks>>,
     ) -> Result<Option<String>> {
-        let (tenant, record, theirs) = (pair.tenant, pair.record, pair.theirs);
+        let TenantPair {
+            tenant, record, theirs, ..
+        } = *pair;
         if (record.epoch, &record.witness) != (theirs.record.epoch, &theirs.record.witness) {
             let next = TenantReplication {
                 epoch: theirs.record.epoch,
@@ -135,10 +137,8 @@ impl StampService {
         if self.lacks_root_keys(&theirs.offer) {
             self.fetch_root_keys(&record.peer).await?;
         }
-        let (missing_images, blocker) = (
-            self.missing_images(tenant).len() as u64,
-            self.check_requirements(&theirs.offer).err(),
-        );
+        let missing_images = self.missing_images(tenant).len() as u64;
+        let blocker = self.check_requirements(&theirs.offer).err();
         self.update_report(tenant, record.epoch, |report| {
             report.lag = reached.or(report.lag);
             report.shards_copied = (
@@ -175,7 +175,7 @@ impl StampService {
     /// Returns whether a shard needs a new copy. The catalog first records that the standby is incomplete, which rules
     /// out a concurrent failover.
     async fn restart_copies(&self, pair: &TenantPair<'_>, states: &[&TenantShard]) -> Result<bool> {
-        let (tenant, record) = (pair.tenant, pair.record);
+        let TenantPair { tenant, record, .. } = *pair;
         let is_split = pair.theirs.offer.shards != self.cluster.shard_count();
         let broken = self
             .shards()
@@ -194,7 +194,8 @@ impl StampService {
             .await?;
             return Ok(true);
         }
-        let (name, mut commands) = (self.tenant_name(tenant), Vec::new());
+        let name = self.tenant_name(tenant);
+        let mut commands = Vec::new();
         for (shard, end, cause) in broken {
             if cause == ResetCause::Diverged {
                 tracing::error!(tenant = name, %shard, "the standby differs from the active stamp; copying the shard again");
@@ -216,7 +217,8 @@ impl StampService {
     }
 
     pub(crate) async fn add_standby(&self, peer: &str, theirs: &TenantStatus, survey: &ShardSurvey) -> Result<()> {
-        let (tenant, stamps) = (theirs.offer.tenant.clone(), self.stamps());
+        let tenant = theirs.offer.tenant.clone();
+        let stamps = self.stamps();
         self.check_offer(peer, &theirs.offer, survey).await?;
         let record = TenantReplication {
             peer: peer.to_owned(),
@@ -235,8 +237,11 @@ impl StampService {
 
     /// Checks that this stamp can be the tenant's standby.
     pub(crate) async fn check_offer(&self, peer: &str, offer: &TenantOffer, survey: &ShardSurvey) -> Result<()> {
-        let (snapshot, stamps, tenant) = (self.cluster.catalog_snapshot(), self.stamps(), &offer.tenant);
-        let (here, shards) = (stamps.name().unwrap_or_default(), self.cluster.shard_count());
+        let snapshot = self.cluster.catalog_snapshot();
+        let stamps = self.stamps();
+        let tenant = &offer.tenant;
+        let here = stamps.name().unwrap_or_default();
+        let shards = self.cluster.shard_count();
         self.check_requirements(offer).map_err(StampError::Conflict)?;
         let refuse = |reason: String| Err(StampError::Conflict(reason));
         // The caller has no record of this copy. If it was rebuilt or restored, the copy has the only current data.
@@ -326,10 +331,8 @@ impl StampService {
     /// Checks the part of this stamp's configuration that the tenant depends on.
     fn check_requirements(&self, offer: &TenantOffer) -> Result<(), String> {
         let stamps = self.stamps();
-        let (here, offered) = (
-            stamps.name().unwrap_or_default(),
-            (self.settings.destinations)(&offer.tenant.name),
-        );
+        let here = stamps.name().unwrap_or_default();
+        let offered = (self.settings.destinations)(&offer.tenant.name);
         if let Some(root) = offer
             .root_keys
             .iter()

@@ -22,7 +22,8 @@ pub struct SloObservation {
 }
 
 pub fn advance(head: &mut SloHead, objective: &Objective, observed: SloObservation) {
-    let (mut events, mut cursors) = (observed.sampled, observed.counters);
+    let mut events = observed.sampled;
+    let mut cursors = observed.counters;
     for (process, counts) in &cursors {
         let known = head.cursors.iter().position(|cursor| cursor.0 == *process);
         events.add(counts.combine(

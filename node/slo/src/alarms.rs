@@ -66,10 +66,8 @@ async fn send_verdict(
     level: BurnLevel,
     status: &SloStatus,
 ) -> Result<(), CallError> {
-    let (rule, minutes) = (
-        level.rule_name(name),
-        status.burning().map_or(5, |rule| rule.long_minutes),
-    );
+    let rule = level.rule_name(name);
+    let minutes = status.burning().map_or(5, |it| it.long_minutes);
     let rounded = |value: Option<f64>, factor: f64| value.map(|value| (value * factor * 1000.0).floor() / 1000.0);
     let values = json!({
         "slo": name,
@@ -79,10 +77,8 @@ async fn send_verdict(
         "burn_rate": rounded(status.burn_rate(minutes), 1.0),
         "burn_window": duration::show(Duration::from_secs(minutes * 60)),
     });
-    let (actor, is_raised) = (
-        DeviceKey::new(*tenant, group_id(&rule, name)),
-        status.level() == Some(level),
-    );
+    let actor = DeviceKey::new(*tenant, group_id(&rule, name));
+    let is_raised = status.level() == Some(level);
     let verdict = GroupVerdict {
         rule,
         group: name.clone(),

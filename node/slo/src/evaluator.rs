@@ -28,13 +28,16 @@ const DEADLINE: Duration = Duration::from_secs(10);
 type TenantUpdates = BTreeMap<TenantId, Vec<(String, SloUpdate)>>;
 
 pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objectives>>) {
-    let (mut alarms, mut leaderless) = (BurnAlarms::default(), BTreeSet::new());
+    let mut alarms = BurnAlarms::default();
+    let mut leaderless = BTreeSet::new();
     while definitions.wait_for(|all| !all.is_empty()).await.is_ok() {
         // Runs once more after the last SLO is deleted, to delete its history.
-        let (mut due, mut has_objectives) = (Instant::now(), true);
+        let mut due = Instant::now();
+        let mut has_objectives = true;
         while has_objectives {
             cluster::aligned_tick::sleep(LEADER_CHECK_INTERVAL).await;
-            let (objectives, started) = (definitions.borrow().clone(), Instant::now());
+            let objectives = definitions.borrow().clone();
+            let started = Instant::now();
             has_objectives = !objectives.is_empty();
             crate::observation::update_blocked_shards(cluster);
             if !crate::is_evaluator(cluster) {
@@ -61,7 +64,8 @@ async fn evaluate(
     objectives: Arc<Objectives>,
     leaderless: &mut BTreeSet<ShardId>,
 ) -> Result<BTreeMap<SloKey, SloStatus>, CallError> {
-    let (sample, planned) = (ClusterSample::collect(cluster, leaderless).await, objectives.clone());
+    let sample = ClusterSample::collect(cluster, leaderless).await;
+    let planned = objectives.clone();
     let replica = cluster.local_shard(HISTORY_SHARD)?;
     let mut updates = replica
         .read_slo_history(move |history| plan(history, &planned, &sample))
@@ -102,7 +106,8 @@ async fn evaluate(
 }
 
 fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSample) -> io::Result<TenantUpdates> {
-    let (mut heads, mut updates) = (history.heads()?, TenantUpdates::new());
+    let mut heads = history.heads()?;
+    let mut updates = TenantUpdates::new();
     let mut push = |(tenant, name): &SloKey, update| updates.entry(*tenant).or_default().push((name.clone(), update));
     heads.retain(|slo, head| {
         let is_current = objectives
@@ -115,7 +120,8 @@ fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSampl
     });
     for (slo, objective) in objectives {
         let mut head = Box::new(heads.remove(slo).unwrap_or_else(|| SloHead::new(objective.since)));
-        let (previous, mut observed) = (head.totals, sample.observe(slo, objective, &head));
+        let previous = head.totals;
+        let mut observed = sample.observe(slo, objective, &head);
         if observed.down_ms > 0 {
             let hour = history.window(slo, &head, HOUR_MS)?;
             observed.events_per_ms = hour.events.total() as f64 / hour.time_ms.max(1_000) as f64;

@@ -22,7 +22,8 @@ const DEADLINE: Duration = Duration::from_secs(20);
 pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objectives>>) {
     let is_freshness = |objective: &Objective| objective.indicator == SloIndicator::Freshness;
     while definitions.wait_for(|all| all.values().any(is_freshness)).await.is_ok() {
-        let (objectives, started) = (definitions.borrow().clone(), Instant::now());
+        let objectives = definitions.borrow().clone();
+        let started = Instant::now();
         for ((tenant, name), objective) in objectives.iter().filter(|(_, objective)| is_freshness(objective)) {
             if !crate::is_evaluator(cluster) || !crate::is_tenant_served(cluster, *tenant) {
                 continue;
@@ -42,10 +43,8 @@ pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objecti
 
 async fn check(cluster: &Cluster, tenant: TenantId, objective: &Objective) -> Result<EventCounts, String> {
     let count = async |operator: &str| -> Result<u64, String> {
-        let (selection, age) = (
-            objective.condition.as_deref().unwrap_or("true"),
-            objective.threshold.unwrap_or_default().as_secs_f64(),
-        );
+        let selection = objective.condition.as_deref().unwrap_or("true");
+        let age = objective.threshold.unwrap_or_default().as_secs_f64();
         let condition = format!("status = 'enabled' AND usage.silent_seconds {operator} {age} AND ({selection})");
         let filter = Some(Expr::parse_from_peer(&condition, ExprDialect::Device).map_err(|error| error.to_string())?);
         let counted = cluster

@@ -75,7 +75,9 @@ impl ChattyQuery {
             .collect();
         groups.retain(|(group, ..)| group.messages > 0);
         groups.sort_by_key(|(group, ..)| Reverse(group.messages));
-        let (mut outliers, mut fields, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut outliers = Vec::new();
+        let mut fields = Vec::new();
+        let mut jobs = Vec::new();
         for (rank, (group, value, activity)) in groups.iter_mut().enumerate() {
             let sampled = if rank < SAMPLED_GROUPS {
                 &activity.sampled[..]
@@ -88,9 +90,8 @@ impl ChattyQuery {
                 FieldChanges::default()
             });
             fields.extend(changes.steady(group));
-            let (found, interval) = (activity.outliers(), |factor: f64| {
-                (group.median_interval_secs * factor).round().max(1.0) as u64
-            });
+            let found = activity.outliers();
+            let interval = |factor: f64| (group.median_interval_secs * factor).round().max(1.0) as u64;
             if !found.is_empty() {
                 jobs.extend(job(
                     ("devices", found.iter().map(|it| it.device.as_str()).collect()),

@@ -88,10 +88,8 @@ impl FleetActivity {
                 },
                 ..GroupActivity::default()
             });
-        let (activity, start) = (
-            device.activity,
-            DeviceUsage::period_start(self.now).max(device.created_at),
-        );
+        let activity = device.activity;
+        let start = DeviceUsage::period_start(self.now).max(device.created_at);
         // The first messages of a new device are not extrapolated.
         let hours = self.now.0.saturating_sub(start.0).max(HOUR_MS) as f32 / HOUR_MS as f32;
         group.connect_rates.add(activity.connects as f32 / hours, device);
@@ -141,7 +139,8 @@ impl FleetActivity {
 
 impl GroupActivity {
     pub fn summary(&self) -> ChattyGroup {
-        let (rates, usual) = (&self.message_rates.all, median(&self.message_rates.all));
+        let rates = &self.message_rates.all;
+        let usual = median(&self.message_rates.all);
         ChattyGroup {
             group: self.name.clone(),
             devices: rates.len() as u64,

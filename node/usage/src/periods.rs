@@ -62,7 +62,8 @@ pub fn boundaries(
     let to = end
         .filter(|end| end.0 == hour_of(now) || end.0 < hour_of(now).max(now.minus_millis(CURRENT_MS).0))
         .map_or(hour_of(now) + HOUR_MS, hour_of);
-    let (mut time, mut all) = (hour_of(start), vec![Timestamp(hour_of(start))]);
+    let mut time = hour_of(start);
+    let mut all = vec![Timestamp(hour_of(start))];
     if time >= to || end.is_some_and(|end| end <= start) {
         return Err(bad_parameter(
             "from must be in an earlier hour than to, and not in the future",

@@ -25,11 +25,10 @@ pub async fn tenant_usage(
     boundaries: &[Timestamp],
     timeout: Duration,
 ) -> UsageReport {
-    let (mut report, now) = (UsageReport::default(), cluster.clock().now());
-    let (rows, periods) = (
-        ROUND_ROWS_MAX / usize::from(cluster.shard_count()),
-        boundaries.len().saturating_sub(1),
-    );
+    let mut report = UsageReport::default();
+    let now = cluster.clock().now();
+    let rows = ROUND_ROWS_MAX / usize::from(cluster.shard_count());
+    let periods = boundaries.len().saturating_sub(1);
     for first in (0..periods).step_by(rows) {
         let boundaries = &boundaries[first..=periods.min(first + rows)];
         for tenants in tenants.chunks(rows / (boundaries.len() - 1)) {
@@ -109,7 +108,9 @@ pub async fn scan_device_usage(
     timeout: Duration,
     mut visit: impl FnMut(DeviceUsageRow),
 ) -> BTreeSet<ShardId> {
-    let (now, mut shards, mut missing) = (cluster.clock().now(), cluster.shard_map().shards(), BTreeSet::new());
+    let now = cluster.clock().now();
+    let mut shards = cluster.shard_map().shards();
+    let mut missing = BTreeSet::new();
     let read = async |shard, after| -> (ShardId, Result<DeviceUsagePage, CallError>) {
         let request = ScanDeviceUsage {
             shard,

@@ -29,7 +29,8 @@ pub fn start(cluster: &Cluster) {
 
 /// A failed step is repeated in the next round.
 async fn run(cluster: Cluster) {
-    let (mut archive_sizes, mut upgraded_at) = (BTreeMap::new(), Instant::now());
+    let mut archive_sizes = BTreeMap::new();
+    let mut upgraded_at = Instant::now();
     loop {
         cluster::aligned_tick::sleep(if upgraded_at.elapsed() < DEADLINE {
             UPGRADE_INTERVAL
@@ -70,7 +71,8 @@ async fn record_archive_sizes(cluster: &Cluster, recorded: &mut BTreeMap<TenantI
             continue;
         };
         // The first shard keeps its rows when a tenant is resharded.
-        let (shard, event) = (ShardId(0), UsageEvent::ArchiveSize { bytes: bytes as i64 });
+        let shard = ShardId(0);
+        let event = UsageEvent::ArchiveSize { bytes: bytes as i64 };
         let request = RecordUsage {
             shard,
             tenant,

@@ -45,7 +45,8 @@ impl EdgeHub {
             .take(FETCH_DEVICES_MAX)
             .map(|device| self.snapshot(edge, device))
             .buffered(32);
-        let (mut results, mut bytes) = (Vec::new(), 0);
+        let mut results = Vec::new();
+        let mut bytes = 0;
         while let Some(read) = reads.next().await.filter(|_| bytes < RESPONSE_BYTES) {
             let result = read.unwrap_or_else(|error| FetchResult::Failed(error.to_string()));
             bytes += codec::encode(&result).len();
@@ -94,10 +95,8 @@ impl EdgeHub {
                 .map(|edge| edge.alarm_requests.clone())
                 .unwrap_or_default(),
         };
-        let (registry, ids) = (
-            self.cluster.images().borrow().clone(),
-            BTreeSet::from_iter(images_in_desired(&state)),
-        );
+        let registry = self.cluster.images().borrow().clone();
+        let ids = BTreeSet::from_iter(images_in_desired(&state));
         if key == *edge && ids.iter().any(|id| registry.get(edge.tenant, *id).is_none()) {
             // The edge fetches its modules again at each resync, until their artifacts have been uploaded.
             snapshot.digest = 0;
@@ -127,10 +126,8 @@ impl EdgeHub {
             after_number,
             limit: MESSAGES_PER_FETCH,
         };
-        let (page, now) = (
-            self.cluster.messages(key, query, DEADLINE).await?,
-            self.cluster.clock().now(),
-        );
+        let page = self.cluster.messages(key, query, DEADLINE).await?;
+        let now = self.cluster.clock().now();
         // Later messages may have been queued after the device left the edge.
         let messages = page.rows.into_iter().filter_map(|row| {
             let ttl_ms = state.messages().queued(row.number)?.expires_at.0.saturating_sub(now.0);
@@ -145,10 +142,8 @@ impl EdgeHub {
 
     /// See [`crate::protocol::PollResponse::definitions`].
     pub(super) fn definitions_version(&self, tenant: TenantId) -> u64 {
-        let (rule_set, definitions) = (
-            self.cluster.policy().get().rules,
-            self.cluster.definitions().borrow().clone(),
-        );
+        let rule_set = self.cluster.policy().get().rules;
+        let definitions = self.cluster.definitions().borrow().clone();
         let rules = rule_set.for_tenant(tenant).into_iter().flat_map(|rules| &rules.all);
         let rules: Vec<u64> = rules
             .filter(|rule| rule.runs_at_edge)
@@ -195,7 +190,8 @@ impl EdgeHub {
                 ..CatalogVersion::default()
             })
             .await;
-        let (rule_set, scope) = (self.cluster.policy().get().rules, self.scan(edge).await?.rules);
+        let rule_set = self.cluster.policy().get().rules;
+        let scope = self.scan(edge).await?.rules;
         let text_of = |kind, name: &String| Some(stored.get(&(edge.tenant, kind, name.clone()))?.text.clone());
         let tables = scope.tables.into_iter().filter_map(|(name, keys)| {
             let text = match keys {

@@ -51,10 +51,8 @@ impl EdgeHub {
 
     /// Charges rows to the tenant's message quota, and returns how many it allows now. State does not wait for it.
     fn admit(&self, edge: &DeviceKey, rows: &[UploadRow]) -> usize {
-        let (meter, now) = (
-            self.cluster.quotas().meter(edge.tenant),
-            tokio::time::Instant::now().into_std(),
-        );
+        let meter = self.cluster.quotas().meter(edge.tenant);
+        let now = tokio::time::Instant::now().into_std();
         let is_admitted = |upload: &&UploadRow| {
             if upload.queue == EdgeQueue::State {
                 return true;

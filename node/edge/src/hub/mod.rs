@@ -98,10 +98,8 @@ impl EdgeHub {
     /// `Denied` with the reason.
     pub async fn authorize(&self, edge: &DeviceKey, public_key: &[u8]) -> Result<DeviceState> {
         self.check_exists(edge)?;
-        let (state, name) = (
-            call_for_state(&self.cluster, edge, EdgeCommand::ReadForWrite).await?,
-            &edge.device,
-        );
+        let state = call_for_state(&self.cluster, edge, EdgeCommand::ReadForWrite).await?;
+        let name = &edge.device;
         let identity = state.edge_identity().ok_or_else(|| not_found(edge))?;
         let reason = if let Some(at) = identity.revoked_at {
             format!("the edge {name} was revoked at {at}; to upload its buffer, run `holdfast edge create {name}` upstream and `holdfast edge init` on its directory")

@@ -51,7 +51,8 @@ impl EdgeHub {
     }
 
     async fn share_contacts(&self) {
-        let (mut leaders, mut images) = (self.cluster.leadership_changes(), self.cluster.images());
+        let mut leaders = self.cluster.leadership_changes();
+        let mut images = self.cluster.images();
         loop {
             // A leader may have failed between a commit and its notification, and a module may wait for its artifact.
             if leaders.borrow_and_update().has_changed() || images.borrow_and_update().has_changed() {

@@ -26,7 +26,8 @@ impl EdgeUplink {
         {
             *known = new;
         }
-        let (installed, mut failure) = (self.cluster.definitions().borrow().clone(), Ok(()));
+        let installed = self.cluster.definitions().borrow().clone();
+        let mut failure = Ok(());
         let obsolete = installed
             .all(DefinitionKind::Rule)
             .chain(installed.all(DefinitionKind::Table))

@@ -69,7 +69,8 @@ impl EdgeUplink {
         let mut wanted = self.wanted.subscribe();
         while wanted.wait_for(|wanted| !wanted.is_empty()).await.is_ok() {
             self.connected().await;
-            let (all, mut failure) = (wanted.borrow().clone(), Ok(()));
+            let all = wanted.borrow().clone();
+            let mut failure = Ok(());
             for (id, (size, devices)) in all {
                 let Some(device) = devices.first() else { continue };
                 match self.download(device, id, size).await {
@@ -124,7 +125,8 @@ impl EdgeUplink {
         if self.is_registered(id) {
             return Ok(());
         }
-        let (tenant, registry) = (TenantId::DEFAULT, self.cluster.images().borrow().clone());
+        let tenant = TenantId::DEFAULT;
+        let registry = self.cluster.images().borrow().clone();
         let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
         let needed: BTreeSet<ImageId> = devices
             .into_iter()

@@ -25,8 +25,11 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(900);
 
 impl EdgeUplink {
     pub(super) async fn poll_upstream(self: &Arc<Self>) {
-        let (mut id, mut definitions) = (self.run_id(), 0);
-        let (mut previous, mut backoff, mut resync_at) = (None, BACKOFF_MIN, Instant::now());
+        let mut id = self.run_id();
+        let mut definitions = 0;
+        let mut previous = None;
+        let mut backoff = BACKOFF_MIN;
+        let mut resync_at = Instant::now();
         loop {
             id = id.wrapping_add(1);
             match self.poll((id, previous.take()), definitions).await {
@@ -63,7 +66,8 @@ impl EdgeUplink {
     }
 
     async fn poll(&self, (id, previous): (u64, Option<u64>), definitions: u64) -> Result<(PollResponse, Connection)> {
-        let (status, clock) = (self.status().await?, self.cluster.clock());
+        let status = self.status().await?;
+        let clock = self.cluster.clock();
         let figures = metrics::figures(&status.report, status.oldest_unsent_ms, &status.state);
         metrics::export(
             (&self.settings.tenant, status.name.as_str()),
@@ -84,7 +88,8 @@ impl EdgeUplink {
         };
         let sent_at = clock.now();
         let response: PollResponse = self.request(EdgeRequest::Poll(poll)).await?;
-        let (now, heads) = (clock.now(), self.heads()?);
+        let now = clock.now();
+        let heads = self.heads()?;
         let is_clock_right =
             (sent_at.minus_millis(CLOCK_OFFSET_MAX_MS)..=now.plus_millis(CLOCK_OFFSET_MAX_MS)).contains(&response.now);
         let last_contact = Some((Instant::now(), if is_clock_right { now } else { response.now }));

@@ -27,8 +27,10 @@ type ConfirmedMark = (Instant, [u64; 4]);
 
 impl EdgeUplink {
     pub(super) async fn enforce_limits(&self, mut changes: watch::Receiver<OutboxHeads>) {
-        let (mut marks, mut connection) = (VecDeque::new(), self.connection.subscribe());
-        let (mut warn_at, mut warned) = (Instant::now(), changes.borrow().dropped);
+        let mut marks = VecDeque::new();
+        let mut connection = self.connection.subscribe();
+        let mut warn_at = Instant::now();
+        let mut warned = changes.borrow().dropped;
         loop {
             let heads = *changes.borrow_and_update();
             self.update_admission(&heads);
@@ -54,7 +56,8 @@ impl EdgeUplink {
     }
 
     fn update_admission(&self, heads: &OutboxHeads) {
-        let (limits, clock) = (self.admission.limits(), self.cluster.clock());
+        let limits = self.admission.limits();
+        let clock = self.cluster.clock();
         let offline_ms = match self.connection.borrow().last_contact {
             Some((instant, _)) => millis(instant.elapsed()),
             None => heads
@@ -95,7 +98,8 @@ impl EdgeUplink {
     /// Deletes one span if necessary, and returns whether it did.
     async fn trim(&self, heads: OutboxHeads, expired: [u64; 4]) -> Result<bool> {
         let limit = self.admission.limits().buffer_bytes;
-        let (target, step) = (limit / 32 * 31, STEP_BYTES_MAX.min(limit / 32));
+        let target = limit / 32 * 31;
+        let step = STEP_BYTES_MAX.min(limit / 32);
         let needs_space = heads.pending_bytes() + heads.retained_bytes() > target || self.cluster.is_disk_low();
         let releasable = EdgeQueue::ALL.into_iter().rev().map(|queue| {
             let head = heads.queue(queue);

@@ -38,11 +38,9 @@ impl EdgeUplink {
     /// # Errors
     /// Fails while the node starts, or if its disk cannot be read.
     pub async fn status(&self) -> Result<UplinkStatus> {
-        let (state, heads, limits) = (
-            read_state(&self.cluster, &self.key()).await?,
-            self.heads()?,
-            self.admission.limits(),
-        );
+        let state = read_state(&self.cluster, &self.key()).await?;
+        let heads = self.heads()?;
+        let limits = self.admission.limits();
         let oldest_unsent_at = if heads.pending_bytes() > 0 {
             self.oldest_unsent().await?
         } else {
@@ -123,10 +121,8 @@ impl EdgeUplink {
                 .map(|queue| outbox.pending(queue, 1))
                 .collect::<std::io::Result<Vec<_>>>()
         });
-        let (rows, correction_ms) = (
-            firsts.await?.into_iter().flat_map(|(_, rows)| rows),
-            self.time_correction(),
-        );
+        let rows = firsts.await?.into_iter().flat_map(|(_, rows)| rows);
+        let correction_ms = self.time_correction();
         Ok(rows
             .map(|row| Timestamp(row.at.0.saturating_add_signed(correction_ms(&row))))
             .min())
@@ -148,8 +144,11 @@ impl EdgeUplink {
 
     /// Returns what to add to the times in a row. The age of a row is known only if this process has written it.
     pub(super) fn time_correction(&self) -> impl Fn(&OutboxRow) -> i64 {
-        let (clock, run, best) = (self.cluster.clock(), self.run_id(), self.best_time());
-        let (now, steps) = (clock.now(), clock.steps());
+        let clock = self.cluster.clock();
+        let run = self.run_id();
+        let best = self.best_time();
+        let now = clock.now();
+        let steps = clock.steps();
         move |row| {
             let correction_ms =
                 best.minus_millis(steps.elapsed_ms(row.at, now)).0.cast_signed() - row.at.0.cast_signed();
@@ -162,7 +161,8 @@ impl EdgeUplink {
     }
 
     fn clock_problem(&self) -> Option<String> {
-        let (now, best) = (self.cluster.clock().now(), self.best_time());
+        let now = self.cluster.clock().now();
+        let best = self.best_time();
         // The node's time ignores a system clock that jumps.
         let offset_ms = self.cluster.system_clock_offset_ms();
         let system = Timestamp(now.0.saturating_add_signed(offset_ms));

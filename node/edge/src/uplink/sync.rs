@@ -34,7 +34,8 @@ struct SyncProgress {
 
 impl EdgeUplink {
     pub(super) async fn sync_devices(&self) {
-        let (mut work, mut progress) = (self.work.subscribe(), SyncProgress::default());
+        let mut work = self.work.subscribe();
+        let mut progress = SyncProgress::default();
         loop {
             let has_work = work.wait_for(SyncWork::is_due);
             match progress.proposals.is_empty() && progress.failed.is_empty() {
@@ -113,7 +114,8 @@ impl EdgeUplink {
             return Ok(Vec::new());
         };
         let mut local: BTreeMap<_, _> = local.into_iter().map(|entry| (entry.device.clone(), entry)).collect();
-        let (mut revoked, mut announced) = (Vec::new(), Vec::new());
+        let mut revoked = Vec::new();
+        let mut announced = Vec::new();
         for entry in upstream {
             match local.remove(&entry.device) {
                 Some(own) if own == entry => {}
@@ -155,7 +157,8 @@ impl EdgeUplink {
                 Err(CallError::Refused(Refusal::Quarantined)) => Ok(DeviceState::default()),
                 read => read,
             });
-            let (states, heads) = (states.collect::<Result<Vec<_>, _>>()?, self.heads()?);
+            let states = states.collect::<Result<Vec<_>, _>>()?;
+            let heads = self.heads()?;
             let fetches = batch.iter().zip(&states).map(|(device, state)| DeviceFetch {
                 device: device.clone(),
                 known: state.mirror().map(|mirror| (mirror.created_at, mirror.last_message)),
@@ -196,7 +199,8 @@ impl EdgeUplink {
                     }
                 }
             });
-            let (outcomes, end) = (join_all(updates).await, self.heads()?.queue(EdgeQueue::State).end);
+            let outcomes = join_all(updates).await;
+            let end = self.heads()?.queue(EdgeQueue::State).end;
             for (id, outcome) in devices.drain(..outcomes.len().max(1)).zip(outcomes) {
                 progress.failed.remove(&id);
                 match outcome {
@@ -216,7 +220,8 @@ impl EdgeUplink {
         mut sync: DeviceSync,
         images: &[(ImageId, u64)],
     ) -> Result<u64> {
-        let (key, protection) = (local_key(id), self.cluster.policy().get().keys);
+        let key = local_key(id);
+        let protection = self.cluster.policy().get().keys;
         let is_recreated = state
             .mirror()
             .is_some_and(|mirror| mirror.created_at != sync.snapshot.created_at);

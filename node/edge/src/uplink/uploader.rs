@@ -25,7 +25,8 @@ impl EdgeUplink {
         let mut size = UPLOAD_BYTES_MIN;
         while heads.wait_for(|heads| heads.pending_bytes() > 0).await.is_ok() {
             self.connected().await;
-            let (started, rate) = (Instant::now(), self.admission.limits().rate_bytes);
+            let started = Instant::now();
+            let rate = self.admission.limits().rate_bytes;
             let budget = if rate > 0 { size.min(rate.div_ceil(4)) } else { size };
             let Some((bytes, is_complete)) = self.track("upload", self.upload(budget).await) else {
                 size = UPLOAD_BYTES_MIN;
@@ -55,10 +56,13 @@ impl EdgeUplink {
     /// Returns the bytes that were sent, and whether upstream has taken them all.
     async fn upload(&self, budget: u64) -> Result<(u64, bool)> {
         // Reserved records cannot be dropped, so they must not fill the buffer.
-        let (low_max, correction_ms) = (self.admission.limits().buffer_bytes / 64, self.time_correction());
+        let low_max = self.admission.limits().buffer_bytes / 64;
+        let correction_ms = self.time_correction();
         let replica = self.replica()?;
         let read = replica.read_outbox(move |outbox| {
-            let (mut rows, mut bytes, mut low_end) = (Vec::new(), 0, 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
+            let mut low_end = 0;
             for queue in EdgeQueue::ALL {
                 let left = budget.saturating_sub(bytes);
                 let (span, found) = outbox.pending(
@@ -99,7 +103,8 @@ impl EdgeUplink {
         let is_complete = response.rows >= rows.len();
         rows.truncate(response.rows);
         let spans = rows.chunk_by(|a, b| a.queue == b.queue).map(|rows| {
-            let (queue, from) = (rows[0].queue, heads.queue(rows[0].queue).confirmed);
+            let queue = rows[0].queue;
+            let from = heads.queue(rows[0].queue).confirmed;
             let mut span = QueueSpan {
                 queue,
                 from,

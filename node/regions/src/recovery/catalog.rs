@@ -28,7 +28,8 @@ fn resolve(
     own: Option<&TenantDocument>,
     theirs: Option<&TenantDocument>,
 ) -> Resolution {
-    let (own_hash, their_hash) = (own.map(TenantDocument::hash), theirs.map(TenantDocument::hash));
+    let own_hash = own.map(TenantDocument::hash);
+    let their_hash = theirs.map(TenantDocument::hash);
     match (key, own, theirs) {
         _ if own_hash == their_hash => Resolution::Skip,
         (DocumentKey::Definition(DefinitionKind::Conflict, _), ..) => Resolution::Skip,
@@ -80,7 +81,9 @@ impl StampService {
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
             let snapshot = self.cluster.catalog_snapshot();
-            let (own, mut changes, mut conflicts) = (snapshot.documents(tenant, 0), Vec::new(), Vec::new());
+            let own = snapshot.documents(tenant, 0);
+            let mut changes = Vec::new();
+            let mut conflicts = Vec::new();
             for (key, theirs) in page {
                 match resolve(
                     &key,
@@ -105,10 +108,8 @@ impl StampService {
                 }
             }
             for (key, document) in changes {
-                let (object, expected) = (
-                    key.to_string(),
-                    own.get(&key).map(|it| (key.clone(), it.hash())).into_iter().collect(),
-                );
+                let object = key.to_string();
+                let expected = own.get(&key).map(|it| (key.clone(), it.hash())).into_iter().collect();
                 let change = StampChange::RecoverDocuments {
                     tenant,
                     expected,
