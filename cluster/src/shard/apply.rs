@@ -1,8 +1,6 @@
 //! The shard state machine: applies log entries to devices, deterministically on every replica.
 
-use super::metering::{self, ShardMetering};
-use super::outbox::OutboxWriter;
-use super::replication::log::TenantLogs;
+use super::metering;
 use super::replication::ReplicationRecord;
 use crate::api::term_in_epoch;
 use crate::background::BackgroundWorker;
@@ -21,21 +19,15 @@ use tokio::sync::Notify;
 use super::alarms;
 use super::batch::ShardBatchItem;
 use super::batch_reader::BatchReader;
-use super::cache::{CacheLimits, CachedDeviceState, StateCache};
-use super::census::TenantDeviceCounts;
+use super::cache::CachedDeviceState;
 use super::job_executions;
 use super::messages;
 use super::packs::{self, OpenPack};
-use super::renumbering::Renumbering;
 use super::rows::{self, DeviceIndexEntries};
 use super::tallies::Tallies;
-use super::tombstones::VersionFloors;
 use crate::api::{DeadLetterChange, ErasureStep, RouteKey};
-use crate::audit::chains::AuditChains;
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
-use crate::feed::dead_letters::DeadLetters;
-use crate::feed::manifests::ManifestStore;
-use crate::feed::{erase_offsets, ConsumerGroupStore, FeedChange, FeedWriter};
+use crate::feed::{erase_offsets, FeedChange, FeedWriter};
 use crate::keys::{KeyRange, KeySpace};
 use crate::payload;
 use crate::raft::machine::{
@@ -47,12 +39,9 @@ use crate::storage::StateStore;
 
 mod queries;
 mod replication;
+mod tables;
 
-/// Per-shard limits of the decoded device state cache.
-const CACHE_LIMITS: CacheLimits = CacheLimits {
-    devices: 8192,
-    bytes: 64 * 1024 * 1024,
-};
+use tables::ShardTables;
 
 /// The result of applying an item to its device.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,23 +55,11 @@ enum ItemOutcome {
 
 pub struct ShardApply {
     store: Arc<dyn StateStore>,
-    cache: StateCache,
-    chains: AuditChains,
-    census: TenantDeviceCounts,
-    tallies: Tallies,
-    metering: ShardMetering,
-    floors: VersionFloors,
+    tables: ShardTables,
     /// See [`GroupShared::tombstones_written`].
     tombstones_written: u64,
-    feeds: FeedWriter,
-    groups: ConsumerGroupStore,
-    renumbering: Option<Renumbering>,
-    dead_letters: DeadLetters,
-    manifests: ManifestStore,
     index: Arc<SkipIndex>,
     shard: ShardId,
-    logs: TenantLogs,
-    outbox: OutboxWriter,
     role_changes: Arc<AtomicU64>,
     feed_appended: Arc<Notify>,
     /// Computes the digests of replicated tenants.
@@ -93,22 +70,10 @@ impl ShardApply {
     pub fn new(shared: &GroupShared) -> io::Result<Self> {
         Ok(Self {
             store: shared.store.clone(),
-            cache: StateCache::new(CACHE_LIMITS),
-            chains: AuditChains::new(shared.store.clone(), shared.shard),
-            census: TenantDeviceCounts::read(&*shared.store, shared.space())?,
-            tallies: Tallies::read(&*shared.store, shared.space())?,
-            floors: VersionFloors::read(&*shared.store, shared.space())?,
+            tables: ShardTables::load(&shared.store, shared.space(), shared.published().outbox.clone())?,
             tombstones_written: 0,
-            metering: ShardMetering::read(&*shared.store, shared.space())?,
-            feeds: FeedWriter::read(&*shared.store, shared.space())?,
-            groups: ConsumerGroupStore::read(&*shared.store, shared.space())?,
-            renumbering: Renumbering::read(&*shared.store, shared.space())?,
-            dead_letters: DeadLetters::read(&*shared.store, shared.space())?,
-            manifests: ManifestStore::default(),
             index: shared.published().index.clone(),
             shard: shared.shard,
-            logs: TenantLogs::read(&*shared.store, shared.space())?,
-            outbox: OutboxWriter::read(&*shared.store, shared.space(), shared.published().outbox.clone())?,
             role_changes: shared.published().role_changes.clone(),
             feed_appended: shared.published().feed_appended.clone(),
             hashing: Some(shared.hashing.clone()),
@@ -131,7 +96,7 @@ impl ShardApply {
         let outcome = self.apply_to_device(at, item, rows)?;
         if outcome == ItemOutcome::Applied {
             self.audit(item, rows)?;
-            self.outbox.append(item, rows);
+            self.tables.outbox.append(item, rows);
         }
         Ok(outcome)
     }
@@ -143,15 +108,23 @@ impl ShardApply {
         rows: &mut RowWriter<'_>,
     ) -> io::Result<ItemOutcome> {
         let (store, space) = (&*self.store, rows.space);
-        let (census, tallies, feeds) = (&mut self.census, &mut self.tallies, &mut self.feeds);
+        let ShardTables {
+            cache,
+            census,
+            metering,
+            tallies,
+            floors,
+            feeds,
+            logs,
+            ..
+        } = &mut self.tables;
         let index = &self.index;
         // Both stamps of a replicated tenant must count the same items, whenever each enabled metering.
-        let is_metered = self.metering.is_enabled || self.logs.get(item.key.tenant).is_some();
+        let is_metered = metering.is_enabled || logs.get(item.key.tenant).is_some();
         let ledger = is_metered
-            .then(|| self.metering.ledger(item.key.tenant, store, space))
+            .then(|| metering.ledger(item.key.tenant, store, space))
             .transpose()?;
-        let (floors, tombstones_written) = (&mut self.floors, &mut self.tombstones_written);
-        let outcome = self.cache.with(
+        let outcome = cache.with(
             &item.key,
             || rows::load_with_usage(store, space, &item.key),
             |cached| {
@@ -172,7 +145,7 @@ impl ShardApply {
                 }
                 let is_inherited = matches!(item.events[..], [Event::VersionsInherited(_)]);
                 if cached.state.is_tombstone() && (before || cached.state.rules.is_none()) && !is_inherited {
-                    *tombstones_written += 1;
+                    self.tombstones_written += 1;
                 }
                 if let Some(fingerprints) = fingerprints {
                     update_skip_index(index, at.index, item, (fingerprints, &cached.state), space);
@@ -182,13 +155,13 @@ impl ShardApply {
         )?;
 
         if outcome == ItemOutcome::Applied && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
-            self.dead_letters.remove_device(&item.key, rows);
+            self.tables.dead_letters.remove_device(&item.key, rows);
         }
         Ok(outcome)
     }
 
     fn delete_job_rows(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
-        self.tallies.remove((tenant, job), rows);
+        self.tables.tallies.remove((tenant, job), rows);
         rows.delete_range(rows.space.job_executions(tenant, job, None));
         rows.delete_range(rows.space.queued_executions_below(tenant, job, u64::MAX));
     }
@@ -196,19 +169,21 @@ impl ShardApply {
     fn apply_feed_change(&mut self, change: FeedChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(match change {
             FeedChange::Enable => {
-                self.feeds.enable(rows);
+                self.tables.feeds.enable(rows);
                 true
             }
-            FeedChange::Advance { group, at, cursors } => self.groups.advance(group, at, cursors, rows),
-            FeedChange::Commit { group, at, cursors } => self.groups.commit(group, at, cursors, rows),
-            FeedChange::CommitSession { group, at, commit } => self.groups.commit_session(group, at, commit, rows),
+            FeedChange::Advance { group, at, cursors } => self.tables.groups.advance(group, at, cursors, rows),
+            FeedChange::Commit { group, at, cursors } => self.tables.groups.commit(group, at, cursors, rows),
+            FeedChange::CommitSession { group, at, commit } => {
+                self.tables.groups.commit_session(group, at, commit, rows)
+            }
             FeedChange::CommitIfUnchanged { group, at, commit } => {
-                self.groups.commit_if_unchanged(group, at, commit, rows)
+                self.tables.groups.commit_if_unchanged(group, at, commit, rows)
             }
             FeedChange::ExpireSessions { now, counted_from } => {
                 for group in self.expired_sessions(now, counted_from) {
-                    self.groups.delete(&group, rows);
-                    self.logs.record(group.tenant, || {
+                    self.tables.groups.delete(&group, rows);
+                    self.tables.logs.record(group.tenant, || {
                         ReplicationRecord::Feed(FeedChange::DeleteGroup { group })
                     });
                 }
@@ -216,16 +191,18 @@ impl ShardApply {
             }
             FeedChange::EnableMetering(at) => {
                 let existing = self
+                    .tables
                     .census
                     .counts()
                     .keys()
                     .copied()
-                    .filter(|tenant| self.logs.get(*tenant).is_none());
-                self.metering.enable(at, existing, &*self.store, rows)?;
+                    .filter(|tenant| self.tables.logs.get(*tenant).is_none());
+                self.tables.metering.enable(at, existing, &*self.store, rows)?;
                 true
             }
             FeedChange::Usage { tenant, at, event } => {
-                self.metering
+                self.tables
+                    .metering
                     .ledger(tenant, &*self.store, rows.space)?
                     .record(at, event, rows);
                 true
@@ -239,9 +216,9 @@ impl ShardApply {
                 }
                 true
             }
-            FeedChange::Archive(commit) => self.manifests.commit(commit, &*self.store, rows)?,
-            FeedChange::Outbox(change) => self.outbox.change(&change, rows),
-            FeedChange::DeleteGroup { group } => self.groups.delete(&group, rows),
+            FeedChange::Archive(commit) => self.tables.manifests.commit(commit, &*self.store, rows)?,
+            FeedChange::Outbox(change) => self.tables.outbox.change(&change, rows),
+            FeedChange::DeleteGroup { group } => self.tables.groups.delete(&group, rows),
             FeedChange::DeadLetters { route, change } => self.change_dead_letters(&route, change, rows)?,
         })
     }
@@ -253,12 +230,14 @@ impl ShardApply {
             }
             ErasureStep::FeedRecords(feed, offsets) => {
                 // The newest batch would otherwise be served from memory, and written again.
-                self.feeds.release_stored_batches();
+                self.tables.feeds.release_stored_batches();
                 erase_offsets(&*self.store.view(), feed, &offsets, rows)?;
             }
             ErasureStep::DeadLetters(letters) => {
                 for (route, id) in letters {
-                    self.dead_letters.apply(&route, DeadLetterChange::Purge(Some(id)), rows);
+                    self.tables
+                        .dead_letters
+                        .apply(&route, DeadLetterChange::Purge(Some(id)), rows);
                 }
             }
             ErasureStep::JobExecutions(device, jobs) => {
@@ -267,7 +246,7 @@ impl ShardApply {
                 }
             }
             ErasureStep::AuditRecords { tenant, lane, seqs, at } => {
-                self.chains.redact((tenant, lane), &seqs, at, rows)?
+                self.tables.chains.redact((tenant, lane), &seqs, at, rows)?
             }
             ErasureStep::PutRecord(_) | ErasureStep::DeleteRecord(..) => return Ok(false),
         }
@@ -284,7 +263,7 @@ impl ShardApply {
         if let DeadLetterChange::Add { letter, .. } = &change {
             let key = DeviceKey::new(route.0, letter.header.device.clone());
             let (store, space) = (&*self.store, rows.space);
-            let is_registered = self.cache.with(
+            let is_registered = self.tables.cache.with(
                 &key,
                 || rows::load_with_usage(store, space, &key),
                 |cached| (cached.state.registration.is_some(), false),
@@ -294,7 +273,7 @@ impl ShardApply {
                 return Ok(false);
             }
         }
-        Ok(self.dead_letters.apply(route, change, rows))
+        Ok(self.tables.dead_letters.apply(route, change, rows))
     }
 
     /// Appends the audit record atomically with the change that it describes.
@@ -310,7 +289,8 @@ impl ShardApply {
         let object = format!("device {}", item.key.device);
         let details = (object, audited.before.clone(), audited.after.clone());
         let record = AuditRecord::of(kind, audited.by.clone(), item.at, details);
-        self.chains
+        self.tables
+            .chains
             .append((item.key.tenant, AuditChainKind::Changes), record, audited.keep, rows)
     }
 }
@@ -440,6 +420,7 @@ fn change(
     if queue_changed {
         messages::write_head(&cached.state, &item.key, rows);
     }
+    assert_eq!(cached.state.quarantined, outcome == ItemOutcome::Quarantined);
     before.update(&DeviceIndexEntries::of(&cached.state), &item.key, rows);
     outcome
 }
@@ -521,6 +502,7 @@ impl ShardApply {
             let Some(item) = items.read() else { break };
             let outcome = match item {
                 Ok((item, encoded)) => match self
+                    .tables
                     .logs
                     .get(item.key.tenant)
                     .map(|log| (log.state.role, log.state.epoch))
@@ -548,7 +530,7 @@ impl ShardApply {
                 ItemOutcome::Quarantined => applied.quarantined.push(position),
             }
         }
-        self.outbox.finish_entry(rows);
+        self.tables.outbox.finish_entry(rows);
         for (tenant, items) in replicated {
             self.record_items(tenant, items);
         }
@@ -557,9 +539,9 @@ impl ShardApply {
 
     /// Deletes a job's remaining data.
     fn delete_job(&mut self, (tenant, job): (TenantId, JobId), rows: &mut RowWriter<'_>) {
-        if self.logs.accepts_writes(tenant) {
+        if self.tables.logs.accepts_writes(tenant) {
             self.delete_job_rows((tenant, job), rows);
-            self.logs.record(tenant, || ReplicationRecord::DeleteJob(job));
+            self.tables.logs.record(tenant, || ReplicationRecord::DeleteJob(job));
         }
     }
 
@@ -567,13 +549,13 @@ impl ShardApply {
     fn change_feeds(&mut self, change: FeedChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         let Some(tenant) = change
             .replicated_tenant()
-            .filter(|tenant| self.logs.get(*tenant).is_some())
+            .filter(|tenant| self.tables.logs.get(*tenant).is_some())
         else {
             return self.apply_feed_change(change, rows);
         };
-        let is_accepted = self.logs.accepts_writes(tenant) && self.apply_feed_change(change.clone(), rows)?;
+        let is_accepted = self.tables.logs.accepts_writes(tenant) && self.apply_feed_change(change.clone(), rows)?;
         if is_accepted {
-            self.logs.record(tenant, || ReplicationRecord::Feed(change));
+            self.tables.logs.record(tenant, || ReplicationRecord::Feed(change));
         }
         Ok(is_accepted)
     }
@@ -581,8 +563,10 @@ impl ShardApply {
     /// Applies a step of an erasure and returns whether it was accepted. The store contains all earlier changes.
     fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         match step.tenant() {
-            Some(tenant) if self.logs.accepts_writes(tenant) => {
-                self.logs.record(tenant, || ReplicationRecord::Erasure(step.clone()));
+            Some(tenant) if self.tables.logs.accepts_writes(tenant) => {
+                self.tables
+                    .logs
+                    .record(tenant, || ReplicationRecord::Erasure(step.clone()));
             }
             // A standby may retain feed records for longer than the active stamp.
             Some(_) if !matches!(step, ErasureStep::FeedRecords(..)) => return Ok(false),
@@ -593,13 +577,17 @@ impl ShardApply {
 
     /// Moves the next devices of a restored shard to unused numbers and returns whether more remain.
     fn renumber(&mut self, now: Timestamp, rows: &mut RowWriter<'_>) -> io::Result<bool> {
-        if let Some(pending) = self.renumbering.take() {
+        if let Some(pending) = self.tables.renumbering.take() {
             if pending.is_first_step() {
-                self.floors.restored(now, pending.restores);
+                self.tables.floors.restored(now, pending.restores);
             }
-            self.renumbering = pending.step(now, (&*self.store, &mut self.cache, &mut self.feeds), rows)?;
+            self.tables.renumbering = pending.step(
+                now,
+                (&*self.store, &mut self.tables.cache, &mut self.tables.feeds),
+                rows,
+            )?;
         }
-        Ok(self.renumbering.is_some())
+        Ok(self.tables.renumbering.is_some())
     }
 }
 
@@ -633,29 +621,17 @@ impl GroupApplication for ShardApply {
     }
 
     fn chunk_applied(&mut self) {
-        if self.feeds.take_appended() | self.logs.take_appended() {
+        if self.tables.feeds.take_appended() | self.tables.logs.take_appended() {
             self.feed_appended.notify_waiters();
         }
     }
 
-    /// Feeds and replication logs buffer further copies of the telemetry. Using the maximum instead of the sum avoids
-    /// writing devices more often.
     fn buffered_bytes(&self) -> usize {
-        let copies = self.feeds.buffered_bytes().max(self.logs.buffered_bytes() / 2);
-        self.cache.buffered_bytes().max(copies)
+        self.tables.buffered_bytes()
     }
 
     fn drain(&mut self, rows: &mut RowWriter<'_>) {
-        self.cache.drain(rows);
-        self.chains.drain(rows);
-        self.census.drain(rows);
-        self.metering.drain(rows);
-        self.tallies.drain(rows);
-        self.floors.drain(rows);
-        self.feeds.drain(rows);
-        self.groups.drain(rows);
-        self.logs.drain(rows);
-        self.outbox.drain(rows);
+        self.tables.drain(rows);
     }
 
     fn canonical_scan(&self) -> CanonicalScan {
@@ -663,21 +639,10 @@ impl GroupApplication for ShardApply {
     }
 
     fn reload(&mut self, generation: u32, rewritten_at: Option<u64>) -> io::Result<()> {
-        self.cache.clear();
-        self.chains.clear();
         self.index.clear();
-        self.manifests = ManifestStore::default();
         let shard = self.shard;
-        self.census = TenantDeviceCounts::read(&*self.store, KeySpace { shard, generation })?;
-        self.metering = ShardMetering::read(&*self.store, KeySpace { shard, generation })?;
-        self.tallies = Tallies::read(&*self.store, KeySpace { shard, generation })?;
-        self.floors = VersionFloors::read(&*self.store, KeySpace { shard, generation })?;
-        self.feeds = FeedWriter::read(&*self.store, KeySpace { shard, generation })?;
-        self.groups = ConsumerGroupStore::read(&*self.store, KeySpace { shard, generation })?;
-        self.renumbering = Renumbering::read(&*self.store, KeySpace { shard, generation })?;
-        self.dead_letters = DeadLetters::read(&*self.store, KeySpace { shard, generation })?;
-        self.logs = TenantLogs::read(&*self.store, KeySpace { shard, generation })?;
-        self.outbox.reload(&*self.store, KeySpace { shard, generation })?;
+        let outbox_heads = self.tables.outbox.publisher();
+        self.tables = ShardTables::load(&self.store, KeySpace { shard, generation }, outbox_heads)?;
         self.role_changes.fetch_add(1, Ordering::Release);
         if let Some(index) = rewritten_at {
             self.index.ignore_views_before(index);

@@ -229,6 +229,7 @@ impl StateCache {
             if std::mem::take(&mut cached.is_edge_state_dirty) {
                 rows::write_edge_state(&cached.state, &key, rows);
             }
+            assert!(cached.changed, "a dirty device is listed once");
             cached.changed = false;
         }
         (self.core_bytes, self.telemetry_bytes) = (0, 0);
@@ -246,15 +247,9 @@ impl StateCache {
     }
 
     fn rotate(&mut self) {
+        assert!(self.changed.is_empty(), "a dirty device is never evicted");
         self.old = std::mem::take(&mut self.young);
         self.bytes = 0;
-    }
-
-    pub fn clear(&mut self) {
-        *self = Self {
-            generation_limits: self.generation_limits,
-            ..Self::default()
-        };
     }
 }
 

@@ -73,8 +73,8 @@ impl OutboxWriter {
         })
     }
 
-    pub fn reload(&mut self, store: &dyn StateStore, space: KeySpace) -> io::Result<()> {
-        Self::read(store, space, self.published.clone()).map(|writer| *self = writer)
+    pub fn publisher(&self) -> watch::Sender<OutboxHeads> {
+        self.published.clone()
     }
 
     /// Appends the records of an applied item.
@@ -125,6 +125,10 @@ impl OutboxWriter {
 
     fn close_row(&mut self, queue: EdgeQueue, rows: &mut RowWriter<'_>) {
         if let Some(row) = self.open[queue as usize].take() {
+            assert!(
+                !row.records.is_empty(),
+                "an empty row would share its key with the next"
+            );
             rows.put(rows.space.outbox_row(queue, row.first), codec::encode(&row));
         }
     }

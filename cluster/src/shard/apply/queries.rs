@@ -35,16 +35,16 @@ pub struct ShardPublished {
 
 impl ShardApply {
     pub fn device_counts(&self) -> BTreeMap<TenantId, u64> {
-        self.census.counts().clone()
+        self.tables.census.counts().clone()
     }
 
     pub fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
-        self.tallies.of(tenant, job)
+        self.tables.tallies.of(tenant, job)
     }
 
     pub(super) fn expired_sessions(&self, now: Timestamp, counted_from: Timestamp) -> Vec<FeedGroupKey> {
-        let mut expired = self.groups.expired_sessions(now, counted_from);
-        expired.retain(|group| self.logs.accepts_writes(group.tenant));
+        let mut expired = self.tables.groups.expired_sessions(now, counted_from);
+        expired.retain(|group| self.tables.logs.accepts_writes(group.tenant));
         expired
     }
 }
@@ -57,20 +57,20 @@ impl GroupShared {
     /// Evicts cached data that has not been used since the previous call.
     pub fn evict_unused(&self) {
         self.with_application(|shard: &mut ShardApply| {
-            shard.cache.evict_idle();
-            shard.feeds.release_stored_batches();
+            shard.tables.cache.evict_idle();
+            shard.tables.feeds.release_stored_batches();
         });
     }
 
     /// The applied state of a device, if it is in memory. Devices with buffered changes always are.
     pub fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
-        self.query(|shard| shard.cache.get(key).cloned())
+        self.query(|shard| shard.tables.cache.get(key).cloned())
     }
 
     /// The registration time of a device that is in memory.
     pub fn registered_at(&self, key: &DeviceKey) -> Option<Timestamp> {
         self.query(|shard| {
-            let registration = shard.cache.get(key)?.registration.as_ref()?;
+            let registration = shard.tables.cache.get(key)?.registration.as_ref()?;
             Some(registration.created_at)
         })
     }
@@ -82,7 +82,7 @@ impl GroupShared {
 
     /// The counters of the tenant's purged devices in this group.
     pub fn version_floor(&self, tenant: TenantId) -> Option<VersionFloor> {
-        self.query(|shard| shard.floors.of(tenant))
+        self.query(|shard| shard.tables.floors.of(tenant))
     }
 
     /// Grows whenever a tombstone may have become purgeable. Local to this replica and this process.
@@ -97,60 +97,66 @@ impl GroupShared {
 
     /// The jobs that have executions in this group.
     pub fn jobs_with_executions(&self) -> Vec<(TenantId, JobId)> {
-        self.query(|shard| shard.tallies.jobs().collect())
+        self.query(|shard| shard.tables.tallies.jobs().collect())
     }
 
     /// The state of the tenants that are or were replicated.
     pub fn tenant_shards(&self) -> Option<BTreeMap<TenantId, TenantShard>> {
-        self.query(|shard| Some(shard.logs.summaries()))
+        self.query(|shard| Some(shard.tables.logs.summaries()))
     }
 
     /// The state of one of them, with its history.
     pub fn tenant_shard(&self, tenant: TenantId) -> Option<(TenantShard, ReceiptHistory)> {
-        self.query(|shard| shard.logs.get(tenant).map(|log| (log.summary(), log.history.clone())))
+        self.query(|shard| {
+            shard
+                .tables
+                .logs
+                .get(tenant)
+                .map(|log| (log.summary(), log.history.clone()))
+        })
     }
 
     /// About `bytes_max` bytes of a tenant's replication log from `from` on; `None` if only the store has them.
     pub fn replication_tail(&self, tenant: TenantId, from: u64, bytes_max: usize) -> Option<ReplicationPage> {
-        self.query(|shard| shard.logs.get(tenant)?.tail(from, bytes_max))
+        self.query(|shard| shard.tables.logs.get(tenant)?.tail(from, bytes_max))
     }
 
     /// The sizes of the routes' dead-letter lists.
     pub fn dead_letter_counts(&self) -> Vec<DeadLetterCount> {
-        self.query(|shard| shard.dead_letters.counts())
+        self.query(|shard| shard.tables.dead_letters.counts())
     }
 
     /// Whether usage is counted.
     pub fn is_metered(&self) -> bool {
-        self.query(|shard| shard.metering.is_enabled)
+        self.query(|shard| shard.tables.metering.is_enabled)
     }
 
     /// Whether feeds are written.
     pub fn has_feeds(&self) -> bool {
-        self.query(|shard| shard.feeds.is_enabled())
+        self.query(|shard| shard.tables.feeds.is_enabled())
     }
 
     /// A feed's end offsets, with up to `bytes_max` bytes of in-memory records starting at `from`.
     pub fn feed_end(&self, feed: FeedId, from: u64, bytes_max: usize) -> Option<FeedEnd> {
-        self.query(|shard| Some(shard.feeds.end(feed, from, bytes_max)))
+        self.query(|shard| Some(shard.tables.feeds.end(feed, from, bytes_max)))
     }
 
     /// The committed offsets of a tenant's consumer groups.
     pub fn feed_groups(&self, tenant: TenantId) -> Vec<(FeedGroupKey, FeedGroup)> {
         self.query(|shard| {
-            let groups = shard.groups.for_tenant(tenant);
+            let groups = shard.tables.groups.for_tenant(tenant);
             groups.map(|(key, group)| (key.clone(), group.clone())).collect()
         })
     }
 
     /// The committed offsets of one consumer group.
     pub fn feed_group(&self, key: &FeedGroupKey) -> Option<FeedGroup> {
-        self.query(|shard| shard.groups.get(key).cloned())
+        self.query(|shard| shard.tables.groups.get(key).cloned())
     }
 
     /// The session that owns a consumer group.
     pub fn consumer_session(&self, key: &FeedGroupKey) -> Option<ConsumerSession> {
-        self.query(|shard| shard.groups.session(key).cloned())
+        self.query(|shard| shard.tables.groups.session(key).cloned())
     }
 
     /// The consumer groups whose sessions have expired. No TTL starts before `counted_from`.

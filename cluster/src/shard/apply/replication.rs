@@ -45,12 +45,13 @@ impl ShardApply {
             items,
         } = applied;
         self.note_write(tenant, at, time);
-        self.logs
+        self.tables
+            .logs
             .record(tenant, || ReplicationRecord::Items { at, positions, items });
     }
 
     fn note_write(&mut self, tenant: TenantId, at: RaftPosition, time: Timestamp) {
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         log.history.extend(at.term, at.index, at.index);
         log.state.written_at = log.state.written_at.max(time);
     }
@@ -63,16 +64,23 @@ impl ShardApply {
         command: ReplicationCommand,
         rows: &mut RowWriter<'_>,
     ) -> io::Result<bool> {
-        let state = self.logs.get(tenant).map(|log| log.state.clone()).unwrap_or_default();
+        let state = self
+            .tables
+            .logs
+            .get(tenant)
+            .map(|log| log.state.clone())
+            .unwrap_or_default();
         let is_standby = state.role == ShardRole::Standby;
         match command {
             ReplicationCommand::SetRole(change) => return Ok(self.set_role(at, (tenant, &state), change, rows)),
             ReplicationCommand::Trim(before) if state.role.has_log() && before.timeline == state.end.timeline => {
-                self.logs.update(tenant).trim(tenant, before.offset, rows);
+                self.tables.logs.update(tenant).trim(tenant, before.offset, rows);
             }
             ReplicationCommand::MarkDigest(time) if state.role == ShardRole::Source && state.marker.1 < time => {
                 self.start_digest(tenant, (state.end.offset, time), rows);
-                self.logs.record(tenant, || ReplicationRecord::DigestMarker(time));
+                self.tables
+                    .logs
+                    .record(tenant, || ReplicationRecord::DigestMarker(time));
             }
             ReplicationCommand::Apply { epoch, page, split }
                 if is_standby
@@ -95,12 +103,12 @@ impl ShardApply {
                 return Ok(self.copy_rows(tenant, *page, rows));
             }
             ReplicationCommand::Recovered { from, to, through } if state.recovery == Some(from) => {
-                let log = self.logs.update(tenant);
+                let log = self.tables.logs.update(tenant);
                 log.state.recovery = to;
                 log.history.set_recovered(through);
             }
             ReplicationCommand::Detach => {
-                let log = self.logs.update(tenant);
+                let log = self.tables.logs.update(tenant);
                 log.restart(tenant, LogPosition::default(), rows);
                 log.state = TenantShard {
                     epoch: state.epoch + u64::from(is_standby),
@@ -122,14 +130,14 @@ impl ShardApply {
     ) -> bool {
         let is_safe = match (before.role, change.role) {
             // The tenant that a standby replaces must be empty.
-            (ShardRole::Local, ShardRole::Standby) => !self.census.counts().contains_key(&tenant),
+            (ShardRole::Local, ShardRole::Standby) => !self.tables.census.counts().contains_key(&tenant),
             (_, ShardRole::Standby | ShardRole::Removed) => true,
             _ => before.copy.is_none(),
         };
         if change.revision <= before.revision || !is_safe {
             return false;
         }
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         (log.state.revision, log.state.epoch, log.state.role) = (change.revision, change.epoch, change.role);
         match (before.role, change.role) {
             (ShardRole::Local, ShardRole::Standby)
@@ -166,7 +174,7 @@ impl ShardApply {
                     rows,
                 );
                 log.state.marker = Default::default();
-                self.feeds.create(tenant);
+                self.tables.feeds.create(tenant);
             }
             (ShardRole::Standby | ShardRole::Fenced, ShardRole::Source) => {
                 if let Some(time) = change
@@ -195,7 +203,7 @@ impl ShardApply {
         rows: &mut RowWriter<'_>,
     ) {
         let count = before.failover.map_or(0, |earlier| earlier.count) + 1;
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         log.restart(
             tenant,
             LogPosition {
@@ -207,10 +215,10 @@ impl ShardApply {
         log.history.add_failover(change.epoch);
         (log.state.failover, log.state.recovery) = (Some(FailoverMark { at, count }), Some(before.end));
         (log.state.marker, log.state.has_diverged) = (Default::default(), false);
-        self.feeds.renumber_tenant(tenant, at);
-        if let Some(mut floor) = self.floors.of(tenant) {
+        self.tables.feeds.renumber_tenant(tenant, at);
+        if let Some(mut floor) = self.tables.floors.of(tenant) {
             floor.restored(at, count);
-            self.floors.raise(tenant, &floor);
+            self.tables.floors.raise(tenant, &floor);
         }
     }
 
@@ -230,12 +238,12 @@ impl ShardApply {
             };
             if !is_applied {
                 tracing::error!(shard = %self.shard, tenant = tenant.0, position.offset, "failed to apply a replicated change");
-                self.logs.update(tenant).state.has_diverged = true;
+                self.tables.logs.update(tenant).state.has_diverged = true;
                 break;
             }
             position.offset += encoded.len() as u64;
         }
-        self.logs.update(tenant).skip_to(position);
+        self.tables.logs.update(tenant).skip_to(position);
         Ok(())
     }
 
@@ -260,14 +268,14 @@ impl ShardApply {
                     time = time.max(item.at);
                     if split.is_some_and(|split| !split.has_device(&item.key)) {
                         // The source writes no heartbeat while any of its devices is active.
-                        self.metering.ledger(tenant, &*self.store, rows.space)?.record(
+                        self.tables.metering.ledger(tenant, &*self.store, rows.space)?.record(
                             item.at,
                             crate::api::UsageEvent::Heartbeat,
                             rows,
                         );
                         item.events
                             .iter()
-                            .for_each(|event| self.feeds.append_placeholder(tenant, item.at, event));
+                            .for_each(|event| self.tables.feeds.append_placeholder(tenant, item.at, event));
                     } else {
                         match self.apply_to_device((at, position), item, rows)? {
                             ItemOutcome::Applied => {}
@@ -301,7 +309,7 @@ impl ShardApply {
 
     /// The store must contain all earlier changes.
     fn start_digest(&mut self, tenant: TenantId, marker: (u64, Timestamp), rows: &RowWriter<'_>) {
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         (log.state.marker, log.digest) = (marker, Default::default());
         let Some(hashing) = &self.hashing else { return };
         let (result, view, space) = (log.digest.clone(), self.store.view(), rows.space);
@@ -312,7 +320,7 @@ impl ShardApply {
     }
 
     fn start_deletion(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         log.restart(tenant, LogPosition::default(), rows);
         let TenantShard {
             revision, epoch, role, ..
@@ -342,11 +350,11 @@ impl ShardApply {
             for range in tenant_rows::ranges(rows.space, tenant).into_iter().chain(archive) {
                 rows.delete_range(range);
             }
-            self.census.remove(tenant);
-            self.floors.remove(tenant);
+            self.tables.census.remove(tenant);
+            self.tables.floors.remove(tenant);
         }
         let next = tenant_rows::delete_indexed(&*self.store.view(), tenant, from, rows)?;
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         match next {
             Some(next) => log.state.copy = Some(CopyProgress::Deleting(next)),
             None if is_removed => {
@@ -376,18 +384,18 @@ impl ShardApply {
         for (key, value) in copied {
             // Without a split, the counts of job executions are copied as rows.
             if page.is_split || keys::core_of(&key).is_some() {
-                split_copy::count(tenant, &key, &value, &mut self.census, &mut self.tallies);
+                split_copy::count(tenant, &key, &value, &mut self.tables.census, &mut self.tables.tallies);
             }
             rows.put(key, value.into());
         }
-        let log = self.logs.update(tenant);
+        let log = self.tables.logs.update(tenant);
         log.state.copy = Some(page.next);
         if let Some(header) = page.header {
             log.skip_to(header.state.end);
             (log.state.copy, log.history) = (None, header.history);
             (log.state.failover, log.state.written_at) = (header.state.failover, header.state.written_at);
             if let Some(floor) = header.floor {
-                self.floors.raise(tenant, &floor);
+                self.tables.floors.raise(tenant, &floor);
             }
         }
         true

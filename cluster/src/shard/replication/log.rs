@@ -40,6 +40,8 @@ impl TenantLog {
     pub fn append(&mut self, record: &ReplicationRecord) {
         let encoded = Bytes::from(codec::encode(record));
         let offset = self.state.end.offset;
+        let tail_end = self.tail.back().map_or(offset, |(at, last)| at + last.len() as u64);
+        assert_eq!(tail_end, offset, "the records of a log are contiguous");
         self.state.end.offset += encoded.len() as u64;
         self.tail.push_back((offset, encoded));
     }
@@ -68,6 +70,7 @@ impl TenantLog {
 
     /// Moves the end of a log without records.
     pub fn skip_to(&mut self, end: LogPosition) {
+        assert!(self.tail.is_empty(), "only a log without records skips offsets");
         (self.state.end, self.state.retained_from, self.stored_to) = (end, end.offset, end.offset);
     }
 
