@@ -39,6 +39,7 @@ mod shared_packs;
 mod skip_index;
 pub mod slo;
 mod startup;
+pub mod state_kinds;
 #[cfg(test)]
 mod testing;
 pub mod write_gate;

@@ -24,8 +24,6 @@ pub const PAYLOAD_DELETE_JOB: u8 = 3;
 pub const PAYLOAD_FEED: u8 = 4;
 /// Followed by the catalog version that the shard uses for decisions. Requires [`actors::level::Level::CATALOG_FENCE`].
 pub const PAYLOAD_CATALOG_VERSION: u8 = 7;
-/// The row that stores the latest such version.
-pub const CATALOG_VERSION_ROW: &[u8] = b"catalog-version";
 /// Followed by the time of a restored shard's first start. Requires [`actors::level::Level::RESTORE_PAUSE`].
 pub const PAYLOAD_RENUMBER: u8 = 9;
 /// Followed by an [`ErasureStep`]. Requires [`actors::level::Level::DATA_ERASURE`].

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows;
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::RowKind;
 
 /// Nodes at feature level 1 skip longer definitions when applying them.
 pub const LEVEL_1_BYTES_MAX: usize = 1 << 20;
@@ -273,25 +274,22 @@ impl Definitions {
     }
 
     pub(super) fn write(&self, at: &DefinitionKey, rows: &mut RowWriter<'_>) {
-        rows.put(rows.space.extra(HEAD), codec::encode(&self.version));
+        rows.put(rows.space.key(RowKind::DefinitionsHead), codec::encode(&self.version));
         let definition = self.get(at).map(|definition| codec::encode(&**definition));
-        rows::put(&[DEFINITIONS, &codec::encode(at)].concat(), definition, rows);
+        rows::put(RowKind::Definition, &codec::encode(at), definition, rows);
     }
 
     pub(super) fn read(shared: &GroupShared) -> io::Result<Self> {
         let mut all = Self {
-            version: rows::read(shared, HEAD)?,
+            version: rows::read(shared, RowKind::DefinitionsHead)?,
             ..Self::default()
         };
-        rows::for_each(shared, DEFINITIONS, |at, definition: Definition| {
+        rows::for_each(shared, RowKind::Definition, &[], |at, definition: Definition| {
             all.by_key.insert(at, Arc::new(definition));
         })?;
         Ok(all)
     }
 }
-
-const HEAD: &[u8] = b"definitions";
-const DEFINITIONS: &[u8] = b"definition/";
 
 impl DefinitionChange {
     pub fn key(&self) -> &DefinitionKey {

@@ -9,51 +9,45 @@ use super::rows::{self, invalid};
 use crate::api::{ErasureQuery, ErasureRecord};
 use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::RowKind;
 
-/// Followed by `tenant u32 | !id u64`, so that the newest record comes first.
-const ALL: &[u8] = b"erasure-record/";
-/// A copy of each unfinished record, keyed in the same way.
-const UNFINISHED: &[u8] = b"erasure-unfinished/";
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
 /// Returns whether the record's revision followed the stored one.
 pub(super) fn put(shared: &GroupShared, record: &ErasureRecord, batch: &mut RowWriter<'_>) -> io::Result<bool> {
-    let name = |prefix| name(prefix, record.subject.device.tenant, record.id);
-    let stored = shared.store.get(&batch.space.extra(&name(ALL)))?;
+    let name = name(record.subject.device.tenant, record.id);
+    let stored = shared.store.get(&batch.space.key_with(RowKind::Erasure, &[&name]))?;
     let stored = stored.map(|bytes| codec::decode::<ErasureRecord>(&bytes)).transpose();
     if stored.map_err(invalid)?.map_or(0, |stored| stored.revision) + 1 != record.revision {
         return Ok(false);
     }
     let bytes = codec::encode(record);
-    rows::put(
-        &name(UNFINISHED),
-        record.finished_at.is_none().then(|| bytes.clone()),
-        batch,
-    );
-    rows::put(&name(ALL), Some(bytes), batch);
+    let unfinished = record.finished_at.is_none().then(|| bytes.clone());
+    rows::put(RowKind::UnfinishedErasure, &name, unfinished, batch);
+    rows::put(RowKind::Erasure, &name, Some(bytes), batch);
     Ok(true)
 }
 
 pub(super) fn delete(tenant: TenantId, id: u64, batch: &mut RowWriter<'_>) {
-    for prefix in [ALL, UNFINISHED] {
-        rows::put(&name(prefix, tenant, id), None, batch);
+    for kind in [RowKind::Erasure, RowKind::UnfinishedErasure] {
+        rows::put(kind, &name(tenant, id), None, batch);
     }
 }
 
 /// A page can be shorter than the limit although more records follow.
 pub(crate) fn page(shared: &GroupShared, query: ErasureQuery) -> io::Result<Vec<ErasureRecord>> {
-    let prefix = if query.only_unfinished { UNFINISHED } else { ALL };
+    let kind = row_kind(query.only_unfinished);
     let range = KeyRange {
-        from: shared.space().extra(&name(prefix, query.tenant, query.id_max)),
-        to: shared.space().extras(&name(prefix, query.tenant, 0)).to,
+        from: shared.space().key_with(kind, &[&name(query.tenant, query.id_max)]),
+        to: shared.space().range_with(kind, &[&name(query.tenant, 0)]).to,
     };
     read(shared, range, query.limit as usize, PAGE_BYTES_MAX)
 }
 
 /// The records of all tenants.
 pub(crate) fn all(shared: &GroupShared, only_unfinished: bool) -> io::Result<Vec<ErasureRecord>> {
-    let prefix = if only_unfinished { UNFINISHED } else { ALL };
-    read(shared, shared.space().extras(prefix), usize::MAX, usize::MAX)
+    let kind = row_kind(only_unfinished);
+    read(shared, shared.space().range(kind), usize::MAX, usize::MAX)
 }
 
 fn read(shared: &GroupShared, range: KeyRange, limit: usize, bytes_max: usize) -> io::Result<Vec<ErasureRecord>> {
@@ -66,6 +60,14 @@ fn read(shared: &GroupShared, range: KeyRange, limit: usize, bytes_max: usize) -
     records.into_iter().collect()
 }
 
-fn name(prefix: &[u8], tenant: TenantId, id: u64) -> Vec<u8> {
-    [prefix, &tenant.0.to_be_bytes(), &(!id).to_be_bytes()].concat()
+fn row_kind(only_unfinished: bool) -> RowKind {
+    if only_unfinished {
+        RowKind::UnfinishedErasure
+    } else {
+        RowKind::Erasure
+    }
+}
+
+fn name(tenant: TenantId, id: u64) -> Vec<u8> {
+    [&tenant.0.to_be_bytes()[..], &(!id).to_be_bytes()].concat()
 }

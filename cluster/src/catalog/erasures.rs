@@ -12,8 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows;
 use crate::raft::machine::{GroupShared, RowWriter};
-
-const PREFIX: &[u8] = b"erasure/";
+use crate::state_kinds::RowKind;
 
 /// A device, and when it was erased.
 pub type ErasedDevice = (DeviceKey, Timestamp);
@@ -28,12 +27,16 @@ pub struct ErasureChange {
 
 impl ErasureChange {
     pub(super) fn write(&self, batch: &mut RowWriter<'_>) {
-        let name = |erasure: &ErasedDevice| [PREFIX, &codec::encode(erasure)].concat();
         for erasure in &self.added {
-            rows::put(&name(erasure), Some(codec::encode(&true)), batch);
+            rows::put(
+                RowKind::ErasedDevice,
+                &codec::encode(erasure),
+                Some(codec::encode(&true)),
+                batch,
+            );
         }
         for erasure in &self.expired {
-            rows::put(&name(erasure), None, batch);
+            rows::put(RowKind::ErasedDevice, &codec::encode(erasure), None, batch);
         }
     }
 }
@@ -41,11 +44,8 @@ impl ErasureChange {
 pub(crate) fn read(shared: &GroupShared) -> io::Result<Vec<ErasedDevice>> {
     shared.write_back()?;
     let mut all = Vec::new();
-    rows::for_each(shared, PREFIX, |erasure: ErasedDevice, _: bool| all.push(erasure))?;
+    rows::for_each(shared, RowKind::ErasedDevice, &[], |erasure: ErasedDevice, _: bool| {
+        all.push(erasure)
+    })?;
     Ok(all)
-}
-
-/// Deletes all records after a restore, because they belong to the source backup.
-pub(super) fn clear(batch: &mut RowWriter<'_>) {
-    batch.delete_range(batch.space.extras(PREFIX));
 }

@@ -12,32 +12,30 @@ use super::plan::ShardDeviceList;
 use super::rows::{self, for_each, invalid, put};
 use crate::keys::KeySpace;
 use crate::raft::machine::{GroupShared, RowWriter};
-
-const HEAD: &[u8] = b"jobs";
-const JOBS: &[u8] = b"job/";
-const CONFIGURATIONS: &[u8] = b"configuration/";
-/// Key prefix of a job's explicit device lists, one row per shard.
-const DEVICE_LISTS: &[u8] = b"listed/";
+use crate::state_kinds::RowKind;
 
 pub(super) fn read(shared: &GroupShared) -> io::Result<JobRegistry> {
     let mut jobs = JobRegistry::default();
-    (jobs.version, jobs.last) = rows::read(shared, HEAD)?;
-    for_each(shared, JOBS, |at: JobKey, job| jobs.put_job(at, job))?;
-    for_each(shared, CONFIGURATIONS, |at: (TenantId, String), record| {
+    (jobs.version, jobs.last) = rows::read(shared, RowKind::JobsHead)?;
+    for_each(shared, RowKind::Job, &[], |at: JobKey, job| jobs.put_job(at, job))?;
+    for_each(shared, RowKind::Configuration, &[], |at: (TenantId, String), record| {
         jobs.put_configuration(at, record);
     })?;
     Ok(jobs)
 }
 
 pub(super) fn write(jobs: &JobRegistry, touched: &ModifiedEntries, rows: &mut RowWriter<'_>) {
-    rows.put(rows.space.extra(HEAD), codec::encode(&(jobs.version, jobs.last)));
+    rows.put(
+        rows.space.key(RowKind::JobsHead),
+        codec::encode(&(jobs.version, jobs.last)),
+    );
     for at in &touched.jobs {
         let job = jobs.job(*at).map(|job| codec::encode(&**job));
-        put(&[JOBS, &codec::encode(at)].concat(), job, rows);
+        put(RowKind::Job, &codec::encode(at), job, rows);
     }
     for at in &touched.configurations {
         let record = jobs.configuration(at.0, &at.1).map(|record| codec::encode(&**record));
-        put(&[CONFIGURATIONS, &codec::encode(at)].concat(), record, rows);
+        put(RowKind::Configuration, &codec::encode(at), record, rows);
     }
 }
 
@@ -64,19 +62,20 @@ pub(super) fn put_lists(at: JobKey, devices: &[DeviceId], shards: u16, rows: &mu
 }
 
 pub(super) fn delete_lists(at: JobKey, rows: &mut RowWriter<'_>) {
-    rows.delete_range(rows.space.extras(&[DEVICE_LISTS, &codec::encode(&at)].concat()));
+    rows.delete_range(rows.space.range_with(RowKind::JobDeviceList, &[&codec::encode(&at)]));
 }
 
 /// A job's listed devices in all shards.
 pub(super) fn all_listed(shared: &GroupShared, at: JobKey) -> io::Result<Vec<DeviceId>> {
     shared.write_back()?;
-    let (prefix, mut all) = ([DEVICE_LISTS, &codec::encode(&at)].concat(), Vec::new());
-    for_each(shared, &prefix, |_: ShardId, list: Vec<DeviceId>| all.extend(list))?;
+    let mut all = Vec::new();
+    let add = |_: ShardId, list: Vec<DeviceId>| all.extend(list);
+    for_each(shared, RowKind::JobDeviceList, &codec::encode(&at), add)?;
     Ok(all)
 }
 
 fn list_key(space: KeySpace, at: JobKey, shard: ShardId) -> Vec<u8> {
-    space.extra(&[DEVICE_LISTS, &codec::encode(&(at, shard))].concat())
+    space.key_with(RowKind::JobDeviceList, &[&codec::encode(&(at, shard))])
 }
 
 /// Reads a job's device list for one shard.

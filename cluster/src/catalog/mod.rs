@@ -68,6 +68,7 @@ use crate::raft::machine::{
     StoreAccess,
 };
 use crate::raft::types::ApplyResult;
+use crate::state_kinds::RowKind;
 use crate::storage::{StateBatch, StateOp, StateStore};
 
 /// The replicated document.
@@ -276,26 +277,19 @@ pub struct CatalogWatches {
     pub definitions: watch::Receiver<Arc<Definitions>>,
 }
 
-pub(crate) const ROW: &[u8] = b"catalog";
-pub(crate) const ACCESS_ROW: &[u8] = b"access";
-const TENANTS_ROW: &[u8] = b"tenants";
-const IMAGES_ROW: &[u8] = b"images";
-pub(crate) const ROOT_ROW: &[u8] = b"root";
-const LEVEL_ROW: &[u8] = b"level";
-
 impl CatalogApply {
     pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, CatalogWatches)> {
-        let catalog: Catalog = read(&shared, ROW)?;
-        let access: AccessControl = read(&shared, ACCESS_ROW)?;
+        let catalog: Catalog = read(&shared, RowKind::Catalog)?;
+        let access: AccessControl = read(&shared, RowKind::Access)?;
         let tenants = stamp_changes::read_tenants(&shared)?;
-        let images: ImageRegistry = read(&shared, IMAGES_ROW)?;
+        let images: ImageRegistry = read(&shared, RowKind::Images)?;
         let (published, watched) = watch::channel(Arc::new(catalog.clone()));
         let (access_published, access_watched) = watch::channel(Arc::new(access.clone()));
         let (tenants_published, tenants_watched) = watch::channel(Arc::new(tenants.clone()));
         let (images_published, images_watched) = watch::channel(Arc::new(images.clone()));
-        let root: Option<RootId> = read(&shared, ROOT_ROW)?;
+        let root: Option<RootId> = read(&shared, RowKind::RootKey)?;
         let (root_published, root_watched) = watch::channel(root);
-        let level: Level = read(&shared, LEVEL_ROW)?;
+        let level: Level = read(&shared, RowKind::FeatureLevel)?;
         let (level_published, level_watched) = watch::channel(level);
         let jobs = job_rows::read(&shared)?;
         let (jobs_published, jobs_watched) = watch::channel(Arc::new(jobs.clone()));
@@ -372,19 +366,19 @@ impl CatalogApply {
             CatalogCommand::Images(change) => self.images.apply(change).is_ok(),
             CatalogCommand::UseRoot(root) => {
                 self.root = Some(root);
-                rows.put(rows.space.extra(ROOT_ROW), codec::encode(&self.root));
+                rows.put(rows.space.key(RowKind::RootKey), codec::encode(&self.root));
                 true
             }
             CatalogCommand::RaiseLevel(level) => {
                 let is_supported = self.catalog.levels().all(|(_, supported)| supported >= level);
                 if is_supported && level > self.level {
                     self.level = level;
-                    rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&self.level));
+                    rows.put(rows.space.key(RowKind::FeatureLevel), codec::encode(&self.level));
                 }
                 is_supported
             }
             CatalogCommand::GroupWindows(windows) => {
-                rows.put(rows.space.extra(group_windows::ROW), codec::encode(&windows));
+                rows.put(rows.space.key(RowKind::GroupWindows), codec::encode(&windows));
                 true
             }
             CatalogCommand::Erasures(change) => {
@@ -409,16 +403,16 @@ impl CatalogApply {
             command => self.catalog.apply(command),
         };
         if self.access.version != version {
-            rows.put(rows.space.extra(ACCESS_ROW), codec::encode(&self.access));
+            rows.put(rows.space.key(RowKind::Access), codec::encode(&self.access));
         }
         if self.tenants.version != tenants {
-            rows.put(rows.space.extra(TENANTS_ROW), codec::encode(&self.tenants));
+            rows.put(rows.space.key(RowKind::Tenants), codec::encode(&self.tenants));
         }
         if self.images.version != images {
-            rows.put(rows.space.extra(IMAGES_ROW), codec::encode(&self.images));
+            rows.put(rows.space.key(RowKind::Images), codec::encode(&self.images));
         }
         if self.catalog.epoch != epoch {
-            rows.put(rows.space.extra(ROW), codec::encode(&self.catalog));
+            rows.put(rows.space.key(RowKind::Catalog), codec::encode(&self.catalog));
         }
         Ok(accepted)
     }
@@ -441,17 +435,17 @@ impl CatalogApply {
 
 /// Reads the catalog directly from the store, before its group is opened. Returns an empty catalog if there is none.
 pub fn on_disk(store: &dyn StateStore) -> io::Result<Catalog> {
-    row_on_disk(store, ROW)
+    row_on_disk(store, RowKind::Catalog)
 }
 
-fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, row: &[u8]) -> io::Result<T> {
+fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, kind: RowKind) -> io::Result<T> {
     let invalid = |e: codec::CodecError| io::Error::new(io::ErrorKind::InvalidData, e.to_string());
     let shard = ShardId::CATALOG;
     let Some(meta) = store.get(&keys::meta(shard))? else {
         return Ok(T::default());
     };
     let generation = codec::decode::<GroupMeta>(&meta).map_err(invalid)?.generation;
-    match store.get(&KeySpace { shard, generation }.extra(row))? {
+    match store.get(&KeySpace { shard, generation }.key(kind))? {
         Some(bytes) => codec::decode(&bytes).map_err(invalid),
         None => Ok(T::default()),
     }
@@ -459,7 +453,7 @@ fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, row: &[u8]
 
 /// The active feature level according to the catalog in the store.
 pub fn level_on_disk(store: &dyn StateStore) -> io::Result<Level> {
-    row_on_disk(store, LEVEL_ROW)
+    row_on_disk(store, RowKind::FeatureLevel)
 }
 
 /// Replaces the catalog in the store, and deletes the reference to the root key unless `keeps_root` is set. The group
@@ -476,12 +470,12 @@ pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bo
     let generation = meta.generation;
     let space = KeySpace { shard, generation };
     let mut ops = vec![StateOp::Put {
-        key: space.extra(ROW),
+        key: space.key(RowKind::Catalog),
         value: codec::encode(catalog),
     }];
     if !keeps_root {
         ops.push(StateOp::Delete {
-            key: space.extra(ROOT_ROW),
+            key: space.key(RowKind::RootKey),
         });
     }
     store.write(StateBatch { ops })
@@ -607,13 +601,13 @@ impl GroupApplication for CatalogApply {
     }
 
     fn reload(&mut self, _generation: u32, _rewritten_at: Option<u64>) -> io::Result<()> {
-        self.catalog = read(&self.shared, ROW)?;
-        self.access = read(&self.shared, ACCESS_ROW)?;
+        self.catalog = read(&self.shared, RowKind::Catalog)?;
+        self.access = read(&self.shared, RowKind::Access)?;
         self.tenants = stamp_changes::read_tenants(&self.shared)?;
-        self.images = read(&self.shared, IMAGES_ROW)?;
+        self.images = read(&self.shared, RowKind::Images)?;
         self.chains.clear();
-        self.root = read(&self.shared, ROOT_ROW)?;
-        self.level = read(&self.shared, LEVEL_ROW)?;
+        self.root = read(&self.shared, RowKind::RootKey)?;
+        self.level = read(&self.shared, RowKind::FeatureLevel)?;
         self.jobs = job_rows::read(&self.shared)?;
         self.definitions = Definitions::read(&self.shared)?;
         self.chunk_applied();

@@ -10,11 +10,10 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 
 use super::jobs::ModifiedEntries;
-use super::{
-    job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, JobRecord, LEVEL_ROW,
-};
+use super::{job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, JobRecord};
 use crate::audit::CLUSTER;
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::RowKind;
 
 fn key() -> DefinitionKey {
     (CLUSTER, DefinitionKind::Restore, "state".to_owned())
@@ -107,11 +106,10 @@ pub(crate) fn pause(shared: &GroupShared, restored_to: Timestamp) -> io::Result<
     let changed = definitions.apply(change);
     let changed =
         changed.ok_or_else(|| io::Error::other("failed to record the restore: the catalog rejected the change"))?;
-    let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::RESTORE_PAUSE);
+    let level = rows::read::<Level>(shared, RowKind::FeatureLevel)?.max(Level::RESTORE_PAUSE);
     shared.write(RowWriter::collect(shared.space(), |rows| {
         definitions.write(&changed, rows);
-        super::erasures::clear(rows);
-        rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
+        rows.put(rows.space.key(RowKind::FeatureLevel), codec::encode(&level));
         super::stamp_changes::unlink_restored(shared, rows)
     })?)
 }
@@ -126,11 +124,11 @@ pub(crate) fn reshard(shared: &GroupShared, sources: ShardMap, targets: ShardMap
     let changed = definitions
         .apply(change)
         .ok_or_else(|| io::Error::other("failed to record the new number of shards"))?;
-    let level = rows::read::<Level>(shared, LEVEL_ROW)?.max(Level::STAMPS);
+    let level = rows::read::<Level>(shared, RowKind::FeatureLevel)?.max(Level::STAMPS);
     let tenants = Grants::read(&*shared.store)?.tenants;
     shared.write(RowWriter::collect(shared.space(), |rows| {
         definitions.write(&changed, rows);
-        rows.put(rows.space.extra(LEVEL_ROW), codec::encode(&level));
+        rows.put(rows.space.key(RowKind::FeatureLevel), codec::encode(&level));
         let mut touched = ModifiedEntries::default();
         for tenant in tenants.all() {
             let all: Vec<_> = jobs
@@ -160,8 +158,8 @@ pub(crate) struct Grants {
 impl Grants {
     pub fn read(store: &dyn crate::storage::StateStore) -> io::Result<Self> {
         Ok(Self {
-            access: super::row_on_disk(store, super::ACCESS_ROW)?,
-            tenants: super::row_on_disk(store, super::TENANTS_ROW)?,
+            access: super::row_on_disk(store, RowKind::Access)?,
+            tenants: super::row_on_disk(store, RowKind::Tenants)?,
             catalog: super::on_disk(store)?,
         })
     }

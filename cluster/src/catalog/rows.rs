@@ -5,31 +5,42 @@ use std::io;
 use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
-use crate::keys::{self, KeyRange};
+use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::RowKind;
 
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
 
 /// Reads one row, or the default value if it is missing.
-pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, row: &[u8]) -> io::Result<T> {
-    match shared.store.get(&shared.space().extra(row))? {
+pub(super) fn read<T: DeserializeOwned + Default>(shared: &GroupShared, kind: RowKind) -> io::Result<T> {
+    read_named(shared, kind, &[])
+}
+
+/// Like [`read`], for one of several rows of a kind.
+pub(super) fn read_named<T: DeserializeOwned + Default>(
+    shared: &GroupShared,
+    kind: RowKind,
+    name: &[u8],
+) -> io::Result<T> {
+    match shared.store.get(&shared.space().key_with(kind, &[name]))? {
         Some(bytes) => codec::decode(&bytes).map_err(invalid),
         None => Ok(T::default()),
     }
 }
 
-/// Calls `visit` with the decoded key suffix and value of every row whose name starts with `prefix`.
+/// Calls `visit` with the decoded key suffix and value of every row of a kind whose name starts with `prefix`.
 pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
     shared: &GroupShared,
+    kind: RowKind,
     prefix: &[u8],
     mut visit: impl FnMut(K, V),
 ) -> io::Result<()> {
-    let KeyRange { from, to } = shared.space().extras(prefix);
+    let KeyRange { from, to } = shared.space().range_with(kind, &[prefix]);
     let mut failed = None;
     shared.store.view().scan(&from, &to, &mut |key, value| {
-        let name = keys::after_extra(key, prefix).unwrap_or_default();
+        let name = &key[from.len()..];
         match (codec::decode(name), codec::decode(value)) {
             (Ok(name), Ok(value)) => {
                 visit(name, value);
@@ -45,8 +56,8 @@ pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
 }
 
 /// Writes a row, or deletes it if `value` is `None`.
-pub(super) fn put(name: &[u8], value: Option<Vec<u8>>, rows: &mut RowWriter<'_>) {
-    let key = rows.space.extra(name);
+pub(super) fn put(kind: RowKind, name: &[u8], value: Option<Vec<u8>>, rows: &mut RowWriter<'_>) {
+    let key = rows.space.key_with(kind, &[name]);
     match value {
         Some(value) => rows.put(key, value),
         None => rows.delete(key),

@@ -12,10 +12,8 @@ use super::tenant_documents::{DocumentHashes, DocumentKey};
 use super::{rows, AccessChange, AccessControl, CatalogApply, CatalogCommand, TenantChange, TenantRecord, Tenants};
 use crate::audit::AuditChainKind;
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::{InReplication, RowKind};
 
-pub(super) const ROW: &[u8] = b"stamps";
-/// Followed by the tenant.
-const BASELINE_ROWS: &[u8] = b"failover-baseline/";
 /// Job ids that a failover skips, because the other stamp may have assigned them. The random part keeps two stamps
 /// that fail over in turn from skipping to the same id.
 const JOB_IDS_SKIPPED_MIN: u64 = 1_000;
@@ -36,11 +34,7 @@ pub struct FailoverBaseline {
 impl FailoverBaseline {
     pub(crate) fn read(shared: &GroupShared, tenant: TenantId) -> io::Result<Self> {
         shared.write_back()?;
-        rows::read(shared, &Self::row(tenant))
-    }
-
-    fn row(tenant: TenantId) -> Vec<u8> {
-        [BASELINE_ROWS, &tenant.0.to_be_bytes()].concat()
+        rows::read_named(shared, RowKind::FailoverBaseline, &tenant.0.to_be_bytes())
     }
 }
 
@@ -56,7 +50,26 @@ impl CatalogCommand {
             Self::Jobs(change) => Some(change.at().0),
             Self::Images(change) => Some(change.key().0),
             Self::Definitions(change) => Some(change.key().0),
-            _ => None,
+            // The caller checks the inner command.
+            Self::Audited { .. } => None,
+            // These change the cluster, or records that a standby also writes.
+            Self::Access(AccessChange::AddFirst { .. })
+            | Self::Tenants(TenantChange::Create { .. })
+            | Self::InitPlacement { .. }
+            | Self::Register { .. }
+            | Self::SetDraining { .. }
+            | Self::Admit { .. }
+            | Self::SetTargets { .. }
+            | Self::RecordMembership { .. }
+            | Self::MarkRemoved { .. }
+            | Self::AddToken { .. }
+            | Self::RevokeToken { .. }
+            | Self::AuditNotes { .. }
+            | Self::UseRoot(_)
+            | Self::RaiseLevel(_)
+            | Self::GroupWindows(_)
+            | Self::Erasures(_)
+            | Self::Stamps(_) => None,
         }
     }
 }
@@ -149,7 +162,9 @@ impl CatalogApply {
                 let deletions = keys.filter(|key| *key != DocumentKey::Tenant).map(|key| (key, None));
                 self.store_documents(tenant, deletions.collect(), rows);
                 self.chains.remove(tenant, rows);
-                rows::put(&FailoverBaseline::row(tenant), None, rows);
+                for range in rows.space.tenant_ranges(tenant, InReplication::PerStamp) {
+                    rows.delete_range(range);
+                }
                 self.tenants.remove(tenant);
             }
             StampChange::CopyDocuments { tenant, epoch, changes } => {
@@ -174,7 +189,7 @@ impl CatalogApply {
                 }
             }
         }
-        rows.put(rows.space.extra(ROW), codec::encode(&stamps));
+        rows.put(rows.space.key(RowKind::Stamps), codec::encode(&stamps));
         self.tenants.set_stamps(stamps);
         self.tenants.version += 1;
         Ok(true)
@@ -203,7 +218,8 @@ impl CatalogApply {
             audit_seq: self.chains.head((tenant, AuditChainKind::Changes), rows.space)?.last,
         };
         rows::put(
-            &FailoverBaseline::row(tenant),
+            RowKind::FailoverBaseline,
+            &tenant.0.to_be_bytes(),
             is_forced.then(|| codec::encode(&baseline)),
             rows,
         );
@@ -224,8 +240,8 @@ impl CatalogApply {
 
 /// Reads the tenants together with their replication state.
 pub(super) fn read_tenants(shared: &GroupShared) -> io::Result<Tenants> {
-    let mut tenants: Tenants = rows::read(shared, super::TENANTS_ROW)?;
-    tenants.set_stamps(rows::read(shared, ROW)?);
+    let mut tenants: Tenants = rows::read(shared, RowKind::Tenants)?;
+    tenants.set_stamps(rows::read(shared, RowKind::Stamps)?);
     Ok(tenants)
 }
 
@@ -258,8 +274,7 @@ pub(super) fn unlink_restored(shared: &GroupShared, rows: &mut RowWriter<'_>) ->
         version: stamps.version + 1,
         ..Stamps::default()
     };
-    rows.put(rows.space.extra(ROW), codec::encode(&unlinked));
-    rows.put(rows.space.extra(super::TENANTS_ROW), codec::encode(&tenants));
-    rows.delete_range(rows.space.extras(BASELINE_ROWS));
+    rows.put(rows.space.key(RowKind::Stamps), codec::encode(&unlinked));
+    rows.put(rows.space.key(RowKind::Tenants), codec::encode(&tenants));
     Ok(())
 }

@@ -47,7 +47,9 @@ pub(crate) fn search_rows(
         (ReplicaSection::JobExecutions, true) => search.job_executions(shared),
         (ReplicaSection::AuditChanges, true) => search.audit(AuditChainKind::Changes, from),
         (ReplicaSection::AuditRefusals, true) => search.audit(AuditChainKind::Refusals, from),
-        (ReplicaSection::RaftLog, _) | (_, false) => Ok(ErasureSearchPage::default()),
+        (ReplicaSection::RaftLog, _)
+        | (ReplicaSection::Device | ReplicaSection::ChangeFeed | ReplicaSection::JobExecutions, false)
+        | (ReplicaSection::AuditChanges | ReplicaSection::AuditRefusals, false) => Ok(ErasureSearchPage::default()),
     }
 }
 

@@ -17,14 +17,8 @@ use crate::api::{
 };
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::{StateStore, StateView};
-
-/// Followed by `tenant u32 | route | 0`. The value is `(RouteKey, Summary)`.
-const SUMMARIES: &[u8] = b"dead/s/";
-/// Followed by the same and `topic u8 | number u64`. The value is `(RouteKey, DeadLetterId, DeadLetterHeader)`.
-const HEADERS: &[u8] = b"dead/h/";
-/// Keyed like the headers. The value is the record.
-const RECORDS: &[u8] = b"dead/r/";
 
 type HeaderRow = (RouteKey, DeadLetterId, DeadLetterHeader);
 
@@ -48,14 +42,18 @@ pub struct DeadLetters {
 impl DeadLetters {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let (view, mut lists) = (store.view(), BTreeMap::<RouteKey, DeadLetterList>::new());
-        scan(&*view, space.extras(SUMMARIES), |(route, summary)| {
+        scan(&*view, space.range(RowKind::DeadLetterSummary), |(route, summary)| {
             lists.entry(route).or_default().summary = summary;
             true
         })?;
-        scan(&*view, space.extras(HEADERS), |(route, id, header): HeaderRow| {
-            lists.entry(route).or_default().headers.insert(id, header);
-            true
-        })?;
+        scan(
+            &*view,
+            space.range(RowKind::DeadLetterHeader),
+            |(route, id, header): HeaderRow| {
+                lists.entry(route).or_default().headers.insert(id, header);
+                true
+            },
+        )?;
         Ok(Self { lists })
     }
 
@@ -114,7 +112,7 @@ impl DeadLetters {
         list.summary.revision = list.summary.revision.max(revision);
         write_summary(route, list.summary, rows);
         write_header(route, id, &header, rows);
-        rows.put(letter_key(rows.space, RECORDS, route, id), record);
+        rows.put(letter_key(rows.space, RowKind::DeadLetterRecord, route, id), record);
         list.headers.insert(id, header);
         while let Some((route, id)) = self.next_eviction(route.0) {
             if let Some(list) = self.lists.get_mut(&route) {
@@ -173,17 +171,17 @@ impl DeadLetters {
             return false;
         };
         list.headers.into_keys().for_each(|id| delete_letter(route, id, rows));
-        rows.delete(rows.space.extra(&list_name(SUMMARIES, route)));
+        rows.delete(rows.space.key_with(RowKind::DeadLetterSummary, &[&list_name(route)]));
         true
     }
 }
 
 /// Reads one page of a route's list. Blocks.
 pub fn page(view: &dyn StateView, space: KeySpace, query: &DeadLetterQuery) -> io::Result<DeadLetterPage> {
-    let mut range = space.extras(&list_name(HEADERS, &query.route));
+    let mut range = space.range_with(RowKind::DeadLetterHeader, &[&list_name(&query.route)]);
     range.from = letter_key(
         space,
-        HEADERS,
+        RowKind::DeadLetterHeader,
         &query.route,
         query.from.unwrap_or((FeedTopic::Telemetry, 0)),
     );
@@ -196,7 +194,7 @@ pub fn page(view: &dyn StateView, space: KeySpace, query: &DeadLetterQuery) -> i
         letters.len() < query.limit as usize
     })?;
     for letter in letters.iter_mut().filter(|_| query.with_records) {
-        let record = view.get(&letter_key(space, RECORDS, &query.route, letter.id))?;
+        let record = view.get(&letter_key(space, RowKind::DeadLetterRecord, &query.route, letter.id))?;
         letter.record = record.ok_or_else(corrupt)?;
     }
     Ok(DeadLetterPage(letters))
@@ -210,13 +208,15 @@ pub fn find(
     matches: impl Fn(&DecodedFeedRecord) -> bool,
 ) -> io::Result<Vec<(RouteKey, DeadLetterId)>> {
     let (mut own, mut found) = (Vec::new(), Vec::new());
-    let range = space.extras(&[HEADERS, &key.tenant.0.to_be_bytes()].concat());
+    let range = space.range_with(RowKind::DeadLetterHeader, &[&key.tenant.0.to_be_bytes()]);
     scan(view, range, |(route, id, header): HeaderRow| {
         own.extend((header.device == key.device).then_some((route, id)));
         true
     })?;
     for (route, id) in own {
-        let bytes = view.get(&letter_key(space, RECORDS, &route, id))?.ok_or_else(corrupt)?;
+        let bytes = view
+            .get(&letter_key(space, RowKind::DeadLetterRecord, &route, id))?
+            .ok_or_else(corrupt)?;
         if matches(&DecodedFeedRecord::decode(id.0, &bytes).map_err(|_| corrupt())?) {
             found.push((route, id));
         }
@@ -224,17 +224,12 @@ pub fn find(
     Ok(found)
 }
 
-/// The rows of a tenant's lists.
-pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 3] {
-    [SUMMARIES, HEADERS, RECORDS].map(|kind| space.extras(&[kind, &tenant.0.to_be_bytes()].concat()))
-}
-
 /// The device of a dead letter's row. `None` for any other row.
 pub fn device_of_row(key: &[u8], value: &[u8]) -> Option<actors::id::DeviceId> {
-    if crate::keys::after_extra(key, HEADERS).is_some() {
+    if crate::keys::after_kind(key, RowKind::DeadLetterHeader).is_some() {
         return Some(codec::decode::<HeaderRow>(value).ok()?.2.device);
     }
-    crate::keys::after_extra(key, RECORDS)?;
+    crate::keys::after_kind(key, RowKind::DeadLetterRecord)?;
     Some(codec::decode_prefix(value).ok()?.0)
 }
 
@@ -259,27 +254,27 @@ fn corrupt() -> io::Error {
 }
 
 fn write_summary(route: &RouteKey, summary: DeadLetterSummary, rows: &mut RowWriter<'_>) {
-    let key = rows.space.extra(&list_name(SUMMARIES, route));
+    let key = rows.space.key_with(RowKind::DeadLetterSummary, &[&list_name(route)]);
     rows.put(key, codec::encode(&(route, summary)));
 }
 
 fn write_header(route: &RouteKey, id: DeadLetterId, header: &DeadLetterHeader, rows: &mut RowWriter<'_>) {
-    let key = letter_key(rows.space, HEADERS, route, id);
+    let key = letter_key(rows.space, RowKind::DeadLetterHeader, route, id);
     rows.put(key, codec::encode(&(route, id, header)));
 }
 
 fn delete_letter(route: &RouteKey, id: DeadLetterId, rows: &mut RowWriter<'_>) {
-    for kind in [HEADERS, RECORDS] {
+    for kind in [RowKind::DeadLetterHeader, RowKind::DeadLetterRecord] {
         rows.delete(letter_key(rows.space, kind, route, id));
     }
 }
 
-fn list_name(kind: &[u8], (tenant, route): &RouteKey) -> Vec<u8> {
-    [kind, &tenant.0.to_be_bytes(), route.as_bytes(), &[0]].concat()
+fn list_name((tenant, route): &RouteKey) -> Vec<u8> {
+    [&tenant.0.to_be_bytes()[..], route.as_bytes(), &[0]].concat()
 }
 
-fn letter_key(space: KeySpace, kind: &[u8], route: &RouteKey, (topic, number): DeadLetterId) -> Vec<u8> {
-    space.extra(&[&list_name(kind, route)[..], &[topic as u8], &number.to_be_bytes()].concat())
+fn letter_key(space: KeySpace, kind: RowKind, route: &RouteKey, (topic, number): DeadLetterId) -> Vec<u8> {
+    space.key_with(kind, &[&list_name(route), &[topic as u8], &number.to_be_bytes()])
 }
 
 #[cfg(test)]

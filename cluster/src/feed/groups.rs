@@ -14,11 +14,9 @@ use crate::api::{
 };
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::StateStore;
 
-/// The rest of a row's name is the encoded key.
-const ROWS: &[u8] = b"group/";
-const SESSION_ROWS: &[u8] = b"group-session/";
 /// A group without a commit for this long is evicted when a new group needs its slot.
 const INACTIVE_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Twice the routes of a tenant: a failed request can leave a group without a route.
@@ -69,8 +67,8 @@ pub struct ConsumerGroupStore {
 impl ConsumerGroupStore {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         Ok(Self {
-            groups: read_rows(store, space, ROWS)?,
-            sessions: read_rows(store, space, SESSION_ROWS)?,
+            groups: read_rows(store, space, RowKind::GroupOffsets)?,
+            sessions: read_rows(store, space, RowKind::GroupSession)?,
             changed: BTreeSet::new(),
         })
     }
@@ -180,18 +178,6 @@ impl ConsumerGroupStore {
         expired.collect()
     }
 
-    /// The rows of a tenant's offsets and of its sessions.
-    pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 2] {
-        [ROWS, SESSION_ROWS].map(|prefix| space.extras(&[prefix, &codec::encode(&tenant)].concat()))
-    }
-
-    /// The group of one of those rows, and whether the row contains its offsets.
-    pub fn parse_row(key: &[u8]) -> Option<(FeedGroupKey, bool)> {
-        let offsets = keys::after_extra(key, ROWS);
-        let name = offsets.or_else(|| keys::after_extra(key, SESSION_ROWS))?;
-        Some((codec::decode(name).ok()?, offsets.is_some()))
-    }
-
     pub fn session(&self, key: &FeedGroupKey) -> Option<&ConsumerSession> {
         self.sessions.get(key)
     }
@@ -201,10 +187,10 @@ impl ConsumerGroupStore {
         self.changed.remove(key);
         let existed = self.groups.remove(key).is_some();
         if existed {
-            rows.delete(row(rows.space, ROWS, key));
+            rows.delete(row(rows.space, RowKind::GroupOffsets, key));
         }
         if self.sessions.remove(key).is_some() {
-            rows.delete(row(rows.space, SESSION_ROWS, key));
+            rows.delete(row(rows.space, RowKind::GroupSession, key));
         }
         existed
     }
@@ -226,28 +212,31 @@ impl ConsumerGroupStore {
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         for key in std::mem::take(&mut self.changed) {
-            rows.put(row(rows.space, ROWS, &key), codec::encode(&self.groups[&key]));
+            rows.put(
+                row(rows.space, RowKind::GroupOffsets, &key),
+                codec::encode(&self.groups[&key]),
+            );
             if let Some(session) = self.sessions.get(&key) {
-                rows.put(row(rows.space, SESSION_ROWS, &key), codec::encode(session));
+                rows.put(row(rows.space, RowKind::GroupSession, &key), codec::encode(session));
             }
         }
     }
 }
 
-fn row(space: KeySpace, prefix: &[u8], key: &FeedGroupKey) -> Vec<u8> {
-    space.extra(&[prefix, &codec::encode(key)].concat())
+fn row(space: KeySpace, kind: RowKind, key: &FeedGroupKey) -> Vec<u8> {
+    space.key_with(kind, &[&codec::encode(key)])
 }
 
 fn read_rows<T: DeserializeOwned>(
     store: &dyn StateStore,
     space: KeySpace,
-    prefix: &[u8],
+    kind: RowKind,
 ) -> io::Result<BTreeMap<FeedGroupKey, T>> {
-    let KeyRange { from, to } = space.extras(prefix);
+    let KeyRange { from, to } = space.range(kind);
     let mut all = BTreeMap::new();
     let mut is_corrupt = false;
     store.view().scan(&from, &to, &mut |key, value| {
-        let name = keys::after_extra(key, prefix).and_then(|name| codec::decode::<FeedGroupKey>(name).ok());
+        let name = keys::after_kind(key, kind).and_then(|name| codec::decode::<FeedGroupKey>(name).ok());
         match (name, codec::decode::<T>(value)) {
             (Some(name), Ok(value)) => drop(all.insert(name, value)),
             _ => is_corrupt = true,

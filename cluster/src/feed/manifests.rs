@@ -13,11 +13,9 @@ use serde::de::DeserializeOwned;
 use crate::api::{ManifestCommit, ManifestHead, ManifestPage, ManifestQuery, ManifestRecords};
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::{StateStore, StateView};
 
-const HEADS: &[u8] = b"manifest-head/";
-const RECORDS: &[u8] = b"manifest/";
-const CHANGES: &[u8] = b"manifest-change/";
 /// The number of commits whose changed names are stored.
 const CHANGES_RETAINED: u64 = 256;
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -83,7 +81,7 @@ pub fn read(
             None => page.is_complete = false,
         },
         ManifestQuery::After(name) => {
-            let KeyRange { from, to } = space.extras(&keys.name(RECORDS, b""));
+            let KeyRange { from, to } = space.range_with(RowKind::ManifestRecord, &[&tenant.0.to_be_bytes()]);
             let mut bytes = 0;
             view.scan(&keys.record(&format!("{name}\0")), &to, &mut |key, value| {
                 page.records.insert(text(&key[from.len()..]), Some(text(value)));
@@ -94,11 +92,6 @@ pub fn read(
         }
     }
     Ok(page)
-}
-
-/// The rows of a tenant's manifest.
-pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 3] {
-    [HEADS, RECORDS, CHANGES].map(|prefix| space.extras(&ManifestKeys(space, tenant).name(prefix, b"")))
 }
 
 /// `None` if the changes are no longer known or exceed a page.
@@ -124,20 +117,20 @@ fn changed(view: &dyn StateView, keys: ManifestKeys, since: u64, current: u64) -
 struct ManifestKeys(KeySpace, TenantId);
 
 impl ManifestKeys {
-    fn name(self, prefix: &[u8], rest: &[u8]) -> Vec<u8> {
-        [prefix, &self.1 .0.to_be_bytes(), rest].concat()
+    fn key(self, kind: RowKind, rest: &[u8]) -> Vec<u8> {
+        self.0.key_with(kind, &[&self.1 .0.to_be_bytes(), rest])
     }
 
     fn head(self) -> Vec<u8> {
-        self.0.extra(&self.name(HEADS, b""))
+        self.key(RowKind::ManifestHead, b"")
     }
 
     fn record(self, name: &str) -> Vec<u8> {
-        self.0.extra(&self.name(RECORDS, name.as_bytes()))
+        self.key(RowKind::ManifestRecord, name.as_bytes())
     }
 
     fn change(self, revision: u64) -> Vec<u8> {
-        self.0.extra(&self.name(CHANGES, &revision.to_be_bytes()))
+        self.key(RowKind::ManifestChange, &revision.to_be_bytes())
     }
 }
 

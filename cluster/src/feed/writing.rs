@@ -20,6 +20,7 @@ use crate::api::{FeedRun, FEED_GAP_MIN};
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::shared_packs;
+use crate::state_kinds::RowKind;
 use crate::storage::StateStore;
 
 /// The applied end of a feed.
@@ -40,10 +41,6 @@ const BATCH_BYTES: usize = 64 * 1024;
 /// A batch below this size is rewritten with later records, so that a low-traffic feed does not use one row per record.
 const SHORT_BYTES: usize = shared_packs::FEED_BYTES_MIN;
 const OFFSETS_PER_MS: u64 = 1 << 10;
-/// Marker row: feeds are enabled, because all nodes support them.
-const ENABLED_ROW: &[u8] = b"feeds";
-/// Row with the first offset for new feeds of a restored shard.
-const FIRST_OFFSET_ROW: &[u8] = b"feeds-first";
 
 /// The state of a feed that is identical on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,10 +114,10 @@ pub struct FeedWriter {
 impl FeedWriter {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         let mut feeds = Self {
-            is_enabled: store.get(&space.extra(ENABLED_ROW))?.is_some(),
+            is_enabled: store.get(&space.key(RowKind::FeedsEnabled))?.is_some(),
             ..Self::default()
         };
-        if let Some(bytes) = store.get(&space.extra(FIRST_OFFSET_ROW))? {
+        if let Some(bytes) = store.get(&space.key(RowKind::FirstFeedOffset))? {
             feeds.first_offset = codec::decode(&bytes).map_err(|_| corrupt())?;
         }
         let KeyRange { from, to } = space.feed_heads();
@@ -144,7 +141,7 @@ impl FeedWriter {
 
     pub fn enable(&mut self, rows: &mut RowWriter<'_>) {
         if !std::mem::replace(&mut self.is_enabled, true) {
-            rows.put(rows.space.extra(ENABLED_ROW), Vec::new());
+            rows.put(rows.space.key(RowKind::FeedsEnabled), Vec::new());
         }
     }
 
@@ -152,7 +149,10 @@ impl FeedWriter {
     /// per millisecond. Also covers feeds that did not exist at the restore point.
     pub fn renumber(&mut self, now: Timestamp, rows: &mut RowWriter<'_>) {
         self.first_offset = self.first_offset.max(now.0.saturating_mul(OFFSETS_PER_MS));
-        rows.put(rows.space.extra(FIRST_OFFSET_ROW), codec::encode(&self.first_offset));
+        rows.put(
+            rows.space.key(RowKind::FirstFeedOffset),
+            codec::encode(&self.first_offset),
+        );
         for open in self.open.values_mut() {
             open.head.next = self.first_offset.max(open.head.next.saturating_add(FEED_GAP_MIN));
             open.changed = true;

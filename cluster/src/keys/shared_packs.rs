@@ -56,14 +56,14 @@ impl KeySpace {
     /// The links of the packs in `from..to`. `None` unless the range contains only packs.
     pub fn pack_links(self, from: &[u8], to: &[u8]) -> Option<KeyRange> {
         Some(KeyRange {
-            from: self.internal(LINK, &[after_kind(from, TELEMETRY)?]),
-            to: self.internal(LINK, &[after_kind(to, TELEMETRY)?]),
+            from: self.internal(LINK, &[after_kind(from, RowKind::Telemetry)?]),
+            to: self.internal(LINK, &[after_kind(to, RowKind::Telemetry)?]),
         })
     }
 
     fn internal(self, kind: u8, parts: &[&[u8]]) -> Vec<u8> {
-        let mut key = self.prefix(INTERNAL);
-        key.push(kind);
+        let mut key = self.before_kind();
+        key.extend_from_slice(&[INTERNAL, kind]);
         parts.iter().for_each(|part| key.extend_from_slice(part));
         key
     }
@@ -71,26 +71,28 @@ impl KeySpace {
 
 /// If `key` is that of an internal row, returns the end of its shard's internal rows.
 pub fn end_of_internal_rows(key: &[u8]) -> Option<Vec<u8>> {
-    after_kind(key, INTERNAL).map(|_| prefixed(key[..PREFIX_LEN].to_vec()).to)
+    name_of(key)?
+        .strip_prefix(&[INTERNAL])
+        .map(|_| prefixed(key[..=GENERATION_PREFIX_LEN].to_vec()).to)
 }
 
 impl TelemetrySpace {
     /// Parses the key of a pack into its owner, device id and last seq.
     pub fn of_pack(key: &[u8]) -> Option<(Self, &[u8], u64)> {
-        let (owner, rest) = Self::split(key, after_kind(key, TELEMETRY)?)?;
+        let (owner, rest) = Self::split(key, after_kind(key, RowKind::Telemetry)?)?;
         let (device, last_seq) = split_pack_name(rest)?;
         Some((owner, device, last_seq))
     }
 
     /// Parses the key of a row of the telemetry feed into its owner and end offset.
     pub fn of_feed_row(key: &[u8]) -> Option<(Self, u64)> {
-        let (owner, rest) = Self::split(key, after_kind(key, FEED_RECORDS)?)?;
+        let (owner, rest) = Self::split(key, after_kind(key, RowKind::FeedRecords)?)?;
         Some((owner, take_u64(rest.strip_prefix(&[FeedTopic::Telemetry as u8])?)?.0))
     }
 
     /// The end offsets of the telemetry feed's rows in a range that lies within one tenant's feeds.
     pub fn of_feed_range(from: &[u8], to: &[u8]) -> Option<(Self, Range<u64>)> {
-        let (owner, _) = Self::split(from, after_kind(from, FEED_RECORDS)?)?;
+        let (owner, _) = Self::split(from, after_kind(from, RowKind::FeedRecords)?)?;
         let offset = |bound: &[u8]| match Self::of_feed_row(bound) {
             Some((of, end)) if of == owner => end,
             _ if *bound < *owner.feed_row(0) => 0,
@@ -137,7 +139,7 @@ impl TelemetrySpace {
 impl<'a> SharedPackId<'a> {
     /// Parses the result of [`Self::link_key`] or [`Self::released_key`].
     pub fn parse(key: &'a [u8]) -> Option<Self> {
-        let (kind, rest) = after_kind(key, INTERNAL)?.split_first()?;
+        let (kind, rest) = name_of(key)?.strip_prefix(&[INTERNAL])?.split_first()?;
         let (owner, rest) = TelemetrySpace::split(key, rest)?;
         let (group, name) = match *kind {
             LINK => (trailing_number(rest)?, &rest[..rest.len() - 8]),
@@ -155,7 +157,7 @@ impl<'a> SharedPackId<'a> {
 
     /// The key under which readers see the pack.
     pub fn pack_key(self) -> Vec<u8> {
-        self.named(self.owner.space.of_tenant(TELEMETRY, self.owner.tenant))
+        self.named(self.owner.space.of_tenant(RowKind::Telemetry, self.owner.tenant))
     }
 
     pub fn bytes_key(self) -> Vec<u8> {

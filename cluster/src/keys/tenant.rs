@@ -1,43 +1,24 @@
 //! The keys of one tenant across all kinds of rows, for copying the tenant and dividing it between shards.
 
-use super::*;
+use actors::wire::codec;
 
-/// Kinds whose keys continue with `tenant | device id`, and then end or have a zero byte.
-const DEVICE_KINDS: [u8; 12] = [
-    DEVICE,
-    super::EDGE_STATE,
-    TWIN,
-    TELEMETRY,
-    QUEUE,
-    MESSAGE,
-    FEEDBACK,
-    JOB_STATE,
-    RULES,
-    REJECTIONS,
-    ALARM,
-    CLEARED_ALARM,
-];
-/// The other kinds whose keys continue with the tenant, except the replication log.
-const TENANT_KINDS: [u8; 7] = [
-    AUDIT,
-    AUDIT_HEAD,
-    JOB_EXECUTION,
-    QUEUED_EXECUTION,
-    FEED_HEAD,
-    FEED_RECORDS,
-    FEED_SUMMARY,
-];
+use super::*;
+use crate::state_kinds::{InReplication, RowGroup};
 
 impl KeySpace {
-    /// The rows of a tenant, except group-level records and [`Self::indexes`].
-    pub fn tenant_ranges(self, tenant: TenantId) -> impl Iterator<Item = KeyRange> {
-        let kinds = DEVICE_KINDS.into_iter().chain(TENANT_KINDS);
-        kinds.map(move |kind| prefixed(self.of_tenant(kind, tenant)))
+    /// A tenant's rows of the kinds with this decision, in key order, except [`Self::indexes`].
+    pub fn tenant_ranges(self, tenant: TenantId, replication: InReplication) -> Vec<KeyRange> {
+        self.sorted_ranges(|kind| match kind.declaration().layout {
+            _ if kind.lifecycle().replication != replication => None,
+            KeyLayout::Tenant | KeyLayout::Device(_) => Some(prefixed(self.of_tenant(kind, tenant))),
+            KeyLayout::Encoded => Some(self.range_with(kind, &[&codec::encode(&tenant)])),
+            KeyLayout::Index(_) | KeyLayout::Single | KeyLayout::Other => None,
+        })
     }
 
     /// The indexes in which the rows of all tenants are mixed, in key order.
-    pub fn indexes(self) -> [KeyRange; 2] {
-        [self.gateways(), self.due_all()]
+    pub fn indexes(self) -> Vec<KeyRange> {
+        self.sorted_ranges(|kind| is_index(kind).then(|| self.range(kind)))
     }
 
     /// The devices of one tenant that are connected to this boot of a gateway.
@@ -46,11 +27,14 @@ impl KeySpace {
     }
 
     pub fn edge_states(self, tenant: TenantId) -> KeyRange {
-        prefixed(self.of_tenant(super::EDGE_STATE, tenant))
+        prefixed(self.of_tenant(RowKind::EdgeState, tenant))
     }
 
     pub fn replication_record(self, tenant: TenantId, offset: u64) -> Vec<u8> {
-        [&self.of_tenant(REPLICATION_LOG, tenant)[..], &offset.to_be_bytes()].concat()
+        self.key_with(
+            RowKind::ReplicationLog,
+            &[&tenant.0.to_be_bytes(), &offset.to_be_bytes()],
+        )
     }
 
     /// The records that start in `from..to`.
@@ -61,44 +45,52 @@ impl KeySpace {
         }
     }
 
-    pub(super) fn of_tenant(self, kind: u8, tenant: TenantId) -> Vec<u8> {
-        let mut key = self.prefix(kind);
-        key.extend_from_slice(&tenant.0.to_be_bytes());
-        key
+    pub(super) fn of_tenant(self, kind: RowKind, tenant: TenantId) -> Vec<u8> {
+        self.key_with(kind, &[&tenant.0.to_be_bytes()])
+    }
+
+    fn sorted_ranges(self, range_of: impl FnMut(RowKind) -> Option<KeyRange>) -> Vec<KeyRange> {
+        let mut ranges: Vec<_> = RowGroup::of(self.shard).kinds().filter_map(range_of).collect();
+        ranges.sort_by(|a, b| a.from.cmp(&b.from));
+        ranges
     }
 }
 
-/// The device that a row belongs to. `None` for feeds, audit chains and group-level records.
+/// The tenant that a key names, if any.
+pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
+    let kind = kind_of(key)?;
+    let rest = after_kind(key, kind)?;
+    let start = match kind.declaration().layout {
+        KeyLayout::Tenant | KeyLayout::Device(_) => 0,
+        KeyLayout::Index(skipped) => skipped,
+        KeyLayout::Encoded => return Some(codec::decode_prefix(rest).ok()?.0),
+        KeyLayout::Single | KeyLayout::Other => return None,
+    };
+    Some(TenantId(u32::from_be_bytes(*rest.get(start..)?.first_chunk()?)))
+}
+
+/// The device that a key names, if any.
 pub fn device_of(key: &[u8]) -> Option<DeviceKey> {
-    match *key.get(PREFIX_LEN - 1)? {
-        DUE => Some(parse_due(key)?.device),
-        GATEWAY => Some(parse_gateway(key)?.1),
-        JOB_EXECUTION => parse_job_execution(key),
-        QUEUED_EXECUTION => Some(parse_queued_execution(key)?.1),
-        kind if DEVICE_KINDS.contains(&kind) => {
-            let rest = after_kind(key, kind)?;
-            let id = rest.get(4..)?.split(|byte| *byte == 0).next()?;
-            take_device(&rest[..4 + id.len()])
-        }
-        _ => None,
-    }
+    let kind = kind_of(key)?;
+    let start = match kind.declaration().layout {
+        KeyLayout::Device(skipped) | KeyLayout::Index(skipped) => size_of::<u32>() + skipped,
+        KeyLayout::Single | KeyLayout::Tenant | KeyLayout::Encoded | KeyLayout::Other => return None,
+    };
+    let id = after_kind(key, kind)?.get(start..)?.split(|byte| *byte == 0).next()?;
+    let id = DeviceId::parse_stored(std::str::from_utf8(id).ok()?).ok()?;
+    Some(DeviceKey::new(tenant_of(key)?, id))
 }
 
 /// The tenant of a row in [`KeySpace::indexes`]. `None` for any other kind of key.
 pub fn parse_index_tenant(key: &[u8]) -> Option<TenantId> {
-    let rest = match after_kind(key, DUE) {
-        Some(rest) => rest.get(9..)?,
-        None => after_kind(key, GATEWAY)?.get(16..)?,
-    };
-    Some(TenantId(u32::from_be_bytes(*rest.first_chunk()?)))
+    kind_of(key).filter(|kind| is_index(*kind)).and_then(|_| tenant_of(key))
 }
 
 /// The job of a job execution row. `None` for any other kind of key.
 pub fn parse_execution_job(key: &[u8]) -> Option<JobId> {
-    Some(JobId(take_u64(after_kind(key, JOB_EXECUTION)?.get(4..)?)?.0))
+    Some(JobId(take_u64(after_kind(key, RowKind::JobExecution)?.get(4..)?)?.0))
 }
 
-/// Whether the row is an audit record or the head of a chain.
-pub fn is_audit(key: &[u8]) -> bool {
-    matches!(key.get(PREFIX_LEN - 1), Some(&(AUDIT | AUDIT_HEAD)))
+fn is_index(kind: RowKind) -> bool {
+    matches!(kind.declaration().layout, KeyLayout::Index(_))
 }

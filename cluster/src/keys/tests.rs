@@ -33,6 +33,12 @@ proptest! {
         let due = DueRow { at: Timestamp(a), kind, device: device.clone() };
         let gateway = GatewayId { node: a, boot: b };
         prop_assert_eq!(parse_device(&space.device(&device)), Some(device.clone()));
+        let job = JobId(a);
+        let executions = [space.job_execution(job, &device), space.queued_execution((job, 0), &device)];
+        let others = [space.due(&due), space.gateway(gateway, &device), space.cleared_alarm(&device, "r", a)];
+        for key in executions.iter().chain(&others) {
+            prop_assert_eq!(device_of(key), Some(device.clone()));
+        }
         prop_assert_eq!(parse_due(&space.due(&due)), Some(due));
         prop_assert_eq!(parse_gateway(&space.gateway(gateway, &device)), Some((gateway, device.clone())));
         prop_assert_eq!(parse_telemetry_seq(&space.telemetry(&device, a)), Some(a));

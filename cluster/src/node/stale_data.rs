@@ -298,7 +298,7 @@ mod tests {
             epoch: 4,
             ..Catalog::default()
         };
-        let row = KeySpace { shard, generation: 0 }.extra(b"catalog");
+        let row = KeySpace { shard, generation: 0 }.key(crate::state_kinds::RowKind::Catalog);
         let rows = [
             (keys::meta(shard), codec::encode(&meta)),
             (row, codec::encode(&catalog)),

@@ -4,6 +4,7 @@ use super::metering;
 use super::replication::ReplicationRecord;
 use crate::api::term_in_epoch;
 use crate::background::BackgroundWorker;
+use crate::state_kinds::RowKind;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -601,7 +602,7 @@ impl GroupApplication for ShardApply {
         let is_accepted = match payload[0] {
             payload::PAYLOAD_APP => return self.apply_batch(at, &body, rows),
             payload::PAYLOAD_CATALOG_VERSION => {
-                rows.put(rows.space.extra(payload::CATALOG_VERSION_ROW), body.to_vec());
+                rows.put(rows.space.key(RowKind::CatalogFence), body.to_vec());
                 true
             }
             payload::PAYLOAD_DELETE_JOB => {

@@ -9,9 +9,8 @@ use actors::wire::codec;
 
 use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::StateStore;
-
-const ROW: &[u8] = b"census";
 
 #[derive(Debug, Default)]
 pub struct TenantDeviceCounts {
@@ -22,17 +21,13 @@ pub struct TenantDeviceCounts {
 
 impl TenantDeviceCounts {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
-        let counts = match store.get(&space.extra(ROW))? {
+        let counts = match store.get(&space.key(RowKind::DeviceCounts))? {
             Some(bytes) => {
                 codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?
             }
             None => BTreeMap::new(),
         };
         Ok(Self { counts, changed: false })
-    }
-
-    pub fn key(space: KeySpace) -> Vec<u8> {
-        space.extra(ROW)
     }
 
     /// Updates the count, given whether a device was registered before and after a change.
@@ -58,7 +53,7 @@ impl TenantDeviceCounts {
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.changed) {
-            rows.put(rows.space.extra(ROW), codec::encode(&self.counts));
+            rows.put(rows.space.key(RowKind::DeviceCounts), codec::encode(&self.counts));
         }
     }
 }

@@ -13,8 +13,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::freshness::{CatalogVersion, Freshness};
-use crate::payload::{CATALOG_VERSION_ROW, PAYLOAD_CATALOG_VERSION};
-use crate::raft::machine::{GroupShared, RowWriter};
+use crate::payload::PAYLOAD_CATALOG_VERSION;
+use crate::raft::machine::GroupShared;
+use crate::state_kinds::RowKind;
 
 /// The fence of one shard during one leadership.
 pub struct CatalogFence {
@@ -30,7 +31,7 @@ impl CatalogFence {
     /// Call this once the entries of all former leaders are applied.
     pub fn read(shared: &GroupShared, freshness: Arc<Freshness>, level: Arc<CurrentLevel>) -> io::Result<Self> {
         let (space, view) = shared.pinned()?;
-        let recorded = match view.get(&space.extra(CATALOG_VERSION_ROW))? {
+        let recorded = match view.get(&space.key(RowKind::CatalogFence))? {
             Some(row) => codec::decode(&row).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?,
             None => CatalogVersion::default(),
         };
@@ -75,12 +76,4 @@ impl CatalogFence {
         codec::encode_into(&mut payload, &used);
         Some(Bytes::from(payload))
     }
-}
-
-/// Removes the fence of a restored shard, whose catalog may have an earlier restore point than the shard.
-pub fn clear(shared: &GroupShared) -> io::Result<()> {
-    shared.write(RowWriter::collect(shared.space(), |rows| {
-        rows.delete(rows.space.extra(CATALOG_VERSION_ROW));
-        Ok(())
-    })?)
 }

@@ -19,9 +19,9 @@ use super::rows::{invalid, RowSource};
 use crate::api::{OutboxChange, OutboxHeads, QueueSpan, RecordTotal};
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::{StateStore, StateView};
 
-const HEADS_ROW: &[u8] = b"outbox";
 /// Size at which a row is closed. A row is the unit of uploading and dropping.
 const ROW_BYTES: usize = 8 * 1024;
 
@@ -148,7 +148,7 @@ impl OutboxWriter {
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.is_dirty) {
-            rows.put(rows.space.extra(HEADS_ROW), codec::encode(&self.heads));
+            rows.put(rows.space.key(RowKind::OutboxHeads), codec::encode(&self.heads));
         }
     }
 }
@@ -213,7 +213,7 @@ fn key_range(space: KeySpace, queue: EdgeQueue, numbers: Range<u64>) -> KeyRange
 }
 
 fn stored_heads(from: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<OutboxHeads> {
-    let stored = from.get(&space.extra(HEADS_ROW))?;
+    let stored = from.get(&space.key(RowKind::OutboxHeads))?;
     stored.map_or(Ok(OutboxHeads::default()), |bytes| {
         codec::decode(&bytes).map_err(invalid)
     })

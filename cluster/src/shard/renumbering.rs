@@ -19,10 +19,9 @@ use crate::feed::FeedWriter;
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::group::RaftGroup;
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::RowKind;
 use crate::storage::{StateStore, StateView};
 
-/// Exists while the shard is not completely renumbered.
-const ROW: &[u8] = b"renumbering";
 /// Devices renumbered by one log entry.
 const DEVICES_MAX: usize = 2_048;
 
@@ -38,12 +37,15 @@ pub struct Renumbering {
 impl Renumbering {
     /// Marks a restored shard.
     pub fn request(rows: &mut RowWriter<'_>, restores: u64) {
-        rows.put(rows.space.extra(ROW), codec::encode(&Self { next: None, restores }));
+        rows.put(
+            rows.space.key(RowKind::Renumbering),
+            codec::encode(&Self { next: None, restores }),
+        );
     }
 
     /// Returns `None` if no renumbering is pending.
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Option<Self>> {
-        let row = store.get(&space.extra(ROW))?;
+        let row = store.get(&space.key(RowKind::Renumbering))?;
         row.map(|bytes| codec::decode(&bytes).map_err(invalid)).transpose()
     }
 
@@ -83,8 +85,8 @@ impl Renumbering {
             restores,
         });
         match &remaining {
-            Some(remaining) => rows.put(space.extra(ROW), codec::encode(remaining)),
-            None => rows.delete(space.extra(ROW)),
+            Some(remaining) => rows.put(space.key(RowKind::Renumbering), codec::encode(remaining)),
+            None => rows.delete(space.key(RowKind::Renumbering)),
         }
         Ok(remaining)
     }

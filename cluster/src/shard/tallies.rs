@@ -11,10 +11,8 @@ use actors::wire::codec;
 
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::StateStore;
-
-/// Row name prefix, followed by the encoded job.
-const ROW_PREFIX: &[u8] = b"tally/";
 
 type TallyKey = (TenantId, JobId);
 
@@ -27,11 +25,12 @@ pub struct Tallies {
 
 impl Tallies {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
-        let KeyRange { from, to } = space.extras(ROW_PREFIX);
+        let KeyRange { from, to } = space.range(RowKind::ExecutionCounts);
         let mut counts = BTreeMap::new();
         let mut corruption = None;
         store.view().scan(&from, &to, &mut |key, value| {
-            let job = keys::after_extra(key, ROW_PREFIX).and_then(|job| codec::decode::<TallyKey>(job).ok());
+            let job =
+                keys::after_kind(key, RowKind::ExecutionCounts).and_then(|job| codec::decode::<TallyKey>(job).ok());
             match (job, codec::decode(value)) {
                 (Some(job), Ok(counted)) => {
                     counts.insert(job, counted);
@@ -69,11 +68,6 @@ impl Tallies {
         self.counts.get(&(tenant, job)).cloned().unwrap_or_default()
     }
 
-    /// The rows of a tenant's jobs.
-    pub fn rows_of(space: KeySpace, tenant: TenantId) -> KeyRange {
-        space.extras(&[ROW_PREFIX, &codec::encode(&tenant)].concat())
-    }
-
     pub fn jobs(&self) -> impl Iterator<Item = TallyKey> + '_ {
         self.counts.keys().copied()
     }
@@ -81,13 +75,13 @@ impl Tallies {
     pub fn remove(&mut self, job: TallyKey, rows: &mut RowWriter<'_>) {
         self.counts.remove(&job);
         self.changed.remove(&job);
-        rows.delete(rows.space.extra(&[ROW_PREFIX, &codec::encode(&job)].concat()));
+        rows.delete(rows.space.key_with(RowKind::ExecutionCounts, &[&codec::encode(&job)]));
     }
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         for job in std::mem::take(&mut self.changed) {
-            let name = [ROW_PREFIX, &codec::encode(&job)].concat();
-            rows.put(rows.space.extra(&name), codec::encode(&self.counts[&job]));
+            let key = rows.space.key_with(RowKind::ExecutionCounts, &[&codec::encode(&job)]);
+            rows.put(key, codec::encode(&self.counts[&job]));
         }
     }
 }

@@ -12,9 +12,9 @@ use actors::wire::codec;
 use super::rows::{invalid, RowSource};
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::StateView;
 
-const ROW: &[u8] = b"version-floors";
 /// Maximum number of device rows scanned per page.
 const PAGE_ROWS_MAX: usize = 10_000;
 /// Maximum number of tombstones per page.
@@ -29,7 +29,9 @@ pub struct VersionFloors {
 
 impl VersionFloors {
     pub fn read(from: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<Self> {
-        let floors = from.get(&space.extra(ROW))?.map(|bytes| codec::decode(&bytes));
+        let floors = from
+            .get(&space.key(RowKind::VersionFloors))?
+            .map(|bytes| codec::decode(&bytes));
         Ok(Self {
             floors: floors.transpose().map_err(invalid)?.unwrap_or_default(),
             is_dirty: false,
@@ -57,7 +59,7 @@ impl VersionFloors {
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.is_dirty) {
-            rows.put(rows.space.extra(ROW), codec::encode(&self.floors));
+            rows.put(rows.space.key(RowKind::VersionFloors), codec::encode(&self.floors));
         }
     }
 }

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::keys::{self, KeyRange, TelemetrySpace};
+use crate::state_kinds::InReplication;
 use crate::storage::compression;
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::device;
@@ -145,7 +146,10 @@ impl Fixture {
                 })
                 .collect(),
             Change::DeleteFeedRow(n) => nth(false, n).map(|(key, _)| StateOp::Delete { key }).collect(),
-            Change::DeleteTenant => SPACE.tenant_ranges(key(0).tenant).map(delete_range).collect(),
+            Change::DeleteTenant => {
+                let ranges = SPACE.tenant_ranges(key(0).tenant, InReplication::Copied);
+                ranges.into_iter().map(delete_range).collect()
+            }
             Change::CopyTenant => {
                 let copies = rows(&self.plain)
                     .into_iter()

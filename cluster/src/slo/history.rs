@@ -13,15 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::definition::WINDOW_MAX;
 use super::{BudgetingMethod, EventCounts};
 use crate::keys::{self, KeyRange, KeySpace};
+use crate::state_kinds::RowKind;
 use crate::storage::{StateOp, StateView};
 
 pub const MINUTE_MS: u64 = 60_000;
 /// Each resolution with its retention.
 const RESOLUTIONS: [(u64, u64); 2] = [(MINUTE_MS, 3 * DAY_MS), (HOUR_MS, WINDOW_MAX.as_millis() as u64)];
-/// Followed by the tenant and the name.
-const HEADS: &[u8] = b"slo-head/";
-/// Followed by the tenant, the name, a zero, the resolution in minutes, and the time.
-const INTERVALS: &[u8] = b"slo/";
 
 pub type SloKey = (TenantId, String);
 
@@ -148,9 +145,9 @@ impl SloHistory<'_> {
     }
 
     pub fn heads(&self) -> io::Result<BTreeMap<SloKey, SloHead>> {
-        let (KeyRange { from, to }, mut heads) = (self.space.extras(HEADS), Vec::new());
+        let (KeyRange { from, to }, mut heads) = (self.space.range(RowKind::SloHead), Vec::new());
         self.view.scan(&from, &to, &mut |key, value| {
-            let slo = keys::after_extra(key, HEADS).and_then(<[u8]>::split_first_chunk);
+            let slo = keys::after_kind(key, RowKind::SloHead).and_then(<[u8]>::split_first_chunk);
             let slo = slo.map(|(tenant, name)| {
                 (
                     TenantId(u32::from_be_bytes(*tenant)),
@@ -193,24 +190,19 @@ impl SloHistory<'_> {
     }
 }
 
-pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 2] {
-    [HEADS, INTERVALS].map(|prefix| space.extras(&[prefix, &tenant.0.to_be_bytes()].concat()))
-}
-
 fn head_key(space: KeySpace, (tenant, name): &SloKey) -> Vec<u8> {
-    space.extra(&[HEADS, &tenant.0.to_be_bytes(), name.as_bytes()].concat())
+    space.key_with(RowKind::SloHead, &[&tenant.0.to_be_bytes(), name.as_bytes()])
 }
 
 fn interval_key(space: KeySpace, (tenant, name): &SloKey, step_ms: u64, time_ms: u64) -> Vec<u8> {
     let resolution = [0, (step_ms / MINUTE_MS) as u8];
-    space.extra(
+    space.key_with(
+        RowKind::SloInterval,
         &[
-            INTERVALS,
             &tenant.0.to_be_bytes(),
             name.as_bytes(),
             &resolution,
             &time_ms.to_be_bytes(),
-        ]
-        .concat(),
+        ],
     )
 }

@@ -6,15 +6,18 @@ pub mod fleet;
 pub mod replicas;
 pub mod tape;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::device::DeviceState;
-use actors::id::{DeviceKey, ShardId};
+use actors::id::{DeviceKey, ShardId, TenantId};
 
+use crate::api::ShardRole;
 use crate::keys::KeySpace;
 use crate::raft::group::seeded;
-use crate::raft::machine::GroupShared;
+use crate::raft::machine::{GroupShared, RowWriter};
 use crate::raft::types::{EntryPayload, LogId, RaftEntry, RaftPayload};
+use crate::shard::replication::log::TenantLogs;
+use crate::shard::replication::rows::TenantSnapshot;
 use crate::shard::{packs, rows};
 use crate::storage::StateStore;
 
@@ -44,6 +47,35 @@ pub fn rows_of(store: &dyn StateStore, generation: u32) -> BTreeMap<Vec<u8>, Vec
     })
     .unwrap();
     rows
+}
+
+/// Scans a shard whose only tenant is the default one, and returns the keys that the tenant's copy wrongly omits. The
+/// exceptions are listed here, so that a wrong declaration cannot hide a row.
+pub fn omitted_from_copy(shared: &GroupShared) -> BTreeSet<String> {
+    const OF_THE_STAMP: &str = "b y xcatalog-version xcensus xfeeds xmanifest xmetering xoutbox xrenumbering \
+                                xreplication/ xversion-floors";
+    let tenant = TenantId::DEFAULT;
+    let mut logs = TenantLogs::default();
+    logs.update(tenant).state.role = ShardRole::Source;
+    let batch = RowWriter::collect(shared.space(), |rows| {
+        logs.drain(rows);
+        Ok(())
+    });
+    shared.write(batch.unwrap()).unwrap();
+    let snapshot = TenantSnapshot::take(shared, tenant, None).unwrap();
+    let copied = snapshot.page((1, 1), &[], 1 << 28).unwrap().rows;
+    let all = shared.space().all();
+    let mut omitted = BTreeSet::new();
+    let mut visit = |key: &[u8], _: &[u8]| {
+        let name = &key[all.from.len()..];
+        let is_exempt = OF_THE_STAMP.split(' ').any(|it| name.starts_with(it.as_bytes()));
+        if !is_exempt && copied.iter().all(|(key, _)| key != name) {
+            omitted.insert(name.escape_ascii().to_string());
+        }
+        true
+    };
+    shared.store.view().scan(&all.from, &all.to, &mut visit).unwrap();
+    omitted
 }
 
 /// Returns a device's stored state after all applied changes are written out.

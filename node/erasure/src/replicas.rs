@@ -8,27 +8,13 @@ use actors::ports::CallError;
 use actors::rules::{NotificationOutcome, RuleRequest};
 use cluster::api::{ErasureSearchPage, ErasureSubject, ReplicaSection};
 use cluster::requests::erasure::SearchReplica;
+use cluster::state_kinds::{searched_sections, RowGroup};
 use cluster::Cluster;
 
 use crate::error::{ErasureError, Result};
 use crate::progress::StorageTier;
 use crate::service::DEADLINE;
 
-/// Dead letters follow the feeds, from which routes add more.
-const SHARD_SECTIONS: [(ReplicaSection, StorageTier); 8] = [
-    (ReplicaSection::Device, StorageTier::Rows),
-    (ReplicaSection::Messages, StorageTier::Rows),
-    (ReplicaSection::JobExecutions, StorageTier::Rows),
-    (ReplicaSection::AuditChanges, StorageTier::AuditLog),
-    (ReplicaSection::TelemetryFeed, StorageTier::Feeds),
-    (ReplicaSection::ChangeFeed, StorageTier::Feeds),
-    (ReplicaSection::RaftLog, StorageTier::RaftLog),
-    (ReplicaSection::DeadLetters, StorageTier::Rows),
-];
-const CATALOG_SECTIONS: [(ReplicaSection, StorageTier); 2] = [
-    (ReplicaSection::AuditChanges, StorageTier::AuditLog),
-    (ReplicaSection::AuditRefusals, StorageTier::AuditLog),
-];
 /// Attempts per page while the node's scan thread is busy.
 const PAGE_ATTEMPTS: usize = 10;
 /// Leaves the shard time for devices between two steps.
@@ -94,14 +80,12 @@ impl ReplicaScan<'_> {
             return Err(ErasureError::Unavailable("the node is offline".to_owned()));
         }
         let index = self.cluster.commit_barrier(shard).await?;
-        let sections = if shard == ShardId::CATALOG {
-            &CATALOG_SECTIONS[..]
-        } else if shard == self.cluster.shard_of(&self.subject.device) {
-            &SHARD_SECTIONS[..]
+        let sections = if shard == ShardId::CATALOG || shard == self.cluster.shard_of(&self.subject.device) {
+            searched_sections(RowGroup::of(shard))
         } else {
-            &[(ReplicaSection::AuditChanges, StorageTier::AuditLog)][..]
+            vec![ReplicaSection::AuditChanges]
         };
-        for &(section, tier) in sections {
+        for section in sections {
             let mut next = Some(0);
             while let Some(from) = next {
                 let subject = Box::new(self.subject.clone());
@@ -122,7 +106,7 @@ impl ReplicaScan<'_> {
                 if self.mode == ScanMode::Erase && count > 0 {
                     self.erase(shard, section, page).await?;
                 }
-                found(tier, count);
+                found(tier_of(section), count);
                 if self.mode == ScanMode::Probe && count > 0 {
                     return Ok(());
                 }
@@ -170,5 +154,17 @@ impl ReplicaScan<'_> {
         let remains =
             || ErasureError::Unavailable("the device is still registered or has alarms; delete it".to_owned());
         is_complete.then_some(()).ok_or_else(remains)
+    }
+}
+
+fn tier_of(section: ReplicaSection) -> StorageTier {
+    match section {
+        ReplicaSection::Device
+        | ReplicaSection::Messages
+        | ReplicaSection::JobExecutions
+        | ReplicaSection::DeadLetters => StorageTier::Rows,
+        ReplicaSection::TelemetryFeed | ReplicaSection::ChangeFeed => StorageTier::Feeds,
+        ReplicaSection::AuditChanges | ReplicaSection::AuditRefusals => StorageTier::AuditLog,
+        ReplicaSection::RaftLog => StorageTier::RaftLog,
     }
 }

@@ -19,6 +19,7 @@ use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
 use crate::shard::batch::BatchBuilder;
 use crate::shard::renumbering::Renumbering;
 use crate::shard::rows;
+use crate::state_kinds::{searched_sections, InBackup, RowGroup};
 
 /// The number of terms to skip, because the original cluster may have used them after the restore point. Receipts from
 /// those terms are reported as absent.
@@ -38,6 +39,17 @@ pub struct RestoredGroup {
 pub(super) fn start_new_term(group: &mut GroupReplay) -> io::Result<()> {
     let term = group.at.term + TERMS_SKIPPED;
     group.apply_next(term, Some(Bytes::from_static(&[PAYLOAD_BARRIER])))
+}
+
+/// Deletes the rows that are valid only in the original cluster.
+pub(crate) fn clear_rows(shared: &GroupShared) -> io::Result<()> {
+    shared.write(RowWriter::collect(shared.space(), |rows| {
+        let kinds = RowGroup::of(shared.shard).kinds();
+        for kind in kinds.filter(|kind| kind.lifecycle().backup == InBackup::Cleared) {
+            rows.delete_range(rows.space.range(kind));
+        }
+        Ok(())
+    })?)
 }
 
 /// Deletes the erased devices as an operator would, except those that were registered again after the erasure.
@@ -67,17 +79,20 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
         group.apply_next(group.at.term, Some(batch.take()))?;
         count += u64::from(is_registered);
     }
+    let mut sections = searched_sections(RowGroup::of(group.shared.shard));
+    sections.retain(|section| match section {
+        ReplicaSection::JobExecutions | ReplicaSection::AuditChanges | ReplicaSection::AuditRefusals => true,
+        // The deletion has removed these.
+        ReplicaSection::Device | ReplicaSection::Messages | ReplicaSection::DeadLetters => false,
+        // `prepare_shard` scans the feeds once for all devices, and a restored group has no log.
+        ReplicaSection::TelemetryFeed | ReplicaSection::ChangeFeed | ReplicaSection::RaftLog => false,
+    });
     for (device, until) in erased.iter().cloned() {
         let subject = ErasureSubject {
             device,
             until,
             messages: None,
         };
-        let sections = [
-            ReplicaSection::JobExecutions,
-            ReplicaSection::AuditChanges,
-            ReplicaSection::AuditRefusals,
-        ];
         group.erase_sections(subject, &sections)?;
     }
     Ok(count)
@@ -90,12 +105,7 @@ impl GroupReplay {
     /// Fails on a disk error, corrupt data or an invalid condition.
     pub fn erase_messages(&mut self, subject: ErasureSubject) -> io::Result<()> {
         self.end_replication()?;
-        let sections = [
-            ReplicaSection::Messages,
-            ReplicaSection::TelemetryFeed,
-            ReplicaSection::DeadLetters,
-        ];
-        self.erase_sections(subject, &sections)
+        self.erase_sections(subject, &searched_sections(RowGroup::Shard))
     }
 
     fn erase_sections(&mut self, subject: ErasureSubject, sections: &[ReplicaSection]) -> io::Result<()> {

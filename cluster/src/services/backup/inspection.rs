@@ -10,13 +10,16 @@ use super::{roots_of, GroupReplay};
 use crate::api::ErasureSubject;
 use crate::catalog::{erasure_records, erasures, ErasedDevice};
 use crate::keys::{self, KeyRange};
+use crate::state_kinds::{InRewrap, RowGroup};
 
 impl GroupReplay {
     /// The root keys that wrap keys in the applied state.
     pub fn roots(&self) -> io::Result<BTreeSet<RootId>> {
         let (space, view) = self.shared.pinned()?;
         let (mut roots, mut outcome) = (BTreeSet::new(), Ok(()));
-        for KeyRange { from, to } in [space.devices(), space.extras(&[])] {
+        let kinds = RowGroup::of(space.shard).kinds();
+        for kind in kinds.filter(|kind| kind.lifecycle().rewrap != InRewrap::NoKeys) {
+            let KeyRange { from, to } = space.range(kind);
             view.scan(&from, &to, &mut |key, value| {
                 let row = (key[keys::GENERATION_PREFIX_LEN..].to_vec(), value.to_vec());
                 if let Err(error) = roots_of(&row, &mut roots) {

@@ -5,7 +5,7 @@
 //! encoded.
 
 mod client;
-mod finalize;
+pub(crate) mod finalize;
 mod full_backup;
 mod inspection;
 mod receipts;

@@ -1,5 +1,6 @@
 //! Gives a restored state more shards (`docs/adr/0096`).
 
+use std::collections::BTreeSet;
 use std::io;
 
 use actors::id::{ShardId, ShardMap, TenantId};
@@ -28,7 +29,7 @@ impl StateRestore {
             self.background.clone(),
             self.background.clone(),
         )?;
-        let tenants: Vec<TenantId> = catalog::restore::Grants::read(&*self.store)?
+        let tenants: BTreeSet<TenantId> = catalog::restore::Grants::read(&*self.store)?
             .tenants
             .all()
             .map(|tenant| tenant.id)

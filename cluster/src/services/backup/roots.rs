@@ -8,18 +8,18 @@ use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
 use super::{BackupRow, PlainLogEntry};
-use crate::catalog::{AccessControl, Catalog, CatalogCommand, ACCESS_ROW, ROOT_ROW, ROW};
-use crate::keys::{DEVICE, EXTRA};
+use crate::catalog::{AccessControl, Catalog, CatalogCommand};
 use crate::payload::PAYLOAD_APP;
+use crate::state_kinds::{InRewrap, RowKind};
 
 /// Adds the root keys that wrap the keys in this row to `roots`.
 pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::Result<()> {
-    let Some((kind, name)) = key.split_first() else {
+    let Some(kind) = RowKind::of_name(key) else {
         return Ok(());
     };
     let mut add_root = |key: &SecretKey| roots.extend(key.wrapped().map(|wrapped| wrapped.root));
-    match (*kind, name) {
-        (DEVICE, _) => {
+    match kind.lifecycle().rewrap {
+        InRewrap::DeviceKeys => {
             let (state, _) = crate::shard::rows::decode_core(value)?;
             let credentials = state
                 .registration
@@ -31,32 +31,31 @@ pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::R
                 .flatten()
                 .for_each(add_root);
         }
-        (EXTRA, ACCESS_ROW) => {
+        InRewrap::PolicyKeys => {
             let access: AccessControl = decode(value)?;
             let policies = access.policies.values();
             policies
                 .flat_map(|policy| [&policy.primary, &policy.secondary])
                 .for_each(add_root);
         }
-        (EXTRA, ROW) => {
+        InRewrap::EnrollmentKeys => {
             let catalog: Catalog = decode(value)?;
             let groups = catalog.enrollments.values();
             groups
                 .flat_map(|group| [&group.primary, &group.secondary])
                 .for_each(&mut add_root);
         }
-        (EXTRA, ROOT_ROW) => roots.extend(decode::<Option<RootId>>(value)?),
-        _ => {}
+        InRewrap::ActiveRoot => roots.extend(decode::<Option<RootId>>(value)?),
+        // The declaration of definitions lists the device CA as a gap.
+        InRewrap::DeviceCaKeys | InRewrap::NoKeys => {}
     }
     Ok(())
 }
 
 /// The root key that wraps new keys, if this catalog row names it.
 pub fn active_root_in_row((key, value): &BackupRow) -> Option<RootId> {
-    match key.split_first()? {
-        (&EXTRA, ROOT_ROW) => decode(value).ok()?,
-        _ => None,
-    }
+    RowKind::RootKey.strip_prefix(key)?;
+    decode(value).ok()?
 }
 
 /// The root key that wraps new keys from this catalog log entry on, if the entry changes it.

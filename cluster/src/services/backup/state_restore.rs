@@ -317,7 +317,7 @@ impl GroupReplay {
         let (shared, at) = (self.shared.clone(), self.at);
         // Otherwise the state machine would overwrite the new rows with its cached ones.
         drop(self.machine);
-        crate::shard::fence::clear(&shared)?;
+        finalize::clear_rows(&shared)?;
         let devices = match shared.shard == ShardId::CATALOG {
             true => crate::catalog::restore::pause(&shared, restored_to).map(|()| 0)?,
             false => finalize::prepare_shard(&shared, all_erased, at.term)?,

@@ -10,7 +10,6 @@ use actors::wire::codec;
 
 use super::{ItemOutcome, ShardApply};
 use crate::api::{CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard};
-use crate::feed::manifests;
 use crate::keys;
 use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::shard::batch_reader::BatchReader;
@@ -18,6 +17,7 @@ use crate::shard::replication::split::ShardSplit;
 use crate::shard::replication::{
     rows as tenant_rows, split_copy, CopyPage, ReplicationCommand, ReplicationRecord, RoleChange,
 };
+use crate::state_kinds::InReplication;
 
 /// The items of one tenant in one log entry.
 #[derive(Default)]
@@ -344,10 +344,11 @@ impl ShardApply {
     ) -> io::Result<()> {
         let is_removed = state.role == ShardRole::Removed;
         if from.is_empty() {
-            let archive = manifests::rows_of(rows.space, tenant)
-                .into_iter()
-                .filter(|_| is_removed);
-            for range in tenant_rows::ranges(rows.space, tenant).into_iter().chain(archive) {
+            let mut ranges = rows.space.tenant_ranges(tenant, InReplication::Copied);
+            if is_removed {
+                ranges.extend(rows.space.tenant_ranges(tenant, InReplication::PerStamp));
+            }
+            for range in ranges {
                 rows.delete_range(range);
             }
             self.tables.census.remove(tenant);
@@ -370,7 +371,8 @@ impl ShardApply {
 
     /// Rejects a page with a row of another tenant.
     fn copy_rows(&mut self, tenant: TenantId, page: CopyPage, rows: &mut RowWriter<'_>) -> bool {
-        let (space, ranges) = (rows.space, tenant_rows::ranges(rows.space, tenant));
+        let space = rows.space;
+        let ranges = space.tenant_ranges(tenant, InReplication::Copied);
         let copied: Vec<_> = page
             .rows
             .into_iter()

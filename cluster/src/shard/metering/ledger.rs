@@ -11,11 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::api::{UsageCounts, UsageEvent, USAGE_RETENTION_MS};
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 
-/// Followed by the tenant.
-pub(super) const HEADS: &[u8] = b"usage-head/";
-/// Followed by the tenant, the resolution in hours, and the time.
-const READINGS: &[u8] = b"usage/";
 /// A shard with connections writes a heartbeat after this time without an event.
 pub(super) const HEARTBEAT_AFTER_MS: u64 = 240_000;
 /// Connections count for at most this long after the last event. A longer silence is an outage.
@@ -151,23 +148,18 @@ impl UsageLedger {
     }
 }
 
-pub fn rows_of(space: KeySpace, tenant: TenantId) -> [KeyRange; 2] {
-    [HEADS, READINGS].map(|prefix| space.extras(&[prefix, &tenant.0.to_be_bytes()].concat()))
-}
-
 pub(super) fn head_key(space: KeySpace, tenant: TenantId) -> Vec<u8> {
-    space.extra(&[HEADS, &tenant.0.to_be_bytes()].concat())
+    space.key_with(RowKind::UsageHead, &[&tenant.0.to_be_bytes()])
 }
 
 /// The row holds the reading before the first event at or after `time_ms`.
 pub(super) fn reading_key(space: KeySpace, tenant: TenantId, step_ms: u64, time_ms: u64) -> Vec<u8> {
-    space.extra(
+    space.key_with(
+        RowKind::UsageReading,
         &[
-            READINGS,
             &tenant.0.to_be_bytes(),
             &[(step_ms / HOUR_MS) as u8],
             &time_ms.to_be_bytes(),
-        ]
-        .concat(),
+        ],
     )
 }

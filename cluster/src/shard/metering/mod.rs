@@ -15,16 +15,14 @@ use actors::time::Timestamp;
 use actors::usage::DeviceUsage;
 use actors::wire::codec;
 
-pub use ledger::{rows_of, UsageLedger};
+pub use ledger::UsageLedger;
 
 use super::batch::ShardBatchItem;
 use super::rows::invalid;
 use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
+use crate::state_kinds::RowKind;
 use crate::storage::StateStore;
-
-/// Exists once metering is enabled.
-const ENABLED_ROW: &[u8] = b"metering";
 
 pub struct ShardMetering {
     pub is_enabled: bool,
@@ -35,7 +33,7 @@ pub struct ShardMetering {
 impl ShardMetering {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
         Ok(Self {
-            is_enabled: store.get(&space.extra(ENABLED_ROW))?.is_some(),
+            is_enabled: store.get(&space.key(RowKind::MeteringEnabled))?.is_some(),
             ledgers: BTreeMap::new(),
         })
     }
@@ -49,7 +47,7 @@ impl ShardMetering {
         rows: &mut RowWriter<'_>,
     ) -> io::Result<()> {
         if !std::mem::replace(&mut self.is_enabled, true) {
-            rows.put(rows.space.extra(ENABLED_ROW), vec![1]);
+            rows.put(rows.space.key(RowKind::MeteringEnabled), vec![1]);
             for tenant in existing {
                 let ledger = self.ledger(tenant, store, rows.space)?;
                 ledger.counted_since = Some(at);

@@ -9,10 +9,11 @@ use actors::time::Timestamp;
 use actors::usage::{DAY_MS, HOUR_MS};
 use actors::wire::codec;
 
-use super::ledger::{head_key, reading_key, MeterReading, UsageLedger, HEADS, HEARTBEAT_AFTER_MS};
+use super::ledger::{head_key, reading_key, MeterReading, UsageLedger, HEARTBEAT_AFTER_MS};
 use crate::api::{UsageCounts, UsageReport};
 use crate::keys::{KeyRange, KeySpace};
 use crate::shard::rows::invalid;
+use crate::state_kinds::RowKind;
 use crate::storage::StateView;
 
 /// Stepping over more rows than this costs more than a seek.
@@ -27,7 +28,7 @@ pub fn read(
     now: Timestamp,
 ) -> io::Result<UsageReport> {
     let mut report = UsageReport::default();
-    if view.get(&space.extra(super::ENABLED_ROW))?.is_none() {
+    if view.get(&space.key(RowKind::MeteringEnabled))?.is_none() {
         report.counted_since = Some(now);
     }
     for &tenant in tenants {
@@ -91,7 +92,7 @@ fn readings_at(
 
 /// The tenants whose connections would soon stop counting.
 pub fn heartbeats_due(view: &dyn StateView, space: KeySpace, now: Timestamp) -> io::Result<Vec<TenantId>> {
-    let (KeyRange { from, to }, mut due) = (space.extras(HEADS), Vec::new());
+    let (KeyRange { from, to }, mut due) = (space.range(RowKind::UsageHead), Vec::new());
     view.scan(&from, &to, &mut |_, value| {
         let is_due =
             |it: &UsageLedger| it.current.connections != 0 && it.current.at.0.abs_diff(now.0) >= HEARTBEAT_AFTER_MS;

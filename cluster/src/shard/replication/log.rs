@@ -16,10 +16,9 @@ use crate::api::{LogPosition, ReceiptHistory, ReplicationPage, TenantShard};
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::shard::rows::invalid;
+use crate::state_kinds::RowKind;
 use crate::storage::{StateStore, StateView};
 
-/// Followed by the tenant. The value is `(TenantShard, ReceiptHistory)`.
-const STATE_ROWS: &[u8] = b"replication/";
 /// Stored records that a shard keeps in memory, shared equally by its tenants.
 const CACHED_BYTES_MAX: u64 = 4 << 20;
 
@@ -139,10 +138,10 @@ pub struct TenantLogs {
 
 impl TenantLogs {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
-        let KeyRange { from, to } = space.extras(STATE_ROWS);
+        let KeyRange { from, to } = space.range(RowKind::ReplicationState);
         let mut rows = Vec::new();
         store.view().scan(&from, &to, &mut |key, value| {
-            let tenant = codec::decode(keys::after_extra(key, STATE_ROWS).unwrap_or_default());
+            let tenant = codec::decode(keys::after_kind(key, RowKind::ReplicationState).unwrap_or_default());
             rows.push((tenant, codec::decode::<(TenantShard, ReceiptHistory)>(value)));
             true
         })?;
@@ -225,7 +224,7 @@ impl TenantLogs {
 }
 
 fn state_row(space: KeySpace, tenant: TenantId) -> Vec<u8> {
-    space.extra(&[STATE_ROWS, &codec::encode(&tenant)].concat())
+    space.key_with(RowKind::ReplicationState, &[&codec::encode(&tenant)])
 }
 
 /// # Errors

@@ -1,4 +1,4 @@
-//! The rows of one tenant in a shard: their ranges, their digest, and snapshots of them for a standby's first copy.
+//! The rows of one tenant in a shard: their digest, and snapshots of them for a standby's first copy.
 
 use std::io;
 
@@ -9,12 +9,11 @@ use bytes::Bytes;
 use super::split::ShardSplit;
 use super::{log, CopyPage, SnapshotHeader};
 use crate::api::CopyProgress;
-use crate::feed::{dead_letters, ConsumerGroupStore};
-use crate::keys::{self, KeyRange, KeySpace, GENERATION_PREFIX_LEN};
+use crate::keys::{self, KeySpace, GENERATION_PREFIX_LEN};
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::shard::packs;
-use crate::shard::tallies::Tallies;
 use crate::shard::tombstones::VersionFloors;
+use crate::state_kinds::InReplication;
 use crate::storage::StateView;
 
 /// Index rows that one log entry scans to delete a tenant's.
@@ -22,29 +21,12 @@ const DELETE_SCAN_ROWS_MAX: usize = 10_000;
 /// A page scans at most this multiple of the bytes that it may return.
 const SCAN_FACTOR: usize = 8;
 
-/// The tenant's rows outside the indexes, in key order.
-pub fn ranges(space: KeySpace, tenant: TenantId) -> Vec<KeyRange> {
-    let mut all: Vec<KeyRange> = space.tenant_ranges(tenant).collect();
-    all.push(Tallies::rows_of(space, tenant));
-    all.extend(ConsumerGroupStore::rows_of(space, tenant));
-    all.extend(dead_letters::rows_of(space, tenant));
-    all.extend(history_ranges(space, tenant));
-    all.sort_by(|a, b| a.from.cmp(&b.from));
-    all
-}
-
-/// Usage and SLO counts.
-pub(super) fn history_ranges(space: KeySpace, tenant: TenantId) -> impl Iterator<Item = KeyRange> {
-    crate::shard::metering::rows_of(space, tenant)
-        .into_iter()
-        .chain(crate::slo::history::rows_of(space, tenant))
-}
-
 /// Equal on the active stamp and the standby at the same position of the log. It omits the indexes, which follow from
 /// the devices, and covers feeds through the digests in their heads. Blocks.
 pub fn digest(view: &dyn StateView, space: KeySpace, tenant: TenantId) -> io::Result<u128> {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
-    for range in ranges(space, tenant)
+    for range in space
+        .tenant_ranges(tenant, InReplication::Copied)
         .into_iter()
         .filter(|range| !keys::is_replica_local(&range.from))
     {
@@ -122,7 +104,7 @@ impl TenantSnapshot {
 
     /// Reads about `bytes_max` bytes from the key `from` on. Blocks.
     pub fn page(&self, snapshot: (NodeId, u64), from: &[u8], bytes_max: usize) -> io::Result<CopyPage> {
-        let mut all = ranges(self.space, self.tenant);
+        let mut all = self.space.tenant_ranges(self.tenant, InReplication::Copied);
         all.extend(self.space.indexes());
         all.sort_by(|a, b| a.from.cmp(&b.from));
         let (from, mut rows, mut next) = (full_key(self.space, from), Vec::new(), None);
@@ -138,7 +120,7 @@ impl TenantSnapshot {
                     scanned += key.len() + value.len();
                     let value = match self.split {
                         _ if keys::parse_index_tenant(key).is_some_and(|tenant| tenant != self.tenant) => None,
-                        Some(split) => split.row(self.space, self.tenant, key, value),
+                        Some(split) => split.row(key, value),
                         None => Some(value.to_vec()),
                     };
                     if let Some(value) = value {

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 
 use actors::feed;
-use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use crate::api::{DeadLetterChange, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
-use crate::feed::{dead_letters, ConsumerGroupStore, FeedChange};
-use crate::keys::{self, KeySpace};
-use crate::shard::tallies::Tallies;
+use crate::api::{manifest_shard, DeadLetterChange, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
+use crate::feed::{dead_letters, FeedChange};
+use crate::keys;
+use crate::state_kinds::InReshard;
 
 /// One shard of the larger cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,39 +42,41 @@ impl ShardSplit {
         ShardMap::new(self.source_shards).contains(self.target)
     }
 
-    /// The row's value in the target shard; `None` if it does not belong there. Counts of job executions are omitted.
-    pub fn row(self, space: KeySpace, tenant: TenantId, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        let has_device = |device: DeviceId| self.has_device(&DeviceKey::new(tenant, device));
-        if keys::parse_feed_records(key).is_some() {
-            let mut records = Vec::new();
-            for record in feed::split(value) {
-                let is_own = codec::decode_prefix(record).is_ok_and(|(device, _)| has_device(device));
-                feed::append(&mut records, |out| {
-                    out.extend_from_slice(if is_own { record } else { &[] })
-                });
-            }
-            return Some(records);
-        }
-        let belongs = match ConsumerGroupStore::parse_row(key) {
-            Some((group, true)) if self.has_group(&group) => {
+    /// The row's value in the target shard; `None` if it does not belong there or is counted there again. A row whose
+    /// owner cannot be determined belongs to every shard.
+    pub fn row(self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let Some(kind) = keys::kind_of(key) else {
+            return Some(value.to_vec());
+        };
+        let tenant = keys::tenant_of(key);
+        let has_device = |device: DeviceId| tenant.is_none_or(|it| self.has_device(&DeviceKey::new(it, device)));
+        let has_group = || {
+            let group = keys::after_kind(key, kind).and_then(|name| codec::decode::<FeedGroupKey>(name).ok());
+            group.is_none_or(|group| self.has_group(&group))
+        };
+        let belongs = match kind.lifecycle().reshard {
+            InReshard::ByDevice => keys::device_of(key).is_none_or(|device| self.has_device(&device)),
+            InReshard::ByDeadLetter => dead_letters::device_of_row(key, value).is_none_or(has_device),
+            InReshard::ByGroup => has_group(),
+            InReshard::SpreadOffsets => {
                 let mut offsets: FeedGroup = codec::decode(value).ok()?;
                 self.spread(&mut offsets.cursors);
-                return Some(codec::encode(&offsets));
+                return has_group().then(|| codec::encode(&offsets));
             }
-            Some((group, _)) => self.has_group(&group),
-            None if keys::is_audit(key) => self.has_audit_chain(),
-            None if keys::after_extra(key, b"").is_some()
-                && super::rows::history_ranges(space, tenant).any(|range| range.contains(key)) =>
-            {
-                self.has_audit_chain()
+            InReshard::MaskRecords => {
+                let mut records = Vec::new();
+                for record in feed::split(value) {
+                    let is_own = codec::decode_prefix(record).is_ok_and(|(device, _)| has_device(device));
+                    feed::append(&mut records, |out| {
+                        out.extend_from_slice(if is_own { record } else { &[] })
+                    });
+                }
+                return Some(records);
             }
-            None if Tallies::rows_of(space, tenant).contains(key) => false,
-            None => {
-                let device = keys::device_of(key).map(|key| key.device);
-                device
-                    .or_else(|| dead_letters::device_of_row(key, value))
-                    .is_none_or(has_device)
-            }
+            InReshard::SameShard => self.has_audit_chain(),
+            InReshard::ManifestShard => manifest_shard(tenant?, ShardMap::new(self.target_shards)) == self.target,
+            InReshard::Recounted => false,
+            InReshard::EveryShard | InReshard::Undivided => true,
         };
         belongs.then(|| value.to_vec())
     }
@@ -95,13 +97,25 @@ impl ShardSplit {
                 self.spread(&mut commit.expected);
                 self.has_group(group)
             }
-            FeedChange::DeadLetters {
-                route,
-                change: DeadLetterChange::Add { letter, .. },
-            } => self.has_device(&DeviceKey::new(route.0, letter.header.device.clone())),
+            FeedChange::DeadLetters { route, change } => match change {
+                DeadLetterChange::Add { letter, .. } => {
+                    self.has_device(&DeviceKey::new(route.0, letter.header.device.clone()))
+                }
+                DeadLetterChange::Replay(_)
+                | DeadLetterChange::ReplayFailed { .. }
+                | DeadLetterChange::Purge(_)
+                | DeadLetterChange::RouteRemoved { .. } => true,
+            },
             FeedChange::Usage { event, .. } => *event == crate::api::UsageEvent::Heartbeat || self.has_audit_chain(),
             FeedChange::Slo { .. } => self.has_audit_chain(),
-            _ => true,
+            // It has no effect in a shard without the group.
+            FeedChange::DeleteGroup { .. } => true,
+            // These are never replicated.
+            FeedChange::Enable
+            | FeedChange::EnableMetering(_)
+            | FeedChange::ExpireSessions { .. }
+            | FeedChange::Archive(_)
+            | FeedChange::Outbox(_) => true,
         };
         belongs.then_some(change)
     }

@@ -1,15 +1,13 @@
 //! Writes one shard of a larger cluster from the rows of its ancestor, in a store that no node has open.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 
-use actors::id::{ShardMap, TenantId};
+use actors::id::TenantId;
 use actors::wire::codec;
 
-use super::rows::{full_key, ranges};
+use super::rows::full_key;
 use super::split::ShardSplit;
-use crate::api::manifest_shard;
-use crate::feed::manifests;
 use crate::keys::{self, KeySpace, GENERATION_PREFIX_LEN};
 use crate::raft::machine::RowWriter;
 use crate::shard::census::TenantDeviceCounts;
@@ -19,46 +17,31 @@ use crate::storage::{StateBatch, StateOp, StateStore, StateView};
 
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Returns the number of registered devices. Rows that belong to no tenant are copied to every descendant.
+/// Returns the number of registered devices. Rows of a tenant that is not in `tenants` are copied to every descendant.
 pub fn copy(
     source: &dyn StateView,
     space: KeySpace,
     split: ShardSplit,
-    tenants: &[TenantId],
+    tenants: &BTreeSet<TenantId>,
     store: &dyn StateStore,
 ) -> io::Result<u64> {
     let target = KeySpace {
         shard: split.target,
         ..space
     };
-    // By the start of each range: its end, and its tenant unless the rows stay behind.
-    let mut owners = BTreeMap::new();
-    for &tenant in tenants {
-        owners.extend(
-            ranges(space, tenant)
-                .into_iter()
-                .map(|range| (range.from, (range.to, Some(tenant)))),
-        );
-        if manifest_shard(tenant, ShardMap::new(split.target_shards)) != split.target {
-            owners.extend(manifests::rows_of(space, tenant).map(|range| (range.from, (range.to, None))));
-        }
-    }
-    let (mut census, mut tallies) = (TenantDeviceCounts::default(), Tallies::default());
-    let (mut ops, mut bytes, mut written) = (Vec::new(), 0, Ok(()));
-    let (all, census_key) = (space.all(), TenantDeviceCounts::key(space));
+    let mut census = TenantDeviceCounts::default();
+    let mut tallies = Tallies::default();
+    let mut ops = Vec::new();
+    let mut bytes = 0;
+    let mut written = Ok(());
+    let all = space.all();
     source.scan(&all.from, &all.to, &mut |key, value| {
-        let range = owners
-            .range::<[u8], _>((std::ops::Bound::Unbounded, std::ops::Bound::Included(key)))
-            .next_back();
-        let owner = range
-            .filter(|(_, (to, _))| key < to.as_slice())
-            .map(|(_, (_, tenant))| *tenant);
-        let value = match owner.or(keys::parse_index_tenant(key).map(Some)) {
-            Some(Some(tenant)) => split
-                .row(space, tenant, key, value)
+        let value = match keys::tenant_of(key) {
+            Some(tenant) if tenants.contains(&tenant) || keys::parse_index_tenant(key).is_some() => split
+                .row(key, value)
                 .inspect(|value| count(tenant, key, value, &mut census, &mut tallies)),
-            Some(None) => None,
-            None => (key != census_key).then(|| value.to_vec()),
+            Some(_) => Some(value.to_vec()),
+            None => split.row(key, value),
         };
         if let Some(value) = value {
             bytes += key.len() + value.len();
@@ -68,12 +51,9 @@ pub fn copy(
             });
         }
         if bytes >= BATCH_BYTES {
-            (bytes, written) = (
-                0,
-                store.write(StateBatch {
-                    ops: std::mem::take(&mut ops),
-                }),
-            );
+            let ops = std::mem::take(&mut ops);
+            written = store.write(StateBatch { ops });
+            bytes = 0;
         }
         written.is_ok()
     })?;

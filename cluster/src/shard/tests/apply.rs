@@ -22,7 +22,7 @@ use crate::shard::{job_executions, packs};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
-use crate::testing::{normal, rows_of, run, stored, SHARD};
+use crate::testing::{normal, omitted_from_copy, rows_of, run, stored, SHARD};
 
 const DEVICES: [&str; 3] = ["a", "ab", "b"];
 
@@ -86,7 +86,7 @@ fn expected_index(fleet: &TestFleet, shared: &GroupShared) -> Vec<(Vec<u8>, Vec<
 fn index(shared: &GroupShared) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
     let space = shared.space();
-    for range in [space.due_all(), space.gateways()] {
+    for range in space.indexes() {
         shared
             .store
             .view()
@@ -160,6 +160,7 @@ proptest! {
                 prop_assert_eq!(turns.len() as u64, tally.0.get(&ExecutionReason::Queued).copied().unwrap_or_default());
                 prop_assert_eq!(tally, self::counted(&one, job));
             }
+            prop_assert_eq!(omitted_from_copy(&one).pop_first(), None);
             Ok(())
         })?;
     }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::freshness::{CatalogVersion, Freshness};
 use crate::raft::group::{seeded, RaftGroup};
-use crate::shard::fence::{self, CatalogFence};
+use crate::shard::fence::CatalogFence;
 use crate::shard::journal::ShardJournal;
 use crate::testing::fleet::{device, register, TestFleet};
 use crate::testing::replicas::TestReplicaSet;
@@ -94,7 +94,7 @@ fn a_version_from_another_history_does_not_block_the_shard() {
         write(&group, waiting, "b").await;
         assert!(fence(&group, &node(2)).is_open() && !fence(&group, &node(1)).is_open());
         group.shared.write_back().unwrap();
-        fence::clear(&group.shared).unwrap();
+        crate::services::backup::finalize::clear_rows(&group.shared).unwrap();
         assert!(fence(&group, &node(1)).is_open(), "a restored shard has no fence");
     });
 }
