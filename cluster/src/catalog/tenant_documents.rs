@@ -18,6 +18,7 @@ use super::{
     EnrollmentGroup, Image, ImageRegistry, JobRecord, JobRegistry, TenantRecord, Tenants,
 };
 use crate::raft::machine::{GroupShared, RowWriter};
+use crate::state_kinds::{DocumentSet, InReplication, RowGroup, RowKind};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DocumentKey {
@@ -29,6 +30,21 @@ pub enum DocumentKey {
     Definition(DefinitionKind, String),
     Job(JobId),
     Configuration(String),
+}
+
+impl DocumentKey {
+    /// The kind of row that stores the document.
+    pub fn row_kind(&self) -> RowKind {
+        match self {
+            Self::Tenant => RowKind::Tenants,
+            Self::Token(_) | Self::Policy(_) => RowKind::Access,
+            Self::Enrollment(_) => RowKind::Catalog,
+            Self::Image(_) => RowKind::Images,
+            Self::Definition(..) => RowKind::Definition,
+            Self::Job(_) => RowKind::Job,
+            Self::Configuration(_) => RowKind::Configuration,
+        }
+    }
 }
 
 impl std::fmt::Display for DocumentKey {
@@ -108,38 +124,59 @@ impl CatalogSnapshot {
     pub fn documents(&self, tenant: TenantId, shards: u16) -> BTreeMap<DocumentKey, TenantDocument> {
         use {DocumentKey as Key, TenantDocument as Document};
         let mut all = BTreeMap::new();
-        all.extend(
-            self.tenants
-                .get(tenant)
-                .map(|it| (Key::Tenant, Document::Tenant(it.clone()))),
-        );
-        for (id, token) in self.access.tokens.iter().filter(|(_, it)| it.tenant == Some(tenant)) {
-            all.insert(Key::Token(id.clone()), Document::Token(token.clone()));
-        }
-        for (name, policy) in self.access.policies_of(tenant) {
-            all.insert(Key::Policy(name.to_owned()), Document::Policy(policy.clone()));
-        }
-        for (id, group) in self.catalog.groups_of(tenant) {
-            all.insert(Key::Enrollment(id.to_owned()), Document::Enrollment(group.clone()));
-        }
-        for (id, image) in self.images.for_tenant(tenant) {
-            all.insert(Key::Image(id), Document::Image(image.clone()));
-        }
-        for kind in DefinitionKind::OF_TENANTS {
-            for (name, it) in self.definitions.for_tenant(tenant, kind) {
-                all.insert(Key::Definition(kind, name.to_owned()), Document::Definition(it.clone()));
+        for kind in RowGroup::Catalog.kinds() {
+            let InReplication::Documents(set) = kind.lifecycle().replication else {
+                continue;
+            };
+            match set {
+                DocumentSet::Tenant => {
+                    all.extend(
+                        self.tenants
+                            .get(tenant)
+                            .map(|it| (Key::Tenant, Document::Tenant(it.clone()))),
+                    );
+                }
+                DocumentSet::Access => {
+                    for (id, token) in self.access.tokens.iter().filter(|(_, it)| it.tenant == Some(tenant)) {
+                        all.insert(Key::Token(id.clone()), Document::Token(token.clone()));
+                    }
+                    for (name, policy) in self.access.policies_of(tenant) {
+                        all.insert(Key::Policy(name.to_owned()), Document::Policy(policy.clone()));
+                    }
+                }
+                DocumentSet::Enrollments => {
+                    for (id, group) in self.catalog.groups_of(tenant) {
+                        all.insert(Key::Enrollment(id.to_owned()), Document::Enrollment(group.clone()));
+                    }
+                }
+                DocumentSet::Images => {
+                    for (id, image) in self.images.for_tenant(tenant) {
+                        all.insert(Key::Image(id), Document::Image(image.clone()));
+                    }
+                }
+                DocumentSet::Definitions => {
+                    for kind in DefinitionKind::OF_TENANTS {
+                        for (name, it) in self.definitions.for_tenant(tenant, kind) {
+                            all.insert(Key::Definition(kind, name.to_owned()), Document::Definition(it.clone()));
+                        }
+                    }
+                }
+                DocumentSet::Jobs => {
+                    let own = ShardMap::new(u16::try_from(self.catalog.shards.len()).unwrap_or(u16::MAX));
+                    for (id, job) in self.jobs.for_tenant(tenant) {
+                        let mut job = job.clone();
+                        if shards > own.count() {
+                            job = Arc::new(job.resharded(own, ShardMap::new(shards)));
+                        }
+                        all.insert(Key::Job(id), Document::Job(job, Vec::new()));
+                    }
+                }
+                DocumentSet::Configurations => {
+                    for (id, it) in self.jobs.configurations(tenant) {
+                        all.insert(Key::Configuration(id.to_owned()), Document::Configuration(it.clone()));
+                    }
+                }
             }
-        }
-        let own = ShardMap::new(u16::try_from(self.catalog.shards.len()).unwrap_or(u16::MAX));
-        for (id, job) in self.jobs.for_tenant(tenant) {
-            let mut job = job.clone();
-            if shards > own.count() {
-                job = Arc::new(job.resharded(own, ShardMap::new(shards)));
-            }
-            all.insert(Key::Job(id), Document::Job(job, Vec::new()));
-        }
-        for (id, it) in self.jobs.configurations(tenant) {
-            all.insert(Key::Configuration(id.to_owned()), Document::Configuration(it.clone()));
         }
         all
     }

@@ -113,7 +113,8 @@ declare! {
             [Compared, Restored, Copied, Dropped, ByDevice, WithDevice, NotExported, NoKeys];
         /// By job.
         ExecutionCounts: Shard, b"xtally/", Encoded =>
-            [Compared, Restored, Copied, Derived, Recounted, NoDeviceData, NotExported, NoKeys];
+            [Compared, Restored, Copied, Derived, Recounted, NoDeviceData, NotExported, NoKeys,
+             gap reshard: "the executions of erased devices are no longer counted"];
         /// `kind u8 | due_ms u64` before the tenant.
         DueIndex: Shard, b"u", Index(9) =>
             [Compared, Restored, Copied, Derived, ByDevice, WithDevice, NotExported, NoKeys];

@@ -2,9 +2,10 @@
 
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::HttpResponse;
-use actors::device::{CredentialsKind, TwinSection};
+use actors::device::{CredentialsKind, RegistrationStatus, TwinSection};
 use actors::id::DeviceKey;
 use cluster::api::FoundDevice;
+use cluster::state_kinds::{InExport, RowKind};
 use futures::{StreamExt as _, TryStreamExt as _};
 use node_api::credentials::CredentialsBody;
 use node_api::device_imports::{DeviceExportPage, DeviceExportParams, DeviceRecord};
@@ -59,16 +60,27 @@ async fn record(
     };
     let mut record = DeviceRecord {
         id: view.id.to_string(),
-        // An import would otherwise readmit a revoked device.
-        status: Some(match view.credentials {
-            CredentialsKind::Issued(None) => actors::device::RegistrationStatus::Disabled,
-            _ => view.status,
-        }),
-        gateway: view.gateway.as_ref().map(ToString::to_string),
-        tags: document(TwinSection::Tags).transpose()?,
-        desired: document(TwinSection::Desired).transpose()?,
         ..DeviceRecord::default()
     };
+    for kind in RowKind::ALL {
+        match kind.lifecycle().export {
+            InExport::Registration => {
+                // An import would otherwise readmit a revoked device.
+                let is_revoked = view.credentials == CredentialsKind::Issued(None);
+                record.status = Some(if is_revoked {
+                    RegistrationStatus::Disabled
+                } else {
+                    view.status
+                });
+                record.gateway = view.gateway.as_ref().map(ToString::to_string);
+            }
+            InExport::Twin => {
+                record.tags = document(TwinSection::Tags).transpose()?;
+                record.desired = document(TwinSection::Desired).transpose()?;
+            }
+            InExport::NotExported => {}
+        }
+    }
     if !with_credentials || view.credentials == CredentialsKind::None {
         return Ok(record);
     }

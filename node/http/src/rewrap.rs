@@ -12,6 +12,7 @@ use actors::time::Timestamp;
 use cluster::admin::PutEnrollment;
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::{EnrollmentGroup, PolicyChange};
+use cluster::state_kinds::{InRewrap, RowKind};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use node_api::rewrap::{RewrapParams, RewrapReport};
 use node_est::ca::DeviceCa;
@@ -50,9 +51,15 @@ pub async fn post(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         ..RewrapReport::default()
     };
     if params.cursor.is_none() {
-        groups(&context, key_wrapping, &mut report).await?;
-        policies(&context, key_wrapping, &mut report).await?;
-        device_ca(&context, key_wrapping, &mut report).await?;
+        for kind in RowKind::ALL {
+            match kind.lifecycle().rewrap {
+                InRewrap::EnrollmentKeys => groups(&context, key_wrapping, &mut report).await?,
+                InRewrap::PolicyKeys => policies(&context, key_wrapping, &mut report).await?,
+                InRewrap::DeviceCaKeys => device_ca(&context, key_wrapping, &mut report).await?,
+                // Devices follow page by page.
+                InRewrap::DeviceKeys | InRewrap::ActiveRoot | InRewrap::NoKeys => {}
+            }
+        }
     }
     // Includes modules and individual enrollments.
     let all = Expr::parse("identity != ''", ExprDialect::Device)

@@ -82,7 +82,43 @@ impl DeviceTail {
             Event::Edge(event) if matches!(&*event, EdgeEvent::IdentityChanged(it) if it.revoked_at == Some(at)) => {
                 self.is_edge_revoked = true
             }
-            _ => return false,
+            // Sessions, with their wills, ended with the other stamp.
+            Event::TelemetryRecorded(_)
+            | Event::SessionOpened(_)
+            | Event::SessionClosed { .. }
+            | Event::SessionResumed { .. }
+            | Event::SessionExpired { .. }
+            | Event::Subscribed { .. }
+            | Event::Unsubscribed { .. }
+            | Event::OrdinalAdvanced { .. }
+            | Event::SessionCommandRefused { .. }
+            | Event::PacketRepeated { .. }
+            | Event::WillDropped { .. } => return false,
+            // This stamp delivers, deduplicates and trims on its own.
+            Event::MessageSent { .. }
+            | Event::MessageEnded { .. }
+            | Event::DeliveryReminded { .. }
+            | Event::BatchRecorded { .. }
+            | Event::TelemetryTrimmed { .. }
+            | Event::FeedbackTrimmed { .. }
+            | Event::TombstonePurged
+            | Event::VersionsInherited(_)
+            | Event::FailedOver(_) => return false,
+            // The caller keeps audit records, and lists raised alarms and audited changes as conflicts.
+            Event::Audited(_)
+            | Event::AlarmChanged(_)
+            | Event::RuleStateChanged(_)
+            | Event::DetectorsUpdated(_)
+            | Event::NotificationsSettled(_)
+            | Event::JobExecutionChanged(_)
+            | Event::JobUndoChanged(_)
+            | Event::ManagedSettingsChanged(_)
+            | Event::RolloutsStopped(_)
+            | Event::DeadLetterDropped { .. }
+            | Event::DeadLetterReplayed { .. }
+            | Event::Rejections(_)
+            | Event::Enrolled { .. }
+            | Event::Edge(_) => return false,
         }
         true
     }

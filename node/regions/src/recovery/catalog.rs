@@ -10,6 +10,7 @@ use cluster::catalog::jobs::JobStage;
 use cluster::catalog::stamps::{StampChange, TenantReplication};
 use cluster::catalog::tenant_documents::{DocumentKey, TenantDocument};
 use cluster::catalog::{DefinitionKind, TenantRecord};
+use cluster::state_kinds::InFailback;
 
 use super::{recovered_origin, CHANGED_ON_BOTH, DEVICE_DEADLINE};
 use crate::protocol::LinkRequest;
@@ -40,7 +41,7 @@ fn resolve(
         }
         // The job is paused here, and its executions show how far it had come.
         (DocumentKey::Job(_), ..) if baseline.is_some() => Resolution::Skip,
-        (DocumentKey::Job(_) | DocumentKey::Configuration(_), ..) => {
+        _ if key.row_kind().lifecycle().failback != InFailback::Reapplied => {
             Resolution::Conflict("jobs and configurations are not reapplied")
         }
         (_, Some(TenantDocument::Tenant(own)), Some(TenantDocument::Tenant(theirs))) => {
