@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::{search_rows, ErasureMatcher};
 use crate::api::{ErasureSelection, ErasureSubject, ReplicaSection};
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::payload::{PAYLOAD_ERASURE, PAYLOAD_FEED};
 use crate::raft::machine::hash_rows;
 use crate::shard::packs;
@@ -34,7 +34,7 @@ proptest! {
         messages in prop::collection::vec((any::<[bool; 3]>(), prop::sample::select(vec![0, 10, 900, 300_000])), 1..80),
     ) {
         let (mut replicas, mut fleet, mut expected) = ([replica(), replica()], TestFleet::default(), Vec::new());
-        commit(&mut replicas, &entry(PAYLOAD_FEED, &FeedChange::Enable));
+        commit(&mut replicas, &entry(PAYLOAD_FEED, &ShardCommand::EnableFeeds));
         for ([is_car, is_private, writes_back], bytes) in messages {
             let name = if is_car { "car" } else { "car-2" };
             let body = format!("{{\"private\":{is_private}}}{}", " ".repeat(bytes));

@@ -1,4 +1,5 @@
-//! Feed commands in a shard's log, other than device events. The variant order is part of the log format: append only.
+//! The commands in a shard's log for feeds, archive manifests, the edge outbox, usage and SLOs. The variant order is
+//! part of the log format: append only.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +14,9 @@ use crate::api::{
 
 /// Requires [`actors::level::Level::FEEDS`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum FeedChange {
+pub enum ShardCommand {
     /// Starts writing records, once every replica supports them.
-    Enable,
+    EnableFeeds,
     /// Commits a consumer group's offsets.
     Advance {
         group: FeedGroupKey,
@@ -72,7 +73,7 @@ pub enum FeedChange {
     },
 }
 
-impl FeedChange {
+impl ShardCommand {
     /// The time of a change that records usage or SLO counts.
     pub fn counted_at(&self) -> Option<Timestamp> {
         match self {
@@ -92,7 +93,7 @@ impl FeedChange {
             | Self::CommitIfUnchanged { group, .. } => Some(group.tenant),
             Self::DeadLetters { route, .. } => Some(route.0),
             Self::Usage { tenant, .. } | Self::Slo { tenant, .. } => Some(*tenant),
-            Self::Enable
+            Self::EnableFeeds
             | Self::EnableMetering(_)
             | Self::ExpireSessions { .. }
             | Self::Archive(_)

@@ -4,7 +4,7 @@ use actors::device::Command;
 use actors::time::Timestamp;
 
 use super::*;
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::raft::group::RaftGroup;
 use crate::testing::fleet::{device, payload, TestFleet};
 use crate::testing::replicas::{propose, TestReplicaSet};
@@ -92,7 +92,7 @@ fn a_stale_catalog_does_not_remove_the_list_of_a_newer_route() {
 
 async fn commit(group: &RaftGroup, change: DeadLetterChange) -> bool {
     let route = (TenantId::DEFAULT, "all".to_owned());
-    let committed = group.change_feeds(&FeedChange::DeadLetters { route, change }).await;
+    let committed = group.change_feeds(&ShardCommand::DeadLetters { route, change }).await;
     committed.unwrap().mismatched.is_empty()
 }
 

@@ -6,7 +6,7 @@ use actors::feed::FeedTopic;
 use actors::id::TenantId;
 use actors::time::Timestamp;
 
-use super::FeedChange;
+use super::ShardCommand;
 use crate::api::{
     ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, SessionAction, SessionCommit,
     FEED_GROUPS_MAX,
@@ -30,8 +30,8 @@ fn cursors(next: u64) -> BTreeMap<FeedPartition, FeedCursor> {
     BTreeMap::from([(PART, FeedCursor { next, metadata })])
 }
 
-fn commit(name: &str, at: u64) -> FeedChange {
-    FeedChange::Commit {
+fn commit(name: &str, at: u64) -> ShardCommand {
+    ShardCommand::Commit {
         group: key(name),
         at: Timestamp(at),
         cursors: cursors(1),
@@ -39,8 +39,8 @@ fn commit(name: &str, at: u64) -> FeedChange {
 }
 
 /// At second 1. The offset is the connection's number.
-fn session(name: &str, action: SessionAction, connection: u64, ttl_secs: Option<u64>) -> FeedChange {
-    FeedChange::CommitSession {
+fn session(name: &str, action: SessionAction, connection: u64, ttl_secs: Option<u64>) -> ShardCommand {
+    ShardCommand::CommitSession {
         group: key(name),
         at: Timestamp(1_000),
         commit: SessionCommit {
@@ -53,7 +53,7 @@ fn session(name: &str, action: SessionAction, connection: u64, ttl_secs: Option<
     }
 }
 
-async fn accepts(replica: &RaftGroup, change: FeedChange) -> bool {
+async fn accepts(replica: &RaftGroup, change: ShardCommand) -> bool {
     replica.change_feeds(&change).await.unwrap().mismatched.is_empty()
 }
 
@@ -63,7 +63,7 @@ fn conditional_commit_does_not_undo_a_reset() {
         let replicas = TestReplicaSet::start(1).await;
         let replica = &replicas.leader().await.group;
         let read = || replica.shared.feed_group(&key("route/a")).unwrap_or_default();
-        let advance = |from: &FeedGroup, next| FeedChange::CommitIfUnchanged {
+        let advance = |from: &FeedGroup, next| ShardCommand::CommitIfUnchanged {
             group: key("route/a"),
             at: Timestamp(1_000),
             commit: ConditionalCommit::new(from, cursors(next)),
@@ -99,7 +99,7 @@ fn consumers_neither_take_nor_evict_the_slots_of_routes() {
         assert!(replica.shared.feed_group(&key("route/idle")).is_some());
 
         // Below feature level 2 every replica must decide as the previous release does.
-        let advance = FeedChange::Advance {
+        let advance = ShardCommand::Advance {
             group: key("route/old"),
             at: Timestamp(2_000),
             cursors: cursors(1),
@@ -146,7 +146,7 @@ fn a_session_expires_after_its_ttl_but_not_during_a_restore_pause() {
         for (now, counted_from, remaining) in [(5_999, 0, 2), (MONTH_MS, MONTH_MS, 2), (6_000, 0, 1), (MONTH_MS, 0, 1)]
         {
             let (now, counted_from) = (Timestamp(now), Timestamp(counted_from));
-            assert!(accepts(replica, FeedChange::ExpireSessions { now, counted_from }).await);
+            assert!(accepts(replica, ShardCommand::ExpireSessions { now, counted_from }).await);
             assert_eq!(replica.shared.feed_groups(TenantId(2)).len(), remaining, "{now:?}");
         }
         replica.shared.write_back().unwrap();

@@ -19,7 +19,7 @@ mod tests;
 pub mod trimming;
 mod writing;
 
-pub use change::FeedChange;
+pub use change::ShardCommand;
 pub use erasing::{erase, erase_offsets};
 pub use groups::ConsumerGroupStore;
 pub use reading::{page, WAIT_MAX};
@@ -37,5 +37,5 @@ pub fn are_enabled(config: &ClusterConfig, level: Level) -> bool {
 
 /// Enables feeds on a shard if necessary. Returns `false` if that requires leadership and this node is not the leader.
 pub async fn enable(group: &RaftGroup) -> bool {
-    group.shared.has_feeds() || group.change_feeds(&FeedChange::Enable).await.is_ok()
+    group.shared.has_feeds() || group.change_feeds(&ShardCommand::EnableFeeds).await.is_ok()
 }

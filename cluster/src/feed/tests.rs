@@ -14,7 +14,7 @@ use super::{enable, page};
 use crate::api::{FeedCursor, FeedGroupKey, FeedPage, FeedQuery, FeedStart, FEED_GROUPS_MAX};
 use crate::background::BackgroundWorker;
 use crate::config::FeedLimits;
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::raft::group::RaftGroup;
 use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
 use crate::testing::replicas::{propose, TestReplicaSet};
@@ -252,7 +252,7 @@ fn group_offsets_are_durable_and_groups_limited() {
             tenant: TenantId(2),
             name,
         };
-        let advance = |group: FeedGroupKey, next, at| FeedChange::Advance {
+        let advance = |group: FeedGroupKey, next, at| ShardCommand::Advance {
             group,
             at: Timestamp(at),
             cursors: BTreeMap::from([(

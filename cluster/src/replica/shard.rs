@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::{OutboxReader, ReplicationCommand, ShardSplit, TenantSnapshot};
 use crate::api::{OutboxChange, OutboxHeads, ReplicationPage, TenantShard, UsageEvent};
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::handle::Cluster;
 use crate::raft::group::{ProposeError, ProposeResult};
 use crate::raft::machine::GroupShared;
@@ -137,12 +137,12 @@ impl LocalShard<'_> {
     }
 
     pub async fn change_outbox(&self, change: OutboxChange) -> Result<bool, CallError> {
-        self.change(FeedChange::Outbox(change)).await
+        self.change(ShardCommand::Outbox(change)).await
     }
 
     /// Proposes nothing if the shard is already metered.
     pub async fn enable_metering(&self, at: Timestamp) -> Result<bool, CallError> {
-        Ok(self.shared().is_metered() || self.change(FeedChange::EnableMetering(at)).await?)
+        Ok(self.shared().is_metered() || self.change(ShardCommand::EnableMetering(at)).await?)
     }
 
     /// The tenants whose stored usage needs a [`UsageEvent::Heartbeat`].
@@ -151,7 +151,7 @@ impl LocalShard<'_> {
     }
 
     pub async fn record_usage(&self, tenant: TenantId, at: Timestamp, event: UsageEvent) -> Result<bool, CallError> {
-        self.change(FeedChange::Usage { tenant, at, event }).await
+        self.change(ShardCommand::Usage { tenant, at, event }).await
     }
 
     /// Runs `read` on the feed thread, after a barrier.
@@ -167,10 +167,10 @@ impl LocalShard<'_> {
     }
 
     pub async fn update_slos(&self, tenant: TenantId, updates: Vec<(String, SloUpdate)>) -> Result<bool, CallError> {
-        self.change(FeedChange::Slo { tenant, updates }).await
+        self.change(ShardCommand::Slo { tenant, updates }).await
     }
 
-    async fn change(&self, change: FeedChange) -> Result<bool, CallError> {
+    async fn change(&self, change: ShardCommand) -> Result<bool, CallError> {
         self.is_accepted(self.handle.group.change_feeds(&change).await)
     }
 

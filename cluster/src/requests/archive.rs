@@ -11,7 +11,7 @@ use super::protocol::RequestRejection;
 use super::service::{barrier, read};
 use super::{NodeRequest, RequestService};
 use crate::api::{FeedExtent, ManifestCommit, ManifestPage, ManifestQuery, TelemetryScanCursor, TelemetryScanPage};
-use crate::feed::{manifests, trimming, FeedChange};
+use crate::feed::{manifests, trimming, ShardCommand};
 use crate::raft::machine::GroupShared;
 use crate::shard::telemetry_scan;
 
@@ -30,7 +30,7 @@ impl NodeRequest for CommitManifest {
             return Err(CallError::NotLeader { shard, leader: None });
         }
         let handle = service.shard_handle(shard)?;
-        Ok(match propose(&handle.group, &FeedChange::Archive(commit)).await? {
+        Ok(match propose(&handle.group, &ShardCommand::Archive(commit)).await? {
             true => Ok(()),
             false => Err(RequestRejection("the manifest was changed concurrently".to_owned())),
         })

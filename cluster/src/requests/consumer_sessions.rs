@@ -10,7 +10,7 @@ use super::protocol::RequestRejection;
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
 use crate::api::{FeedGroupKey, SessionAction, SessionCommit};
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CommitSession {
@@ -29,7 +29,7 @@ impl NodeRequest for CommitSession {
         }
         let handle = service.shard_handle(shard)?;
         let (action, at) = (commit.action, service.admin()?.clock.now());
-        let change = FeedChange::CommitSession { group, at, commit };
+        let change = ShardCommand::CommitSession { group, at, commit };
         Ok(match (propose(&handle.group, &change).await?, action) {
             (true, _) => Ok(()),
             (false, SessionAction::Open) => Err(group_limit_reached()),

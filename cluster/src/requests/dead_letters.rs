@@ -9,7 +9,7 @@ use super::protocol::RequestRejection;
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
 use crate::api::{DeadLetterChange, DeadLetterCounts, DeadLetterPage, DeadLetterQuery, RouteKey};
-use crate::feed::{dead_letters, FeedChange};
+use crate::feed::{dead_letters, ShardCommand};
 use crate::raft::group::{ProposeError, RaftGroup};
 
 /// Sent to the shard leader. Rejected if the dead letter does not exist, or if the device of a new one has been
@@ -30,7 +30,7 @@ impl NodeRequest for ChangeDeadLetters {
             return Err(CallError::NotLeader { shard, leader: None });
         }
         let handle = service.shard_handle(shard)?;
-        let change = FeedChange::DeadLetters { route, change };
+        let change = ShardCommand::DeadLetters { route, change };
         let committed = handle.group.change_feeds(&change).await.map_err(|error| match error {
             ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
             ProposeError::Unknown => CallError::Unknown,

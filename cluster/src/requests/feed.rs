@@ -14,7 +14,7 @@ use crate::api::{
     ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart,
     FEED_GROUPS_MAX,
 };
-use crate::feed::{self, FeedChange};
+use crate::feed::{self, ShardCommand};
 use crate::raft::group::{ProposeError, RaftGroup};
 
 /// Reads feed records, long-polling for new ones.
@@ -95,11 +95,11 @@ impl NodeRequest for UpdateGroupOffsets {
             Some(cursors) => {
                 let at = service.admin()?.clock.now();
                 match service.router.level.get() >= Level::ROUTE_GROUP_SLOTS {
-                    true => FeedChange::Commit { group, at, cursors },
-                    false => FeedChange::Advance { group, at, cursors },
+                    true => ShardCommand::Commit { group, at, cursors },
+                    false => ShardCommand::Advance { group, at, cursors },
                 }
             }
-            None => FeedChange::DeleteGroup { group },
+            None => ShardCommand::DeleteGroup { group },
         };
         Ok(match propose(&handle.group, &change).await? || is_deletion {
             true => Ok(()),
@@ -126,7 +126,7 @@ impl NodeRequest for CommitIfUnchanged {
         }
         let handle = service.shard_handle(shard)?;
         let (key, at) = (group.clone(), service.admin()?.clock.now());
-        if propose(&handle.group, &FeedChange::CommitIfUnchanged { group, at, commit }).await? {
+        if propose(&handle.group, &ShardCommand::CommitIfUnchanged { group, at, commit }).await? {
             return Ok(Ok(()));
         }
         Ok(Err(match handle.group.shared.feed_group(&key) {
@@ -160,7 +160,7 @@ impl NodeRequest for CheckGroupInactive {
 }
 
 /// Returns whether the shard accepted the committed change.
-pub(super) async fn propose(replica: &RaftGroup, change: &FeedChange) -> Result<bool, CallError> {
+pub(super) async fn propose(replica: &RaftGroup, change: &ShardCommand) -> Result<bool, CallError> {
     let shard = replica.shard;
     let committed = replica.change_feeds(change).await.map_err(|error| match error {
         ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },

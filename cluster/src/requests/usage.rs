@@ -15,7 +15,7 @@ use super::protocol::RequestRejection;
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
 use crate::api::{DeviceUsageRow, UsageEvent, UsageReport, LABEL_BYTES_MAX};
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::raft::machine::GroupShared;
 use crate::shard::metering;
 use crate::shard::search::{search, DeviceSearch, SearchContext};
@@ -45,7 +45,7 @@ impl NodeRequest for RecordUsage {
         } = self;
         propose(
             &service.shard_handle(shard)?.group,
-            &FeedChange::Usage { tenant, at, event },
+            &ShardCommand::Usage { tenant, at, event },
         )
         .await
         .map(|_| Ok(()))

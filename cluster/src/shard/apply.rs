@@ -28,7 +28,7 @@ use super::rows::{self, DeviceIndexEntries};
 use super::tallies::Tallies;
 use crate::api::{DeadLetterChange, ErasureStep, RouteKey};
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
-use crate::feed::{erase_offsets, FeedChange, FeedWriter};
+use crate::feed::{erase_offsets, FeedWriter, ShardCommand};
 use crate::keys::{KeyRange, KeySpace};
 use crate::payload;
 use crate::raft::machine::{
@@ -167,30 +167,30 @@ impl ShardApply {
         rows.delete_range(rows.space.queued_executions_below(tenant, job, u64::MAX));
     }
 
-    fn apply_feed_change(&mut self, change: FeedChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+    fn apply_command(&mut self, change: ShardCommand, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         Ok(match change {
-            FeedChange::Enable => {
+            ShardCommand::EnableFeeds => {
                 self.tables.feeds.enable(rows);
                 true
             }
-            FeedChange::Advance { group, at, cursors } => self.tables.groups.advance(group, at, cursors, rows),
-            FeedChange::Commit { group, at, cursors } => self.tables.groups.commit(group, at, cursors, rows),
-            FeedChange::CommitSession { group, at, commit } => {
+            ShardCommand::Advance { group, at, cursors } => self.tables.groups.advance(group, at, cursors, rows),
+            ShardCommand::Commit { group, at, cursors } => self.tables.groups.commit(group, at, cursors, rows),
+            ShardCommand::CommitSession { group, at, commit } => {
                 self.tables.groups.commit_session(group, at, commit, rows)
             }
-            FeedChange::CommitIfUnchanged { group, at, commit } => {
+            ShardCommand::CommitIfUnchanged { group, at, commit } => {
                 self.tables.groups.commit_if_unchanged(group, at, commit, rows)
             }
-            FeedChange::ExpireSessions { now, counted_from } => {
+            ShardCommand::ExpireSessions { now, counted_from } => {
                 for group in self.expired_sessions(now, counted_from) {
                     self.tables.groups.delete(&group, rows);
                     self.tables.logs.record(group.tenant, || {
-                        ReplicationRecord::Feed(FeedChange::DeleteGroup { group })
+                        ReplicationRecord::Feed(ShardCommand::DeleteGroup { group })
                     });
                 }
                 true
             }
-            FeedChange::EnableMetering(at) => {
+            ShardCommand::EnableMetering(at) => {
                 let existing = self
                     .tables
                     .census
@@ -201,14 +201,14 @@ impl ShardApply {
                 self.tables.metering.enable(at, existing, &*self.store, rows)?;
                 true
             }
-            FeedChange::Usage { tenant, at, event } => {
+            ShardCommand::Usage { tenant, at, event } => {
                 self.tables
                     .metering
                     .ledger(tenant, &*self.store, rows.space)?
                     .record(at, event, rows);
                 true
             }
-            FeedChange::Slo { tenant, updates } => {
+            ShardCommand::Slo { tenant, updates } => {
                 for (name, update) in updates {
                     update
                         .row_changes(rows.space, &(tenant, name))
@@ -217,10 +217,10 @@ impl ShardApply {
                 }
                 true
             }
-            FeedChange::Archive(commit) => self.tables.manifests.commit(commit, &*self.store, rows)?,
-            FeedChange::Outbox(change) => self.tables.outbox.change(&change, rows),
-            FeedChange::DeleteGroup { group } => self.tables.groups.delete(&group, rows),
-            FeedChange::DeadLetters { route, change } => self.change_dead_letters(&route, change, rows)?,
+            ShardCommand::Archive(commit) => self.tables.manifests.commit(commit, &*self.store, rows)?,
+            ShardCommand::Outbox(change) => self.tables.outbox.change(&change, rows),
+            ShardCommand::DeleteGroup { group } => self.tables.groups.delete(&group, rows),
+            ShardCommand::DeadLetters { route, change } => self.change_dead_letters(&route, change, rows)?,
         })
     }
 
@@ -547,14 +547,14 @@ impl ShardApply {
     }
 
     /// Applies a change to feeds or consumer offsets and returns whether it was accepted.
-    fn change_feeds(&mut self, change: FeedChange, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+    fn change_feeds(&mut self, change: ShardCommand, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         let Some(tenant) = change
             .replicated_tenant()
             .filter(|tenant| self.tables.logs.get(*tenant).is_some())
         else {
-            return self.apply_feed_change(change, rows);
+            return self.apply_command(change, rows);
         };
-        let is_accepted = self.tables.logs.accepts_writes(tenant) && self.apply_feed_change(change.clone(), rows)?;
+        let is_accepted = self.tables.logs.accepts_writes(tenant) && self.apply_command(change.clone(), rows)?;
         if is_accepted {
             self.tables.logs.record(tenant, || ReplicationRecord::Feed(change));
         }

@@ -381,7 +381,11 @@ impl ShardRuntime {
         tokio::task::spawn_local(seeded(attempt, async move {
             // Any committed entry serves as the barrier.
             let barrier = match starts_metering {
-                true => group.change_feeds(&feed::FeedChange::EnableMetering(clock.now())).await,
+                true => {
+                    group
+                        .change_feeds(&feed::ShardCommand::EnableMetering(clock.now()))
+                        .await
+                }
                 false => group.barrier().await,
             };
             let ok = barrier.is_ok() && (!writes_feeds || feed::enable(&group).await);

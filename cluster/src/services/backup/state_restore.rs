@@ -219,7 +219,7 @@ impl GroupReplay {
             return (ReplicationCommand::latest_write(&payload[1..]) <= Some(until)).then(|| payload.clone());
         }
         if payload.first() == Some(&PAYLOAD_FEED) {
-            let at = actors::wire::codec::decode::<crate::feed::FeedChange>(&payload[1..])
+            let at = actors::wire::codec::decode::<crate::feed::ShardCommand>(&payload[1..])
                 .ok()
                 .and_then(|change| change.counted_at());
             if at > Some(until) {

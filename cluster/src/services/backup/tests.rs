@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::{FullBackup, GroupReplay, PlainLogEntry, ReplayOutcome, StateRestore};
 use crate::background::BackgroundWorker;
-use crate::feed::{FeedChange, FeedWriter};
+use crate::feed::{FeedWriter, ShardCommand};
 use crate::keys::KeyRange;
 use crate::payload::{PAYLOAD_FEED, PAYLOAD_RENUMBER};
 use crate::raft::machine::{GroupMachine, GroupShared, RaftPosition};
@@ -232,7 +232,7 @@ fn restored_device_reuses_no_sequence_numbers() {
 fn restored_feed_continues_without_erased_devices() {
     let mut live = LiveGroup::new();
     let mut begin = vec![PAYLOAD_FEED];
-    codec::encode_into(&mut begin, &FeedChange::Enable);
+    codec::encode_into(&mut begin, &ShardCommand::EnableFeeds);
     live.commit(begin.into());
     (0..6).for_each(|n| live.report(["lamp", "pump"][n as usize % 2], n));
     let erased = [(device("lamp"), live.fleet.now)];
@@ -287,7 +287,7 @@ fn dead_letters_are_restored_except_those_of_erased_devices() {
         let route = (TenantId::DEFAULT, "all".to_owned());
         let change = DeadLetterChange::Add { revision: 1, letter };
         let mut entry = vec![PAYLOAD_FEED];
-        codec::encode_into(&mut entry, &FeedChange::DeadLetters { route, change });
+        codec::encode_into(&mut entry, &ShardCommand::DeadLetters { route, change });
         live.commit(entry.into());
     }
     let (_dir, _restoration, group) = restore(&mut live.full_backup());

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::api::{manifest_shard, FeedCursor, FeedGroup, ManifestHead, ManifestQuery};
 use crate::background::BackgroundWorker;
 use crate::config::{ClusterConfig, FeedLimits};
-use crate::feed::{self, trimming, FeedChange};
+use crate::feed::{self, trimming, ShardCommand};
 use crate::node::peers::PeerRegistry;
 use crate::requests::archive::ReadManifest;
 use crate::requests::feed::ListGroups;
@@ -102,7 +102,7 @@ impl FeedRetentionTask {
         let led = self.peers.groups().into_iter().filter(|group| group.role().leading);
         let deletions = led.map(|group| async move {
             let count = group.shared.expired_sessions(now, counted_from).len();
-            let change = FeedChange::ExpireSessions { now, counted_from };
+            let change = ShardCommand::ExpireSessions { now, counted_from };
             // A failure is retried at the next check.
             if count > 0 && group.change_feeds(&change).await.is_ok() {
                 tracing::info!(shard = %group.shard, count, "deleted expired consumer sessions");

@@ -290,10 +290,10 @@ impl ShardApply {
                 self.note_write(tenant, at, time);
             }
             ReplicationRecord::Feed(change) if change.replicated_tenant() == Some(tenant) => match split {
-                None => return self.apply_feed_change(change, rows),
+                None => return self.apply_command(change, rows),
                 Some(split) => {
-                    if let Some(change) = split.feed_change(change) {
-                        self.apply_feed_change(change, rows)?;
+                    if let Some(change) = split.command(change) {
+                        self.apply_command(change, rows)?;
                     }
                 }
             },

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::api::{UsageCounts, UsageEvent};
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::payload::PAYLOAD_FEED;
 use crate::raft::machine::{hash_rows, GroupMachine};
 use crate::shard::apply::ShardApply;
@@ -119,7 +119,7 @@ fn replicas_agree_and_repeated_entries_count_once() {
     let call = |id| {
         entry(
             PAYLOAD_FEED,
-            &FeedChange::Usage {
+            &ShardCommand::Usage {
                 tenant: TENANT,
                 at: Timestamp(START),
                 event: UsageEvent::MethodCall { id },
@@ -127,7 +127,7 @@ fn replicas_agree_and_repeated_entries_count_once() {
         )
     };
     let mut entries = vec![
-        entry(PAYLOAD_FEED, &FeedChange::EnableMetering(fleet.now)),
+        entry(PAYLOAD_FEED, &ShardCommand::EnableMetering(fleet.now)),
         call(1),
         call(2),
     ];

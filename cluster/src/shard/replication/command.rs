@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::split::ShardSplit;
 use crate::api::{CopyProgress, ErasureStep, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard};
-use crate::feed::FeedChange;
+use crate::feed::ShardCommand;
 use crate::payload::PAYLOAD_REPLICATION;
 use crate::raft::machine::{RaftPosition, StoreAccess};
 
@@ -26,7 +26,7 @@ pub enum ReplicationRecord {
         #[serde(with = "serde_bytes")]
         items: Vec<u8>,
     },
-    Feed(FeedChange),
+    Feed(ShardCommand),
     DeleteJob(JobId),
     Erasure(ErasureStep),
     /// Both stamps compute the digest of the tenant's rows here.

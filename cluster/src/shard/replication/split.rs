@@ -12,7 +12,7 @@ use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{manifest_shard, DeadLetterChange, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
-use crate::feed::{dead_letters, FeedChange};
+use crate::feed::{dead_letters, ShardCommand};
 use crate::keys;
 use crate::state_kinds::InReshard;
 
@@ -82,22 +82,22 @@ impl ShardSplit {
     }
 
     /// The change in the target shard; `None` if it does not belong there.
-    pub fn feed_change(self, mut change: FeedChange) -> Option<FeedChange> {
+    pub fn command(self, mut change: ShardCommand) -> Option<ShardCommand> {
         let belongs = match &mut change {
-            FeedChange::Advance { group, cursors, .. } | FeedChange::Commit { group, cursors, .. } => {
+            ShardCommand::Advance { group, cursors, .. } | ShardCommand::Commit { group, cursors, .. } => {
                 self.spread(cursors);
                 self.has_group(group)
             }
-            FeedChange::CommitSession { group, commit, .. } => {
+            ShardCommand::CommitSession { group, commit, .. } => {
                 self.spread(&mut commit.cursors);
                 self.has_group(group)
             }
-            FeedChange::CommitIfUnchanged { group, commit, .. } => {
+            ShardCommand::CommitIfUnchanged { group, commit, .. } => {
                 self.spread(&mut commit.cursors);
                 self.spread(&mut commit.expected);
                 self.has_group(group)
             }
-            FeedChange::DeadLetters { route, change } => match change {
+            ShardCommand::DeadLetters { route, change } => match change {
                 DeadLetterChange::Add { letter, .. } => {
                     self.has_device(&DeviceKey::new(route.0, letter.header.device.clone()))
                 }
@@ -106,16 +106,16 @@ impl ShardSplit {
                 | DeadLetterChange::Purge(_)
                 | DeadLetterChange::RouteRemoved { .. } => true,
             },
-            FeedChange::Usage { event, .. } => *event == crate::api::UsageEvent::Heartbeat || self.has_audit_chain(),
-            FeedChange::Slo { .. } => self.has_audit_chain(),
+            ShardCommand::Usage { event, .. } => *event == crate::api::UsageEvent::Heartbeat || self.has_audit_chain(),
+            ShardCommand::Slo { .. } => self.has_audit_chain(),
             // It has no effect in a shard without the group.
-            FeedChange::DeleteGroup { .. } => true,
+            ShardCommand::DeleteGroup { .. } => true,
             // These are never replicated.
-            FeedChange::Enable
-            | FeedChange::EnableMetering(_)
-            | FeedChange::ExpireSessions { .. }
-            | FeedChange::Archive(_)
-            | FeedChange::Outbox(_) => true,
+            ShardCommand::EnableFeeds
+            | ShardCommand::EnableMetering(_)
+            | ShardCommand::ExpireSessions { .. }
+            | ShardCommand::Archive(_)
+            | ShardCommand::Outbox(_) => true,
         };
         belongs.then_some(change)
     }
