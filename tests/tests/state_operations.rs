@@ -11,3 +11,8 @@ fn every_operation_handles_every_kind_of_state() {
 fn a_failback_handles_every_kind_of_state() {
     run_script("HOLDFAST_PYTHON", "state_operations.py", "failback");
 }
+
+#[test]
+fn every_declared_kind_of_state_has_a_probe() {
+    run_script("HOLDFAST_PYTHON", "state_coverage.py", "");
+}
