@@ -357,17 +357,20 @@ fn node_auth_modules_have_no_cycles() {
 /// Returns whether a file may use a library.
 type PathFilter = fn(&str) -> bool;
 
-/// The reference checker of the fault tests must be independent of the product's own checkers.
+/// The reference checker of the fault tests must be independent of the product's checkers and protocol code.
 #[test]
-fn reference_checker_uses_neither_simulator_nor_chaos() {
-    let witness = sources(&root().join("tests/src/witness"));
+fn reference_checker_shares_only_ids_with_the_product() {
+    let mut witness = sources(&root().join("tests/src/witness"));
     assert!(
         !witness.is_empty(),
         "no sources in tests/src/witness; was the module moved?"
     );
+    let encoder = root().join("tests/src/clients/raw.rs");
+    witness.push((encoder.clone(), fs::read_to_string(encoder).unwrap()));
     for (path, text) in witness {
-        let code = code(&text);
-        for library in ["simulator", "chaos"] {
+        let allowed = ["::id::", "crate::witness", "crate::clients::raw"];
+        let code = allowed.iter().fold(code(&text), |code, path| code.replace(path, " "));
+        for library in ["simulator", "chaos", "rmqtt_codec", "actors", "actor_types", "crate"] {
             assert!(!uses_path(&code, library), "{} must not use {library}", path.display());
         }
     }

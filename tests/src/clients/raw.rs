@@ -256,7 +256,7 @@ impl RawMqttClient {
 }
 
 /// Parses the fixed header: first byte, header length, remaining length.
-fn parse_fixed_header(input: &[u8]) -> Option<(u8, usize, usize)> {
+pub(crate) fn parse_fixed_header(input: &[u8]) -> Option<(u8, usize, usize)> {
     let mut length = 0;
     for at in 1..=4 {
         let byte = *input.get(at)?;

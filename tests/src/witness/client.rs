@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use bytestring::ByteString;
 use rand::rngs::SmallRng;
 use rand::Rng;
 use serde::Deserialize;
@@ -20,8 +19,9 @@ use super::fleet::WitnessLoad;
 use super::ledger::{DeviceLedger, RejectedPublish};
 use super::link::{exchange, flush, WitnessConnection, WitnessConnectionError, WitnessWorker};
 use super::progress::WitnessProgress;
-use super::protocol::{PubackOutcome, WitnessConnect, WitnessMqttVersion, WitnessPacket, WitnessProtocolError};
+use super::protocol::{self, PubackOutcome, WitnessPacket, WitnessProtocolError};
 use super::session::{PublishContent, WitnessSession, WINDOW_MAX};
+use crate::clients::raw;
 
 /// How long an acknowledged twin report waits for its response before it is recorded without one.
 const TWIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,7 +59,6 @@ struct InFlightTwinReport {
 pub(crate) struct WitnessDevice {
     pub lane: Rc<WitnessWorker>,
     pub session: WitnessSession,
-    pub version: WitnessMqttVersion,
     pub shard: u16,
     pub rng: SmallRng,
     pub endpoint: usize,
@@ -78,7 +77,6 @@ pub(crate) struct WitnessDevice {
 pub(crate) struct WitnessDeviceParams {
     pub lane: Rc<WitnessWorker>,
     pub session: WitnessSession,
-    pub version: WitnessMqttVersion,
     pub shard: u16,
     pub rng: SmallRng,
     pub endpoint: usize,
@@ -88,17 +86,7 @@ pub(crate) struct WitnessDeviceParams {
 
 impl WitnessDevice {
     pub fn new(params: WitnessDeviceParams) -> Self {
-        let WitnessDeviceParams {
-            lane,
-            session,
-            version,
-            shard,
-            rng,
-            endpoint,
-            phase,
-            acks_max,
-        } = params;
-        let profile = &session.profile;
+        let profile = &params.session.profile;
         let ledger = DeviceLedger {
             device: profile.device.clone(),
             run: profile.run,
@@ -106,18 +94,17 @@ impl WitnessDevice {
             ..Default::default()
         };
         Self {
-            lane,
-            session,
-            version,
-            shard,
-            rng,
-            endpoint,
-            phase,
+            lane: params.lane,
+            session: params.session,
+            shard: params.shard,
+            rng: params.rng,
+            endpoint: params.endpoint,
+            phase: params.phase,
             ledger,
-            acks_max,
+            acks_max: params.acks_max,
             next_due: None,
             twin_due: None,
-            link: WitnessConnection::new(version),
+            link: WitnessConnection::new(),
             twin: None,
             pause_until: None,
         }
@@ -190,7 +177,7 @@ impl WitnessDevice {
         };
         let address = lane.endpoints[self.endpoint];
         let deadline = lane.timing.connect_timeout;
-        self.link = WitnessConnection::new(self.version);
+        self.link = WitnessConnection::new();
         let attempt = async {
             let mut stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
@@ -205,26 +192,25 @@ impl WitnessDevice {
     /// Exchanges CONNECT and CONNACK, then queues the subscription and all outstanding messages.
     async fn open(&mut self, stream: &mut TcpStream, first: bool) -> Result<(), WitnessConnectionError> {
         let lane = self.lane.clone();
-        let opening = WitnessConnect {
-            client_id: &self.session.profile.device,
-            clean_start: false,
-            keep_alive_secs: lane.timing.keep_alive_secs,
-            session_expiry_secs: lane.timing.session_expiry_secs,
-        };
-        self.link.codec.connect(&opening, &mut self.link.out)?;
+        let version = self.session.version;
+        let timing = &lane.timing;
+        let device = &self.session.profile.device;
+        let connect = protocol::connect(version, device, timing.keep_alive_secs, timing.session_expiry_secs);
+        self.link.out.extend(connect);
         let (present, receive_maximum) = loop {
-            match self.link.codec.read(&mut self.link.input)? {
-                Some(WitnessPacket::Connected {
+            match protocol::read(version, &mut self.link.input)? {
+                Some(WitnessPacket::Connack {
+                    code: 0,
                     session_present,
                     receive_maximum,
                 }) => break (session_present, receive_maximum),
-                Some(WitnessPacket::ConnectRefused { code, is_final }) => {
-                    if is_final {
+                Some(WitnessPacket::Connack { code, .. }) => {
+                    if !protocol::is_retryable(version, code) {
                         WitnessProgress::add(&lane.progress.permanent_rejections, 1);
                     }
                     return Err(WitnessConnectionError::Refused(code));
                 }
-                Some(other) => return Err(WitnessProtocolError::Unreadable(format!("{other:?} before CONNACK")).into()),
+                Some(_) => return Err(WitnessProtocolError.into()),
                 None => exchange(stream, &lane, &mut self.link.input, &mut self.link.out).await?,
             }
         };
@@ -240,12 +226,11 @@ impl WitnessDevice {
         self.link.receive_maximum = usize::from(receive_maximum);
         if self.twin_due.is_some() && (first || !present) {
             let id = self.session.packet_id();
-            self.link
-                .codec
-                .subscribe(id, &self.session.profile.twin_response_filter(), &mut self.link.out)?;
+            let filter = self.session.profile.twin_response_filter();
+            self.link.out.extend(raw::subscribe(version, id, filter, 1));
         }
         self.shed(Instant::now());
-        self.session.resend(&mut self.link.codec, &mut self.link.out)?;
+        self.session.resend(&mut self.link.out);
         let now = Instant::now();
         self.link.last_write = now;
         self.link.waiting_since = (!self.session.outstanding().is_empty()).then_some(now);
@@ -261,9 +246,9 @@ impl WitnessDevice {
             let now = Instant::now();
             let phase = *self.phase.borrow_and_update();
             self.housekeeping(now)?;
-            self.fill(phase, now)?;
+            self.fill(phase, now);
             if self.is_done(phase) {
-                self.link.codec.disconnect(&mut self.link.out)?;
+                self.link.out.extend(protocol::DISCONNECT);
                 flush(stream, &mut self.link.out).await;
                 return Ok(());
             }
@@ -294,27 +279,25 @@ impl WitnessDevice {
     }
 
     /// Writes the messages that are due and fit into the window.
-    fn fill(&mut self, phase: WitnessPhase, now: Instant) -> Result<(), WitnessConnectionError> {
+    fn fill(&mut self, phase: WitnessPhase, now: Instant) {
         let before = self.link.out.len();
         if phase == WitnessPhase::Publish && self.pause_until.is_none_or(|until| until <= now) {
             if self.window_is_full() {
                 self.shed(now);
             }
             while let Some(intended) = self.next_telemetry(now) {
-                self.session
-                    .publish_telemetry(intended, &mut self.link.codec, &mut self.link.out)?;
+                self.session.publish_telemetry(intended, &mut self.link.out);
                 WitnessProgress::add(&self.lane.progress.published, 1);
                 if let (Some(due), Some(interval)) = (&mut self.next_due, self.lane.load.interval()) {
                     *due += interval;
                 }
             }
-            self.fill_twin(now)?;
+            self.fill_twin(now);
         }
         if self.link.out.len() > before {
             self.link.last_write = now;
             self.link.waiting_since.get_or_insert(now);
         }
-        Ok(())
     }
 
     /// Scheduled time of the next message, if one may be sent now.
@@ -361,8 +344,8 @@ impl WitnessDevice {
             && self.session.telemetry_sent() < self.lane.timing.messages_per_device_max
     }
 
-    fn fill_twin(&mut self, now: Instant) -> Result<(), WitnessConnectionError> {
-        let Some(due) = self.twin_due else { return Ok(()) };
+    fn fill_twin(&mut self, now: Instant) {
+        let Some(due) = self.twin_due else { return };
         let pending = self
             .session
             .outstanding()
@@ -370,18 +353,15 @@ impl WitnessDevice {
             .any(|o| matches!(o.content, PublishContent::Twin { .. }));
         let has_capacity = self.session.outstanding().len() < self.link.receive_maximum;
         if due > now || self.twin.is_some() || pending || !has_capacity {
-            return Ok(());
+            return;
         }
-        let k = self
-            .session
-            .publish_twin(now, &mut self.link.codec, &mut self.link.out)?;
+        let k = self.session.publish_twin(now, &mut self.link.out);
         self.twin = Some(InFlightTwinReport {
             k,
             acknowledged: None,
             version: None,
         });
         self.twin_due = self.lane.timing.twin_interval.map(|interval| now + interval);
-        Ok(())
     }
 
     /// Checks timeouts and sends keep-alives.
@@ -392,7 +372,7 @@ impl WitnessDevice {
             return Err(WitnessConnectionError::Silent);
         }
         if now >= self.link.last_write + timing.ping_interval() && self.link.ping_sent.is_none() {
-            self.link.codec.ping(&mut self.link.out)?;
+            self.link.out.extend(protocol::PINGREQ);
             (self.link.last_write, self.link.ping_sent) = (now, Some(now));
         }
         let acknowledged = self.twin.as_ref().and_then(|report| report.acknowledged);
@@ -429,9 +409,9 @@ impl WitnessDevice {
             // Shed before the acknowledgements free the window.
             self.shed(now);
         }
-        while let Some(incoming) = self.link.codec.read(&mut self.link.input)? {
+        while let Some(incoming) = protocol::read(self.session.version, &mut self.link.input)? {
             match incoming {
-                WitnessPacket::Acknowledged { packet_id, outcome } => {
+                WitnessPacket::Puback(packet_id, outcome) => {
                     match self.session.settle(packet_id) {
                         None => self.ledger.acks_unexpected += 1,
                         Some((settled, oldest)) => {
@@ -442,18 +422,18 @@ impl WitnessDevice {
                     }
                     self.link.waiting_since = (!self.session.outstanding().is_empty()).then_some(now);
                 }
-                WitnessPacket::Message {
+                WitnessPacket::Publish {
                     topic,
                     payload,
                     packet_id,
                 } => {
                     if let Some(id) = packet_id {
-                        self.link.codec.acknowledge(id, &mut self.link.out)?;
+                        self.link.out.extend(protocol::puback(id));
                     }
                     self.on_twin_response(&topic, &payload, now);
                 }
-                WitnessPacket::Disconnected { code } => return Err(WitnessConnectionError::Disconnected(code)),
-                WitnessPacket::Subscribed { refused: true } => {
+                WitnessPacket::Disconnect(code) => return Err(WitnessConnectionError::Disconnected(code)),
+                WitnessPacket::Suback(0x80..) => {
                     tracing::warn!(device = %self.ledger.device, "subscription refused")
                 }
                 _ => {}
@@ -507,7 +487,7 @@ impl WitnessDevice {
         }
     }
 
-    fn on_twin_response(&mut self, topic: &ByteString, payload: &[u8], now: Instant) {
+    fn on_twin_response(&mut self, topic: &str, payload: &[u8], now: Instant) {
         let Some(report) = self.twin.as_mut() else { return };
         let rid = format!("{}-{}", self.session.profile.run, report.k);
         if topic.rsplit('/').next() != Some(rid.as_str()) {

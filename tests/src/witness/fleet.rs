@@ -21,7 +21,7 @@ use super::client::{WitnessDevice, WitnessDeviceParams, WitnessPhase};
 use super::ledger::WitnessLedger;
 use super::link::WitnessWorker;
 use super::progress::WitnessProgress;
-use super::protocol::WitnessMqttVersion;
+use super::protocol::{MQTT_311, MQTT_5};
 use super::session::{WitnessProfile, WitnessSession, WINDOW_MAX};
 
 /// Maximum devices per fleet; each uses one socket.
@@ -394,24 +394,17 @@ fn device(
     };
     // The golden ratio spreads the versions evenly over devices, endpoints and shards.
     let fraction = (number as f64 * 0.618_033_988_749_895).fract();
-    let version = if fraction < config.v5_share {
-        WitnessMqttVersion::V5
-    } else {
-        WitnessMqttVersion::V311
-    };
+    let version = if fraction < config.v5_share { MQTT_5 } else { MQTT_311 };
     let mut rng = SmallRng::seed_from_u64(config.seed ^ (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let twin_phase = rng.random_range(0.0..1.0);
-    let session = WitnessSession::new(WitnessProfile::new(
-        id,
-        config.run,
-        config.payload_bytes,
-        config.message_ids,
-    ));
+    let session = WitnessSession::new(
+        WitnessProfile::new(id, config.run, config.payload_bytes, config.message_ids),
+        version,
+    );
     let mut device = WitnessDevice::new(WitnessDeviceParams {
         endpoint: number % worker.endpoints.len(),
         lane: worker,
         session,
-        version,
         shard,
         rng,
         phase,

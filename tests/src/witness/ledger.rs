@@ -6,7 +6,23 @@
 
 use std::time::Duration;
 
-use actors::wire::receipt::Receipt;
+/// The parts of a receipt that the checker uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WitnessReceipt {
+    pub index: u64,
+    pub seq: u64,
+}
+
+impl WitnessReceipt {
+    /// Parses `shard-term-index-seq`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let numbers: Option<Vec<u64>> = text.split('-').map(|part| part.parse().ok()).collect();
+        let [_shard, _term, index, seq] = numbers?[..] else {
+            return None;
+        };
+        Some(Self { index, seq })
+    }
+}
 
 /// An acknowledged telemetry message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +77,7 @@ pub struct DeviceLedger {
 }
 
 impl DeviceLedger {
-    pub fn record(&mut self, n: u32, at: Duration, receipt: Option<Receipt>) {
+    pub fn record(&mut self, n: u32, at: Duration, receipt: Option<WitnessReceipt>) {
         let (seq, index) = receipt.map_or((0, 0), |r| (clamp(r.seq), (r.index & u64::from(u32::MAX)) as u32));
         self.acks.push(Ack {
             n,
@@ -111,7 +127,6 @@ fn clamp_millis(at: Duration) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use actors::id::ShardId;
 
     fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -121,9 +136,7 @@ mod tests {
     #[test]
     fn acks_keep_their_receipts() {
         let mut device = DeviceLedger::default();
-        let receipt = Receipt {
-            shard: ShardId(3),
-            term: 2,
+        let receipt = WitnessReceipt {
             index: (1 << 40) + 77,
             seq: 5,
         };

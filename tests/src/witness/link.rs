@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::fleet::{WitnessLoad, WitnessTiming};
 use super::progress::WitnessProgress;
-use super::protocol::{WitnessCodec, WitnessMqttVersion, WitnessProtocolError};
+use super::protocol::WitnessProtocolError;
 
 /// Shared by the devices of one thread.
 pub(crate) struct WitnessWorker {
@@ -68,7 +68,6 @@ pub(crate) enum WitnessConnectionError {
 
 /// State of the current connection.
 pub(crate) struct WitnessConnection {
-    pub codec: WitnessCodec,
     pub input: BytesMut,
     pub out: BytesMut,
     /// Maximum outstanding telemetry publishes.
@@ -84,9 +83,8 @@ pub(crate) struct WitnessConnection {
 }
 
 impl WitnessConnection {
-    pub fn new(version: WitnessMqttVersion) -> Self {
+    pub fn new() -> Self {
         Self {
-            codec: WitnessCodec::new(version),
             input: BytesMut::new(),
             out: BytesMut::new(),
             window: 1,

@@ -7,8 +7,8 @@
 //! mosquitto (`witness_broker.rs`) and deliberately faulty brokers (`witness_faulty_broker.rs`). It is not a load
 //! tester: it has only a rudimentary open loop, no persistent history, and only its own memory limit.
 //!
-//! All three share the MQTT codec library. Clients that do not use it (paho, mosquitto, Azure's SDK) cover bugs in that
-//! library.
+//! It shares no protocol code with the server either. It uses the server's IDs only to validate device names and to
+//! report pauses per shard; the checker does not depend on them.
 
 pub mod checker;
 mod client;

@@ -1,311 +1,200 @@
-//! Client-side packet encoding and decoding, with one interface for MQTT 3.1.1 and 5.
+//! MQTT 3.1.1 and 5 packets of the reference fleet, written from the specifications.
 //!
-//! The simulator has a similar module; the reference fleet keeps its own to stay independent. This module handles only
-//! packets: `session` tracks outstanding publishes.
+//! The server and the simulator share a codec library and the receipt parser, so a fault in either could cancel out.
+//! This module uses neither.
 
-use std::num::NonZeroU16;
+use bytes::{Buf, BytesMut};
 
-use actors::wire::receipt::Receipt;
-use bytes::{Bytes, BytesMut};
-use bytestring::ByteString;
-use rmqtt_codec::types::{Protocol, Publish, MQTT_LEVEL_311};
-use rmqtt_codec::v5::QoS;
-use rmqtt_codec::{v3, v5};
-use tokio_util::codec::{Decoder, Encoder};
+use super::ledger::WitnessReceipt;
+use crate::clients::raw::{packet, parse_fixed_header, text};
 
-/// Maximum incoming packet size in bytes; a larger packet closes the connection.
-const PACKET_BYTES_MAX: u32 = 1 << 20;
-/// PUBACK user property that carries the receipt.
-const RECEIPT_PROPERTY: &str = "holdfast-receipt";
-/// PUBLISH user property that carries the message id.
-const MESSAGE_ID_PROPERTY: &str = "message-id";
+/// The protocol levels of CONNECT.
+pub const MQTT_311: u8 = 4;
+pub const MQTT_5: u8 = 5;
+pub const PINGREQ: [u8; 2] = [0xc0, 0];
+pub const DISCONNECT: [u8; 2] = [0xe0, 0];
+/// A flag in the first byte of PUBLISH.
+pub const DUP: u8 = 0x08;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WitnessMqttVersion {
-    V311,
-    V5,
-}
+const PACKET_BYTES_MAX: usize = 1 << 20;
+const SESSION_EXPIRY_INTERVAL: u8 = 0x11;
+const RECEIVE_MAXIMUM: u8 = 0x21;
+const USER_PROPERTY: u8 = 0x26;
 
-#[derive(Debug, thiserror::Error)]
-pub enum WitnessProtocolError {
-    #[error("failed to decode packet from the server: {0}")]
-    Unreadable(String),
-    #[error("failed to encode packet: {0}")]
-    Unwritable(String),
-}
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the server sent a malformed or unexpected packet")]
+pub struct WitnessProtocolError;
 
 /// Result of a publish according to its PUBACK.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub enum PubackOutcome {
     /// Durably stored, with the receipt if the server sent a valid one.
-    Stored(Option<Receipt>),
+    Stored(Option<WitnessReceipt>),
     /// MQTT 5 reason code, 0x80 or higher.
     Refused(u8),
 }
 
-/// A packet from the server, independent of the protocol version.
-#[derive(Debug)]
+/// A packet from the server.
+#[derive(Debug, PartialEq, Eq)]
 pub enum WitnessPacket {
-    Connected {
+    Connack {
+        code: u8,
         session_present: bool,
         receive_maximum: u16,
     },
-    ConnectRefused {
-        code: u8,
-        is_final: bool,
+    Publish {
+        topic: String,
+        packet_id: Option<u16>,
+        payload: Vec<u8>,
     },
-    Acknowledged {
-        packet_id: NonZeroU16,
-        outcome: PubackOutcome,
-    },
-    Subscribed {
-        refused: bool,
-    },
-    Message {
-        topic: ByteString,
-        payload: Bytes,
-        packet_id: Option<NonZeroU16>,
-    },
-    Disconnected {
-        code: u8,
-    },
-    Other,
+    Puback(u16, PubackOutcome),
+    Suback(u8),
+    Pingresp,
+    Disconnect(u8),
 }
 
-/// One device's encoder and decoder; buffers partial packets between reads.
-pub enum WitnessCodec {
-    V311(v3::Codec),
-    V5(v5::Codec),
-}
-
-pub struct WitnessConnect<'a> {
-    pub client_id: &'a str,
-    pub clean_start: bool,
-    pub keep_alive_secs: u16,
-    pub session_expiry_secs: u32,
-}
-
-pub struct WitnessPublish {
-    pub topic: ByteString,
-    pub packet_id: NonZeroU16,
-    pub dup: bool,
-    pub payload: Bytes,
-    /// Sent as a user property in MQTT 5, left out in 3.1.1.
-    pub message_id: Option<String>,
-}
-
-impl WitnessCodec {
-    pub fn new(version: WitnessMqttVersion) -> Self {
-        match version {
-            WitnessMqttVersion::V311 => Self::V311(v3::Codec::new(PACKET_BYTES_MAX)),
-            WitnessMqttVersion::V5 => Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0)),
-        }
+/// A CONNECT that resumes the device's session.
+pub fn connect(version: u8, client_id: &str, keep_alive_secs: u16, session_expiry_secs: u32) -> Vec<u8> {
+    let mut body = text("MQTT");
+    body.extend([version, 0]);
+    body.extend(keep_alive_secs.to_be_bytes());
+    if version == MQTT_5 {
+        body.extend([5, SESSION_EXPIRY_INTERVAL]);
+        body.extend(session_expiry_secs.to_be_bytes());
     }
+    body.extend(text(client_id));
+    packet(0x10, &body)
+}
 
-    /// # Errors
-    /// Fails if the packet exceeds a protocol limit; the output is then unusable.
-    pub fn connect(&mut self, params: &WitnessConnect<'_>, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
-        let three = || v3::Connect {
-            protocol: Protocol(MQTT_LEVEL_311),
-            clean_session: params.clean_start,
-            keep_alive: params.keep_alive_secs,
-            client_id: params.client_id.into(),
-            ..Default::default()
-        };
-        let five = || v5::Connect {
-            clean_start: params.clean_start,
-            keep_alive: params.keep_alive_secs,
-            session_expiry_interval_secs: params.session_expiry_secs,
-            client_id: params.client_id.into(),
-            ..Default::default()
-        };
-        self.write(|| three().into(), || five().into(), out)
-    }
+pub fn puback(packet_id: u16) -> Vec<u8> {
+    packet(0x40, &packet_id.to_be_bytes())
+}
 
-    pub fn publish(&mut self, message: WitnessPublish, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
-        let five = matches!(self, Self::V5(_));
-        let properties = message.message_id.filter(|_| five).map(|id| v5::PublishProperties {
-            user_properties: vec![(ByteString::from_static(MESSAGE_ID_PROPERTY), id.into())],
-            ..Default::default()
-        });
-        let packet = Box::new(Publish {
-            dup: message.dup,
-            retain: false,
-            qos: QoS::AtLeastOnce,
-            topic: message.topic,
-            packet_id: Some(message.packet_id),
-            payload: message.payload,
-            properties: if five {
-                Some(properties.unwrap_or_default())
-            } else {
-                None
+/// Whether a CONNACK code means unavailable, busy, quota exceeded, use another server or rate exceeded.
+pub fn is_retryable(version: u8, code: u8) -> bool {
+    matches!(
+        (version, code),
+        (MQTT_311, 3) | (MQTT_5, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f)
+    )
+}
+
+/// Consumes the next packet of `input`; returns `None` if more bytes are needed.
+pub fn read(version: u8, input: &mut BytesMut) -> Result<Option<WitnessPacket>, WitnessProtocolError> {
+    let (first, header, length) = match parse_fixed_header(input) {
+        Some(fixed @ (_, _, ..=PACKET_BYTES_MAX)) => fixed,
+        None if input.len() < 5 => return Ok(None),
+        _ => return Err(WitnessProtocolError),
+    };
+    let Some(rest) = input.get(header..header + length) else {
+        return Ok(None);
+    };
+    let decoded = PacketReader { version, rest }.packet(first);
+    input.advance(header + length);
+    decoded.map(Some).ok_or(WitnessProtocolError)
+}
+
+#[derive(Default)]
+struct WitnessProperties {
+    receive_maximum: Option<u16>,
+    receipt: Option<WitnessReceipt>,
+}
+
+/// Reads from the front of a packet's body. Every method returns `None` for truncated or invalid input.
+struct PacketReader<'a> {
+    version: u8,
+    rest: &'a [u8],
+}
+
+impl<'a> PacketReader<'a> {
+    fn packet(mut self, first: u8) -> Option<WitnessPacket> {
+        Some(match first {
+            0x20 => WitnessPacket::Connack {
+                session_present: self.byte()? == 1,
+                code: self.byte()?,
+                receive_maximum: self.properties()?.receive_maximum.unwrap_or(u16::MAX),
             },
-        });
-        match self {
-            Self::V311(codec) => codec.encode(v3::Packet::Publish(packet), out),
-            Self::V5(codec) => codec.encode(v5::Packet::Publish(packet), out),
-        }
-        .map_err(encode_error)
-    }
-
-    /// Subscribes to one filter with QoS 1.
-    pub fn subscribe(
-        &mut self,
-        packet_id: NonZeroU16,
-        filter: &str,
-        out: &mut BytesMut,
-    ) -> Result<(), WitnessProtocolError> {
-        let three = || v3::Packet::Subscribe {
-            packet_id,
-            topic_filters: vec![(filter.into(), QoS::AtLeastOnce)],
-        };
-        let options = v5::SubscriptionOptions {
-            qos: QoS::AtLeastOnce,
-            ..Default::default()
-        };
-        let five = || {
-            v5::Packet::Subscribe(v5::Subscribe {
-                packet_id,
-                id: None,
-                user_properties: Vec::new(),
-                topic_filters: vec![(filter.into(), options)],
-            })
-        };
-        self.write(three, five, out)
-    }
-
-    pub fn acknowledge(&mut self, packet_id: NonZeroU16, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
-        let five = || {
-            v5::Packet::PublishAck(v5::PublishAck {
-                packet_id,
-                ..Default::default()
-            })
-        };
-        self.write(|| v3::Packet::PublishAck { packet_id }, five, out)
-    }
-
-    pub fn ping(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
-        self.write(|| v3::Packet::PingRequest, || v5::Packet::PingRequest, out)
-    }
-
-    pub fn disconnect(&mut self, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
-        let five = || {
-            v5::Packet::Disconnect(v5::Disconnect {
-                reason_code: v5::DisconnectReasonCode::NormalDisconnection,
-                session_expiry_interval_secs: None,
-                server_reference: None,
-                reason_string: None,
-                user_properties: Vec::new(),
-            })
-        };
-        self.write(|| v3::Packet::Disconnect, five, out)
-    }
-
-    /// Decodes the next complete packet from `input`; returns `None` if more bytes are needed.
-    ///
-    /// # Errors
-    /// Fails if the bytes are invalid for this MQTT version. The connection must then be closed.
-    pub fn read(&mut self, input: &mut BytesMut) -> Result<Option<WitnessPacket>, WitnessProtocolError> {
-        let decode_error = |e: rmqtt_codec::error::DecodeError| WitnessProtocolError::Unreadable(format!("{e:?}"));
-        Ok(match self {
-            Self::V311(codec) => codec
-                .decode(input)
-                .map_err(decode_error)?
-                .map(|(packet, _)| from_v311(packet)),
-            Self::V5(codec) => codec
-                .decode(input)
-                .map_err(decode_error)?
-                .map(|(packet, _)| from_v5(packet)),
+            0x30..=0x3f => WitnessPacket::Publish {
+                topic: self.text()?.to_owned(),
+                packet_id: if first & 0x06 == 0 { None } else { Some(self.u16()?) },
+                payload: self.properties().map(|_| self.rest.to_vec())?,
+            },
+            0x40 => match (self.u16()?, self.byte().unwrap_or(0)) {
+                (id, code @ 0x80..) => WitnessPacket::Puback(id, PubackOutcome::Refused(code)),
+                (id, _) => WitnessPacket::Puback(id, PubackOutcome::Stored(self.properties()?.receipt)),
+            },
+            0x90 => WitnessPacket::Suback(*self.rest.last()?),
+            0xd0 => WitnessPacket::Pingresp,
+            0xe0 => WitnessPacket::Disconnect(self.byte().unwrap_or(0)),
+            _ => return None,
         })
     }
 
-    fn write(
-        &mut self,
-        three: impl FnOnce() -> v3::Packet,
-        five: impl FnOnce() -> v5::Packet,
-        out: &mut BytesMut,
-    ) -> Result<(), WitnessProtocolError> {
-        match self {
-            Self::V311(codec) => codec.encode(three(), out),
-            Self::V5(codec) => codec.encode(five(), out),
+    /// The identifiers and their types are those of table 2-4 of MQTT 5.
+    fn properties(&mut self) -> Option<WitnessProperties> {
+        let mut found = WitnessProperties::default();
+        if self.version != MQTT_5 || self.rest.is_empty() {
+            return Some(found);
         }
-        .map_err(encode_error)
-    }
-}
-
-fn encode_error(error: rmqtt_codec::error::EncodeError) -> WitnessProtocolError {
-    WitnessProtocolError::Unwritable(format!("{error:?}"))
-}
-
-fn from_v311(packet: v3::Packet) -> WitnessPacket {
-    match packet {
-        v3::Packet::ConnectAck(ack) => match u8::from(ack.return_code) {
-            0 => WitnessPacket::Connected {
-                session_present: ack.session_present,
-                receive_maximum: u16::MAX,
-            },
-            code => WitnessPacket::ConnectRefused {
-                code,
-                is_final: code != 3,
-            },
-        },
-        v3::Packet::PublishAck { packet_id } => WitnessPacket::Acknowledged {
-            packet_id,
-            outcome: PubackOutcome::Stored(None),
-        },
-        v3::Packet::SubscribeAck { status, .. } => WitnessPacket::Subscribed {
-            refused: status.contains(&v3::SubscribeReturnCode::Failure),
-        },
-        v3::Packet::Publish(publish) => message(*publish),
-        _ => WitnessPacket::Other,
-    }
-}
-
-fn from_v5(packet: v5::Packet) -> WitnessPacket {
-    match packet {
-        v5::Packet::ConnectAck(ack) => match u8::from(ack.reason_code) {
-            0 => WitnessPacket::Connected {
-                session_present: ack.session_present,
-                receive_maximum: ack.receive_max.get(),
-            },
-            // Unavailable, busy, quota, use another server and rate limit are retriable. All other codes are permanent.
-            code => WitnessPacket::ConnectRefused {
-                code,
-                is_final: !matches!(code, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f),
-            },
-        },
-        v5::Packet::PublishAck(ack) => {
-            let code = u8::from(ack.reason_code);
-            let outcome = if code < 0x80 {
-                PubackOutcome::Stored(receipt(&ack.properties))
-            } else {
-                PubackOutcome::Refused(code)
-            };
-            WitnessPacket::Acknowledged {
-                packet_id: ack.packet_id,
-                outcome,
+        let length = self.varint()?;
+        let end = self.rest.len().checked_sub(length)?;
+        while self.rest.len() > end {
+            match self.byte()? {
+                RECEIVE_MAXIMUM => found.receive_maximum = Some(self.u16()?),
+                USER_PROPERTY => {
+                    if let ("holdfast-receipt", value) = (self.text()?, self.text()?) {
+                        found.receipt = WitnessReceipt::parse(value);
+                    }
+                }
+                0x01 | 0x24 | 0x25 | 0x28..=0x2a => _ = self.byte()?,
+                0x13 | 0x22 | 0x23 => _ = self.u16()?,
+                0x02 | SESSION_EXPIRY_INTERVAL | 0x27 => _ = self.rest.split_off(..4)?,
+                0x0b => _ = self.varint()?,
+                0x03 | 0x08 | 0x09 | 0x12 | 0x15 | 0x16 | 0x1a | 0x1c | 0x1f => _ = self.binary()?,
+                _ => return None,
             }
         }
-        v5::Packet::SubscribeAck(ack) => WitnessPacket::Subscribed {
-            refused: ack.status.iter().any(|status| u8::from(*status) >= 0x80),
-        },
-        v5::Packet::Publish(publish) => message(*publish),
-        v5::Packet::Disconnect(disconnect) => WitnessPacket::Disconnected {
-            code: u8::from(disconnect.reason_code),
-        },
-        _ => WitnessPacket::Other,
+        (self.rest.len() == end).then_some(found)
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.rest.split_off_first().copied()
+    }
+
+    fn u16(&mut self) -> Option<u16> {
+        Some(u16::from_be_bytes([self.byte()?, self.byte()?]))
+    }
+
+    fn varint(&mut self) -> Option<usize> {
+        let last = self.rest.iter().take(4).position(|byte| *byte < 0x80)?;
+        let digits = self.rest.split_off(..=last)?.iter().rev();
+        Some(digits.fold(0, |value, digit| value * 128 + usize::from(digit & 0x7f)))
+    }
+
+    fn binary(&mut self) -> Option<&'a [u8]> {
+        let length = self.u16()?;
+        self.rest.split_off(..usize::from(length))
+    }
+
+    fn text(&mut self) -> Option<&'a str> {
+        std::str::from_utf8(self.binary()?).ok()
     }
 }
 
-fn message(publish: Publish) -> WitnessPacket {
-    WitnessPacket::Message {
-        topic: publish.topic,
-        payload: publish.payload,
-        packet_id: publish.packet_id,
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn receipt(properties: &v5::UserProperties) -> Option<Receipt> {
-    let (_, text) = properties.iter().find(|(name, _)| name == RECEIPT_PROPERTY)?;
-    text.parse().ok()
+    #[test]
+    fn pubacks_are_decoded_with_their_receipts() {
+        let stored = |receipt| Ok(Some(WitnessPacket::Puback(7, PubackOutcome::Stored(receipt))));
+        let full = b"\x40\x20\0\x07\0\x1c\x26\0\x10holdfast-receipt\0\x071-2-3-4";
+        for (bytes, expected) in [
+            (&full[..], stored(Some(WitnessReceipt { index: 3, seq: 4 }))),
+            (&full[..33], Ok(None)),
+            (&b"\x40\x02\0\x07"[..], stored(None)),
+            (&b"\x40\x04\0\x07\0\x01"[..], Err(WitnessProtocolError)),
+        ] {
+            assert_eq!(read(MQTT_5, &mut bytes.into()), expected, "{bytes:?}");
+        }
+    }
 }

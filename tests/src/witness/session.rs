@@ -4,14 +4,13 @@
 //! acknowledged or rejected. Resends use the original order and set DUP.
 
 use std::collections::VecDeque;
-use std::num::NonZeroU16;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
-use bytestring::ByteString;
+use bytes::BytesMut;
 
 use super::payload;
-use super::protocol::{WitnessCodec, WitnessProtocolError, WitnessPublish};
+use super::protocol::{DUP, MQTT_5};
+use crate::clients::raw;
 
 /// Maximum outstanding publishes per device, regardless of the server's limit.
 pub const WINDOW_MAX: u16 = 1024;
@@ -25,7 +24,7 @@ pub enum PublishContent {
 
 #[derive(Clone, Copy, Debug)]
 pub struct UnackedPublish {
-    pub packet_id: NonZeroU16,
+    pub packet_id: u16,
     pub content: PublishContent,
     /// Scheduled send time; latency is measured from here.
     pub intended: Instant,
@@ -38,13 +37,13 @@ pub struct WitnessProfile {
     pub device: String,
     pub run: u32,
     pub payload_bytes: usize,
-    pub telemetry_topic: ByteString,
+    pub telemetry_topic: String,
     pub message_ids: bool,
 }
 
 impl WitnessProfile {
     pub fn new(device: String, run: u32, payload_bytes: usize, message_ids: bool) -> Self {
-        let telemetry_topic = format!("devices/{device}/telemetry").into();
+        let telemetry_topic = format!("devices/{device}/telemetry");
         Self {
             device,
             run,
@@ -61,6 +60,8 @@ impl WitnessProfile {
 
 pub struct WitnessSession {
     pub profile: WitnessProfile,
+    /// The protocol level.
+    pub version: u8,
     outstanding: VecDeque<UnackedPublish>,
     telemetry_outstanding: usize,
     next_packet_id: u16,
@@ -69,9 +70,10 @@ pub struct WitnessSession {
 }
 
 impl WitnessSession {
-    pub fn new(profile: WitnessProfile) -> Self {
+    pub fn new(profile: WitnessProfile, version: u8) -> Self {
         Self {
             profile,
+            version,
             outstanding: VecDeque::new(),
             telemetry_outstanding: 0,
             next_packet_id: 1,
@@ -94,50 +96,36 @@ impl WitnessSession {
     }
 
     /// Writes the next telemetry publish.
-    ///
-    /// # Errors
-    /// Fails if the packet cannot be encoded; the session is unchanged.
-    pub fn publish_telemetry(
-        &mut self,
-        intended: Instant,
-        codec: &mut WitnessCodec,
-        out: &mut BytesMut,
-    ) -> Result<u32, WitnessProtocolError> {
+    pub fn publish_telemetry(&mut self, intended: Instant, out: &mut BytesMut) -> u32 {
         let n = self.next_n;
-        self.first_send(PublishContent::Telemetry { n }, intended, codec, out)?;
+        self.first_send(PublishContent::Telemetry { n }, intended, out);
         self.next_n += 1;
         self.telemetry_outstanding += 1;
-        Ok(n)
+        n
     }
 
     /// Writes the next twin report and returns its number.
-    pub fn publish_twin(
-        &mut self,
-        now: Instant,
-        codec: &mut WitnessCodec,
-        out: &mut BytesMut,
-    ) -> Result<u32, WitnessProtocolError> {
+    pub fn publish_twin(&mut self, now: Instant, out: &mut BytesMut) -> u32 {
         let k = self.next_k;
-        self.first_send(PublishContent::Twin { k }, now, codec, out)?;
+        self.first_send(PublishContent::Twin { k }, now, out);
         self.next_k += 1;
-        Ok(k)
+        k
     }
 
     /// Returns an unused packet id, for example for a SUBSCRIBE.
-    pub fn packet_id(&mut self) -> NonZeroU16 {
+    pub fn packet_id(&mut self) -> u16 {
         loop {
-            let id = NonZeroU16::new(self.next_packet_id);
-            self.next_packet_id = self.next_packet_id.wrapping_add(1);
-            match id {
-                Some(id) if self.outstanding.iter().all(|o| o.packet_id != id) => return id,
-                _ => {}
+            let id = self.next_packet_id;
+            self.next_packet_id = id.wrapping_add(1);
+            if id != 0 && self.outstanding.iter().all(|o| o.packet_id != id) {
+                return id;
             }
         }
     }
 
     /// Removes the publish with `packet_id` and returns it with a flag for whether it was the oldest.
     /// Returns `None` if no such publish is outstanding.
-    pub fn settle(&mut self, packet_id: NonZeroU16) -> Option<(UnackedPublish, bool)> {
+    pub fn settle(&mut self, packet_id: u16) -> Option<(UnackedPublish, bool)> {
         let at = self.outstanding.iter().position(|o| o.packet_id == packet_id)?;
         let settled = self.outstanding.remove(at)?;
         if matches!(settled.content, PublishContent::Telemetry { .. }) {
@@ -147,38 +135,28 @@ impl WitnessSession {
     }
 
     /// Resends all outstanding publishes, oldest first, with DUP set.
-    ///
-    /// # Errors
-    /// Fails if a packet cannot be encoded; the connection should then be closed.
-    pub fn resend(&mut self, codec: &mut WitnessCodec, out: &mut BytesMut) -> Result<(), WitnessProtocolError> {
+    pub fn resend(&mut self, out: &mut BytesMut) {
         for at in 0..self.outstanding.len() {
-            let message = self.outgoing(self.outstanding[at], true);
-            codec.publish(message, out)?;
+            let mut packet = self.encode(self.outstanding[at]);
+            packet[0] |= DUP;
+            out.extend_from_slice(&packet);
             let sends = &mut self.outstanding[at].sends;
             *sends = sends.saturating_add(1);
         }
-        Ok(())
     }
 
-    fn first_send(
-        &mut self,
-        content: PublishContent,
-        intended: Instant,
-        codec: &mut WitnessCodec,
-        out: &mut BytesMut,
-    ) -> Result<(), WitnessProtocolError> {
+    fn first_send(&mut self, content: PublishContent, intended: Instant, out: &mut BytesMut) {
         let sent = UnackedPublish {
             packet_id: self.packet_id(),
             content,
             intended,
             sends: 1,
         };
-        codec.publish(self.outgoing(sent, false), out)?;
+        out.extend_from_slice(&self.encode(sent));
         self.outstanding.push_back(sent);
-        Ok(())
     }
 
-    fn outgoing(&self, sent: UnackedPublish, dup: bool) -> WitnessPublish {
+    fn encode(&self, sent: UnackedPublish) -> Vec<u8> {
         let profile = &self.profile;
         let mut bytes = BytesMut::with_capacity(profile.payload_bytes + 16);
         let (topic, message_id) = match sent.content {
@@ -190,15 +168,12 @@ impl WitnessSession {
             PublishContent::Twin { k } => {
                 payload::twin_report(profile.run, k, &mut bytes);
                 let topic = format!("devices/{}/twin/reported/{}-{k}", profile.device, profile.run);
-                (topic.into(), None)
+                (topic, None)
             }
         };
-        WitnessPublish {
-            topic,
-            packet_id: sent.packet_id,
-            dup,
-            payload: Bytes::from(bytes),
-            message_id,
+        match message_id.filter(|_| self.version == MQTT_5) {
+            Some(id) => raw::publish_with(&topic, sent.packet_id, &[("message-id", &id)], &bytes),
+            None => raw::publish(self.version, topic, sent.packet_id, false, &bytes),
         }
     }
 }
@@ -206,52 +181,38 @@ impl WitnessSession {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::witness::protocol::WitnessMqttVersion;
-    use rmqtt_codec::v3;
-    use tokio_util::codec::Decoder;
 
     fn session() -> WitnessSession {
-        WitnessSession::new(WitnessProfile::new("dev-1".into(), 7, 64, true))
+        WitnessSession::new(WitnessProfile::new("dev-1".into(), 7, 64, true), MQTT_5)
     }
 
-    fn sent(bytes: &mut BytesMut) -> Vec<rmqtt_codec::types::Publish> {
-        let mut codec = v3::Codec::new(0);
-        let mut publishes = Vec::new();
-        while let Some((packet, _)) = codec.decode(bytes).unwrap() {
-            match packet {
-                v3::Packet::Publish(publish) => publishes.push(*publish),
-                other => panic!("unexpected {other:?}"),
-            }
-        }
-        publishes
+    fn sent(bytes: &mut BytesMut) -> Vec<BytesMut> {
+        let next = || raw::parse_fixed_header(bytes).map(|(_, header, length)| bytes.split_to(header + length));
+        std::iter::from_fn(next).collect()
     }
 
     /// Resends keep the packet id, payload and order, and set DUP.
     #[test]
     fn unacknowledged_publishes_are_resent_in_order_as_duplicates() {
-        let (mut session, mut codec, mut out) =
-            (session(), WitnessCodec::new(WitnessMqttVersion::V311), BytesMut::new());
+        let mut session = session();
+        let mut out = BytesMut::new();
         let now = Instant::now();
         for _ in 0..3 {
-            session.publish_telemetry(now, &mut codec, &mut out).unwrap();
+            session.publish_telemetry(now, &mut out);
         }
-        session.publish_twin(now, &mut codec, &mut out).unwrap();
-        session.publish_telemetry(now, &mut codec, &mut out).unwrap();
+        session.publish_twin(now, &mut out);
+        session.publish_telemetry(now, &mut out);
         let first = sent(&mut out);
-        assert!(first.iter().all(|publish| !publish.dup));
+        assert!(first.iter().all(|publish| publish[0] == 0x32));
 
-        let (settled, oldest) = session.settle(first[1].packet_id.unwrap()).unwrap();
+        let (settled, oldest) = session.settle(2).unwrap();
         assert_eq!((settled.content, oldest), (PublishContent::Telemetry { n: 2 }, false));
-        session.resend(&mut codec, &mut out).unwrap();
+        session.resend(&mut out);
         let again = sent(&mut out);
         let expected: Vec<_> = [0, 2, 3, 4].map(|at| first[at].clone()).to_vec();
         assert_eq!(again.len(), expected.len());
         for (resent, original) in again.iter().zip(&expected) {
-            assert!(resent.dup);
-            assert_eq!(
-                (resent.packet_id, &resent.topic, &resent.payload),
-                (original.packet_id, &original.topic, &original.payload)
-            );
+            assert_eq!((resent[0], &resent[1..]), (0x3a, &original[1..]));
         }
         assert!(session.outstanding().iter().all(|o| o.sends == 2));
     }
@@ -259,23 +220,25 @@ mod tests {
     /// A packet id is never 0 and is not reused while its publish is outstanding.
     #[test]
     fn outstanding_packet_ids_are_not_reused() {
-        let (mut session, mut codec, mut out) = (session(), WitnessCodec::new(WitnessMqttVersion::V5), BytesMut::new());
+        let mut session = session();
+        let mut out = BytesMut::new();
         let now = Instant::now();
-        session.publish_telemetry(now, &mut codec, &mut out).unwrap();
+        session.publish_telemetry(now, &mut out);
         for _ in 0..65_534 {
-            assert_ne!(session.packet_id().get(), 1);
+            assert_ne!(session.packet_id(), 1);
         }
-        assert_eq!(session.packet_id().get(), 2);
+        assert_eq!(session.packet_id(), 2);
     }
 
     #[test]
     fn unexpected_ack_is_ignored() {
-        let (mut session, mut codec, mut out) = (session(), WitnessCodec::new(WitnessMqttVersion::V5), BytesMut::new());
+        let mut session = session();
+        let mut out = BytesMut::new();
         let now = Instant::now();
-        session.publish_telemetry(now, &mut codec, &mut out).unwrap();
-        assert!(session.settle(NonZeroU16::new(99).unwrap()).is_none());
-        assert!(session.settle(NonZeroU16::new(1).unwrap()).is_some());
-        assert!(session.settle(NonZeroU16::new(1).unwrap()).is_none());
+        session.publish_telemetry(now, &mut out);
+        assert!(session.settle(99).is_none());
+        assert!(session.settle(1).is_some());
+        assert!(session.settle(1).is_none());
         assert_eq!(session.telemetry_outstanding(), 0);
     }
 }
