@@ -8,6 +8,7 @@
 
 pub mod audit;
 pub mod capacity;
+pub mod clients;
 pub mod consumer;
 pub mod credentials;
 pub mod drive;

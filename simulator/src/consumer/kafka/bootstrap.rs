@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::client::KafkaAddress;
+use crate::clients::kafka::KafkaAddress;
 use crate::consumer::context::{ConsumerContext, SETUP_TIMEOUT};
 use crate::drive::endpoints::{parse_endpoint, Endpoint};
 use crate::run::api::{self, SimApiNode};

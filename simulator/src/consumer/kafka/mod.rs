@@ -3,8 +3,6 @@
 //! Each member has one task per broker, so a hung broker delays only the partitions that it leads.
 
 mod bootstrap;
-mod client;
-mod wire;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +16,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::context::{with_retries, ConsumerContext, RETRY_PAUSE};
-use client::{KafkaAddress, KafkaOffsets, SimKafkaClient, EARLIEST, LATEST};
+use crate::clients::kafka::{wire, KafkaAddress, KafkaOffsets, SimKafkaClient, EARLIEST, LATEST};
 
 const METADATA_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);

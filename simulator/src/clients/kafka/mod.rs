@@ -1,12 +1,14 @@
 //! A connection to one Kafka broker, with the requests that a consumer of the telemetry feed needs.
 
+pub mod wire;
+
 use std::collections::BTreeMap;
 use std::io;
 
 use bytes::BufMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::wire::KafkaDecoder;
+use self::wire::KafkaDecoder;
 use crate::consumer::context::{with_timeout, ConsumerContext, ConsumerStream};
 
 /// The special timestamps of ListOffsets.
