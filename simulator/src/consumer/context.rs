@@ -90,6 +90,11 @@ impl ConsumerContext {
         &self.plan.loaded.scenario
     }
 
+    /// The name that the scenario expects in the servers' certificates.
+    pub fn server_name(&self) -> Option<&str> {
+        self.scenario().target.tls.as_ref()?.server_name.as_deref()
+    }
+
     pub fn is_broker(&self) -> bool {
         self.scenario().target.kind == TargetKind::Mqtt
     }
@@ -175,10 +180,7 @@ impl ConsumerContext {
 
 /// Fails if `operation` takes longer than [`RESPONSE_TIMEOUT`].
 pub async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the server did not respond in time");
-    tokio::time::timeout(RESPONSE_TIMEOUT, operation)
-        .await
-        .map_err(timed_out)?
+    crate::clients::within(RESPONSE_TIMEOUT, operation).await
 }
 
 /// Repeats `attempt`, which receives its number, for up to [`SETUP_TIMEOUT`]. Denied access is not retried.

@@ -3,7 +3,7 @@
 //! They run in the controller's process. Workers report each finished publish with their statistics, and `tracker`
 //! matches these records with the deliveries (ADR 0091).
 
-pub(crate) mod context;
+mod context;
 mod group;
 mod kafka;
 pub mod leftovers;

@@ -4,19 +4,19 @@ pub mod wire;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use bytes::BufMut;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use self::wire::KafkaDecoder;
-use crate::consumer::context::{with_timeout, ConsumerContext, ConsumerStream};
+use super::within;
 
 /// The special timestamps of ListOffsets.
 pub const LATEST: i64 = -1;
 pub const EARLIEST: i64 = -2;
 
 const TOPIC: &str = "telemetry";
-const FETCH_WAIT_MS: i32 = 500;
 const FETCH_BYTES: i32 = 4 << 20;
 const RESPONSE_BYTES_MAX: u32 = 80 << 20;
 
@@ -41,16 +41,10 @@ pub struct KafkaAddress {
 }
 
 impl KafkaAddress {
-    pub fn new(context: &ConsumerContext, host: &str, port: u16, is_tls: bool) -> Self {
+    pub fn new(server_name: Option<&str>, host: &str, port: u16, is_tls: bool) -> Self {
         let host = host.trim_matches(['[', ']']).to_owned();
-        let name = context
-            .scenario()
-            .target
-            .tls
-            .as_ref()
-            .and_then(|tls| tls.server_name.clone());
         Self {
-            tls: is_tls.then(|| name.unwrap_or(host.clone())),
+            tls: is_tls.then(|| server_name.unwrap_or(&host).to_owned()),
             host,
             port,
         }
@@ -60,30 +54,36 @@ impl KafkaAddress {
 pub struct FetchedPartition {
     pub index: i32,
     pub error: i16,
+    pub high_watermark: i64,
     pub batches: Vec<u8>,
 }
 
-/// An authenticated connection. It must be dropped after an error.
-pub struct SimKafkaClient<'a> {
-    context: &'a ConsumerContext,
-    stream: Box<dyn ConsumerStream>,
-    is_tls: bool,
+#[derive(Clone, Copy)]
+pub struct SimKafkaSettings<'a> {
+    pub client_id: &'a str,
+    pub response_timeout: Duration,
+    /// Maximum time that a fetch waits for new records.
+    pub fetch_wait_ms: i32,
+    /// Maximum size of one partition in a fetch.
+    pub partition_bytes: i32,
+    /// Whether the brokers that this one advertises use TLS.
+    pub is_tls: bool,
+    /// The name in their certificates, if it is not their host.
+    pub server_name: Option<&'a str>,
 }
 
-impl<'a> SimKafkaClient<'a> {
-    pub async fn connect(context: &'a ConsumerContext, address: &KafkaAddress) -> io::Result<Self> {
-        let KafkaAddress { host, port, tls } = address;
-        let stream = context.connect((host.as_str(), *port), tls.as_deref()).await;
-        let stream =
-            stream.map_err(|error| io::Error::other(format!("failed to connect to {host}:{port}: {error}")))?;
-        let mut client = Self {
-            context,
-            stream,
-            is_tls: tls.is_some(),
-        };
+/// An authenticated connection. It must be dropped after an error.
+pub struct SimKafkaClient<'a, S> {
+    settings: SimKafkaSettings<'a>,
+    stream: S,
+}
+
+impl<'a, S: AsyncRead + AsyncWrite + Unpin> SimKafkaClient<'a, S> {
+    /// Fails with [`io::ErrorKind::PermissionDenied`] if the broker rejects the token.
+    pub async fn authenticate(stream: S, settings: SimKafkaSettings<'a>, user: &str, token: &str) -> io::Result<Self> {
+        let mut client = Self { settings, stream };
         let response = client.call(SASL_HANDSHAKE, |out| put_string(out, "PLAIN")).await?;
         KafkaDecoder(&response).success("SaslHandshake")?;
-        let (user, token) = context.login()?;
         let login = format!("\0{user}\0{token}");
         let request = |out: &mut Vec<u8>| {
             out.put_u32(login.len() as u32);
@@ -126,23 +126,28 @@ impl<'a> SimKafkaClient<'a> {
     }
 
     pub async fn fetch(&mut self, offsets: &KafkaOffsets) -> io::Result<Vec<FetchedPartition>> {
+        let settings = self.settings;
         let request = |out: &mut Vec<u8>| {
             out.put_i32(-1); // replica
-            out.put_i32(FETCH_WAIT_MS);
+            out.put_i32(settings.fetch_wait_ms);
             out.put_i32(1); // minimum bytes
             out.put_i32(FETCH_BYTES);
             out.put_u8(0); // isolation level
-            put_partitions(out, offsets, &FETCH_BYTES.to_be_bytes());
+            put_partitions(out, offsets, &settings.partition_bytes.to_be_bytes());
         };
         let response = self.call(FETCH, request).await?;
         let mut input = KafkaDecoder(&response);
         let _throttle_ms = input.i32()?;
         input.partitions(|input| {
-            let (index, error) = (input.i32()?, input.i16()?);
-            let (_watermarks, _aborted) = (input.take(16)?, input.list(|input| input.take(16))?);
+            let index = input.i32()?;
+            let error = input.i16()?;
+            let high_watermark = input.i64()?;
+            let _last_stable = input.i64()?;
+            let _aborted = input.list(|input| input.take(16))?;
             Ok(FetchedPartition {
                 index,
                 error,
+                high_watermark,
                 batches: input.bytes()?.to_vec(),
             })
         })
@@ -172,7 +177,8 @@ impl<'a> SimKafkaClient<'a> {
     fn broker(&self, input: &mut KafkaDecoder<'_>) -> io::Result<(i32, KafkaAddress)> {
         let (id, host, port) = (input.i32()?, input.string()?, input.i32()?);
         let port = u16::try_from(port).map_err(io::Error::other)?;
-        Ok((id, KafkaAddress::new(self.context, host, port, self.is_tls)))
+        let address = KafkaAddress::new(self.settings.server_name, host, port, self.settings.is_tls);
+        Ok((id, address))
     }
 
     /// Returns the response body. Only one request is in flight, so correlation IDs are not needed.
@@ -181,11 +187,11 @@ impl<'a> SimKafkaClient<'a> {
         request.put_i16(key);
         request.put_i16(version);
         request.put_i32(0);
-        put_string(&mut request, "holdfast-sim");
+        put_string(&mut request, self.settings.client_id);
         body(&mut request);
         let length = request.len() as u32 - 4;
         request[..4].copy_from_slice(&length.to_be_bytes());
-        with_timeout(async {
+        within(self.settings.response_timeout, async {
             self.stream.write_all(&request).await?;
             self.stream.flush().await?;
             let length = (self.stream.read_u64().await? >> 32) as u32;

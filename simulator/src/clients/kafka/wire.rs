@@ -115,6 +115,20 @@ pub fn records(batches: &[u8], from: i64) -> io::Result<(Vec<FetchedRecord<'_>>,
     Ok((records, next))
 }
 
+/// Counts the records from the batch headers alone, and returns the next offset to fetch.
+pub fn count_records(batches: &[u8], from: i64) -> io::Result<(u64, i64)> {
+    let mut batches = KafkaDecoder(batches);
+    let mut count = 0;
+    let mut next = from;
+    while let (Ok(base), Ok(mut batch)) = (batches.i64(), batches.bytes().map(KafkaDecoder)) {
+        batch.take(11)?; // leader epoch, magic, checksum and attributes
+        next = base.saturating_add(i64::from(batch.i32()?) + 1);
+        batch.take(30)?; // timestamps and producer
+        count += u64::try_from(batch.i32()?).unwrap_or(0);
+    }
+    Ok((count, next))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,6 +162,8 @@ mod tests {
         assert_eq!(records(&bytes, 7).unwrap(), (vec![record], 8));
         assert_eq!(records(&bytes, 8).unwrap(), (vec![], 8));
         assert_eq!(records(&bytes[..40], 7).unwrap(), (vec![], 7));
+        assert_eq!(count_records(&bytes.repeat(2), 7).unwrap(), (2, 8));
+        assert_eq!(count_records(&bytes[..40], 7).unwrap(), (0, 7));
         bytes[40] ^= 1;
         assert!(records(&bytes, 7).is_err());
     }

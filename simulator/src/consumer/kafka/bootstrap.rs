@@ -19,7 +19,7 @@ pub async fn servers(context: &ConsumerContext) -> io::Result<Vec<KafkaAddress>>
         let parse = |text: &String| {
             let broker = parse_endpoint("kafka", text).map_err(io::Error::other)?;
             Ok(KafkaAddress::new(
-                context,
+                context.server_name(),
                 broker.host,
                 broker.port,
                 broker.tls.unwrap_or(is_tls),

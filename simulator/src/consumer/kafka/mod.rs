@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::context::{with_retries, ConsumerContext, RETRY_PAUSE};
-use crate::clients::kafka::{wire, KafkaAddress, KafkaOffsets, SimKafkaClient, EARLIEST, LATEST};
+use super::context::{with_retries, ConsumerContext, ConsumerStream, RESPONSE_TIMEOUT, RETRY_PAUSE};
+use crate::clients::kafka::{wire, KafkaAddress, KafkaOffsets, SimKafkaClient, SimKafkaSettings, EARLIEST, LATEST};
 
 const METADATA_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,6 +42,8 @@ pub async fn start(context: &Arc<ConsumerContext>) -> io::Result<()> {
     Ok(())
 }
 
+type BrokerClient<'a> = SimKafkaClient<'a, Box<dyn ConsumerStream>>;
+
 struct SimKafkaGroup {
     context: Arc<ConsumerContext>,
     bootstrap: Vec<KafkaAddress>,
@@ -53,11 +55,26 @@ struct SimKafkaGroup {
 }
 
 impl SimKafkaGroup {
+    async fn connect(&self, KafkaAddress { host, port, tls }: &KafkaAddress) -> io::Result<BrokerClient<'_>> {
+        let failed = |error| io::Error::other(format!("failed to connect to {host}:{port}: {error}"));
+        let stream = self.context.connect((host.as_str(), *port), tls.as_deref()).await;
+        let settings = SimKafkaSettings {
+            client_id: "holdfast-sim",
+            response_timeout: RESPONSE_TIMEOUT,
+            fetch_wait_ms: 500,
+            partition_bytes: 4 << 20,
+            is_tls: tls.is_some(),
+            server_name: self.context.server_name(),
+        };
+        let (user, token) = self.context.login()?;
+        SimKafkaClient::authenticate(stream.map_err(failed)?, settings, &user, &token).await
+    }
+
     /// Connects to a different known broker on each attempt.
-    async fn connect_to_any(&self, attempt: usize) -> io::Result<SimKafkaClient<'_>> {
+    async fn connect_to_any(&self, attempt: usize) -> io::Result<BrokerClient<'_>> {
         let known: BTreeSet<_> = self.leaders.borrow().values().chain(&self.bootstrap).cloned().collect();
         let known = Vec::from_iter(known);
-        SimKafkaClient::connect(&self.context, &known[attempt % known.len()]).await
+        self.connect(&known[attempt % known.len()]).await
     }
 
     async fn seek_to_end(&self, attempt: usize) -> io::Result<()> {
@@ -68,7 +85,7 @@ impl SimKafkaGroup {
                 .copied()
                 .filter(|index| leaders[index] == *broker)
                 .collect();
-            let mut client = SimKafkaClient::connect(&self.context, broker).await?;
+            let mut client = self.connect(broker).await?;
             let offsets = client.list_offsets(&led, LATEST).await?;
             self.offsets.borrow_mut().extend(offsets);
         }
@@ -105,7 +122,7 @@ impl SimKafkaGroup {
     async fn commit_offsets(&self, attempt: usize) -> io::Result<Infallible> {
         let name = &self.context.resource;
         let coordinator = self.connect_to_any(attempt).await?.coordinator(name).await?;
-        let mut client = SimKafkaClient::connect(&self.context, &coordinator).await?;
+        let mut client = self.connect(&coordinator).await?;
         loop {
             sleep(COMMIT_INTERVAL).await;
             let offsets = self.offsets.borrow().clone();
@@ -133,7 +150,7 @@ impl SimKafkaGroup {
 
     /// Fetches the member's partitions from `broker` for as long as it leads any.
     async fn fetch(&self, member: i32, broker: &KafkaAddress) -> io::Result<()> {
-        let mut client = SimKafkaClient::connect(&self.context, broker).await?;
+        let mut client = self.connect(broker).await?;
         loop {
             let mut requested = self.offsets.borrow().clone();
             requested.retain(|index, _| {
