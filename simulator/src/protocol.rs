@@ -34,6 +34,12 @@ pub enum SimProtocolError {
     Encode(String),
 }
 
+impl From<SimProtocolError> for std::io::Error {
+    fn from(error: SimProtocolError) -> Self {
+        Self::new(std::io::ErrorKind::InvalidData, error)
+    }
+}
+
 /// The result of a publish, according to its PUBACK.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SimPubackOutcome {
@@ -53,6 +59,7 @@ pub enum SimIncomingPacket {
     ConnectRefused {
         code: u8,
         is_final: bool,
+        server_reference: Option<ByteString>,
     },
     Acknowledged {
         packet_id: NonZeroU16,
@@ -69,6 +76,7 @@ pub enum SimIncomingPacket {
     },
     Disconnected {
         code: u8,
+        server_reference: Option<ByteString>,
     },
     Other,
 }
@@ -86,6 +94,20 @@ pub struct SimConnectOptions<'a> {
     pub session_expiry_secs: u32,
     pub username: Option<&'a str>,
     pub password: Option<&'a str>,
+}
+
+impl<'a> SimConnectOptions<'a> {
+    /// A clean session without credentials.
+    pub fn new(client_id: &'a str, keep_alive_secs: u16) -> Self {
+        Self {
+            client_id,
+            clean_start: true,
+            keep_alive_secs,
+            session_expiry_secs: 0,
+            username: None,
+            password: None,
+        }
+    }
 }
 
 impl SimMqttCodec {
@@ -215,6 +237,7 @@ fn from_v311(packet: v3::Packet) -> SimIncomingPacket {
             code => SimIncomingPacket::ConnectRefused {
                 code,
                 is_final: code != 3,
+                server_reference: None,
             },
         },
         v3::Packet::PublishAck { packet_id } => SimIncomingPacket::Acknowledged {
@@ -241,6 +264,7 @@ fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
             code => SimIncomingPacket::ConnectRefused {
                 code,
                 is_final: !matches!(code, 0x88 | 0x89 | 0x97 | 0x9c | 0x9f),
+                server_reference: ack.server_reference,
             },
         },
         v5::Packet::PublishAck(ack) => {
@@ -261,6 +285,7 @@ fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
         v5::Packet::Publish(publish) => message(*publish),
         v5::Packet::Disconnect(disconnect) => SimIncomingPacket::Disconnected {
             code: u8::from(disconnect.reason_code),
+            server_reference: disconnect.server_reference,
         },
         _ => SimIncomingPacket::Other,
     }

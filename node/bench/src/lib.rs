@@ -28,7 +28,6 @@ mod memory;
 mod messages;
 mod methods;
 mod mosquitto;
-mod mqtt_client;
 mod nodes;
 mod overload;
 mod payloads;

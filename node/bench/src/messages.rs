@@ -3,19 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
-use bytestring::ByteString;
-use futures::{SinkExt as _, StreamExt as _};
 use node_api::client::ApiClient;
 use node_api::messages::MessageBody;
-use rmqtt_codec::types::QoS;
-use rmqtt_codec::v3::{Codec, Connect, Packet};
 use serde_json::value::{to_raw_value, RawValue};
-use tokio::net::TcpStream;
+use simulator::clients::mqtt::SimMqttClient;
+use simulator::clients::within;
+use simulator::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion};
 use tokio::sync::mpsc;
-use tokio_util::codec::Framed;
 
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
@@ -27,8 +23,6 @@ const DEVICES: usize = 16;
 /// Messages per measurement.
 const MESSAGES: usize = 1_000;
 const DEADLINE: Duration = Duration::from_secs(10);
-
-type MqttFramed = Framed<TcpStream, Codec>;
 
 /// Latencies of one message, in milliseconds since the request.
 struct MessageLatency {
@@ -147,31 +141,15 @@ struct ReceivingDevice {
 
 impl ReceivingDevice {
     async fn connect(node: SocketAddr, id: &str) -> Result<Self, HarnessError> {
-        let failed = |label: &str| HarnessError::new(format!("device {id}"), label);
-        let stream = TcpStream::connect(node).await.map_err(|e| failed(&e.to_string()))?;
-        let _ = stream.set_nodelay(true);
-        let mut link = Framed::new(stream, Codec::new(1 << 20));
-        let connect = Connect {
-            clean_session: true,
-            keep_alive: 60,
-            client_id: ByteString::from(id),
-            ..Connect::default()
-        };
-        let filter = ByteString::from(format!("devices/{id}/messages/+"));
-        let subscribe = Packet::Subscribe {
-            packet_id: NonZeroU16::MIN,
-            topic_filters: vec![(filter, QoS::AtLeastOnce)],
-        };
-        for (packet, expected) in [(Packet::Connect(Box::new(connect)), "CONNACK"), (subscribe, "SUBACK")] {
-            link.send(packet).await.map_err(|e| failed(&e.to_string()))?;
-            let response = tokio::time::timeout(DEADLINE, link.next()).await;
-            match response {
-                Ok(Some(Ok((Packet::ConnectAck(_) | Packet::SubscribeAck { .. }, _)))) => {}
-                _ => return Err(failed(&format!("no {expected}"))),
-            }
-        }
+        let subscribed = within(DEADLINE, async {
+            let mut client = SimMqttClient::open(node, SimMqttVersion::V311, &SimConnectOptions::new(id, 60)).await?;
+            client.subscribe_and_wait(&format!("devices/{id}/messages/+")).await?;
+            Ok(client)
+        });
+        let failed = |error| HarnessError::new(format!("device {id}"), error);
+        let client = subscribed.await.map_err(failed)?;
         let (tx, arrivals) = mpsc::unbounded_channel();
-        tokio::spawn(receive(link, tx));
+        tokio::spawn(receive(client, tx));
         Ok(Self {
             arrivals,
             early: BTreeMap::new(),
@@ -193,15 +171,13 @@ impl ReceivingDevice {
 }
 
 /// Runs until the connection closes or the receiver is dropped.
-async fn receive(mut link: MqttFramed, arrivals: mpsc::UnboundedSender<(String, Instant)>) {
-    while let Some(Ok((packet, _))) = link.next().await {
-        let Packet::Publish(publish) = packet else { continue };
-        let id = publish.topic.rsplit('/').next().unwrap_or_default().to_owned();
+async fn receive(mut client: SimMqttClient, arrivals: mpsc::UnboundedSender<(String, Instant)>) {
+    while let Ok(packet) = client.exchange().await {
+        let SimIncomingPacket::Message { topic, .. } = packet else {
+            continue;
+        };
+        let id = topic.rsplit('/').next().unwrap_or_default().to_owned();
         if arrivals.send((id, Instant::now())).is_err() {
-            return;
-        }
-        let Some(packet_id) = publish.packet_id else { continue };
-        if link.send(Packet::PublishAck { packet_id }).await.is_err() {
             return;
         }
     }

@@ -1,6 +1,7 @@
 //! Small protocol clients for consumers, drills, benchmarks and tests. The devices of a load test use `drive` instead.
 
 pub mod kafka;
+pub mod mqtt;
 
 use std::future::Future;
 use std::io;

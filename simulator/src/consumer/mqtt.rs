@@ -1,16 +1,14 @@
 //! MQTT consumers: one persistent session, or several members of a shared subscription, with QoS 1.
 
 use std::io;
-use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use futures::future::try_join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::context::{with_retries, with_timeout, ConsumerContext, ConsumerStream, RESPONSE_TIMEOUT, RETRY_PAUSE};
-use crate::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttCodec, SimMqttVersion};
+use crate::clients::mqtt::SimMqttClient;
+use crate::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion};
 
 /// Frequent pings detect a hung server within [`RESPONSE_TIMEOUT`].
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,9 +44,7 @@ pub async fn remove(context: &Arc<ConsumerContext>) -> io::Result<()> {
     }
     for member in 0..context.spec.count {
         let clean_start = async |attempt| MqttSubscriber::connect(context, member, attempt, false).await;
-        let mut client = with_retries(clean_start).await?;
-        client.codec.disconnect(&mut client.output).map_err(io::Error::other)?;
-        client.flush().await?;
+        with_timeout(with_retries(clean_start).await?.connection.disconnect()).await?;
     }
     Ok(())
 }
@@ -115,10 +111,7 @@ async fn consume(subscriber: MqttSubscriber) {
 struct MqttSubscriber {
     context: Arc<ConsumerContext>,
     member: u16,
-    stream: Box<dyn ConsumerStream>,
-    codec: SimMqttCodec,
-    input: BytesMut,
-    output: BytesMut,
+    connection: SimMqttClient<Box<dyn ConsumerStream>>,
     pinged_at: Instant,
 }
 
@@ -133,15 +126,7 @@ impl MqttSubscriber {
         let endpoint = endpoints.get((usize::from(member) + attempt) % endpoints.len().max(1));
         let endpoint = endpoint.ok_or_else(|| denied("the target has no mqtt endpoint".into()))?;
         let (username, password) = login(context)?;
-        let mut client = Self {
-            context: context.clone(),
-            member,
-            stream: context.connect(endpoint.address, endpoint.tls.as_deref()).await?,
-            codec: SimMqttCodec::new(version(context)),
-            input: BytesMut::new(),
-            output: BytesMut::new(),
-            pinged_at: Instant::now(),
-        };
+        let stream = context.connect(endpoint.address, endpoint.tls.as_deref()).await?;
         let options = SimConnectOptions {
             client_id: &format!("{}-{member}", context.resource),
             clean_start: !is_persistent,
@@ -150,13 +135,15 @@ impl MqttSubscriber {
             username: username.as_deref(),
             password: password.as_deref(),
         };
-        client
-            .codec
-            .connect(&options, &mut client.output)
-            .map_err(io::Error::other)?;
+        let mut client = Self {
+            context: context.clone(),
+            member,
+            connection: SimMqttClient::new(stream, version(context), &options)?,
+            pinged_at: Instant::now(),
+        };
         match with_timeout(client.next_control_packet()).await? {
             SimIncomingPacket::Connected { .. } => Ok(client),
-            SimIncomingPacket::ConnectRefused { code, is_final } => {
+            SimIncomingPacket::ConnectRefused { code, is_final, .. } => {
                 let reason = format!("{} rejected CONNECT with code {code:#04x}", endpoint.address);
                 Err(if is_final {
                     denied(reason)
@@ -171,10 +158,7 @@ impl MqttSubscriber {
     async fn subscribe(context: &Arc<ConsumerContext>, member: u16, attempt: usize) -> io::Result<Self> {
         let mut client = Self::connect(context, member, attempt, !is_holdfast_group(context)).await?;
         let filter = filter(context);
-        client
-            .codec
-            .subscribe(NonZeroU16::MIN, &filter, &mut client.output)
-            .map_err(io::Error::other)?;
+        client.connection.subscribe(&filter)?;
         let failed = |reason: String| io::Error::other(format!("the subscription to {filter} failed: {reason}"));
         match with_timeout(client.next_control_packet()).await {
             Ok(SimIncomingPacket::Subscribed { refused: false }) => Ok(client),
@@ -186,13 +170,13 @@ impl MqttSubscriber {
     /// Records and acknowledges messages until a CONNACK or SUBACK arrives.
     async fn next_control_packet(&mut self) -> io::Result<SimIncomingPacket> {
         loop {
-            match self.codec.read(&mut self.input).map_err(io::Error::other)? {
+            match self.connection.next_buffered()? {
                 None => self.fill().await?,
                 Some(SimIncomingPacket::Message {
                     topic,
                     payload,
-                    packet_id,
                     message_id,
+                    ..
                 }) => {
                     let (source, member) = match self.context.is_broker() {
                         true => (&*topic, (self.context.spec.count > 1).then_some(self.member)),
@@ -200,13 +184,8 @@ impl MqttSubscriber {
                     };
                     self.context
                         .receive(source.as_bytes(), message_id.as_deref(), &payload, member);
-                    if let Some(packet_id) = packet_id {
-                        self.codec
-                            .acknowledge(packet_id, &mut self.output)
-                            .map_err(io::Error::other)?;
-                    }
                 }
-                Some(SimIncomingPacket::Disconnected { code }) => {
+                Some(SimIncomingPacket::Disconnected { code, .. }) => {
                     return Err(io::Error::other(format!(
                         "the server disconnected with code {code:#04x}"
                     )));
@@ -220,24 +199,16 @@ impl MqttSubscriber {
     /// Sends the pending output and waits for more input.
     async fn fill(&mut self) -> io::Result<()> {
         let started = Instant::now();
-        self.input.reserve(READ_BYTES);
         while started.elapsed() < RESPONSE_TIMEOUT {
             if self.pinged_at.elapsed() >= PING_INTERVAL {
                 self.pinged_at = Instant::now();
-                self.output.extend_from_slice(&PINGREQ);
+                self.connection.send(&PINGREQ);
             }
-            self.flush().await?;
-            match tokio::time::timeout(PING_INTERVAL, self.stream.read_buf(&mut self.input)).await {
-                Ok(Ok(0)) => return Err(io::Error::other("the server closed the connection")),
-                Ok(read) => return read.map(drop),
-                Err(_) => {}
+            with_timeout(self.connection.flush()).await?;
+            if let Ok(read) = tokio::time::timeout(PING_INTERVAL, self.connection.fill(READ_BYTES)).await {
+                return read;
             }
         }
         Err(io::Error::other("the server stopped responding"))
-    }
-
-    async fn flush(&mut self) -> io::Result<()> {
-        with_timeout(self.stream.write_all_buf(&mut self.output)).await?;
-        with_timeout(self.stream.flush()).await
     }
 }

@@ -61,7 +61,7 @@ impl SimDevice {
                 }
                 self.on_opened(session_present, receive_maximum, cx);
             }
-            SimIncomingPacket::ConnectRefused { code, is_final } => {
+            SimIncomingPacket::ConnectRefused { code, is_final, .. } => {
                 return Err(SimConnectionError::ConnectRefused { code, is_final })
             }
             SimIncomingPacket::Message {
@@ -79,7 +79,7 @@ impl SimDevice {
                 }
                 self.on_message(&topic, &payload, cx);
             }
-            SimIncomingPacket::Disconnected { code } => return Err(SimConnectionError::Disconnected(code)),
+            SimIncomingPacket::Disconnected { code, .. } => return Err(SimConnectionError::Disconnected(code)),
             SimIncomingPacket::Subscribed { refused } => {
                 if refused {
                     cx.tally.error("subscription refused".into());

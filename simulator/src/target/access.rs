@@ -149,12 +149,8 @@ fn is_refused(loaded: &LoadedScenario, fleet: &ScenarioFleet, endpoints: &Endpoi
 fn connect_packet(id: &str, user: &str) -> Option<bytes::BytesMut> {
     let mut packet = bytes::BytesMut::new();
     let options = SimConnectOptions {
-        client_id: id,
-        clean_start: true,
-        keep_alive_secs: 10,
-        session_expiry_secs: 0,
         username: Some(user),
-        password: None,
+        ..SimConnectOptions::new(id, 10)
     };
     SimMqttCodec::new(SimMqttVersion::V311)
         .connect(&options, &mut packet)

@@ -63,12 +63,9 @@ pub fn measure(
     for run in 1..=args.repetitions {
         log_progress(&format!("payloads: {run}/{}", args.repetitions));
         for (setup, costs) in setups.iter().zip(&mut costs) {
-            costs.push(cpu_per_message(
-                args,
-                &LocalCluster::up(launcher, args.plan(), interrupt)?,
-                *setup,
-                interrupt,
-            )?);
+            let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
+            let cost = cpu_per_message(args, &cluster, *setup, interrupt);
+            costs.push(cluster.runtime().block_on(cost)?);
         }
     }
     let [plain, anomaly, model, json, cbor, protobuf] = costs;
@@ -103,19 +100,19 @@ pub fn measure(
 }
 
 /// In microseconds.
-fn cpu_per_message(
+async fn cpu_per_message(
     args: &BenchArgs,
     cluster: &LocalCluster,
     setup: PayloadSetup,
     interrupt: &Interrupt,
 ) -> Result<f64, HarnessError> {
-    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, &readings::encoded(setup.format))?;
-    let defined = cluster.runtime().block_on(define(&cluster.clients()[0], setup));
+    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, readings::encoded(setup.format)).await?;
+    let defined = define(&cluster.clients()[0], setup).await;
     defined.map_err(|error| HarnessError::new("failed to set up the tenant", error))?;
-    publisher.publish(args.warm_up, interrupt)?;
+    publisher.publish(args.warm_up, interrupt).await?;
     let nodes = cluster.processes()?;
     let before = workers::total_cpu_time(&nodes);
-    let acked = publisher.publish(args.time, interrupt)?;
+    let acked = publisher.publish(args.time, interrupt).await?;
     Ok(workers::total_cpu_time(&nodes).saturating_sub(before).as_secs_f64() * 1e6 / acked as f64)
 }
 

@@ -7,16 +7,17 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use chaos::process::ProcessHandle;
+use simulator::clients::mqtt::SimMqttClient;
+use simulator::clients::within;
+use simulator::protocol::{SimConnectOptions, SimMqttVersion};
 use tempfile::TempDir;
 
 use crate::harness::{HarnessError, Interrupt};
-use crate::mqtt_client::{self, CLEAN_SESSION, PERSISTENT_SESSION};
 
 /// The first version with `sync_interval`.
 const VERSION_MIN: (u32, u32) = (2, 10);
 const START_DEADLINE: Duration = Duration::from_secs(60);
-const SUBSCRIBE: u8 = 0x82;
-const SUBACK_QOS_1: [u8; 5] = [0x90, 3, 0, 1, 1];
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct NatsCluster {
     pub endpoints: Vec<SocketAddr>,
@@ -72,10 +73,11 @@ impl NatsCluster {
             cluster.servers.push(command.spawn().map_err(failed)?);
             cluster.endpoints.push(mqtt);
         }
+        let runtime = simulator::run::api::runtime().map_err(failed)?;
         let deadline = Instant::now() + START_DEADLINE;
         loop {
             interrupt.sleep(Duration::from_secs(1))?;
-            match cluster.subscribe() {
+            match runtime.block_on(within(RESPONSE_TIMEOUT, cluster.subscribe())) {
                 Ok(()) => return Ok(cluster),
                 Err(error) if Instant::now() > deadline => return Err(failed(error)),
                 Err(_) => {}
@@ -91,15 +93,17 @@ impl NatsCluster {
     }
 
     /// Leaves an offline subscriber, without which NATS would discard each message after acknowledging it.
-    fn subscribe(&self) -> io::Result<()> {
+    async fn subscribe(&self) -> io::Result<()> {
         for endpoint in &self.endpoints {
-            mqtt_client::connect(*endpoint, &format!("probe-{}", endpoint.port()), CLEAN_SESSION)?;
+            let id = format!("probe-{}", endpoint.port());
+            SimMqttClient::open(*endpoint, SimMqttVersion::V311, &SimConnectOptions::new(&id, 0)).await?;
         }
-        let mut socket = mqtt_client::connect(self.endpoints[0], "subscriber", PERSISTENT_SESSION)?;
-        match mqtt_client::request::<5>(&mut socket, SUBSCRIBE, &[&[0, 1], &mqtt_client::text("#"), &[1]])? {
-            SUBACK_QOS_1 => Ok(()),
-            _ => Err(io::Error::other("the subscription was rejected")),
-        }
+        let options = SimConnectOptions {
+            clean_start: false,
+            ..SimConnectOptions::new("subscriber", 0)
+        };
+        let mut client = SimMqttClient::open(self.endpoints[0], SimMqttVersion::V311, &options).await?;
+        client.subscribe_and_wait("#").await
     }
 }
 

@@ -18,7 +18,7 @@ use simulator::protocol::{SimIncomingPacket, SimMqttVersion, SimPubackOutcome, M
 use tokio::time::timeout;
 
 use super::messages::MessageLedger;
-use super::mqtt::{ConnectionLost, MqttClient};
+use super::mqtt::{self, ConnectionLost, MqttClient};
 use super::{device_key, rival, rules, twins, RUN};
 use crate::coverage;
 use crate::machine::time::{now_ms, now_us, sleep_ms};
@@ -144,7 +144,7 @@ impl Device {
         while self.world.phase.get() < Phase::Audit {
             self.fleet.busy.borrow_mut().insert(self.number);
             let node = self.world.random_node(&mut self.rng);
-            let connect = MqttClient::connect(&self.world, node, &self.id, self.version);
+            let connect = mqtt::connect(&self.world, node, &self.id, self.version);
             let connected = timeout(Duration::from_millis(self.timeout_ms()), connect).await;
             let pause_ms = match connected {
                 Ok(Ok(client)) => {
@@ -179,10 +179,10 @@ impl Device {
         match end {
             Ok(SessionEnd::Finished) => {
                 self.record_event(ConnectionEventKind::Left);
-                client.disconnect().await;
+                let _ = client.disconnect().await;
                 return self.rng.random_range(500..4_000);
             }
-            Ok(SessionEnd::TimedOut) if self.rng.random_bool(0.5) => client.abandon(),
+            Ok(SessionEnd::TimedOut) if self.rng.random_bool(0.5) => client.stream.abandon(),
             Ok(SessionEnd::TimedOut) | Err(ConnectionLost) => {}
         }
         self.record_event(ConnectionEventKind::Lost);
@@ -190,7 +190,9 @@ impl Device {
     }
 
     async fn run_session(&mut self, client: &mut MqttClient) -> Result<SessionEnd, ConnectionLost> {
-        client.subscribe(&format!("devices/{}/#", self.id));
+        client
+            .subscribe(&format!("devices/{}/#", self.id))
+            .expect("a valid packet");
         for (op, encoded) in &mut self.unacknowledged {
             coverage::count("device: resent with DUP");
             op.sends += 1;
@@ -234,7 +236,7 @@ impl Device {
                 u64::MAX
             };
             let wait_ms = (next_ms.min(deadline_ms) - now_ms()).min(POLL_MS);
-            if let Ok(packet) = timeout(Duration::from_millis(wait_ms), client.exchange()).await {
+            if let Ok(packet) = timeout(Duration::from_millis(wait_ms), mqtt::exchange(client)).await {
                 self.handle(packet?);
                 last_progress_ms = now_ms();
             }
@@ -291,6 +293,7 @@ impl Device {
         client.publish(
             &format!("devices/{}/twin/{action}/{}", self.id, op.n),
             None,
+            &[],
             payload.as_bytes(),
         );
         self.requests.insert(op.n, op);

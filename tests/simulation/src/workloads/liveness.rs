@@ -13,7 +13,7 @@ use rand::Rng;
 use simulator::protocol::{SimIncomingPacket, SimMqttVersion, SimPubackOutcome};
 use tokio::time::timeout;
 
-use super::mqtt::{ConnectionLost, MqttClient};
+use super::mqtt::{self, ConnectionLost};
 use super::{key, shards, twins};
 use crate::coverage;
 use crate::machine::time::{now_ms, sleep_ms};
@@ -74,10 +74,10 @@ async fn probe(world: &World, node: NodeId, group: ShardId) -> Result<(), CallEr
 async fn probe_over_mqtt(world: &World, node: NodeId, shard: ShardId) -> Result<(), ConnectionLost> {
     let id = probe_device(world, node, shard).device.to_string();
     let exchange = async {
-        let mut client = MqttClient::connect(world, node, &id, SimMqttVersion::V5).await?;
-        client.publish(&format!("devices/{id}/telemetry"), Some(1), b"{}");
-        let response = client.exchange().await?;
-        client.disconnect().await;
+        let mut client = mqtt::connect(world, node, &id, SimMqttVersion::V5).await?;
+        client.publish(&format!("devices/{id}/telemetry"), Some(1), &[], b"{}");
+        let response = mqtt::exchange(&mut client).await?;
+        let _ = client.disconnect().await;
         match response {
             SimIncomingPacket::Acknowledged {
                 outcome: SimPubackOutcome::Stored(_),

@@ -2,18 +2,14 @@
 //! drill knows exactly what the edge has accepted.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actors::time::Timestamp;
-use futures::{SinkExt as _, StreamExt as _};
-use rmqtt_codec::types::{Publish, QoS};
-use rmqtt_codec::v5::{Codec, Connect, ConnectAckReason, Packet, PublishAckReason, PublishProperties};
-use tokio::net::TcpStream;
-use tokio_util::codec::Framed;
+use simulator::clients::mqtt::SimMqttClient;
+use simulator::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion, SimPubackOutcome};
 
 pub const READINGS_PER_DAY: u64 = 96;
 const READING_INTERVAL_MS: u64 = 86_400_000 / READINGS_PER_DAY;
@@ -52,18 +48,17 @@ impl ReadingSender {
 
     /// Removes the acknowledged readings from `numbers`. `None` if the connection has failed.
     async fn session(&self, device: u32, numbers: &mut Range<u64>) -> Option<()> {
-        let mut connection = Framed::new(TcpStream::connect(self.edge).await.ok()?, Codec::default());
-        let connect = Connect {
-            client_id: device_id(device).into(),
-            clean_start: true,
-            keep_alive: 60,
-            ..Connect::default()
-        };
-        connection.send(Packet::Connect(Box::new(connect))).await.ok()?;
-        matches!(connection.next().await?.ok()?.0, Packet::ConnectAck(ack) if ack.reason_code == ConnectAckReason::Success).then_some(())?;
+        let id = device_id(device);
+        let options = SimConnectOptions::new(&id, 60);
+        let mut client = SimMqttClient::open(self.edge, SimMqttVersion::V5, &options)
+            .await
+            .ok()?;
         for number in numbers.clone() {
-            connection.send(Packet::from(self.reading(device, number))).await.ok()?;
-            matches!(connection.next().await?.ok()?.0, Packet::PublishAck(ack) if ack.reason_code == PublishAckReason::Success).then_some(())?;
+            self.publish(&mut client, &id, number);
+            let SimIncomingPacket::Acknowledged { outcome, .. } = client.exchange().await.ok()? else {
+                return None;
+            };
+            matches!(outcome, SimPubackOutcome::Stored(_)).then_some(())?;
             numbers.start += 1;
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(PAUSE).await;
@@ -71,28 +66,16 @@ impl ReadingSender {
         Some(())
     }
 
-    fn reading(&self, device: u32, number: u64) -> Publish {
+    fn publish(&self, client: &mut SimMqttClient, id: &str, number: u64) {
         let stream = STREAMS[priority_of(number)];
         let properties = [
             ("message-id", number),
             (actors::event_time::DEVICE_TIME_PROPERTY, self.time_of(number).0),
         ];
-        let user_properties = properties
-            .map(|(name, value)| (name.into(), value.to_string().into()))
-            .into();
-        Publish {
-            dup: false,
-            retain: false,
-            qos: QoS::AtLeastOnce,
-            topic: format!("devices/{}/telemetry/{stream}", device_id(device)).into(),
-            packet_id: Some(NonZeroU16::MIN),
-            payload: serde_json::json!({ "n": number, "log": "x".repeat(if stream == "debug" { 1_000 } else { 0 }) })
-                .to_string()
-                .into(),
-            properties: Some(PublishProperties {
-                user_properties,
-                ..PublishProperties::default()
-            }),
-        }
+        let texts = properties.map(|(name, value)| (name.as_bytes(), value.to_string()));
+        let properties = texts.each_ref().map(|(name, value)| (*name, value.as_bytes()));
+        let payload = serde_json::json!({ "n": number, "log": "x".repeat(if stream == "debug" { 1_000 } else { 0 }) });
+        let topic = format!("devices/{id}/telemetry/{stream}");
+        client.publish(&topic, Some(1), &properties, payload.to_string().as_bytes());
     }
 }

@@ -1,21 +1,18 @@
 //! The devices of a stamp drill. They publish over MQTT 5, follow server references, and record every write.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU16;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use actors::wire::receipt::Receipt;
-use futures::{SinkExt as _, StreamExt as _};
-use rmqtt_codec::types::{Publish, QoS};
-use rmqtt_codec::v5::{Codec, Connect, ConnectAckReason, Packet, PublishAckReason};
+use simulator::clients::mqtt::SimMqttClient;
+use simulator::clients::within;
 use simulator::payloads::SeededRng;
+use simulator::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion, SimPubackOutcome};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
-use tokio_util::codec::Framed;
+use tokio::time::sleep;
 
 /// Messages per second of the whole fleet, if each device sends at least every 5 s and at most every 50 ms.
 const RATE: u64 = 500;
@@ -152,24 +149,20 @@ impl SimulatedDevice {
     /// Returns the server reference, if the node sent one.
     async fn session(&mut self, (stamp, address): (usize, SocketAddr)) -> Option<String> {
         self.may_use(stamp).then_some(())?;
-        let mut connection = Framed::new(TcpStream::connect(address).await.ok()?, Codec::default());
-        let connect = Connect {
-            client_id: device_id(self.id).into(),
-            clean_start: true,
-            request_problem_info: true,
-            keep_alive: 60,
-            ..Connect::default()
-        };
-        connection.send(Packet::Connect(Box::new(connect))).await.ok()?;
-        match timeout(RESPONSE_TIMEOUT, connection.next()).await.ok()??.ok()?.0 {
-            Packet::ConnectAck(ack) if ack.reason_code == ConnectAckReason::Success => {}
-            Packet::ConnectAck(ack) => return Some(ack.server_reference?.to_string()),
+        let id = device_id(self.id);
+        let topic = format!("devices/{id}/telemetry");
+        let stream = TcpStream::connect(address).await.ok()?;
+        let mut client = SimMqttClient::new(stream, SimMqttVersion::V5, &SimConnectOptions::new(&id, 60)).ok()?;
+        match within(RESPONSE_TIMEOUT, client.exchange()).await.ok()? {
+            SimIncomingPacket::Connected { .. } => {}
+            SimIncomingPacket::ConnectRefused { server_reference, .. } => return Some(server_reference?.to_string()),
             _ => return None,
         }
         while self.may_use(stamp) {
             self.sent += 1;
             let sent_us = self.fleet.elapsed_us();
-            let response = self.publish(&mut connection).await;
+            client.publish(&topic, Some(1), &[], self.sent.to_string().as_bytes());
+            let response = within(RESPONSE_TIMEOUT, client.exchange()).await.ok();
             let ack = response.as_ref().and_then(epoch_of).map(|epoch| Acknowledgement {
                 at_us: self.fleet.elapsed_us(),
                 stamp,
@@ -187,40 +180,27 @@ impl SimulatedDevice {
                 .unwrap_or_else(PoisonError::into_inner)
                 .push(write);
             match response? {
-                Packet::PublishAck(_) => {
+                SimIncomingPacket::Acknowledged { .. } => {
                     sleep(Duration::from_millis(
                         self.fleet.interval_ms / 2 + self.rng.below(self.fleet.interval_ms),
                     ))
                     .await
                 }
-                Packet::Disconnect(disconnect) => return Some(disconnect.server_reference?.to_string()),
+                SimIncomingPacket::Disconnected { server_reference, .. } => return Some(server_reference?.to_string()),
                 _ => return None,
             }
         }
         None
     }
-
-    async fn publish(&self, connection: &mut Framed<TcpStream, Codec>) -> Option<Packet> {
-        let publish = Publish {
-            dup: false,
-            retain: false,
-            qos: QoS::AtLeastOnce,
-            topic: format!("devices/{}/telemetry", device_id(self.id)).into(),
-            packet_id: Some(NonZeroU16::MIN),
-            payload: self.sent.to_string().into(),
-            properties: None,
-        };
-        connection.send(Packet::from(publish)).await.ok()?;
-        Some(timeout(RESPONSE_TIMEOUT, connection.next()).await.ok()??.ok()?.0)
-    }
 }
 
 /// The epoch in the receipt of a successful PUBACK.
-fn epoch_of(packet: &Packet) -> Option<u64> {
-    let Packet::PublishAck(ack) = packet else { return None };
-    let (_, receipt) = ack
-        .properties
-        .iter()
-        .find(|(name, _)| name == "holdfast-receipt" && ack.reason_code == PublishAckReason::Success)?;
-    Some(cluster::api::epoch_of_term(receipt.parse::<Receipt>().ok()?.term).0)
+fn epoch_of(packet: &SimIncomingPacket) -> Option<u64> {
+    match packet {
+        SimIncomingPacket::Acknowledged {
+            outcome: SimPubackOutcome::Stored(Some(receipt)),
+            ..
+        } => Some(cluster::api::epoch_of_term(receipt.term).0),
+        _ => None,
+    }
 }
