@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use node_api::client::ApiClient;
 
-use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::fleet::{BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
-use crate::report::{BenchReport, MeasuredSystem};
-use crate::{log_progress, workers, BenchArgs};
+use crate::report::BenchReport;
+use crate::sampling::total_cost;
+use crate::BenchArgs;
 
 const LOAD: BenchLoad = BenchLoad::Closed { window: 16 };
-const DRAIN: Duration = Duration::from_secs(10);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(1800);
 /// The target.
 const CPU_RATIO_MAX: f64 = 1.25;
@@ -26,18 +26,14 @@ pub fn measure(
         return Ok(());
     };
     let plain = LocalCluster::up(launcher, args.plan(), interrupt)?;
-    let (mut without, mut with) = (Vec::new(), Vec::new());
-    for run in 1..=args.repetitions {
-        log_progress(&format!("archive: maximum load, {run}/{}", args.repetitions));
-        without.push(cpu_ms_per_1k(args, &plain, run, interrupt)?);
-        with.push(cpu_ms_per_1k(args, &archiving, run, interrupt)?);
-    }
-    report.add(
-        MeasuredSystem::Holdfast,
-        "archive: server CPU without an archive",
-        "ms/1k msg",
-        &without,
-    );
+    let [without, with] = args.alternate(Some("archive: maximum load,"), [&plain, &archiving], |cluster, run| {
+        let spec = FleetSpec {
+            run,
+            ..args.fleet(cluster.mqtt(), LOAD)
+        };
+        Ok(total_cost(args, cluster, &spec, interrupt)?.0)
+    })?;
+    report.add("archive: server CPU without an archive", "ms/1k msg", &without);
     report
         .add_ratio(
             "archive: server and worker CPU, relative to no archive",
@@ -78,30 +74,4 @@ pub fn flush(cluster: &LocalCluster) -> Result<(), HarnessError> {
     flushed
         .map(drop)
         .map_err(|error| HarnessError::new("failed to flush the archive", error))
-}
-
-/// Covers the entire run and a final flush, because the archive falls behind while the CPUs are saturated.
-fn cpu_ms_per_1k(
-    args: &BenchArgs,
-    cluster: &LocalCluster,
-    run: u32,
-    interrupt: &Interrupt,
-) -> Result<f64, HarnessError> {
-    let nodes = cluster.processes()?;
-    let fleet = BenchFleet::start(&FleetSpec {
-        run,
-        payload_bytes: args.payload,
-        threads: args.threads,
-        ..FleetSpec::new(cluster.mqtt(), "bench", args.devices, LOAD)
-    })?;
-    fleet.wait_publishing(interrupt)?;
-    let before = workers::total_cpu_time(&nodes);
-    interrupt.sleep(args.warm_up + args.time)?;
-    let recorded = fleet.finish(DRAIN)?;
-    if cluster.file.archive {
-        flush(cluster)?;
-    }
-    let cpu = workers::total_cpu_time(&nodes).saturating_sub(before);
-    let (_, acked) = recorded.unknown_and_acked()?;
-    Ok(cpu.as_secs_f64() * 1e6 / acked as f64)
 }

@@ -1,17 +1,17 @@
 //! Measures what `holdfast cost` needs to know about this machine: CPU and memory at rising rates, and the disk space of
 //! a message.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use node_cost::measures::{of_load, DEVICES, FEED_ROW, LOADS, PAYLOAD_BYTES, TELEMETRY_ROW};
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
-use crate::report::{BenchReport, MeasuredSystem::Holdfast};
+use crate::report::BenchReport;
+use crate::sampling::DRAIN;
 use crate::{log_progress, workers, BenchArgs};
 
-const DRAIN: Duration = Duration::from_secs(10);
 /// Between idle and the maximum.
 const RATES: [f64; LOADS.len() - 2] = [100.0, 500.0, 2_000.0, 8_000.0];
 /// Each load runs for this multiple of `--duration`, because the write buffers fill slowly.
@@ -37,19 +37,16 @@ pub fn measure(
         interrupt.sleep(args.time * if load == BenchLoad::Idle { 1 } else { DURATIONS })?;
         let secs = started.elapsed().as_secs_f64();
         report.add(
-            Holdfast,
             of_load(name, "rate"),
             "msg/s",
             &[(fleet.counts().acked - acked) as f64 / secs],
         );
         report.add(
-            Holdfast,
             of_load(name, "CPU"),
             "cores",
             &[workers::total_cpu_time(&nodes).saturating_sub(cpu).as_secs_f64() / secs],
         );
         report.add(
-            Holdfast,
             of_load(name, "memory"),
             "bytes per node",
             &[cluster.resident_bytes()? as f64 / replicas],
@@ -68,8 +65,8 @@ pub fn measure(
         Ok(cluster.stop_and_measure_tables()? as f64 / replicas / acked as f64)
     };
     let (telemetry, both) = (stored("0s")?, stored("1d")?);
-    report.add(Holdfast, TELEMETRY_ROW, "bytes", &[telemetry]);
-    report.add(Holdfast, FEED_ROW, "bytes", &[(both - telemetry).max(0.0)]);
+    report.add(TELEMETRY_ROW, "bytes", &[telemetry]);
+    report.add(FEED_ROW, "bytes", &[(both - telemetry).max(0.0)]);
     Ok(())
 }
 

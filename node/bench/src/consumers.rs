@@ -5,17 +5,15 @@
 
 use std::time::{Duration, Instant};
 
-use chaos::process::ProcessHandle;
-
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::kafka_consumer::{BenchConsumer, ConsumerStart};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};
 
 const WINDOW: u16 = 32;
-const DRAIN: Duration = Duration::from_secs(10);
 /// Settling time after a consumer starts or stops.
 const SETTLE: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(120);
@@ -33,19 +31,14 @@ pub fn measure(
 ) -> Result<(), HarnessError> {
     let spec = |run, load| FleetSpec {
         run,
-        payload_bytes: args.payload,
-        threads: args.threads,
-        ..FleetSpec::new(cluster.mqtt(), "bench", args.devices, load)
+        ..args.fleet(cluster.mqtt(), load)
     };
     log_progress("consumers: measuring cluster capacity");
     let fleet = BenchFleet::start(&spec(1, BenchLoad::Closed { window: WINDOW }))?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
-    let from_us = fleet.now_us();
-    interrupt.sleep(args.time)?;
-    let to_us = fleet.now_us();
-    let acked = fleet.finish(DRAIN)?.interval(from_us, to_us)?.acked;
-    let per_second = acked as f64 * 1e6 / (to_us - from_us).max(1) as f64 / 2.0;
+    fleet.warm_up(args.warm_up, interrupt)?;
+    let processes = cluster.processes()?;
+    let window = CpuWindow::measure(&fleet, &processes, || interrupt.sleep(args.time))?;
+    let per_second = window.per_second(window.acked(&fleet.finish(DRAIN)?)?) / 2.0;
 
     log_progress(&format!("consumers: {per_second:.0} messages per second"));
     let load = BenchLoad::Open {
@@ -53,15 +46,8 @@ pub fn measure(
         window: WINDOW,
     };
     let fleet = BenchFleet::start(&spec(2, load))?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
-    let processes = cluster.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(ProcessHandle::cpu_time).sum() };
-    let interval = || {
-        let (from_us, before) = (fleet.now_us(), cpu());
-        interrupt.sleep(args.time)?;
-        Ok::<_, HarnessError>((from_us, fleet.now_us(), cpu().saturating_sub(before)))
-    };
+    fleet.warm_up(args.warm_up, interrupt)?;
+    let interval = || CpuWindow::measure(&fleet, &processes, || interrupt.sleep(args.time));
     let (mut without, mut with, mut read) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..args.repetitions {
         without.push(interval()?);
@@ -82,11 +68,11 @@ pub fn measure(
     consumer.stop()?;
 
     let recorded = fleet.finish(DRAIN)?;
-    let results = |marks: &[(u64, u64, Duration)]| {
+    let results = |windows: &[CpuWindow]| {
         let mut results = (Vec::new(), Vec::new(), Vec::new());
-        for (from_us, to_us, cpu) in marks {
-            let interval = recorded.interval(*from_us, *to_us)?;
-            results.0.push(cpu.as_secs_f64() * 1e6 / interval.acked.max(1) as f64);
+        for window in windows {
+            let interval = recorded.interval(window.from_us, window.to_us)?;
+            results.0.push(window.cpu_ms_per_1k(interval.acked));
             results.1.push(interval.p50_p99_ms().1);
             results.2.push(interval.acked as f64);
         }
@@ -97,17 +83,11 @@ pub fn measure(
     let read: Vec<f64> = read.into_iter().map(|read| read as f64).collect();
     let name = format!("consumer of {per_second:.0} msg/s");
     report.add(
-        MeasuredSystem::Holdfast,
         format!("{name}: server CPU without consumer"),
         "ms/1k msg",
         &baseline_cpu,
     );
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{name}: server CPU with consumer"),
-        "ms/1k msg",
-        &consumer_cpu,
-    );
+    report.add(format!("{name}: server CPU with consumer"), "ms/1k msg", &consumer_cpu);
     report
         .add_ratio(
             format!("{name}: server CPU, with / without"),
@@ -126,7 +106,6 @@ pub fn measure(
     let name = format!("consumer with a lag of {backlog} messages");
     report
         .add(
-            MeasuredSystem::Holdfast,
             format!("{name}: catch-up rate / ingest rate"),
             "times",
             &[rate / per_second],

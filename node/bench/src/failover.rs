@@ -14,7 +14,7 @@ use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::recorded::FleetRecording;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 
 const DEVICES: u32 = 300;
@@ -89,24 +89,14 @@ pub fn measure(
             wait_leading(cluster, fault.victim, interrupt)?;
         }
         let named = |category: &str| format!("{name}: write gap per {category} shard");
-        report.add(MeasuredSystem::Holdfast, named("affected"), "ms", &gaps.affected);
-        report.add(MeasuredSystem::Holdfast, named("other"), "ms", &gaps.others);
-        report.add(
-            MeasuredSystem::Holdfast,
-            format!("{name}: longest gap per run"),
-            "ms",
-            &gaps.longest,
-        );
+        report.add(named("affected"), "ms", &gaps.affected);
+        report.add(named("other"), "ms", &gaps.others);
+        report.add(format!("{name}: longest gap per run"), "ms", &gaps.longest);
         if kind == LeaderFault::Kill {
             let fast = gaps.longest.iter().filter(|gap| **gap < KILL_GAP_MS_MAX).count();
             let percent = 100.0 * fast as f64 / gaps.longest.len() as f64;
             report
-                .add(
-                    MeasuredSystem::Holdfast,
-                    format!("{name}: runs under {KILL_GAP_MS_MAX} ms"),
-                    "%",
-                    &[percent],
-                )
+                .add(format!("{name}: runs under {KILL_GAP_MS_MAX} ms"), "%", &[percent])
                 .at_least(95.0);
             report_device_waits(&gaps, report);
         }
@@ -116,12 +106,7 @@ pub fn measure(
         ("acknowledged and lost", audited.lost),
         ("stored twice", audited.stored_twice),
     ] {
-        report.add(
-            MeasuredSystem::Holdfast,
-            format!("failover: {label}"),
-            "msg",
-            &[count as f64],
-        );
+        report.add(format!("failover: {label}"), "msg", &[count as f64]);
     }
     Ok(())
 }
@@ -129,18 +114,16 @@ pub fn measure(
 /// Reports the kills as devices see them. A device that is connected to a paused node waits for its own timeout.
 fn report_device_waits(gaps: &WriteGaps, report: &mut BenchReport) {
     let waits = &gaps.device_waits;
-    let (system, name) = (MeasuredSystem::Holdfast, "kill -9 of a leader");
+    let name = "kill -9 of a leader";
     report.add(
-        system,
         format!("{name}: until all devices have reconnected"),
         "ms",
         &gaps.reconnections,
     );
-    report.add(system, format!("{name}: longest wait of a device"), "ms", waits);
+    report.add(format!("{name}: longest wait of a device"), "ms", waits);
     let percent = 100.0 * waits.iter().filter(|wait| **wait <= DEVICE_WAIT_MS_MAX).count() as f64 / waits.len() as f64;
     report
         .add(
-            system,
             format!("{name}: runs without a wait over {DEVICE_WAIT_MS_MAX} ms"),
             "%",
             &[percent],

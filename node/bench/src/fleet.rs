@@ -311,6 +311,12 @@ impl BenchFleet {
         interrupt.sleep(self.time_until_publish())
     }
 
+    /// Waits until every device has been publishing for `time`.
+    pub fn warm_up(&self, time: Duration, interrupt: &Interrupt) -> Result<(), HarnessError> {
+        self.wait_publishing(interrupt)?;
+        interrupt.sleep(time)
+    }
+
     fn time_until_publish(&self) -> Duration {
         Duration::from_micros(self.publish_us.saturating_sub(self.now_us()))
     }

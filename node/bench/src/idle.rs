@@ -6,7 +6,7 @@ use crate::fleet::BenchLoad;
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::ingest::{BenchServer, IngestRunner, IngestSample};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 
 /// Shard counts of a local and a production cluster, each with the CPU target of an idle node in percent of a core.
@@ -35,12 +35,8 @@ pub fn measure(
         interrupt.sleep(SETTLING)?;
         let (percent, mib) = usage(&cluster, args.time * IDLE_DURATION_FACTOR, interrupt)?;
         let name = |metric| format!("idle node, {shards} shards: {metric}");
-        report
-            .add(MeasuredSystem::Holdfast, name("CPU"), "% of a core", &percent)
-            .at_most(percent_max);
-        report
-            .add(MeasuredSystem::Holdfast, name("resident memory"), "MiB", &mib)
-            .at_most(IDLE_MIB_MAX);
+        report.add(name("CPU"), "% of a core", &percent).at_most(percent_max);
+        report.add(name("resident memory"), "MiB", &mib).at_most(IDLE_MIB_MAX);
         measure_low_rate(args, (&cluster, shards), report, interrupt)?;
     }
     Ok(())
@@ -85,9 +81,9 @@ fn measure_low_rate(
     let metric = |of: fn(&IngestSample) -> f64| samples.iter().map(of).collect::<Vec<_>>();
     let cpu = metric(|sample| sample.cpu_ms_per_1k / 1_000.0);
     report
-        .add(MeasuredSystem::Holdfast, format!("{name}: server CPU"), "ms/msg", &cpu)
+        .add(format!("{name}: server CPU"), "ms/msg", &cpu)
         .at_most(LOW_RATE_CPU_MS_MAX);
     let p50 = metric(|sample| sample.p50_ms);
-    report.add(MeasuredSystem::Holdfast, format!("{name}: latency p50"), "ms", &p50);
+    report.add(format!("{name}: latency p50"), "ms", &p50);
     Ok(())
 }

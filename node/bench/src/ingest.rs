@@ -4,7 +4,6 @@
 //! Closed-loop latency reflects queueing; open-loop latency reflects service time.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use chaos::process::ProcessHandle;
 
@@ -14,9 +13,9 @@ use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::mosquitto::MosquittoBroker;
 use crate::report::{BenchReport, MeasuredSystem};
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};
 
-const DRAIN: Duration = Duration::from_secs(10);
 const FSYNC_COUNTER: &str = "holdfast_log_fsyncs_total";
 const P99_AT_HALF: &str = "latency p99 from intended send";
 /// Target p99 latency at half of Holdfast's maximum throughput.
@@ -40,10 +39,6 @@ impl<'a> BenchServer<'a> {
             processes: cluster.processes()?,
             cluster: Some(cluster),
         })
-    }
-
-    pub fn cpu_time(&self) -> Duration {
-        self.processes.iter().filter_map(ProcessHandle::cpu_time).sum()
     }
 
     fn fsyncs(&self) -> Option<f64> {
@@ -153,7 +148,7 @@ fn add(
     for (metric, unit, value) in metrics {
         for (server, samples) in servers.iter().zip(samples) {
             let values: Vec<f64> = samples.iter().map(value).collect();
-            let added = report.add(server.system, format!("{name}: {metric}"), unit, &values);
+            let added = report.add_for(server.system, format!("{name}: {metric}"), unit, &values);
             if server.system == MeasuredSystem::Holdfast && *metric == P99_AT_HALF {
                 added.at_most(P99_MS_MAX);
             }
@@ -214,60 +209,33 @@ impl IngestRunner<'_> {
             is_holdfast: server.cluster.is_some(),
             secure: server.secure.clone(),
             run: self.run,
-            payload_bytes: self.args.payload,
-            threads: self.args.threads,
-            ..FleetSpec::new(server.endpoints.clone(), "bench", self.args.devices, load)
+            ..self.args.fleet(server.endpoints.clone(), load)
         })?;
-        fleet.wait_publishing(self.interrupt)?;
-        self.interrupt.sleep(self.args.warm_up)?;
-        let marks = self.window(server, &fleet)?;
+        fleet.warm_up(self.args.warm_up, self.interrupt)?;
+        // The fsync counter is read outside the CPU interval, because serving it costs CPU.
+        let fsyncs = server.fsyncs();
+        let fsyncs_from_us = fleet.now_us();
+        let window = CpuWindow::measure(&fleet, &server.processes, || self.interrupt.sleep(self.args.time))?;
+        let fsyncs = server.fsyncs().zip(fsyncs).map(|(after, before)| after - before);
+        let fsyncs_to_us = fleet.now_us();
         let recorded = fleet.finish(DRAIN)?;
         let (unknown, _) = recorded.unknown_and_acked()?;
-        let measured = recorded.interval(marks.from_us, marks.to_us)?;
-        let fsync_interval = recorded.interval(marks.fsyncs_from_us, marks.fsyncs_to_us)?;
+        let measured = recorded.interval(window.from_us, window.to_us)?;
+        let fsync_interval = recorded.interval(fsyncs_from_us, fsyncs_to_us)?;
         let per_1k = |amount: f64, count: u64| match count {
             0 => f64::NAN,
             count => amount * 1_000.0 / count as f64,
         };
         let (p50_ms, p99_ms) = measured.p50_p99_ms();
         Ok(IngestSample {
-            rate: measured.acked as f64 * 1e6 / (marks.to_us - marks.from_us).max(1) as f64,
-            cpu_ms_per_1k: per_1k(marks.cpu.as_secs_f64() * 1_000.0, measured.acked),
-            fsyncs_per_1k: marks
-                .fsyncs
-                .map_or(f64::NAN, |fsyncs| per_1k(fsyncs, fsync_interval.acked)),
+            rate: window.per_second(measured.acked),
+            cpu_ms_per_1k: per_1k(window.cpu.as_secs_f64() * 1_000.0, measured.acked),
+            fsyncs_per_1k: fsyncs.map_or(f64::NAN, |fsyncs| per_1k(fsyncs, fsync_interval.acked)),
             p50_ms,
             p99_ms,
             unanswered: unknown as f64,
         })
     }
-
-    /// Runs the measurement interval. The fsync counter is read outside the CPU interval, because serving it costs CPU.
-    fn window(&self, server: &BenchServer<'_>, fleet: &BenchFleet) -> Result<MeasuredWindow, HarnessError> {
-        let (fsyncs, fsyncs_from_us) = (server.fsyncs(), fleet.now_us());
-        let (from_us, cpu) = (fleet.now_us(), server.cpu_time());
-        self.interrupt.sleep(self.args.time)?;
-        let (to_us, cpu) = (fleet.now_us(), server.cpu_time().saturating_sub(cpu));
-        let fsyncs = server.fsyncs().zip(fsyncs).map(|(after, before)| after - before);
-        Ok(MeasuredWindow {
-            from_us,
-            to_us,
-            cpu,
-            fsyncs,
-            fsyncs_from_us,
-            fsyncs_to_us: fleet.now_us(),
-        })
-    }
-}
-
-/// Server counters and interval boundaries, in wall-clock µs since the fleet started.
-struct MeasuredWindow {
-    from_us: u64,
-    to_us: u64,
-    cpu: Duration,
-    fsyncs: Option<f64>,
-    fsyncs_from_us: u64,
-    fsyncs_to_us: u64,
 }
 
 #[cfg(test)]

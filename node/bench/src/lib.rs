@@ -37,6 +37,7 @@ mod replication;
 mod report;
 mod restart;
 mod rules;
+mod sampling;
 mod scale;
 mod sql;
 pub mod stamps;
@@ -50,6 +51,7 @@ use args::BenchSection;
 use harness::{ClusterLauncher, HarnessError, Interrupt, EXIT_HARNESS};
 use local_cluster::LocalCluster;
 use report::BenchReport;
+use SectionRunner::{Cluster, Launcher, MutableCluster};
 
 pub use args::{parse_aged_size, BenchArgs};
 
@@ -101,6 +103,41 @@ fn bench(
     Ok(report.exit_code())
 }
 
+/// The function of a section, by what it needs: a new cluster, or the launcher to start its own.
+enum SectionRunner {
+    Cluster(fn(&BenchArgs, &LocalCluster, &mut BenchReport, &Interrupt) -> Result<(), HarnessError>),
+    MutableCluster(fn(&BenchArgs, &mut LocalCluster, &mut BenchReport, &Interrupt) -> Result<(), HarnessError>),
+    Launcher(fn(&BenchArgs, &'static dyn ClusterLauncher, &mut BenchReport, &Interrupt) -> Result<(), HarnessError>),
+}
+
+/// The sections that follow the machine limits, in order.
+const SECTIONS: &[(BenchSection, SectionRunner)] = &[
+    (BenchSection::Ingest, Cluster(ingest::measure)),
+    (BenchSection::Sustained, Launcher(sustained::measure)),
+    (BenchSection::Twin, Cluster(twin::measure)),
+    (BenchSection::Methods, Cluster(methods::measure)),
+    (BenchSection::Overload, Cluster(overload::measure)),
+    (BenchSection::Failover, MutableCluster(failover::measure)),
+    (BenchSection::Memory, Launcher(memory::measure)),
+    (BenchSection::Restart, Launcher(restart::measure)),
+    (BenchSection::Scale, Launcher(scale::measure)),
+    (BenchSection::Messages, Cluster(messages::measure)),
+    (BenchSection::Queries, Cluster(queries::measure)),
+    (BenchSection::Consumers, Cluster(consumers::measure)),
+    (BenchSection::Rules, Cluster(rules::measure)),
+    (BenchSection::Tls, Cluster(tls::measure)),
+    (BenchSection::Idle, Launcher(idle::measure)),
+    (BenchSection::Archive, Launcher(archive::measure)),
+    (BenchSection::Storm, Cluster(storm::measure)),
+    (BenchSection::Replication, Launcher(replication::measure)),
+    (BenchSection::Capacity, Launcher(capacity::measure)),
+    (BenchSection::Encryption, Launcher(encryption::measure)),
+    (BenchSection::Payloads, Launcher(payloads::measure)),
+    (BenchSection::Edge, Launcher(edge::measure)),
+    (BenchSection::Nodes, Launcher(nodes::measure)),
+    (BenchSection::Sql, Launcher(sql::measure)),
+];
+
 fn sections(
     args: &BenchArgs,
     launcher: &'static dyn ClusterLauncher,
@@ -112,88 +149,12 @@ fn sections(
         log_progress("machine limits");
         limits::measure(args, report, interrupt)?;
     }
-    if args.is_selected(BenchSection::Ingest) {
-        let cluster = start_cluster()?;
-        ingest::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Sustained) {
-        sustained::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Twin) {
-        let cluster = start_cluster()?;
-        twin::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Methods) {
-        let cluster = start_cluster()?;
-        methods::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Overload) {
-        let cluster = start_cluster()?;
-        overload::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Failover) {
-        let mut cluster = start_cluster()?;
-        failover::measure(args, &mut cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Memory) {
-        memory::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Restart) {
-        restart::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Scale) {
-        scale::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Messages) {
-        let cluster = start_cluster()?;
-        messages::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Queries) {
-        let cluster = start_cluster()?;
-        queries::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Consumers) {
-        let cluster = start_cluster()?;
-        consumers::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Rules) {
-        let cluster = start_cluster()?;
-        rules::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Tls) {
-        let cluster = start_cluster()?;
-        tls::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Idle) {
-        idle::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Archive) {
-        archive::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Storm) {
-        let cluster = start_cluster()?;
-        storm::measure(args, &cluster, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Replication) {
-        replication::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Capacity) {
-        capacity::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Encryption) {
-        encryption::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Payloads) {
-        payloads::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Edge) {
-        edge::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Nodes) {
-        nodes::measure(args, launcher, report, interrupt)?;
-    }
-    if args.is_selected(BenchSection::Sql) {
-        sql::measure(args, launcher, report, interrupt)?;
+    for (_, measure) in SECTIONS.iter().filter(|(section, _)| args.is_selected(*section)) {
+        match measure {
+            Cluster(measure) => measure(args, &start_cluster()?, report, interrupt)?,
+            MutableCluster(measure) => measure(args, &mut start_cluster()?, report, interrupt)?,
+            Launcher(measure) => measure(args, launcher, report, interrupt)?,
+        }
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
         ));
     }
     let syncs = sync_rate(&tempfile::tempfile_in(&parent).map_err(failed)?).map_err(failed)?;
-    report.add(
+    report.add_for(
         MeasuredSystem::Machine,
         "fdatasync of 4 KiB, one writer",
         "1/s",
@@ -39,7 +39,7 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
         (300, "loopback round trip, 300 bytes and 4 back"),
     ] {
         let rate = round_trips(bytes).map_err(failed)?;
-        report.add(MeasuredSystem::Machine, name, "1/s", &[rate]);
+        report.add_for(MeasuredSystem::Machine, name, "1/s", &[rate]);
         interrupt.check()?;
     }
     Ok(())

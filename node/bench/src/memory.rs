@@ -11,7 +11,7 @@ use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::idle::SETTLING;
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 
 const ACTIVE_GAUGE: &str = "holdfast_devices_active";
@@ -31,46 +31,20 @@ pub fn measure(
     let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
     let connection = per_connection(args, &cluster, interrupt)?;
     report
-        .add(
-            MeasuredSystem::Holdfast,
-            "memory per idle connection",
-            "bytes",
-            &[connection],
-        )
+        .add("memory per idle connection", "bytes", &[connection])
         .at_most(CONNECTION_BYTES_MAX);
     drop(cluster);
     let active = per_device(args, launcher, "1h", interrupt)?;
-    report.add(
-        MeasuredSystem::Holdfast,
-        "memory per registered device, active",
-        "bytes",
-        &[active.bytes],
-    );
+    report.add("memory per registered device, active", "bytes", &[active.bytes]);
     let passive = per_device(args, launcher, "1s", interrupt)?;
+    report.add("memory per registered device, passive", "bytes", &[passive.bytes]);
+    report.add("devices in memory after passivation", "devices", &[passive.active]);
     report.add(
-        MeasuredSystem::Holdfast,
-        "memory per registered device, passive",
-        "bytes",
-        &[passive.bytes],
-    );
-    report.add(
-        MeasuredSystem::Holdfast,
-        "devices in memory after passivation",
-        "devices",
-        &[passive.active],
-    );
-    report.add(
-        MeasuredSystem::Holdfast,
         "additional memory per active device",
         "bytes",
         &[active.bytes - passive.bytes],
     );
-    report.add(
-        MeasuredSystem::Holdfast,
-        "registration over HTTP",
-        "devices/s",
-        &[active.rate, passive.rate],
-    );
+    report.add("registration over HTTP", "devices/s", &[active.rate, passive.rate]);
     Ok(())
 }
 

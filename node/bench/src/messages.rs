@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 
 /// Number of devices, each with at most one message in flight.
@@ -47,18 +47,8 @@ pub fn measure(
         ] {
             let mut times: Vec<f64> = samples.iter().map(latency).collect();
             times.sort_by(f64::total_cmp);
-            report.add(
-                MeasuredSystem::Holdfast,
-                format!("{} (p50)", named(label)),
-                "ms",
-                &[at(&times, 0.5)],
-            );
-            report.add(
-                MeasuredSystem::Holdfast,
-                format!("{} (p99)", named(label)),
-                "ms",
-                &[at(&times, 0.99)],
-            );
+            report.add(format!("{} (p50)", named(label)), "ms", &[at(&times, 0.5)]);
+            report.add(format!("{} (p99)", named(label)), "ms", &[at(&times, 0.99)]);
         }
     }
     Ok(())

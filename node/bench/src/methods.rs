@@ -14,7 +14,7 @@ use serde_json::value::to_raw_value;
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 
 const DEVICES: usize = 100;
@@ -63,10 +63,10 @@ pub fn measure(
         let round = runtime.block_on(round(&target, callers, args.time))?;
         interrupt.check()?;
         let name = |metric| format!("method round trip, {label}: {metric}");
-        report.add(MeasuredSystem::Holdfast, name("p50"), "ms", &[percentile(&round, 0.50)]);
-        report.add(MeasuredSystem::Holdfast, name("p99"), "ms", &[percentile(&round, 0.99)]);
+        report.add(name("p50"), "ms", &[percentile(&round, 0.50)]);
+        report.add(name("p99"), "ms", &[percentile(&round, 0.99)]);
         let rate = round.len() as f64 / args.time.as_secs_f64();
-        report.add(MeasuredSystem::Holdfast, name("calls"), "1/s", &[rate]);
+        report.add(name("calls"), "1/s", &[rate]);
     }
     fleet.finish(DRAIN).map(drop)
 }

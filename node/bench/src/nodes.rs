@@ -1,13 +1,12 @@
 //! Measures what each node of a large cluster needs. All nodes share this machine, so throughput is not measured.
 
-use std::time::Duration;
-
 use node_api::query::QueryBody;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::DRAIN;
 use crate::{idle, log_progress, BenchArgs};
 
 const SHARDS: u16 = 128;
@@ -16,7 +15,6 @@ const LOAD: BenchLoad = BenchLoad::Open {
     per_second: 200.0,
     window: 1,
 };
-const DRAIN: Duration = Duration::from_secs(10);
 /// One connection per traffic class and direction.
 const SOCKETS_PER_PEER: f64 = 8.0;
 /// Listeners, signal pipes and the benchmark's own clients.
@@ -47,26 +45,16 @@ pub fn measure(
     let sockets = cluster.processes()?.into_iter().map(|node| sockets(node.pid));
     let sockets = sockets.collect::<Result<Vec<f64>, _>>()?;
 
-    let (system, peers) = (MeasuredSystem::Holdfast, f64::from(args.cluster_nodes - 1));
+    let peers = f64::from(args.cluster_nodes - 1);
     let name = |metric| format!("{} nodes: {metric}", args.cluster_nodes);
-    report.add(system, name("CPU of an idle node"), "% of a core", &percent);
-    report.add(system, name("resident memory of an idle node"), "MiB", &idle_mib);
-    report.add(
-        system,
-        name("resident memory of a node with devices"),
-        "MiB",
-        &loaded_mib,
-    );
+    report.add(name("CPU of an idle node"), "% of a core", &percent);
+    report.add(name("resident memory of an idle node"), "MiB", &idle_mib);
+    report.add(name("resident memory of a node with devices"), "MiB", &loaded_mib);
     report
-        .add(system, name("sockets of a node, without devices"), "sockets", &sockets)
+        .add(name("sockets of a node, without devices"), "sockets", &sockets)
         .at_most(peers * SOCKETS_PER_PEER + OTHER_SOCKETS_MAX);
     report
-        .add(
-            system,
-            name("requests to other nodes per query"),
-            "requests",
-            &[requests],
-        )
+        .add(name("requests to other nodes per query"), "requests", &[requests])
         .at_most(peers);
     Ok(())
 }

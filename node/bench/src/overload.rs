@@ -17,7 +17,7 @@ use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::recorded::IntervalStats;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 
 /// Unacknowledged publishes per device; equal to the server's limit.
@@ -132,7 +132,7 @@ impl RelativeGoodput {
 fn add(report: &mut BenchReport, name: &str, samples: &[(OverloadSample, RelativeGoodput)]) {
     for (metric, unit, value) in &METRICS {
         let values: Vec<f64> = samples.iter().map(|(sample, _)| value(sample)).collect();
-        report.add(MeasuredSystem::Holdfast, format!("{name}: {metric}"), unit, &values);
+        report.add(format!("{name}: {metric}"), unit, &values);
     }
     if !samples.iter().any(|(sample, _)| sample.recovery_ms > 0.0) {
         return; // the baseline itself
@@ -155,12 +155,12 @@ fn add(report: &mut BenchReport, name: &str, samples: &[(OverloadSample, Relativ
     ];
     for (values, metric) in relative {
         report
-            .add(MeasuredSystem::Holdfast, format!("{name}: {metric}"), "", &values)
+            .add(format!("{name}: {metric}"), "", &values)
             .at_least(GOODPUT_MIN);
     }
     let recovery: Vec<f64> = samples.iter().map(|(sample, _)| sample.recovery_ms).collect();
     report
-        .add(MeasuredSystem::Holdfast, format!("{name}: recovery"), "ms", &recovery)
+        .add(format!("{name}: recovery"), "ms", &recovery)
         .at_most(RECOVERY_MS_MAX);
 }
 
@@ -186,8 +186,7 @@ impl OverloadRunner<'_> {
     fn maximum(&mut self) -> Result<OverloadSample, HarnessError> {
         let spec = self.spec("over", self.args.devices, BenchLoad::Closed { window: 16 });
         let fleet = BenchFleet::start(&spec)?;
-        fleet.wait_publishing(self.interrupt)?;
-        self.interrupt.sleep(self.args.warm_up)?;
+        fleet.warm_up(self.args.warm_up, self.interrupt)?;
         let observed = self.observe(&fleet)?;
         let interval = fleet.finish(DRAIN)?.interval(observed.from_us, observed.to_us)?;
         Ok(sample(&interval, &observed))

@@ -15,7 +15,8 @@ use serde_json::{json, Value};
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::DRAIN;
 use crate::{bulk, log_progress, BenchArgs};
 
 const PREFIX: &str = "asked";
@@ -26,7 +27,6 @@ const RATE: f64 = 2_000.0;
 const WINDOW: u16 = 32;
 /// Interval between the starts of two queries.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
-const DRAIN: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Targets for one million devices.
 const QUERY_SECS_MAX: f64 = 2.0;
@@ -53,19 +53,9 @@ pub fn measure(
     }
     let name = format!("queries, {devices} devices");
     report
-        .add(
-            MeasuredSystem::Holdfast,
-            format!("{name}: find 1 in {ONE_IN}"),
-            "s",
-            &found,
-        )
+        .add(format!("{name}: find 1 in {ONE_IN}"), "s", &found)
         .at_most(QUERY_SECS_MAX);
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{name}: count all by a tag"),
-        "s",
-        &counted,
-    );
+    report.add(format!("{name}: count all by a tag"), "s", &counted);
     measure_under_load(args, &runner, report, interrupt)
 }
 
@@ -84,8 +74,7 @@ fn measure_under_load(
         threads: args.threads,
         ..FleetSpec::new(runner.cluster.mqtt(), "publishing", args.devices, load)
     })?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
+    fleet.warm_up(args.warm_up, interrupt)?;
     let (mut found, mut marks) = (Vec::new(), Vec::new());
     for _ in 0..args.repetitions {
         let from_us = fleet.now_us();
@@ -111,25 +100,10 @@ fn measure_under_load(
     }
     let name = format!("queries during {RATE:.0} msg/s");
     report
-        .add(
-            MeasuredSystem::Holdfast,
-            format!("{name}: find 1 in {ONE_IN}"),
-            "s",
-            &found,
-        )
+        .add(format!("{name}: find 1 in {ONE_IN}"), "s", &found)
         .at_most(QUERY_SECS_MAX);
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{name}: ingest p99 without queries"),
-        "ms",
-        &without,
-    );
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{name}: ingest p99 with queries"),
-        "ms",
-        &with,
-    );
+    report.add(format!("{name}: ingest p99 without queries"), "ms", &without);
+    report.add(format!("{name}: ingest p99 with queries"), "ms", &with);
     report
         .add_ratio(format!("{name}: ingest p99, with / without"), &with, &without)
         .at_most(P99_RATIO_MAX);

@@ -3,19 +3,18 @@
 
 use std::time::{Duration, Instant};
 
-use chaos::process::ProcessHandle;
 use tokio::sync::watch;
 
-use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::fleet::{BenchFleet, BenchLoad};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::stamps::{self, NetworkState};
 use crate::{log_progress, BenchArgs};
 
 const TENANT: &str = "default";
 const WINDOW: u16 = 16;
-const DRAIN: Duration = Duration::from_secs(10);
 const LAG_POLL: Duration = Duration::from_millis(200);
 /// The targets.
 const CPU_RATIO_MAX: f64 = 1.3;
@@ -59,16 +58,15 @@ pub fn measure(
     }
 
     let column = |value: fn(&RunResult) -> f64| replicated.iter().map(value).collect::<Vec<f64>>();
-    let system = MeasuredSystem::Holdfast;
-    report.add(system, "replication: offered load", "msg/s", &[capacity / 2.0]);
-    report.add(system, "replication: throughput", "msg/s", &column(|it| it.per_second));
-    report.add(system, "replication: server CPU without a standby", "ms/1k msg", &alone);
+    report.add("replication: offered load", "msg/s", &[capacity / 2.0]);
+    report.add("replication: throughput", "msg/s", &column(|it| it.per_second));
+    report.add("replication: server CPU without a standby", "ms/1k msg", &alone);
     let name = "replication: CPU of the active stamp, relative to no standby";
     report
         .add_ratio(name, &column(|it| it.cpu_ms), &alone)
         .at_most(CPU_RATIO_MAX);
     report
-        .add(system, "replication: maximum lag", "ms", &column(|it| it.lag_ms_max))
+        .add("replication: maximum lag", "ms", &column(|it| it.lag_ms_max))
         .at_most(LAG_MS_MAX);
     Ok(())
 }
@@ -79,25 +77,21 @@ fn run(
     load: BenchLoad,
     interrupt: &Interrupt,
 ) -> Result<RunResult, HarnessError> {
-    let fleet = BenchFleet::start(&FleetSpec {
-        payload_bytes: args.payload,
-        threads: args.threads,
-        ..FleetSpec::new(active.mqtt(), "bench", args.devices, load)
+    let fleet = BenchFleet::start(&args.fleet(active.mqtt(), load))?;
+    fleet.warm_up(args.warm_up, interrupt)?;
+    let end = Instant::now() + args.time;
+    let mut lag_ms_max = 0;
+    let window = CpuWindow::measure(&fleet, &active.processes()?, || {
+        while Instant::now() < end {
+            interrupt.sleep(LAG_POLL)?;
+            lag_ms_max = lag_ms_max.max(standby.map_or(Ok(0), lag_ms)?);
+        }
+        Ok(())
     })?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
-    let processes = active.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(ProcessHandle::cpu_time).sum() };
-    let (from_us, before, end, mut lag_ms_max) = (fleet.now_us(), cpu(), Instant::now() + args.time, 0);
-    while Instant::now() < end {
-        interrupt.sleep(LAG_POLL)?;
-        lag_ms_max = lag_ms_max.max(standby.map_or(Ok(0), lag_ms)?);
-    }
-    let (to_us, used) = (fleet.now_us(), cpu().saturating_sub(before));
-    let acked = fleet.finish(DRAIN)?.interval(from_us, to_us)?.acked.max(1) as f64;
+    let acked = window.acked(&fleet.finish(DRAIN)?)?.max(1);
     Ok(RunResult {
-        per_second: acked * 1e6 / (to_us - from_us) as f64,
-        cpu_ms: used.as_secs_f64() * 1e6 / acked,
+        per_second: window.per_second(acked),
+        cpu_ms: window.cpu_ms_per_1k(acked),
         lag_ms_max: lag_ms_max as f64,
     })
 }

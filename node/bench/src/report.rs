@@ -95,8 +95,13 @@ pub struct BenchReport {
 }
 
 impl BenchReport {
+    /// Adds a metric of Holdfast.
+    pub fn add(&mut self, name: impl Into<String>, unit: &'static str, samples: &[f64]) -> AddedMetric<'_> {
+        self.add_for(MeasuredSystem::Holdfast, name, unit, samples)
+    }
+
     /// Adds a metric, unless it has no samples.
-    pub fn add(
+    pub fn add_for(
         &mut self,
         who: MeasuredSystem,
         name: impl Into<String>,
@@ -124,7 +129,7 @@ impl BenchReport {
             .zip(denominator)
             .map(|(numerator, denominator)| numerator / denominator)
             .collect();
-        self.add(MeasuredSystem::Holdfast, name, "ratio", &ratios)
+        self.add(name, "ratio", &ratios)
     }
 
     pub fn note(&mut self, text: impl Into<String>) {
@@ -264,16 +269,14 @@ mod tests {
         ];
         let mut report = BenchReport::default();
         for (samples, set, expected) in rows {
-            set(report.add(MeasuredSystem::Holdfast, "figure", "ratio", samples));
+            set(report.add("figure", "ratio", samples));
             assert_eq!(
                 report.measures.last().unwrap().target.as_deref(),
                 expected,
                 "{samples:?}"
             );
         }
-        report
-            .add(MeasuredSystem::Holdfast, "not measured", "ratio", &[f64::NAN])
-            .at_least(1.0);
+        report.add("not measured", "ratio", &[f64::NAN]).at_least(1.0);
         assert_eq!(report.measures.len(), 5, "a metric without samples is not reported");
         assert_eq!(report.exit_code(), 0, "a missed target does not fail the run");
     }

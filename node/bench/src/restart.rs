@@ -8,7 +8,7 @@ use simulator::report::numbers::grouped;
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{bulk, log_progress, BenchArgs};
 
 /// Payload size in bytes. Large messages fill the disk with little CPU.
@@ -46,18 +46,8 @@ pub fn measure(
         grouped(args.restart_devices.into()),
         grouped(stored * u64::from(FILL_PAYLOAD) / 1_000_000)
     );
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{label}: every shard has a leader"),
-        "s",
-        &[led],
-    );
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{label}: a write acknowledged in every shard"),
-        "s",
-        &[wrote],
-    );
+    report.add(format!("{label}: every shard has a leader"), "s", &[led]);
+    report.add(format!("{label}: a write acknowledged in every shard"), "s", &[wrote]);
     Ok(())
 }
 

@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
-use chaos::process::ProcessHandle;
 use serde_json::{Map, Value};
 
-use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::fleet::{BenchFleet, BenchLoad};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};
 
 const WINDOW: u16 = 32;
-const DRAIN: Duration = Duration::from_secs(10);
 /// Time for a rule change to reach every node.
 const SETTLE: Duration = Duration::from_secs(1);
 const OTHERS: usize = 10;
@@ -43,47 +42,23 @@ pub fn measure(
     });
     let sets: [Vec<NamedRule>; 3] = [Vec::new(), vec![threshold], others.collect()];
     log_progress("rules: maximum load");
-    let fleet = BenchFleet::start(&FleetSpec {
-        payload_bytes: args.payload,
-        threads: args.threads,
-        ..FleetSpec::new(
-            cluster.mqtt(),
-            "bench",
-            args.devices,
-            BenchLoad::Closed { window: WINDOW },
-        )
-    })?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
+    let fleet = BenchFleet::start(&args.fleet(cluster.mqtt(), BenchLoad::Closed { window: WINDOW }))?;
+    fleet.warm_up(args.warm_up, interrupt)?;
     let processes = cluster.processes()?;
-    let cpu = || -> Duration { processes.iter().filter_map(ProcessHandle::cpu_time).sum() };
-    let mut marks = [Vec::new(), Vec::new(), Vec::new()];
-    for _ in 0..args.repetitions {
-        for (set, marks) in sets.iter().zip(&mut marks) {
-            set_rules(cluster, set, true)?;
-            interrupt.sleep(SETTLE)?;
-            let (from_us, before) = (fleet.now_us(), cpu());
-            interrupt.sleep(args.time)?;
-            marks.push((from_us, fleet.now_us(), cpu().saturating_sub(before)));
-            set_rules(cluster, set, false)?;
-        }
-    }
+    let [none, threshold, others] = args.alternate(None, sets.each_ref(), |set, _| {
+        set_rules(cluster, set, true)?;
+        interrupt.sleep(SETTLE)?;
+        let window = CpuWindow::measure(&fleet, &processes, || interrupt.sleep(args.time))?;
+        set_rules(cluster, set, false)?;
+        Ok(window)
+    })?;
     let recorded = fleet.finish(DRAIN)?;
-    let costs = marks.map(|marks| {
-        let costs = marks.into_iter().map(|(from_us, to_us, cpu)| {
-            let acked = recorded.interval(from_us, to_us)?.acked;
-            Ok(cpu.as_secs_f64() * 1e6 / acked.max(1) as f64)
-        });
-        costs.collect::<Result<Vec<f64>, HarnessError>>()
-    });
-    let [none, threshold, others] = costs;
-    let (none, threshold, others) = (none?, threshold?, others?);
-    report.add(
-        MeasuredSystem::Holdfast,
-        "rules: server CPU without rules",
-        "ms/1k msg",
-        &none,
-    );
+    let cost = |window: CpuWindow| window.acked(&recorded).map(|acked| window.cpu_ms_per_1k(acked));
+    let costs = |windows: Vec<CpuWindow>| windows.into_iter().map(cost).collect::<Result<Vec<f64>, _>>();
+    let none = costs(none)?;
+    let threshold = costs(threshold)?;
+    let others = costs(others)?;
+    report.add("rules: server CPU without rules", "ms/1k msg", &none);
     report
         .add_ratio(
             "rules: server CPU with a threshold, relative to no rules",

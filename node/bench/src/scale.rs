@@ -1,17 +1,17 @@
 //! Measures the effect of many registered devices: the cost of the same load with few and with many, the registration
 //! rate, and the restart time after a kill.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::{bulk, log_progress, BenchArgs};
 
 /// Registered devices in the baseline cluster.
 const FEW: u32 = 1_000;
-const DRAIN: Duration = Duration::from_secs(10);
 /// In-flight publishes per device.
 const WINDOW: u16 = 32;
 /// The targets, with a million devices registered and 20,000 connected.
@@ -30,7 +30,6 @@ pub fn measure(
     };
     let rate = f64::from(args.scale_rate);
     report.add(
-        MeasuredSystem::Holdfast,
         format!("{rate:.0} msg/s with {FEW} registered and connected: server CPU"),
         "ms/1k msg",
         &few,
@@ -40,22 +39,11 @@ pub fn measure(
     let started = Instant::now();
     bulk::register(&cluster, "reg", args.scale_devices, interrupt)?;
     let registered = f64::from(args.scale_devices) / started.elapsed().as_secs_f64();
-    report.add(
-        MeasuredSystem::Holdfast,
-        "scale: registration over HTTP",
-        "devices/s",
-        &[registered],
-    );
+    report.add("scale: registration over HTTP", "devices/s", &[registered]);
     let resident = cluster.resident_bytes()? as f64;
-    report.add(
-        MeasuredSystem::Holdfast,
-        "scale: resident memory of all nodes",
-        "bytes",
-        &[resident],
-    );
+    report.add("scale: resident memory of all nodes", "bytes", &[resident]);
     let many = samples(args, &cluster, args.scale_connected, interrupt)?;
     report.add(
-        MeasuredSystem::Holdfast,
         format!(
             "{rate:.0} msg/s with {} registered, {} connected: server CPU",
             args.scale_devices, args.scale_connected
@@ -77,7 +65,7 @@ pub fn measure(
         args.scale_devices
     );
     report
-        .add(MeasuredSystem::Holdfast, name, "s", &[started.elapsed().as_secs_f64()])
+        .add(name, "s", &[started.elapsed().as_secs_f64()])
         .at_most(RESTART_SECS_MAX);
     Ok(())
 }
@@ -98,31 +86,20 @@ fn samples(
         threads: args.threads,
         ..FleetSpec::new(cluster.mqtt(), "reg", connected, load)
     })?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
+    fleet.warm_up(args.warm_up, interrupt)?;
     let processes = cluster.processes()?;
-    let cpu = || -> Duration {
-        processes
-            .iter()
-            .filter_map(chaos::process::ProcessHandle::cpu_time)
-            .sum()
-    };
-    let mut marks = Vec::new();
-    for _ in 0..args.repetitions {
-        let (from_us, used) = (fleet.now_us(), cpu());
-        interrupt.sleep(args.time)?;
-        marks.push((from_us, fleet.now_us(), cpu().saturating_sub(used)));
-    }
+    let measure = |_| CpuWindow::measure(&fleet, &processes, || interrupt.sleep(args.time));
+    let windows = (0..args.repetitions).map(measure).collect::<Result<Vec<_>, _>>()?;
     let recorded = fleet.finish(DRAIN)?;
     let mut costs = Vec::new();
-    for (run, (from_us, to_us, used)) in marks.into_iter().enumerate() {
-        let count = recorded.interval(from_us, to_us)?.acked as f64;
-        let cost = used.as_secs_f64() * 1_000_000.0 / count.max(1.0);
+    for (run, window) in windows.iter().enumerate() {
+        let count = window.acked(&recorded)?;
+        let cost = window.cpu_ms_per_1k(count);
         log_progress(&format!(
             "scale: {connected} connected, {}/{}: {:.0} msg/s, {cost:.1} ms/1k",
             run + 1,
             args.repetitions,
-            count * 1e6 / (to_us - from_us).max(1) as f64
+            window.per_second(count)
         ));
         costs.push(cost);
     }

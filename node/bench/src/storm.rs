@@ -6,12 +6,12 @@ use std::time::Duration;
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::DRAIN;
 use crate::{bulk, log_progress, BenchArgs};
 
 const MESSAGES_PER_DEVICE_SEC: f64 = 1.0;
 const STORM_CONNECTS_PER_SEC: u32 = 100_000;
-const DRAIN: Duration = Duration::from_secs(10);
 /// Time for the nodes to close the sessions of the previous storm, which would raise the baseline.
 const SETTLING: Duration = Duration::from_secs(10);
 const P99_RATIO_MAX: f64 = 2.0;
@@ -61,10 +61,9 @@ pub fn measure(
         during.push(recorded.interval(storm_us, end_us)?.p50_p99_ms().1);
         seconds.push((end_us - storm_us) as f64 / 1e6);
     }
-    let system = MeasuredSystem::Holdfast;
-    report.add(system, "storm: time until all devices are connected", "s", &seconds);
-    report.add(system, "storm: p99 of connected devices before it", "ms", &before);
-    report.add(system, "storm: p99 of connected devices during it", "ms", &during);
+    report.add("storm: time until all devices are connected", "s", &seconds);
+    report.add("storm: p99 of connected devices before it", "ms", &before);
+    report.add("storm: p99 of connected devices during it", "ms", &during);
     report
         .add_ratio("storm: p99 during it, relative to before", &during, &before)
         .at_most(P99_RATIO_MAX);

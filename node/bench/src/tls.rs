@@ -5,7 +5,6 @@
 //! a connect to Mosquitto does not, so the TLS overhead is the difference from each server's plain rows.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
 use crate::harness::{HarnessError, Interrupt};
@@ -13,11 +12,11 @@ use crate::ingest::{BenchServer, IngestRunner, CLOSED};
 use crate::local_cluster::LocalCluster;
 use crate::mosquitto::MosquittoBroker;
 use crate::report::{BenchReport, MeasuredSystem};
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};
 
 /// Number of devices that reconnect continuously; small enough to fit into one burst of any listener's rate limit.
 const CHURN_DEVICES: u32 = 64;
-const DRAIN: Duration = Duration::from_secs(10);
 
 /// How connections are opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +153,7 @@ fn report_connects(
             for ((of, server), samples) in servers.iter().zip(samples) {
                 if *of == mode {
                     let values: Vec<f64> = samples.iter().map(value).collect();
-                    report.add(
+                    report.add_for(
                         server.system,
                         format!("connects, {}: {metric}", mode.name()),
                         unit,
@@ -182,7 +181,7 @@ fn report_connects(
                 .zip(plain)
                 .map(|(with, without)| with.cpu_ms - without.cpu_ms)
                 .collect();
-            report.add(
+            report.add_for(
                 system,
                 format!("connects, {}: TLS overhead", mode.name()),
                 "ms/connect",
@@ -201,17 +200,15 @@ fn churn(args: &BenchArgs, server: &BenchServer<'_>, interrupt: &Interrupt) -> R
         ..FleetSpec::new(server.endpoints.clone(), "churn", CHURN_DEVICES, BenchLoad::Churn)
     })?;
     interrupt.sleep(args.warm_up)?;
-    let (from_us, cpu) = (fleet.now_us(), server.cpu_time());
-    interrupt.sleep(args.time)?;
-    let (to_us, cpu) = (fleet.now_us(), server.cpu_time().saturating_sub(cpu));
-    let (opened, resumed) = fleet.finish(DRAIN)?.connects(from_us, to_us)?;
+    let window = CpuWindow::measure(&fleet, &server.processes, || interrupt.sleep(args.time))?;
+    let (opened, resumed) = fleet.finish(DRAIN)?.connects(window.from_us, window.to_us)?;
     if opened == 0 {
         return Err(HarnessError::Failed("no connection was opened".into()));
     }
     let count = opened as f64;
     Ok(ConnectSample {
-        per_second: count * 1e6 / (to_us - from_us).max(1) as f64,
-        cpu_ms: cpu.as_secs_f64() * 1_000.0 / count,
+        per_second: window.per_second(opened),
+        cpu_ms: window.cpu.as_secs_f64() * 1_000.0 / count,
         resumed_fraction: resumed as f64 / count,
     })
 }
@@ -248,18 +245,8 @@ fn messages(
         for (metric, unit, value) in &CLOSED[..2] {
             let values = |at: usize| -> Vec<f64> { samples[at].iter().map(value).collect() };
             let (plain, secure) = (values(0), values(1));
-            report.add(
-                MeasuredSystem::Holdfast,
-                format!("{name}, plain: {metric}"),
-                unit,
-                &plain,
-            );
-            report.add(
-                MeasuredSystem::Holdfast,
-                format!("{name}, over TLS: {metric}"),
-                unit,
-                &secure,
-            );
+            report.add(format!("{name}, plain: {metric}"), unit, &plain);
+            report.add(format!("{name}, over TLS: {metric}"), unit, &secure);
             report.add_ratio(format!("{name}, TLS / plain: {metric}"), &secure, &plain);
         }
     }

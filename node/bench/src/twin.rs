@@ -1,15 +1,13 @@
 //! Measures twin reports over MQTT, and thereby the cost of a replicated write. Each device patches its reported
 //! properties and waits for the new version before the next patch.
 
-use std::time::Duration;
-
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
+use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};
 
-const DRAIN: Duration = Duration::from_secs(10);
 /// Target, summed over all nodes.
 const CPU_MS_PER_1K_MAX: f64 = 60.0;
 
@@ -30,19 +28,9 @@ pub fn measure(
         costs.push(cost);
     }
     let name = format!("twin reports, {} devices", args.devices);
-    report.add(
-        MeasuredSystem::Holdfast,
-        format!("{name}: throughput"),
-        "patches/s",
-        &rates,
-    );
+    report.add(format!("{name}: throughput"), "patches/s", &rates);
     report
-        .add(
-            MeasuredSystem::Holdfast,
-            format!("{name}: server CPU"),
-            "ms/1k patches",
-            &costs,
-        )
+        .add(format!("{name}: server CPU"), "ms/1k patches", &costs)
         .at_most(CPU_MS_PER_1K_MAX);
     Ok(())
 }
@@ -60,22 +48,11 @@ fn measure_once(
         reports: true,
         ..FleetSpec::new(cluster.mqtt(), "twin", args.devices, BenchLoad::Idle)
     })?;
-    fleet.wait_publishing(interrupt)?;
-    interrupt.sleep(args.warm_up)?;
-    let processes = cluster.processes()?;
-    let cpu = || -> Duration {
-        processes
-            .iter()
-            .filter_map(chaos::process::ProcessHandle::cpu_time)
-            .sum()
-    };
-    let (from_us, cpu_before) = (fleet.now_us(), cpu());
-    interrupt.sleep(args.time)?;
-    let (to_us, used) = (fleet.now_us(), cpu().saturating_sub(cpu_before));
-    let count = fleet.finish(DRAIN)?.reports(from_us, to_us)? as f64;
-    if count < 1.0 {
+    fleet.warm_up(args.warm_up, interrupt)?;
+    let window = CpuWindow::measure(&fleet, &cluster.processes()?, || interrupt.sleep(args.time))?;
+    let count = fleet.finish(DRAIN)?.reports(window.from_us, window.to_us)?;
+    if count == 0 {
         return Err(HarnessError::Failed("no twin report was acknowledged".into()));
     }
-    let seconds = (to_us - from_us) as f64 / 1e6;
-    Ok((count / seconds, used.as_secs_f64() * 1_000_000.0 / count))
+    Ok((window.per_second(count), window.cpu_ms_per_1k(count)))
 }

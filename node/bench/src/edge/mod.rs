@@ -13,7 +13,7 @@ pub use site::{EdgeSite, UplinkState};
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
-use crate::report::{BenchReport, MeasuredSystem};
+use crate::report::BenchReport;
 use crate::{bulk, idle, log_progress, BenchArgs};
 
 const NAME: &str = "site";
@@ -64,15 +64,12 @@ pub(crate) fn measure(
     })?;
     site.synchronize()?;
     interrupt.sleep(idle::SETTLING)?;
-    let (system, (percent, mib)) = (
-        MeasuredSystem::Holdfast,
-        idle::usage(&site.node, args.time * 10, interrupt)?,
-    );
+    let (percent, mib) = idle::usage(&site.node, args.time * 10, interrupt)?;
     report
-        .add(system, "idle edge: CPU", "% of a core", &percent)
+        .add("idle edge: CPU", "% of a core", &percent)
         .at_most(IDLE_PERCENT_MAX);
     report
-        .add(system, "idle edge: resident memory", "MiB", &mib)
+        .add("idle edge: resident memory", "MiB", &mib)
         .at_most(IDLE_MIB_MAX);
 
     let samples = (0..args.repetitions)
@@ -80,25 +77,14 @@ pub(crate) fn measure(
         .collect::<Result<Vec<_>, _>>()?;
     let metric = |of: fn(&DrainSample) -> f64| samples.iter().map(of).collect::<Vec<_>>();
     report
-        .add(
-            system,
-            "edge backlog: upload rate",
-            "msg/s",
-            &metric(|it| it.per_second),
-        )
+        .add("edge backlog: upload rate", "msg/s", &metric(|it| it.per_second))
         .at_least(DRAIN_PER_SECOND_MIN);
     report.add(
-        system,
         "edge backlog: peak memory of the edge",
         "MiB",
         &metric(|it| it.peak_mib),
     );
-    report.add(
-        system,
-        "edge backlog: p99 of live messages",
-        "ms",
-        &metric(|it| it.live_p99_ms),
-    );
+    report.add("edge backlog: p99 of live messages", "ms", &metric(|it| it.live_p99_ms));
     site.synchronize()?;
     let (sent, stored) = (
         stored_count(&site.node, args.devices, interrupt)?,

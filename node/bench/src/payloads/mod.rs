@@ -10,8 +10,8 @@ use serde_json::{json, Map};
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
-use crate::report::{BenchReport, MeasuredSystem};
-use crate::{log_progress, workers, BenchArgs};
+use crate::report::BenchReport;
+use crate::{workers, BenchArgs};
 use publisher::BurstPublisher;
 
 const NAME: &str = "bench";
@@ -59,22 +59,12 @@ pub fn measure(
         threshold("cbor"),
         threshold("protobuf"),
     ];
-    let mut costs = setups.map(|_| Vec::new());
-    for run in 1..=args.repetitions {
-        log_progress(&format!("payloads: {run}/{}", args.repetitions));
-        for (setup, costs) in setups.iter().zip(&mut costs) {
-            let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
-            let cost = cpu_per_message(args, &cluster, *setup, interrupt);
-            costs.push(cluster.runtime().block_on(cost)?);
-        }
-    }
-    let [plain, anomaly, model, json, cbor, protobuf] = costs;
-    report.add(
-        MeasuredSystem::Holdfast,
-        "payloads: server CPU for JSON without rules",
-        "ms/1k msg",
-        &plain,
-    );
+    let [plain, anomaly, model, json, cbor, protobuf] = args.alternate(Some("payloads:"), setups, |setup, _| {
+        let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
+        let cost = cpu_per_message(args, &cluster, setup, interrupt);
+        cluster.runtime().block_on(cost)
+    })?;
+    report.add("payloads: server CPU for JSON without rules", "ms/1k msg", &plain);
     for (name, cost) in [("CBOR", cbor), ("Protobuf", protobuf)] {
         report
             .add_ratio(
@@ -90,7 +80,6 @@ pub fn measure(
         .at_most(ANOMALY_RATIO_MAX);
     report
         .add(
-            MeasuredSystem::Holdfast,
             "anomaly rule: stored state per device",
             "bytes",
             &[anomaly_state_bytes()],

@@ -3,18 +3,18 @@
 mod dataset;
 mod duckdb;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use node_api::client::ApiClient;
 use node_api::sql::{SqlRequest, SqlResult};
 use serde_json::Value;
 
 use crate::archive::{archive_client, start_cluster};
-use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
+use crate::fleet::{BenchFleet, BenchLoad};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
-use crate::report::MeasuredSystem::Holdfast;
+use crate::sampling::DRAIN;
 use crate::{log_progress, workers, BenchArgs};
 use dataset::SensorDataset;
 use duckdb::DuckDbReference;
@@ -46,7 +46,6 @@ const QUERIES: [(&str, &str); 5] = [
 ];
 const DEVICE_WEEK: &str = "SELECT time, temperature, humidity FROM telemetry WHERE device = 'sensor-1' ORDER BY time";
 const INGEST_PER_DEVICE_SECOND: f64 = 5.0;
-const DRAIN: Duration = Duration::from_secs(10);
 /// The targets.
 const SIZE_RATIO_MAX: f64 = 0.25;
 const DUCKDB_RATIO_MAX: f64 = 2.0;
@@ -103,7 +102,7 @@ impl SqlBench<'_> {
             });
             result?;
             let name = format!("sql: peak memory of one worker, archiving and querying {total} rows");
-            report.add(Holdfast, name, "MiB", &[mib]);
+            report.add(name, "MiB", &[mib]);
         }
         Ok(())
     }
@@ -122,12 +121,7 @@ impl SqlBench<'_> {
         }
         let archive = status.bytes as f64;
         let replicas = dataset::replica_bytes(&self.cluster, self.interrupt)? as f64;
-        report.add(
-            Holdfast,
-            "sql: archive size per message",
-            "bytes",
-            &[archive / sent as f64],
-        );
+        report.add("sql: archive size per message", "bytes", &[archive / sent as f64]);
         report
             .add_ratio("sql: archive size, relative to three replicas", &[archive], &[replicas])
             .at_most(SIZE_RATIO_MAX);
@@ -153,7 +147,7 @@ impl SqlBench<'_> {
                 }
                 reference_times.push(expected.ms);
             }
-            report.add(Holdfast, format!("sql: {name}"), "ms", &times);
+            report.add(format!("sql: {name}"), "ms", &times);
             report
                 .add_ratio(format!("sql: {name}, relative to DuckDB"), &times, &reference_times)
                 .at_most(DUCKDB_RATIO_MAX);
@@ -161,7 +155,7 @@ impl SqlBench<'_> {
         let times = (0..self.args.repetitions).map(|_| self.execute(DEVICE_WEEK).map(|result| result.ms));
         let name = format!("sql: one device's week, {} rows", self.dataset.rows_per_device);
         report
-            .add(Holdfast, name, "ms", &times.collect::<Result<Vec<_>, _>>()?)
+            .add(name, "ms", &times.collect::<Result<Vec<_>, _>>()?)
             .at_most(DEVICE_WEEK_MS_MAX);
         Ok(())
     }
@@ -172,13 +166,8 @@ impl SqlBench<'_> {
         let args = self.args;
         let per_second = INGEST_PER_DEVICE_SECOND * f64::from(args.devices);
         let load = BenchLoad::Open { per_second, window: 32 };
-        let fleet = BenchFleet::start(&FleetSpec {
-            payload_bytes: args.payload,
-            threads: args.threads,
-            ..FleetSpec::new(self.cluster.mqtt(), "bench", args.devices, load)
-        })?;
-        fleet.wait_publishing(self.interrupt)?;
-        self.interrupt.sleep(args.warm_up)?;
+        let fleet = BenchFleet::start(&args.fleet(self.cluster.mqtt(), load))?;
+        fleet.warm_up(args.warm_up, self.interrupt)?;
         let mut marks = Vec::new();
         for _ in 0..args.repetitions {
             let start_us = fleet.now_us();
@@ -196,7 +185,6 @@ impl SqlBench<'_> {
             with.push(recorded.interval(queries_us, end_us)?.p50_p99_ms().1);
         }
         report.add(
-            Holdfast,
             format!("sql: ingest p99 at {per_second} msg/s without queries"),
             "ms",
             &without,

@@ -138,7 +138,7 @@ fn add_results(report: &mut BenchReport, workload: &SustainedWorkload, samples: 
                 SustainedSystem::Mosquitto => (MeasuredSystem::Mosquitto, name.clone()),
                 _ => (MeasuredSystem::Other, format!("{name}, {}", system.name())),
             };
-            report.add(who, name, unit, &values[index]);
+            report.add_for(who, name, unit, &values[index]);
         }
         if let Some(baseline) = samples.get(&SustainedSystem::Baseline) {
             let own = &samples[&SustainedSystem::Holdfast][index];
@@ -182,7 +182,7 @@ fn measure_latency(
             .enumerate()
         {
             let values: Vec<_> = runs.iter().map(|run| run[index]).collect();
-            report.add(MeasuredSystem::Holdfast, format!("{name}, {metric}"), unit, &values);
+            report.add(format!("{name}, {metric}"), unit, &values);
         }
     }
     Ok(())
