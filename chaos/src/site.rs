@@ -12,6 +12,7 @@ pub use actor_types::wire::cluster::{LocalClusterFile, NodeEntry};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use simulator::clients::http::{BlockingHttpClient, HttpReply};
 use simulator::target::discovery::client_builder;
 
 use crate::host_agent::node::ManagedNode;
@@ -356,35 +357,28 @@ pub enum HttpError {
 
 /// A blocking HTTP client for requests to specific nodes. Each thread needs its own.
 pub struct NodeHttpClient {
-    client: reqwest::Client,
-    runtime: tokio::runtime::Runtime,
-    token: String,
+    http: BlockingHttpClient,
     ca: Option<PathBuf>,
 }
 
 impl NodeHttpClient {
     pub fn new(site: &TargetCluster) -> Result<Self, TargetClusterError> {
-        Self::build(&site.token, site.ca.as_deref())
+        Self::build(Some(&site.token), site.ca.as_deref())
     }
 
-    fn build(token: &str, ca: Option<&Path>) -> Result<Self, TargetClusterError> {
+    fn build(token: Option<&str>, ca: Option<&Path>) -> Result<Self, TargetClusterError> {
         let failed = |reason: String| TargetClusterError::Unknown(format!("failed to create an HTTP client: {reason}"));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let client = client_builder(ca)
-            .map_err(|error| failed(error.to_string()))?
-            .connect_timeout(Duration::from_secs(2))
-            .build();
+        let builder = client_builder(ca).map_err(|error| failed(error.to_string()))?;
+        let http = BlockingHttpClient::new(builder.connect_timeout(Duration::from_secs(2)), token);
         Ok(Self {
-            client: client.map_err(|error| failed(error.to_string()))?,
-            runtime: runtime.map_err(|error| failed(error.to_string()))?,
-            token: token.to_owned(),
+            http: http.map_err(|error| failed(error.to_string()))?,
             ca: ca.map(Path::to_owned),
         })
     }
 
     /// Creates a client with the same token, for another thread.
     pub fn try_clone(&self) -> Result<Self, TargetClusterError> {
-        Self::build(&self.token, self.ca.as_deref())
+        Self::build(self.http.token.as_deref(), self.ca.as_deref())
     }
 
     /// Sends one request without retries. Returns `Null` if the response has no body.
@@ -397,29 +391,8 @@ impl NodeHttpClient {
         deadline: Duration,
     ) -> Result<Value, HttpError> {
         let method = reqwest::Method::from_bytes(method.as_bytes()).map_err(|e| HttpError::Unknown(e.to_string()))?;
-        let mut request = self.client.request(method, url(node, path)).bearer_auth(&self.token);
-        if let Some(body) = body {
-            request = request.json(body);
-        }
-        self.runtime.block_on(async {
-            let response = request
-                .timeout(deadline)
-                .send()
-                .await
-                .map_err(|error| match error.is_connect() {
-                    true => HttpError::Closed(node.to_owned()),
-                    false => HttpError::Unknown(error.to_string()),
-                })?;
-            let status = response.status().as_u16();
-            let text = response
-                .text()
-                .await
-                .map_err(|error| HttpError::Unknown(error.to_string()))?;
-            match status {
-                200..=299 => Ok(serde_json::from_str(&text).unwrap_or(Value::Null)),
-                _ => Err(HttpError::Status(status, detail(&text))),
-            }
-        })
+        let request = self.http.request(method, &url(node, path), body);
+        Ok(self.send(node, request.timeout(deadline))?.json())
     }
 
     /// # Errors
@@ -435,19 +408,17 @@ impl NodeHttpClient {
 
     /// Fetches a text response, such as `/metrics`.
     pub fn text(&self, node: &str, path: &str) -> Result<String, HttpError> {
-        let request = self.client.get(url(node, path)).bearer_auth(&self.token);
-        let response = async {
-            request
-                .timeout(REQUEST_DEADLINE)
-                .send()
-                .await?
-                .error_for_status()?
-                .text()
-                .await
-        };
-        self.runtime
-            .block_on(response)
-            .map_err(|error| HttpError::Unknown(error.to_string()))
+        let request = self.http.request(reqwest::Method::GET, &url(node, path), None);
+        Ok(self.send(node, request.timeout(REQUEST_DEADLINE))?.text())
+    }
+
+    fn send(&self, node: &str, request: reqwest::RequestBuilder) -> Result<HttpReply, HttpError> {
+        match self.http.send(request) {
+            Ok(reply) if reply.is_success() => Ok(reply),
+            Ok(reply) => Err(HttpError::Status(reply.status, detail(&reply.text()))),
+            Err(error) if error.is_connect() => Err(HttpError::Closed(node.to_owned())),
+            Err(error) => Err(HttpError::Unknown(error.to_string())),
+        }
     }
 }
 

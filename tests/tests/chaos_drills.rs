@@ -241,10 +241,8 @@ fn a_planted_loss_is_a_violation() {
         let request = client(Duration::from_secs(10))
             .delete(url)
             .bearer_auth(&cluster.file.token);
-        let answer = cluster
-            .runtime()
-            .block_on(async { request.send().await?.error_for_status() });
-        answer.map(drop).map_err(|error| error.to_string())
+        let reply = cluster.send(request)?;
+        reply.is_success().then_some(()).ok_or(reply.text())
     });
     let status = running.0.wait().unwrap();
     let result = fixture.result();

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chaos::process::{ProcessFault, ProcessPause};
-use holdfast_tests::harness::{client, eventually, program, ChildGuard, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually, program, ChildGuard, TestCluster, TestClusterOptions};
+use reqwest::Method;
 use serde_json::{json, Value};
 
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -66,16 +67,9 @@ impl LeaseFixture {
 
     /// Creates a lease that is not recorded in any journal.
     fn put_lease(&self) {
-        let node = self.cluster.http()[1];
-        let request = client(DEADLINE)
-            .put(format!("http://{node}/api/v1/chaos/leases/forgotten"))
-            .bearer_auth(&self.cluster.file.token)
-            .json(&json!({ "fault": { "kind": "clock.freeze" }, "ttl_ms": 600_000 }));
-        let response = self
-            .cluster
-            .runtime()
-            .block_on(async { request.send().await?.error_for_status() });
-        response.unwrap();
+        let lease = json!({ "fault": { "kind": "clock.freeze" }, "ttl_ms": 600_000 });
+        let path = "/api/v1/chaos/leases/forgotten";
+        self.cluster.call_ok(2, Method::PUT, path, Some(&lease)).unwrap();
     }
 
     /// Runs `act` while sending requests to node 2. An idle node, or one that leads no shard, may not read its clock

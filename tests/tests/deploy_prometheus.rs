@@ -14,6 +14,7 @@ use holdfast_tests::clients::{deploy, tools};
 use holdfast_tests::harness::{eventually, TestCluster};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use simulator::clients::http::BlockingHttpClient;
 
 const TOOLS: &str = "prometheus/usr/bin";
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -287,8 +288,7 @@ fn metric_names(expression: &str) -> BTreeSet<String> {
 struct Prometheus {
     child: Child,
     url: String,
-    http: reqwest::Client,
-    runtime: tokio::runtime::Runtime,
+    http: BlockingHttpClient,
     log: PathBuf,
     _dir: tempfile::TempDir,
 }
@@ -312,15 +312,10 @@ impl Prometheus {
             .stderr(output)
             .spawn()
             .expect("failed to start prometheus");
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .expect("a runtime");
         let started = Self {
             child,
             url: format!("http://127.0.0.1:{port}"),
-            http: holdfast_tests::harness::client(Duration::from_secs(10)),
-            runtime,
+            http: BlockingHttpClient::new(reqwest::Client::builder().timeout(Duration::from_secs(10)), None).unwrap(),
             log,
             _dir: dir,
         };
@@ -331,10 +326,9 @@ impl Prometheus {
     }
 
     fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Value, String> {
-        let request = self.http.get(format!("{}{path}", self.url)).query(query);
-        let response = self
-            .runtime
-            .block_on(async { request.send().await?.json::<Value>().await });
+        let url = format!("{}{path}", self.url);
+        let request = self.http.request(reqwest::Method::GET, &url, None);
+        let response = self.http.send(request.query(query)).map(|reply| reply.json());
         let response = response.map_err(|error| format!("{error}; {}", log_of(&self.log)))?;
         match response["status"].as_str() {
             Some("success") => Ok(response["data"].clone()),

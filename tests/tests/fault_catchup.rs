@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use holdfast_tests::harness::{
-    client, count, eventually, eventually_exceeds, eventually_true, TestCluster, TestClusterOptions,
+    count, eventually, eventually_exceeds, eventually_true, TestCluster, TestClusterOptions,
 };
 use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
@@ -81,11 +81,8 @@ fn a_majority_becomes_ready_after_a_cold_start_without_the_third_node() {
 }
 
 fn is_ready(cluster: &TestCluster, id: u64) -> bool {
-    let url = format!("http://{}/readyz", cluster.node(id).http);
-    let response = cluster
-        .runtime()
-        .block_on(async { client(CONVERGENCE_TIMEOUT).get(url).send().await });
-    response.unwrap().status().is_success()
+    let request = cluster.request(id, reqwest::Method::GET, "/readyz", None);
+    cluster.send(request.timeout(CONVERGENCE_TIMEOUT)).unwrap().is_success()
 }
 
 /// Restarts a node after the others have flushed far more entries than the 500 that they always retain.

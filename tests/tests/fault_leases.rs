@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use holdfast_tests::clients::raw::{connect, subscribe, RawMqttClient};
-use holdfast_tests::harness::{client, eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
 use holdfast_tests::workload::{Workload, WorkloadPlan as Load};
 use reqwest::Method;
 use serde_json::{json, Value};
@@ -15,17 +15,8 @@ const LEASES: &str = "/api/v1/chaos/leases";
 
 /// Sends one request to a node and returns the status and body.
 fn send_request(cluster: &TestCluster, id: u64, method: Method, path: &str, body: Option<Value>) -> (u16, Value) {
-    let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(id).http));
-    let request = request.bearer_auth(&cluster.file.token);
-    let request = match body {
-        Some(body) => request.json(&body),
-        None => request,
-    };
-    cluster.runtime().block_on(async {
-        let response = request.send().await.expect("the node should respond");
-        let status = response.status().as_u16();
-        (status, response.json().await.unwrap_or_default())
-    })
+    let reply = cluster.call(id, method, path, body.as_ref()).unwrap();
+    (reply.status, reply.json())
 }
 
 fn install(cluster: &TestCluster, id: u64, name: &str, body: Value) -> (u16, Value) {
@@ -58,12 +49,8 @@ fn leases_are_rejected_unless_drills_are_allowed() {
         204,
         "healing is always allowed"
     );
-    let anonymous = client(TIMEOUT).put(format!("http://{}{LEASES}/x", cluster.node(1).http));
-    let refused = cluster
-        .runtime()
-        .block_on(async { anonymous.json(&drop_all(1_000)).send().await });
-    let refused = refused.expect("the node should respond");
-    assert_eq!(refused.status(), 401);
+    let anonymous = cluster.request(1, Method::PUT, &format!("{LEASES}/x"), Some(&drop_all(1_000)));
+    assert_eq!(cluster.send(anonymous).unwrap().status, 401);
 }
 
 fn start_with_drills(nodes: u16) -> TestCluster {

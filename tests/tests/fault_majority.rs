@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};
 
@@ -18,17 +18,7 @@ fn start() -> TestCluster {
 
 /// Sends a request and returns the body of a successful response.
 fn call(cluster: &TestCluster, node: u64, method: Method, path: &str, body: &Value) -> Result<Value, String> {
-    let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(node).http));
-    let request = request.bearer_auth(&cluster.file.token).json(body);
-    cluster.runtime().block_on(async {
-        let response = request.send().await.map_err(|error| error.to_string())?;
-        let status = response.status();
-        let body: Value = response.json().await.unwrap_or_default();
-        match status.is_success() {
-            true => Ok(body),
-            false => Err(format!("{path} at node {node}: {status} {body}")),
-        }
-    })
+    Ok(cluster.call_ok(node, method, path, Some(body))?.json())
 }
 
 fn get(cluster: &TestCluster, node: u64, path: &str) -> Result<Value, String> {

@@ -46,12 +46,8 @@ impl<'a> NodeApiClient<'a> {
         if !body.is_null() {
             request = request.json(body);
         }
-        self.cluster.runtime().block_on(async {
-            match request.bearer_auth(self.token).send().await {
-                Ok(response) => (response.status().as_u16(), response.json().await.unwrap_or_default()),
-                Err(_) => (0, Value::Null),
-            }
-        })
+        let reply = self.cluster.send(request.bearer_auth(self.token));
+        reply.map_or((0, Value::Null), |reply| (reply.status, reply.json()))
     }
 
     fn call_until_ok(&self, method: Method, path: &str, body: &Value) -> Value {

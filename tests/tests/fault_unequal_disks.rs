@@ -66,12 +66,7 @@ impl UnequalCluster {
             .request(method, url)
             .bearer_auth(&self.cluster.file.token)
             .body(body);
-        self.cluster
-            .runtime()
-            .block_on(async { request.send().await })
-            .unwrap()
-            .status()
-            .as_u16()
+        self.cluster.send(request).unwrap().status
     }
 
     /// Sends as much telemetry as a small disk holds. Returns whether all of it was accepted.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};
 
@@ -17,12 +17,8 @@ fn send_request(
     path: &str,
     body: &Value,
 ) -> Result<(u16, Value), String> {
-    let request = client(Duration::from_secs(20)).request(method, format!("http://{}{path}", cluster.node(id).http));
-    let request = request.bearer_auth(&cluster.file.token).json(body);
-    cluster.runtime().block_on(async {
-        let response = request.send().await.map_err(|error| error.to_string())?;
-        Ok((response.status().as_u16(), response.json().await.unwrap_or_default()))
-    })
+    let reply = cluster.call(id, method, path, Some(body))?;
+    Ok((reply.status, reply.json()))
 }
 
 /// Returns the reasons from `/readyz`, or an empty string if the node is ready.

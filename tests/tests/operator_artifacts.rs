@@ -26,14 +26,8 @@ fn fetch(cluster: &TestCluster, node: u64, url: &str, range: Option<&str>) -> (u
     if let Some(range) = range {
         request = request.header("range", range);
     }
-    cluster.runtime().block_on(async {
-        let response = request.send().await.expect("the request failed");
-        let status = response.status().as_u16();
-        (
-            status,
-            response.bytes().await.expect("failed to read the body").to_vec(),
-        )
-    })
+    let reply = cluster.send(request).expect("the request failed");
+    (reply.status, reply.body)
 }
 
 fn images_of(cluster: &TestCluster, node: u64) -> Vec<String> {

@@ -26,25 +26,13 @@ struct AuditCommandOutput {
 impl AuditLogFixture {
     /// Sends a request to one node, with the operator token unless another is given.
     fn send(&self, node: u64, method: Method, path: &str, body: Option<Value>, token: Option<&str>) -> (u16, Value) {
-        let url = format!("http://{}/api/v1{path}", self.cluster.node(node).http);
-        let token = token.unwrap_or(&self.cluster.file.token).to_owned();
-        self.cluster.runtime().block_on(async move {
-            let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
-            let mut request = client.request(method, url).bearer_auth(token);
-            if let Some(body) = body {
-                request = request
-                    .header("content-type", "application/json")
-                    .body(body.to_string());
-            }
-            match request.send().await {
-                Ok(response) => {
-                    let status = response.status().as_u16();
-                    let text = response.text().await.unwrap_or_default();
-                    (status, serde_json::from_str(&text).unwrap_or(Value::Null))
-                }
-                Err(error) => (0, json!(error.to_string())),
-            }
-        })
+        let path = format!("/api/v1{path}");
+        let request = self.cluster.request(node, method, &path, body.as_ref());
+        let request = request.bearer_auth(token.unwrap_or(&self.cluster.file.token));
+        match self.cluster.send(request.timeout(DEADLINE)) {
+            Ok(reply) => (reply.status, reply.json()),
+            Err(error) => (0, json!(error)),
+        }
     }
 
     fn patch(&self, node: u64, device: &str, n: u64) -> u16 {
@@ -276,20 +264,11 @@ fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
 fn check_tenant_isolation(fixture: &AuditLogFixture) {
     let name = Some(json!({ "name": "acme" }));
     assert_eq!(fixture.send(1, Method::POST, "/tenants", name, None).0, 201);
-    let url = format!("http://{}/api/v1/tokens", fixture.cluster.node(1).http);
-    let operator = fixture.cluster.file.token.clone();
-    let created: Value = fixture.cluster.runtime().block_on(async {
-        let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
-        let request = client.post(url).bearer_auth(operator).header("Holdfast-Tenant", "acme");
-        let body = json!({ "name": "theirs", "role": "owner" }).to_string();
-        let response = request
-            .header("content-type", "application/json")
-            .body(body)
-            .send()
-            .await
-            .unwrap();
-        serde_json::from_str(&response.text().await.unwrap()).unwrap()
-    });
+    let cluster = &fixture.cluster;
+    let body = json!({ "name": "theirs", "role": "owner" });
+    let request = cluster.request(1, Method::POST, "/api/v1/tokens", Some(&body));
+    let request = request.bearer_auth(&cluster.file.token).timeout(DEADLINE);
+    let created = cluster.send(request.header("Holdfast-Tenant", "acme")).unwrap().json();
     let token = text(&created, "token");
     let put = |node| {
         fixture

@@ -392,8 +392,7 @@ fn a_drain_is_refused_unless_the_other_nodes_are_an_in_sync_majority() {
     expect_exit(&drain(&[]), 69);
     expect_exit(&drain(&["--force", "--wait", "60s"]), 0);
     let request = holdfast_tests::harness::client(TIMEOUT).post(format!("{url}/api/v1/cluster/nodes/2/drain"));
-    let response = async { request.bearer_auth(&token).send().await?.text().await };
-    let response = cluster.runtime().block_on(response).unwrap();
+    let response = cluster.send(request.bearer_auth(&token)).unwrap().text();
     assert!(response.contains(r#""warning":"do not stop node 2"#), "{response}");
     cluster.start(3);
     expect_exit(&drain(&["--wait", "60s"]), 0);

@@ -1,5 +1,6 @@
 //! Small protocol clients for consumers, drills, benchmarks and tests. The devices of a load test use `drive` instead.
 
+pub mod http;
 pub mod kafka;
 pub mod mqtt;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
+use crate::clients::http::HttpReply;
 use crate::drive::tls::TlsTrustError;
 use crate::drive::Endpoints;
 
@@ -262,7 +263,7 @@ impl<'a> TenantApi<'a> {
     }
 
     async fn execute(&self, at: usize, request: reqwest::RequestBuilder) -> SimApiReply<Vec<u8>> {
-        let response = match request.send().await {
+        let response = match HttpReply::fetch(request).await {
             Ok(response) => response,
             // The connection failed, so the request was not sent.
             Err(error) if error.is_connect() => {
@@ -275,17 +276,15 @@ impl<'a> TenantApi<'a> {
                 return SimApiReply::Unknown(error.to_string());
             }
         };
-        let status = response.status().as_u16();
         let retry_after = response
-            .headers()
+            .headers
             .get("retry-after")
             .and_then(|value| value.to_str().ok()?.parse().ok())
             .map_or(Duration::ZERO, Duration::from_secs);
-        match (status, response.bytes().await) {
-            (200..=299, Ok(bytes)) => SimApiReply::Ok(bytes.to_vec()),
-            (504 | 500 | 502, _) => SimApiReply::Unknown(format!("status {status}")),
-            (_, Ok(body)) => SimApiReply::Refused(status, SimApiRefusal::new(status, &body, retry_after)),
-            (_, Err(error)) => SimApiReply::Unknown(error.to_string()),
+        match response.status {
+            200..=299 => SimApiReply::Ok(response.body),
+            status @ (504 | 500 | 502) => SimApiReply::Unknown(format!("status {status}")),
+            status => SimApiReply::Refused(status, SimApiRefusal::new(status, &response.body, retry_after)),
         }
     }
 

@@ -2,16 +2,15 @@
 
 use std::net::SocketAddr;
 
-use reqwest::header::{HeaderMap, HeaderName, HeaderValue, AUTHORIZATION, CONTENT_TYPE};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue, CONTENT_TYPE};
 use reqwest::Method;
 use serde_json::Value;
+use simulator::clients::http::{BlockingHttpClient, HttpReply};
 
 /// Client for one node's API. Sends the operator token by default.
 pub struct TestHttpClient {
-    runtime: tokio::runtime::Runtime,
-    client: reqwest::Client,
+    http: BlockingHttpClient,
     base: String,
-    token: Option<String>,
 }
 
 /// A complete HTTP response.
@@ -66,22 +65,16 @@ impl TestHttpClient {
     /// # Panics
     /// If the runtime cannot be created.
     pub fn new(address: SocketAddr, token: &str) -> Self {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let builder = reqwest::Client::builder().timeout(super::WAIT_TIMEOUT);
         Self {
-            runtime: runtime.expect("a runtime"),
-            client: reqwest::Client::builder()
-                .timeout(super::WAIT_TIMEOUT)
-                .pool_max_idle_per_host(1)
-                .build()
-                .expect("a client"),
+            http: BlockingHttpClient::new(builder.pool_max_idle_per_host(1), Some(token)).expect("a client"),
             base: format!("http://{address}"),
-            token: Some(token.to_owned()),
         }
     }
 
     #[must_use]
     pub fn without_token(mut self) -> Self {
-        self.token = None;
+        self.http.token = None;
         self
     }
 
@@ -94,12 +87,6 @@ impl TestHttpClient {
         body: Vec<u8>,
     ) -> Option<TestHttpResponse> {
         let mut all = HeaderMap::new();
-        if let Some(token) = &self.token {
-            all.insert(
-                AUTHORIZATION,
-                HeaderValue::from_str(&format!("Bearer {token}")).expect("tokens are text"),
-            );
-        }
         if !body.is_empty() {
             all.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
@@ -107,17 +94,9 @@ impl TestHttpClient {
             let name = HeaderName::from_bytes(name.as_bytes()).expect("a header name");
             all.insert(name, HeaderValue::from_str(value).expect("a header value"));
         }
-        let request = self
-            .client
-            .request(method, format!("{}{path}", self.base))
-            .headers(all)
-            .body(body);
-        self.runtime.block_on(async {
-            let response = request.send().await.ok()?;
-            let (status, headers) = (response.status().as_u16(), response.headers().clone());
-            let body = response.bytes().await.ok()?.to_vec();
-            Some(TestHttpResponse { status, headers, body })
-        })
+        let request = self.http.request(method, &format!("{}{path}", self.base), None);
+        let HttpReply { status, headers, body } = self.http.send(request.headers(all).body(body)).ok()?;
+        Some(TestHttpResponse { status, headers, body })
     }
 
     /// # Panics

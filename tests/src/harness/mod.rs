@@ -17,8 +17,11 @@ use std::time::{Duration, Instant};
 use actors::wire::cluster::{LocalClusterFile, NodeEntry};
 use chaos::process::{with_argument_below, ProcessHandle};
 use nix::sys::signal::Signal;
+use reqwest::{Method, RequestBuilder};
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
+use serde_json::Value;
+use simulator::clients::http::{BlockingHttpClient, HttpReply};
 use tempfile::TempDir;
 
 use self::wait::POLL;
@@ -99,7 +102,7 @@ pub struct HarnessClusterStatus {
     pub replication: u8,
     /// Replicas that are being moved.
     pub rebalance: Option<HarnessRebalanceStatus>,
-    pub moves: Vec<serde_json::Value>,
+    pub moves: Vec<Value>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -156,8 +159,7 @@ pub struct TestCluster {
     pub file: LocalClusterFile,
     dir: PathBuf,
     env: BTreeMap<String, String>,
-    http: reqwest::Client,
-    runtime: tokio::runtime::Runtime,
+    http: BlockingHttpClient,
     temporary: Option<TempDir>,
     _exclusive: MutexGuard<'static, ()>,
 }
@@ -240,14 +242,12 @@ impl TestCluster {
             nodes: (1..=plan.nodes).map(entry).collect(),
             ..LocalClusterFile::default()
         };
+        // Nodes are killed and paused, which would leave dead connections in a pool.
+        let builder = reqwest::Client::builder().pool_max_idle_per_host(0);
         Self {
             file,
             env: plan.env.into_iter().collect(),
-            http: client(Duration::from_secs(20)),
-            runtime: tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .expect("a runtime"),
+            http: BlockingHttpClient::new(builder.timeout(Duration::from_secs(20)), None).expect("an HTTP client"),
             temporary: Some(temporary),
             dir,
             _exclusive: guard,
@@ -279,7 +279,7 @@ impl TestCluster {
     }
 
     pub fn runtime(&self) -> &tokio::runtime::Runtime {
-        &self.runtime
+        &self.http.runtime
     }
 
     pub fn process(&self, id: u64) -> ProcessHandle {
@@ -444,29 +444,36 @@ impl TestCluster {
         }
     }
 
-    /// # Errors
-    /// Fails unless the node responds with 2xx and the expected JSON.
-    pub fn get<T: DeserializeOwned>(&self, id: u64, path: &str) -> Result<T, String> {
-        let request = self
-            .http
-            .get(format!("http://{}{path}", self.node(id).http))
-            .bearer_auth(&self.file.token);
-        self.runtime
-            .block_on(async { request.send().await?.error_for_status()?.json().await })
-            .map_err(|error: reqwest::Error| format!("node {id}: {error}"))
+    /// A request to node `id` without a token.
+    pub fn request(&self, id: u64, method: Method, path: &str, body: Option<&Value>) -> RequestBuilder {
+        let url = format!("http://{}{path}", self.node(id).http);
+        self.http.request(method, &url, body)
     }
 
-    /// # Errors
-    /// Fails unless the node responds with 2xx.
+    pub fn send(&self, request: RequestBuilder) -> Result<HttpReply, String> {
+        self.http.send(request).map_err(|error| error.to_string())
+    }
+
+    /// Sends a request with the operator's token.
+    pub fn call(&self, id: u64, method: Method, path: &str, body: Option<&Value>) -> Result<HttpReply, String> {
+        self.send(self.request(id, method, path, body).bearer_auth(&self.file.token))
+    }
+
+    /// Like [`Self::call`], but fails unless the node responds with 2xx.
+    pub fn call_ok(&self, id: u64, method: Method, path: &str, body: Option<&Value>) -> Result<HttpReply, String> {
+        match self.call(id, method, path, body)? {
+            reply if reply.is_success() => Ok(reply),
+            reply => Err(format!("{path} at node {id}: {} {}", reply.status, reply.text())),
+        }
+    }
+
+    pub fn get<T: DeserializeOwned>(&self, id: u64, path: &str) -> Result<T, String> {
+        let reply = self.call_ok(id, Method::GET, path, None)?;
+        serde_json::from_slice(&reply.body).map_err(|error| format!("node {id}: {error}"))
+    }
+
     pub fn post(&self, id: u64, path: &str) -> Result<(), String> {
-        let request = self
-            .http
-            .post(format!("http://{}{path}", self.node(id).http))
-            .bearer_auth(&self.file.token);
-        let sent = self
-            .runtime
-            .block_on(async { request.send().await?.error_for_status() });
-        sent.map(|_| ()).map_err(|error| format!("node {id}: {error}"))
+        self.call_ok(id, Method::POST, path, None).map(drop)
     }
 
     /// The cluster as node `id` sees it.
@@ -558,12 +565,8 @@ impl TestCluster {
 
     /// Sum of a Prometheus counter of one node, over its labels.
     pub fn counter(&self, id: u64, name: &str) -> f64 {
-        let request = self
-            .http
-            .get(format!("http://{}/metrics", self.node(id).http))
-            .bearer_auth(&self.file.token);
-        let page = self.runtime.block_on(async { request.send().await?.text().await });
-        let page = page.unwrap_or_else(|error| panic!("metrics of node {id}: {error}"));
+        let reply = self.call(id, Method::GET, "/metrics", None);
+        let page = reply.expect("the node serves its metrics").text();
         let value = |line: &str| -> Option<f64> {
             let rest = line.strip_prefix(name)?;
             rest.starts_with([' ', '{'])
