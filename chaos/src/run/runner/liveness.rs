@@ -28,6 +28,21 @@ impl RecoveryTracker {
     }
 }
 
+/// Why the cluster is not serving normally.
+#[derive(Debug, thiserror::Error)]
+enum NotServing {
+    #[error("node {0} is not responding")]
+    Unresponsive(u64),
+    #[error("node {0} is {1}")]
+    NodeState(u64, String),
+    #[error("shard {shard}, as reported by node {node}: {reason}")]
+    Shard { shard: u16, node: u64, reason: String },
+    #[error("{rate:.0} acknowledgements per second, compared with {before:.0} before the faults")]
+    Rate { rate: f64, before: f64 },
+    #[error("p99 latency is {secs:.1} s")]
+    Latency { secs: f64 },
+}
+
 impl DrillRunner<'_> {
     /// Waits until service has resumed or the time limit expires.
     pub(super) fn liveness(&mut self) -> Result<(), VerdictCause> {
@@ -46,11 +61,11 @@ impl DrillRunner<'_> {
                     .event(&format!("service resumed {secs:.1} s after the faults were healed"));
                 break;
             }
-            if let Some((node, reason)) = reason.filter(|_| is_late) {
-                self.record_external_cause(node, &reason);
+            if let Some(reason) = reason.filter(|_| is_late) {
+                self.record_external_cause(&reason);
                 self.reporter
                     .event(&format!("service did not resume within {limit:?}: {reason}"));
-                self.not_serving_reason = Some(reason);
+                self.not_serving_reason = Some(reason.to_string());
                 break;
             }
         }
@@ -82,15 +97,17 @@ impl DrillRunner<'_> {
     }
 
     /// Records possible external interference if the unhealthy node was not affected by any fault of this drill.
-    fn record_external_cause(&mut self, node: Option<u64>, reason: &str) {
+    fn record_external_cause(&mut self, reason: &NotServing) {
         let touched = |node: u64| {
             let mut injected = self.records.iter().filter(|record| record.outcome != "skipped");
             injected.any(|record| record.nodes.is_empty() || record.nodes.contains(&node))
         };
-        let Some(node) = node.filter(|node| !touched(*node)) else {
-            return;
+        let (node, is_draining) = match reason {
+            NotServing::Unresponsive(node) if !touched(*node) => (*node, false),
+            NotServing::NodeState(node, state) if !touched(*node) => (*node, state == "draining"),
+            _ => return,
         };
-        let (by, explanation) = match (reason.ends_with("draining"), &self.environment.site.dir) {
+        let (by, explanation) = match (is_draining, &self.environment.site.dir) {
             (true, _) => (Attribution::External, "but this drill did not drain it"),
             (false, None) => (
                 Attribution::Unknown,
@@ -106,15 +123,14 @@ impl DrillRunner<'_> {
         });
     }
 
-    /// Returns the reason the cluster is not serving normally, and the responsible node if there is one.
-    fn not_serving(&self) -> Option<(Option<u64>, String)> {
+    fn not_serving(&self) -> Option<NotServing> {
         for node in self.environment.site.current_nodes() {
             let Ok(view) = self.http.get::<ObservedCluster>(&node.http, "/api/v1/cluster") else {
-                return Some((Some(node.id), format!("node {} is not responding", node.id)));
+                return Some(NotServing::Unresponsive(node.id));
             };
             let own = view.nodes.iter().find(|candidate| candidate.id == node.id);
             if let Some(own) = own.filter(|own| own.state != "up") {
-                return Some((Some(own.id), format!("node {} is {}", own.id, own.state)));
+                return Some(NotServing::NodeState(own.id, own.state.clone()));
             }
             if let Some(shard) = view
                 .shards
@@ -122,21 +138,22 @@ impl DrillRunner<'_> {
                 .find(|shard| shard.leader.is_none() || shard.fault.is_some())
             {
                 let reason = shard.fault.clone().unwrap_or_else(|| "it has no leader".into());
-                return Some((
-                    None,
-                    format!("shard {}, as reported by node {}: {reason}", shard.id, node.id),
-                ));
+                return Some(NotServing::Shard {
+                    shard: shard.id,
+                    node: node.id,
+                    reason,
+                });
             }
         }
         let since = self.now().saturating_sub(WINDOW.as_micros() as u64);
         let (rate, p99_us) = (self.stage.rate_since(since), self.stage.p99_since(since));
         if rate < self.steady_rate * RECOVERED_RATE_FRACTION {
             let before = self.steady_rate;
-            let reason = format!("{rate:.0} acknowledgements per second, compared with {before:.0} before the faults");
-            return Some((None, reason));
+            return Some(NotServing::Rate { rate, before });
         }
         // The backlog that devices buffered during the faults must also drain.
-        (p99_us > crate::check::SERVED_US).then(|| (None, format!("p99 latency is {:.1} s", p99_us as f64 / 1e6)))
+        let secs = p99_us as f64 / 1e6;
+        (p99_us > crate::check::SERVED_US).then_some(NotServing::Latency { secs })
     }
 
     /// Polls presence until the simulator and the cluster agree or the time limit expires.
