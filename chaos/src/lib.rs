@@ -15,6 +15,7 @@ pub mod drill;
 pub mod fault_step;
 pub mod host_agent;
 pub mod kubernetes;
+pub mod launcher;
 pub mod powercut;
 pub mod preload;
 pub mod probe;

@@ -149,6 +149,16 @@ impl ProcessHandle {
     }
 }
 
+/// A child process that is killed and reaped when it is dropped.
+pub struct ChildGuard(pub std::process::Child);
+
+impl Drop for ChildGuard {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// The kernel's boot ID, or an empty string if unavailable. PIDs and start times are meaningful only within one boot.
 pub fn boot_id() -> String {
     let contents = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();

@@ -3,10 +3,10 @@
 //!
 //! PIDs change whenever a node starts, so they are read from `cluster.json` on demand.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 pub use actor_types::wire::cluster::{LocalClusterFile, NodeEntry};
 use serde::de::DeserializeOwned;
@@ -16,16 +16,12 @@ use simulator::clients::http::{BlockingHttpClient, HttpReply};
 use simulator::target::discovery::client_builder;
 
 use crate::host_agent::node::ManagedNode;
+use crate::launcher::{LaunchError, NodeLauncher};
 use crate::process::{ProcessError, ProcessHandle};
 
 /// Environment variables that may refer to a cluster other than the one in the directory.
 const CLUSTER_SELECTION_VARS: [&str; 3] = ["HOLDFAST_URL", "HOLDFAST_TOKEN", "HOLDFAST_TENANT"];
-/// Timeout for most CLI commands, which have shorter timeouts of their own.
-const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
-/// Timeout for the commands whose duration depends on the amount of data.
-pub const DATA_COMMAND_DEADLINE: Duration = Duration::from_secs(3_600);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetCluster {
@@ -87,8 +83,8 @@ pub enum TargetClusterError {
     },
     #[error("{0}")]
     Unknown(String),
-    #[error("holdfast {command} failed: {reason}")]
-    Command { command: String, reason: String },
+    #[error(transparent)]
+    Command(#[from] LaunchError),
     #[error("{path}: {source}")]
     File {
         path: PathBuf,
@@ -103,14 +99,6 @@ impl TargetClusterError {
             path: path.to_owned(),
             source,
         }
-    }
-}
-
-/// How long `holdfast ARGUMENTS` may run.
-pub fn command_deadline(arguments: &[&str]) -> Duration {
-    match arguments {
-        ["backup", ..] | ["cluster", "age" | "add" | "remove" | "repair" | "upgrade", ..] => DATA_COMMAND_DEADLINE,
-        _ => COMMAND_DEADLINE,
     }
 }
 
@@ -140,20 +128,12 @@ impl TargetCluster {
         let file = cluster_file(&dir)?;
         Ok(Self {
             program: program.to_owned(),
-            former: None,
             env,
             token: file.token,
-            ca: None,
-            kubernetes: None,
             nodes: file.nodes.iter().map(TargetNode::from).collect(),
             dir: Some(dir),
-            mirror: None,
-            clocks: None,
-            depot: None,
-            disk: None,
-            has_network: false,
-            managed: None,
             cluster: file.cluster_id,
+            ..Self::default()
         })
     }
 
@@ -278,51 +258,17 @@ impl TargetCluster {
 
     /// Like [`TargetCluster::command_concurrent`], with a different `--dir`.
     pub fn command_at(&self, dir: &Path, arguments: &[&str]) -> Result<String, TargetClusterError> {
-        let failed = |reason: String| TargetClusterError::Command {
-            command: arguments.join(" "),
-            reason,
-        };
-        let log = std::env::temp_dir().join(format!(
-            "holdfast-chaos-{}-{:?}.log",
-            std::process::id(),
-            std::thread::current().id()
-        ));
-        // Cleanup must not fail because the disk has no space for a log.
-        let output = File::create(&log).or_else(|_| File::options().write(true).open("/dev/null"));
-        let output = output.map_err(|error| TargetClusterError::file(&log, error))?;
-        let errors = output
-            .try_clone()
-            .map_err(|error| TargetClusterError::file(&log, error))?;
-        let mut command = Command::new(&self.program);
-        command
-            .args(arguments)
-            .arg("--dir")
-            .arg(dir)
-            .envs(self.env.iter().map(|(name, value)| (name, value)));
+        Ok(self.launcher(&self.program, dir).run(arguments)?)
+    }
+
+    /// A launcher with the environment of this cluster's nodes.
+    pub fn launcher(&self, program: &Path, dir: &Path) -> NodeLauncher {
+        let mut command = Command::new(program);
+        command.envs(self.env.iter().cloned());
         for name in CLUSTER_SELECTION_VARS {
             command.env_remove(name);
         }
-        let child = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
-        let mut child = child.map_err(|error| failed(error.to_string()))?;
-        let deadline = Instant::now() + command_deadline(arguments);
-        let status = loop {
-            match child.try_wait() {
-                Ok(Some(status)) => break Some(status),
-                Ok(None) if Instant::now() < deadline => std::thread::sleep(POLL),
-                _ => {
-                    let _ = child.kill();
-                    let _ = child.wait();
-                    break None;
-                }
-            }
-        };
-        let text = fs::read_to_string(&log).unwrap_or_default();
-        let _ = fs::remove_file(&log);
-        match status {
-            Some(status) if status.success() => Ok(text),
-            Some(status) => Err(failed(format!("{status}\n{}", tail(&text)))),
-            None => Err(failed(format!("timed out after {:?}", command_deadline(arguments)))),
-        }
+        NodeLauncher::new(&command, dir)
     }
 }
 
@@ -335,11 +281,6 @@ impl From<&NodeEntry> for TargetNode {
             zone: entry.zone.clone(),
         }
     }
-}
-
-fn tail(text: &str) -> String {
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(12)..].join("\n")
 }
 
 /// The error of a request to one node.

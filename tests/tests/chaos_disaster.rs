@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::with_argument_below;
-use holdfast_tests::harness::{eventually, program, ChildGuard};
+use chaos::process::{with_argument_below, ChildGuard};
+use holdfast_tests::harness::{eventually, program};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(180);

@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use holdfast_tests::harness::{self, client, eventually, eventually_true, program, ChildGuard, TestCluster};
+use chaos::process::ChildGuard;
+use holdfast_tests::harness::{self, client, eventually, eventually_true, program, TestCluster};
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 use serde_json::Value;
 

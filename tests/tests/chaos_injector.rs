@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::ProcessHandle;
-use holdfast_tests::harness::{eventually, eventually_true, program, ChildGuard, TestCluster};
+use chaos::process::{ChildGuard, ProcessHandle};
+use holdfast_tests::harness::{eventually, eventually_true, program, TestCluster};
 use nix::sys::signal::Signal;
 
 const DEADLINE: Duration = Duration::from_secs(90);

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use chaos::process::{ProcessFault, ProcessPause};
-use holdfast_tests::harness::{eventually, program, ChildGuard, TestCluster, TestClusterOptions};
+use chaos::process::{ChildGuard, ProcessFault, ProcessPause};
+use holdfast_tests::harness::{eventually, program, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};
 

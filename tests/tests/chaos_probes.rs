@@ -8,8 +8,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use chaos::probe::{ProbeMonitor, ProbeRecord, ProbeStage};
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::deploy;
-use holdfast_tests::harness::{eventually, eventually_true, program, ChildGuard, TestCluster};
+use holdfast_tests::harness::{eventually, eventually_true, program, TestCluster};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(120);

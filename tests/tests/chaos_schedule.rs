@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chaos::process::ProcessHandle;
+use chaos::process::{ChildGuard, ProcessHandle};
 use holdfast_tests::clients::deploy;
-use holdfast_tests::harness::{eventually, eventually_true, ChildGuard, TestCluster};
+use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
 use nix::sys::signal::Signal;
 
 use crate::chaos_probes::{DrillDirectory, SHORT_FAULT};

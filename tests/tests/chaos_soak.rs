@@ -7,9 +7,10 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
+use chaos::process::ChildGuard;
 use chaos::soak::SoakResult;
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
-use holdfast_tests::harness::{eventually, eventually_true, ChildGuard, TestCluster};
+use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
 use serde_json::{json, Value};
 
 const DEADLINE: Duration = Duration::from_secs(240);

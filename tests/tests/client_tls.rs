@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::dev::{binary, exit_and_output, holdfast, DevCluster, DevClusterNode};
 use holdfast_tests::clients::raw::{connect, RawMqttClient};
 use holdfast_tests::clients::{eventually, python, tools};
@@ -593,7 +594,7 @@ fn expired_certificate_is_reported_and_rejected() {
         .env(PLAIN_PEERS.0, PLAIN_PEERS.1)
         .stderr(fs::File::create(&log).unwrap())
         .spawn();
-    let _running = TlsNodeProcess(child.unwrap());
+    let _running = ChildGuard(child.unwrap());
     eventually("the node serves", || {
         let response = cluster.http(1).try_send(Method::GET, "/readyz", &[], Vec::new())?;
         (response.status == 200).then_some(())
@@ -615,16 +616,6 @@ fn expired_certificate_is_reported_and_rejected() {
         0
     );
     assert!(cluster.http(1).metric(DAYS_LEFT) > 300.0);
-}
-
-/// A child process that is killed on drop.
-struct TlsNodeProcess(std::process::Child);
-
-impl Drop for TlsNodeProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// Two hundred devices stay connected while an invalid certificate is rejected, the root is rotated, the certificate is

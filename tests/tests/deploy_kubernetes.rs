@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::kubernetes::KubernetesControlPlane;
-use holdfast_tests::clients::tls_cluster::{KillOnDrop, TlsOnlyCluster};
+use holdfast_tests::clients::tls_cluster::TlsOnlyCluster;
 use holdfast_tests::clients::{deploy, eventually, lab};
 use serde_json::{json, Value};
 
@@ -100,7 +101,7 @@ impl KubernetesFixture {
     }
 
     /// Starts a command and waits until it has made the StatefulSet replace the pod of node 3.
-    fn replace_pod(&self, command: &str) -> KillOnDrop {
+    fn replace_pod(&self, command: &str) -> ChildGuard {
         let uid = || {
             self.plane
                 .try_kubectl("get pod holdfast-2 -o jsonpath={.metadata.uid}")

@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::{deploy, tools};
 use holdfast_tests::harness::{eventually, TestCluster};
 use nix::sys::signal::Signal;
@@ -286,7 +287,7 @@ fn metric_names(expression: &str) -> BTreeSet<String> {
 }
 
 struct Prometheus {
-    child: Child,
+    _child: ChildGuard,
     url: String,
     http: BlockingHttpClient,
     log: PathBuf,
@@ -313,7 +314,7 @@ impl Prometheus {
             .spawn()
             .expect("failed to start prometheus");
         let started = Self {
-            child,
+            _child: ChildGuard(child),
             url: format!("http://127.0.0.1:{port}"),
             http: BlockingHttpClient::new(reqwest::Client::builder().timeout(Duration::from_secs(10)), None).unwrap(),
             log,
@@ -368,12 +369,4 @@ impl Prometheus {
 
 fn log_of(log: &Path) -> String {
     fs::read_to_string(log).unwrap_or_default()
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // The child is not reaped yet, so its pid cannot have been reused.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }

@@ -6,9 +6,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use chaos::process::ProcessHandle;
+use chaos::process::{ChildGuard, ProcessHandle};
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::{deploy, eventually};
@@ -61,8 +61,8 @@ impl ProductionDeployment {
         command
     }
 
-    fn start(&self, id: u8) -> DeployedProcess {
-        DeployedProcess::spawn(&mut self.command(id, "node"))
+    fn start(&self, id: u8) -> ChildGuard {
+        spawn(&mut self.command(id, "node"))
     }
 
     /// Waits until the node is ready.
@@ -77,20 +77,8 @@ impl ProductionDeployment {
     }
 }
 
-/// Killed on drop.
-struct DeployedProcess(Child);
-
-impl DeployedProcess {
-    fn spawn(command: &mut Command) -> Self {
-        Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for DeployedProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn spawn(command: &mut Command) -> ChildGuard {
+    ChildGuard(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
 }
 
 fn holdfast(words: &str) -> Command {
@@ -340,7 +328,7 @@ fn drills_test_their_own_cluster_and_report_failures() {
         "{code}: {status}"
     );
 
-    let killed = DeployedProcess::spawn(&mut drill(&scratch));
+    let killed = spawn(&mut drill(&scratch));
     let scratch_node: i32 = eventually("the scratch node runs", || {
         let dir = fs::read_dir(&scratch).ok()?.next()?.ok()?.path();
         fs::read_to_string(dir.join("cluster/node-1/data/node.pid"))

@@ -2,13 +2,13 @@
 //! A manually started cluster can be scaled out by running the printed commands verbatim.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
+use chaos::launcher::SupervisedNode;
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpClient;
-use holdfast_tests::harness::ChildGuard;
 use serde_json::Value;
 
 /// Returns the words after `label` on its line.
@@ -25,36 +25,10 @@ fn command<'a>(text: &'a str, label: &str) -> Vec<&'a str> {
     words[1..].to_vec()
 }
 
-/// A background node process, as under a supervisor. Killed on drop.
-struct SupervisedNode {
-    _running: ChildGuard,
-    log: PathBuf,
-}
-
-impl SupervisedNode {
-    fn start(command: &[&str], log: &Path) -> Self {
-        let file = File::create(log).unwrap();
-        let child = Command::new(binary())
-            .args(command)
-            .stdout(file.try_clone().unwrap())
-            .stderr(file)
-            .spawn();
-        Self {
-            _running: ChildGuard(child.expect("failed to start the node")),
-            log: log.to_owned(),
-        }
-    }
-}
-
-impl Drop for SupervisedNode {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = fs::read_to_string(&self.log).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            let end = lines[lines.len().saturating_sub(15)..].join("\n");
-            eprintln!("--- last lines of {}\n{end}", self.log.display());
-        }
-    }
+fn start_node(arguments: &[&str], log: &Path) -> SupervisedNode {
+    fs::write(log, "").unwrap();
+    let stdout = File::options().append(true).open(log).unwrap();
+    SupervisedNode::spawn(Command::new(binary()).args(arguments).stdout(stdout), log).unwrap()
 }
 
 /// Returns the id and state of each node.
@@ -74,7 +48,7 @@ fn printed_commands_add_a_second_node() {
     let init = ["cluster", "init", "--shards", "4", "--base-port", &base, "--dir", dir];
     let (code, init_output) = exit_and_output(&holdfast(&init));
     assert_eq!(code, 0, "{init_output}");
-    let _first = SupervisedNode::start(&command(&init_output, "start it"), &temp_dir.path().join("first.log"));
+    let _first = start_node(&command(&init_output, "start it"), &temp_dir.path().join("first.log"));
     let invite = command(&init_output, "next node");
     let invited = eventually("the first node accepts an invitation request", || {
         let (code, text) = exit_and_output(&holdfast(&invite));
@@ -84,7 +58,7 @@ fn printed_commands_add_a_second_node() {
     let (code, refused) = exit_and_output(&holdfast(&invite));
     assert_eq!(code, 65, "{refused}");
     assert!(refused.contains("has not joined"), "{refused}");
-    let _second = SupervisedNode::start(&command(&invited, "start it"), &temp_dir.path().join("second.log"));
+    let _second = start_node(&command(&invited, "start it"), &temp_dir.path().join("second.log"));
 
     let operators = printed(&init_output, "operators");
     let (url, token) = (operators[0], operators[2]);

@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
-use holdfast_tests::harness::{eventually, eventually_true, ChildGuard, TestCluster};
+use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
 use serde_json::{json, Value};
 
 const TIMEOUT: Duration = Duration::from_secs(90);

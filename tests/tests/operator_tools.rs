@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::tools;
 use holdfast_tests::harness::{eventually_true, program, TestCluster};
 use nix::sys::signal::Signal;
@@ -59,7 +60,7 @@ fn reloads(cluster: &TestCluster, id: u64, result: &str) -> f64 {
 }
 
 /// A subscriber that stays connected across reloads and must receive later messages.
-struct ReloadSubscriber(std::process::Child);
+struct ReloadSubscriber(ChildGuard);
 
 impl ReloadSubscriber {
     fn new(cluster: &TestCluster, id: u64) -> Self {
@@ -75,26 +76,18 @@ impl ReloadSubscriber {
             .stderr(Stdio::piped())
             .spawn()
             .expect("failed to start mosquitto_sub");
-        Self(child)
+        Self(ChildGuard(child))
     }
 
     /// Waits for the subscription and returns a reader for the remaining output.
     fn subscribed(&mut self) -> BufReader<std::process::ChildStdout> {
-        let mut lines = BufReader::new(self.0.stdout.take().expect("piped"));
+        let mut lines = BufReader::new(self.0 .0.stdout.take().expect("piped"));
         let mut line = String::new();
         while !line.contains("SUBACK") && !line.contains("Subscribed") {
             line.clear();
             assert!(lines.read_line(&mut line).expect("text") > 0, "mosquitto_sub exited");
         }
         lines
-    }
-}
-
-impl Drop for ReloadSubscriber {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -5,9 +5,10 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
 use serde_json::Value;
 
@@ -20,7 +21,7 @@ const HARNESS: i32 = 75;
 
 /// Debian's mosquitto on a dedicated port.
 struct MosquittoProcess {
-    child: Child,
+    _child: ChildGuard,
     address: SocketAddr,
     _dir: tempfile::TempDir,
 }
@@ -41,7 +42,7 @@ impl MosquittoProcess {
             .stderr(Stdio::null())
             .spawn();
         let broker = Self {
-            child: child.expect("failed to start Debian's mosquitto"),
+            _child: ChildGuard(child.expect("failed to start Debian's mosquitto")),
             address,
             _dir: dir,
         };
@@ -51,13 +52,6 @@ impl MosquittoProcess {
             std::thread::sleep(Duration::from_millis(20));
         }
         broker
-    }
-}
-
-impl Drop for MosquittoProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -8,8 +8,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::dev::{exit_and_output, free_ports, holdfast};
-use holdfast_tests::harness::{eventually_true, ChildGuard, TestCluster};
+use holdfast_tests::harness::{eventually_true, TestCluster};
 use holdfast_tests::sim::{drive_connected_and, evaluate};
 use serde_json::{json, Value};
 use simulator::report::{SimulatorReport, SimulatorVerdict};

@@ -14,9 +14,10 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use chaos::process::ChildGuard;
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
@@ -118,7 +119,7 @@ const RESTORED_UNCHANGED: [&str; 8] = [
 ];
 
 struct StoredDataNode {
-    child: Child,
+    child: ChildGuard,
     mqtt: SocketAddr,
     http: TestHttpClient,
     url: String,
@@ -144,13 +145,13 @@ impl StoredDataNode {
             .unwrap();
         let at = |port| SocketAddr::from(([127, 0, 0, 1], base + port));
         let mut node = Self {
-            child,
+            child: ChildGuard(child),
             mqtt: at(0),
             http: TestHttpClient::new(at(1), TOKEN),
             url: format!("http://{}", at(1)),
         };
         eventually("the node serves", || {
-            let exit_status = node.child.try_wait().unwrap();
+            let exit_status = node.child.0.try_wait().unwrap();
             let output = || fs::read_to_string(dir.join("said")).unwrap();
             assert!(
                 exit_status.is_none(),
@@ -331,14 +332,6 @@ impl StoredDataNode {
         });
         set("POST", "devices/meter/telemetry", "default", r#"{"kWh":1}"#);
         set("PATCH", "devices/fan/twin", "default", r#"{"desired":{"speed":2}}"#);
-    }
-}
-
-impl Drop for StoredDataNode {
-    /// Kills the node without a graceful shutdown.
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

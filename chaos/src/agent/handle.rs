@@ -15,9 +15,9 @@ use crate::site::TargetCluster;
 /// Time allowed for the agent to report that it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time allowed for an injection. A replacement copies all data of a node.
-const INJECT_TIMEOUT: Duration = crate::site::DATA_COMMAND_DEADLINE;
+const INJECT_TIMEOUT: Duration = crate::launcher::DATA_COMMAND_DEADLINE;
 /// Time allowed for cleanup. A replaced node must receive its state from its peers.
-const HEAL_TIMEOUT: Duration = crate::site::DATA_COMMAND_DEADLINE;
+const HEAL_TIMEOUT: Duration = crate::launcher::DATA_COMMAND_DEADLINE;
 /// Longer than any drill.
 const CLEANUP_TTL_MS: u64 = 366 * 86_400_000;
 

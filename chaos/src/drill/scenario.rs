@@ -270,7 +270,7 @@ fn copy_allowance(plan: &[PlannedFault]) -> Duration {
         .iter()
         .any(|planned| matches!(planned.entry.mechanism, Files | Operator | Preload))
     {
-        true => crate::site::DATA_COMMAND_DEADLINE,
+        true => crate::launcher::DATA_COMMAND_DEADLINE,
         false => Duration::ZERO,
     }
 }

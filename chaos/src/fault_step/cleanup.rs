@@ -340,11 +340,7 @@ fn unmount(path: &Path) -> Result<(), CleanupError> {
 /// The directory was created for this drill, so every process running from it belongs to the drill.
 fn tear_down(dir: &Path) -> Result<(), CleanupError> {
     super::disaster::kill_pending_restore(&dir.join("cluster"))?;
-    for _ in 0..2 {
-        for process in crate::process::with_argument_below(dir, "node.toml") {
-            process.kill()?;
-        }
-    }
+    crate::launcher::kill_nodes(dir)?;
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(TargetClusterError::file(dir, error).into()),
         _ => Ok(()),

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chaos::launcher::{tail, LaunchError, LaunchFailure};
+
 /// Exit code for a [`HarnessError`].
 pub const EXIT_HARNESS: u8 = 75;
 
@@ -51,9 +53,21 @@ impl HarnessError {
     }
 }
 
+impl From<LaunchError> for HarnessError {
+    fn from(error: LaunchError) -> Self {
+        let context = format!("holdfast {}", error.command);
+        match error.cause {
+            LaunchFailure::Io(error) => Self::new(context, error),
+            LaunchFailure::Exited { status, output } => Self::new(context, format!("{status}\n{}", tail(&output, 20))),
+            LaunchFailure::TimedOut(_) => Self::new(context, "timed out"),
+            LaunchFailure::Interrupted => Self::Interrupted,
+        }
+    }
+}
+
 /// Flag that is set when the user interrupts the command.
 #[derive(Clone, Default)]
-pub struct Interrupt(Arc<AtomicBool>);
+pub struct Interrupt(pub(crate) Arc<AtomicBool>);
 
 impl Interrupt {
     /// Installs handlers for SIGINT and SIGTERM. Must be called within a tokio runtime.

@@ -1,37 +1,29 @@
 //! Temporary local cluster for one command (`demo`, `bench`): real node processes in a temporary directory.
 //!
-//! It uses the public commands and files (`holdfast cluster up|start`, `cluster.json`, the HTTP API), so it exercises
-//! those too. Dropping the cluster kills its processes, identified by their configuration file argument, and removes
-//! the directory. All waits have deadlines and end early on interruption.
+//! It adds the typed API client, and the queries that use it, to a cluster of the launcher.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use actors::wire::cluster::{self, LocalClusterFile, NodeEntry};
-use chaos::process::{with_argument_below, ProcessHandle};
-use chaos::site::{aged_retention, command_deadline};
+use actors::wire::cluster::{LocalClusterFile, NodeEntry};
+use chaos::launcher::{NewCluster, NodeLauncher, TemporaryCluster};
+use chaos::process::ProcessHandle;
+use chaos::site::{aged_retention, cluster_file};
 use node_api::client::ApiClient;
 use tempfile::TempDir;
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 
-const POLL: Duration = Duration::from_millis(20);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A running cluster. Dropping it kills the nodes.
 pub struct LocalCluster {
     pub file: LocalClusterFile,
-    dir: PathBuf,
-    /// `None` if the directory is kept.
-    _temporary: Option<TempDir>,
+    nodes: TemporaryCluster,
     clients: Vec<ApiClient>,
     runtime: tokio::runtime::Runtime,
-    launcher: &'static dyn ClusterLauncher,
-    env: Vec<(&'static str, String)>,
-    interrupt: Interrupt,
 }
 
 /// Options for the cluster to start.
@@ -69,70 +61,57 @@ impl LocalCluster {
         // Cleanup identifies the nodes by the absolute paths in their command lines.
         let parent = std::path::absolute(plan.parent.unwrap_or_else(std::env::temp_dir))
             .map_err(|e| HarnessError::new("failed to resolve the cluster directory", e))?;
-        let nodes = plan.nodes;
-        let temporary = tempfile::Builder::new()
-            .prefix("holdfast-")
-            .tempdir_in(&parent)
-            .map_err(|e| {
-                HarnessError::new(
-                    format!("failed to create a temporary directory in {}", parent.display()),
-                    e,
-                )
-            })?;
-        let (dir, temporary) = match plan.keep {
-            true => (temporary.keep(), None),
-            false => (temporary.path().to_owned(), Some(temporary)),
+        let context = format!("failed to create a temporary directory in {}", parent.display());
+        let mut root = TempDir::with_prefix_in("holdfast-", parent).map_err(|e| HarnessError::new(context, e))?;
+        root.disable_cleanup(plan.keep);
+        let dir = root.path().to_owned();
+        let base_port = plan.base_port.map_or_else(|| launcher.free_base_port(plan.nodes), Ok)?;
+        let launcher_of = |binary: &dyn ClusterLauncher| {
+            let env = plan.aged.and(aged_retention()).into_iter().chain(plan.env.clone());
+            let mut launcher = NodeLauncher::new(binary.command().envs(env), &dir.join("cluster"));
+            launcher.is_interrupted = interrupt.0.clone();
+            launcher
         };
-        let base = plan.base_port.map_or_else(|| launcher.free_base_port(nodes), Ok)?;
         let mut cluster = Self {
             file: LocalClusterFile::default(),
-            dir: dir.join("cluster"),
-            _temporary: temporary,
+            nodes: TemporaryCluster {
+                launcher: launcher_of(launcher),
+                root,
+            },
             clients: Vec::new(),
             runtime: runtime()?,
-            launcher,
-            env: plan.env,
-            interrupt: interrupt.clone(),
         };
-        let (nodes, base) = (nodes.to_string(), base.to_string());
-        if let Some((url, token)) = plan.edge_of {
+        if let Some((url, token)) = &plan.edge_of {
             let file = dir.join("edge-token");
             fs::write(&file, token).map_err(|error| HarnessError::new(file.display(), error))?;
             cluster.command(&[
                 "edge",
                 "init",
                 "--upstream",
-                &url,
+                url,
                 "--token-file",
                 &file.to_string_lossy(),
                 "--base-port",
-                &base,
+                &base_port.to_string(),
             ])?;
         }
-        if plan.aged.is_some() {
-            cluster.env.splice(..0, aged_retention());
-        }
-        let mut arguments = vec!["cluster", "up", "--nodes", &nodes, "--base-port", &base, "--detach"];
-        let shards = plan.shards.map(|shards| shards.to_string());
-        arguments.extend(shards.iter().flat_map(|shards| ["--shards", shards]));
-        arguments.extend((!plan.archive && launcher.supports_archive()).then_some("--no-archive"));
-        cluster.command(&arguments)?;
+        let no_archive = (!plan.archive && launcher.supports_archive()).then_some("--no-archive");
+        let new = NewCluster {
+            nodes: plan.nodes,
+            shards: plan.shards,
+            base_port,
+            options: no_archive.as_slice(),
+        };
+        cluster.nodes.launcher.create(&new, None)?;
         if let Some(bytes) = plan.aged {
-            let arguments = ["cluster", "age", &bytes.to_string()];
-            command(
-                launcher.current().unwrap_or(launcher),
-                &cluster.dir,
-                &arguments,
-                &cluster.env,
-                interrupt,
-            )?;
+            launcher_of(launcher.current().unwrap_or(launcher)).run(&["cluster", "age", &bytes.to_string()])?;
         }
         cluster.reload()?;
         Ok(cluster)
     }
 
     pub fn dir(&self) -> &Path {
-        &self.dir
+        &self.nodes.launcher.dir
     }
 
     pub fn mqtt(&self) -> Vec<SocketAddr> {
@@ -192,7 +171,7 @@ impl LocalCluster {
     /// # Errors
     /// Fails if it does not start in time.
     pub fn start(&mut self, id: u64) -> Result<(), HarnessError> {
-        self.command(&["cluster", "start", &id.to_string()])?;
+        self.nodes.launcher.start(id)?;
         self.reload()
     }
 
@@ -201,15 +180,14 @@ impl LocalCluster {
     /// # Errors
     /// Fails if they do not start in time.
     pub fn start_all(&mut self) -> Result<(), HarnessError> {
-        self.command(&["cluster", "up", "--detach"])?;
+        self.nodes.launcher.start_all()?;
         self.reload()
     }
 
     /// Returns a closure that starts node `id` from another thread. Call [`Self::reload`] afterwards.
     pub fn starter(&self, id: u64) -> impl FnOnce() -> Result<(), HarnessError> + Send + 'static {
-        let (dir, env, interrupt) = (self.dir.clone(), self.env.clone(), self.interrupt.clone());
-        let launcher = self.launcher;
-        move || command(launcher, &dir, &["cluster", "start", &id.to_string()], &env, &interrupt)
+        let launcher = self.nodes.launcher.clone();
+        move || Ok(launcher.start(id)?)
     }
 
     /// The leader of each shard according to the first responding node; 0 if there is none.
@@ -292,9 +270,7 @@ impl LocalCluster {
     /// # Errors
     /// It is missing or cannot be read.
     pub fn reload(&mut self) -> Result<(), HarnessError> {
-        let file = self.dir.join(cluster::FILE);
-        let bytes = fs::read(&file).map_err(|e| HarnessError::new(file.display(), e))?;
-        self.file = serde_json::from_slice(&bytes).map_err(|e| HarnessError::new(file.display(), e))?;
+        self.file = cluster_file(self.dir()).map_err(|error| HarnessError::Failed(error.to_string()))?;
         let clients = self
             .file
             .nodes
@@ -314,7 +290,7 @@ impl LocalCluster {
     /// # Errors
     /// Fails with the command's output.
     pub fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
-        command(self.launcher, &self.dir, arguments, &self.env, &self.interrupt)
+        Ok(self.nodes.launcher.run(arguments).map(drop)?)
     }
 
     /// Stops the cluster, which flushes its state, and returns the size of all state stores. Omits the logs, whose
@@ -338,84 +314,6 @@ impl LocalCluster {
         }
         Ok(bytes)
     }
-}
-
-impl Drop for LocalCluster {
-    fn drop(&mut self) {
-        // Scan twice to catch a process that was starting during the first scan.
-        for _ in 0..2 {
-            for process in with_argument_below(&self.dir, "node.toml") {
-                if let Err(error) = process.kill() {
-                    tracing::warn!(%error, "failed to kill a node");
-                }
-            }
-            std::thread::sleep(POLL);
-        }
-    }
-}
-
-/// Runs `holdfast` with `arguments` on the cluster in `dir`.
-fn command(
-    launcher: &dyn ClusterLauncher,
-    dir: &Path,
-    arguments: &[&str],
-    env: &[(&'static str, String)],
-    interrupt: &Interrupt,
-) -> Result<(), HarnessError> {
-    let context = || format!("holdfast {}", arguments.join(" "));
-    let log = dir.with_extension("log");
-    let output = File::create(&log).map_err(|e| HarnessError::new(log.display(), e))?;
-    let errors = output.try_clone().map_err(|e| HarnessError::new(log.display(), e))?;
-    let child = launcher
-        .command()
-        .args(arguments)
-        .arg("--dir")
-        .arg(dir)
-        .envs(env.iter().map(|(name, value)| (name, value)))
-        .stdin(Stdio::null())
-        .stdout(output)
-        .stderr(errors)
-        .spawn();
-    let mut child = child.map_err(|e| HarnessError::new(context(), e))?;
-    let result = wait(&mut child, command_deadline(arguments), interrupt);
-    if result.is_err() {
-        // The child has not been reaped, so its pid cannot have been reused.
-        let _ = child.kill();
-        let _ = child.wait();
-    }
-    match result? {
-        Some(status) if status.success() => Ok(()),
-        Some(status) => Err(HarnessError::new(context(), format!("{status}\n{}", tail(&log)))),
-        None => Err(HarnessError::new(context(), "timed out")),
-    }
-}
-
-/// Waits for a child. Kills it and returns `None` at the deadline.
-fn wait(
-    child: &mut Child,
-    deadline: Duration,
-    interrupt: &Interrupt,
-) -> Result<Option<std::process::ExitStatus>, HarnessError> {
-    let end = Instant::now() + deadline;
-    while Instant::now() < end {
-        interrupt.check()?;
-        if let Some(status) = child
-            .try_wait()
-            .map_err(|e| HarnessError::new("waiting for a command", e))?
-        {
-            return Ok(Some(status));
-        }
-        std::thread::sleep(POLL);
-    }
-    let _ = child.kill();
-    let _ = child.wait();
-    Ok(None)
-}
-
-fn tail(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, HarnessError> {

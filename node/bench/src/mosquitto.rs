@@ -2,10 +2,10 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use chaos::process::ProcessHandle;
+use chaos::process::{ChildGuard, ProcessHandle};
 use tempfile::TempDir;
 
 use crate::harness::{HarnessError, Interrupt};
@@ -18,7 +18,7 @@ pub struct MosquittoBroker {
     /// The TLS listener, if the broker was started with a certificate.
     pub secure: Option<SocketAddr>,
     pub process: ProcessHandle,
-    child: Child,
+    _child: ChildGuard,
     _dir: TempDir,
 }
 
@@ -70,24 +70,15 @@ impl MosquittoBroker {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let mut child = command.spawn().map_err(failed)?;
-        let listening = wait_listening(secure.unwrap_or(address), interrupt);
-        match listening
-            .and_then(|()| ProcessHandle::from_pid(child.id()).map_err(|e| HarnessError::new("mosquitto", e)))
-        {
-            Ok(process) => Ok(Self {
-                address,
-                secure,
-                process,
-                child,
-                _dir: dir,
-            }),
-            Err(error) => {
-                let _ = child.kill();
-                let _ = child.wait();
-                Err(error)
-            }
-        }
+        let child = ChildGuard(command.spawn().map_err(failed)?);
+        wait_listening(secure.unwrap_or(address), interrupt)?;
+        Ok(Self {
+            address,
+            secure,
+            process: ProcessHandle::from_pid(child.0.id()).map_err(|e| HarnessError::new("mosquitto", e))?,
+            _child: child,
+            _dir: dir,
+        })
     }
 }
 
@@ -109,12 +100,4 @@ fn wait_listening(address: SocketAddr, interrupt: &Interrupt) -> Result<(), Harn
         interrupt.sleep(Duration::from_millis(20))?;
     }
     Ok(())
-}
-
-impl Drop for MosquittoBroker {
-    fn drop(&mut self) {
-        // The child has not been reaped, so its pid cannot have been reused.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }

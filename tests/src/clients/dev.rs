@@ -9,29 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
+use chaos::launcher::{log_tail, NewCluster, NodeLauncher, TemporaryCluster};
 use chaos::process::ProcessHandle;
 use serde::Deserialize;
 use tempfile::TempDir;
 
 use super::http::TestHttpClient;
-
-/// The binary under test.
-///
-/// # Panics
-/// If `HOLDFAST_BIN` does not point to a file.
-pub fn binary() -> PathBuf {
-    let path = std::env::var_os("HOLDFAST_BIN")
-        .expect("HOLDFAST_BIN must point to the binary under test; `make test` sets it");
-    let path = PathBuf::from(path);
-    assert!(
-        path.is_file(),
-        "HOLDFAST_BIN: {} is not a file; run `make build`",
-        path.display()
-    );
-    path
-}
+pub use crate::harness::program as binary;
 
 /// Runs the binary to completion.
 ///
@@ -125,7 +110,7 @@ pub struct DevClusterFile {
 
 /// A running local cluster in a temporary directory.
 pub struct DevCluster {
-    dir: TempDir,
+    nodes: TemporaryCluster,
 }
 
 impl DevCluster {
@@ -138,52 +123,30 @@ impl DevCluster {
     }
 
     /// Like [`Self::up`], with environment variables for the nodes.
-    ///
-    /// # Panics
-    /// As [`Self::up`].
     pub fn up_with(nodes: u16, env: &[(&str, &str)]) -> Self {
         let shards = crate::harness::shard_count(nodes).to_string();
         Self::up_with_options(nodes, &["--shards", &shards], env)
     }
 
     /// Like [`Self::up_with`], with additional `cluster up` options.
-    ///
-    /// # Panics
-    /// As [`Self::up`].
     pub fn up_with_options(nodes: u16, options: &[&str], env: &[(&str, &str)]) -> Self {
         Self::up_with_spare_ports((nodes, 0), options, env)
     }
 
     /// Also reserves the ports of `spare` nodes that the test adds later.
-    ///
-    /// # Panics
-    /// As [`Self::up`].
     pub fn up_with_spare_ports((nodes, spare): (u16, u16), options: &[&str], env: &[(&str, &str)]) -> Self {
-        let mut last_error = String::new();
-        // Another process may take a port between the check and the start.
-        for _ in 0..5 {
-            let cluster = Self {
-                dir: tempfile::Builder::new()
-                    .prefix("holdfast-client-")
-                    .tempdir()
-                    .expect("a temporary directory"),
-            };
-            let base = free_ports((nodes + spare) * 10);
-            let up = Command::new(binary())
-                .args(["cluster", "up", "--detach", "--nodes", &nodes.to_string()])
-                .args(options)
-                .args(["--base-port", &base.to_string(), "--dir"])
-                .arg(cluster.path())
-                .envs(env.iter().copied())
-                .output();
-            let (code, text) = exit_and_output(&up.expect("the binary starts"));
-            match code {
-                0 => return cluster,
-                69 if text.contains("port") => last_error = text,
-                _ => panic!("cluster up exited with code {code}: {text}"),
-            }
-        }
-        panic!("no free ports: {last_error}");
+        let root = TempDir::with_prefix("holdfast-client-").expect("a temporary directory");
+        let cluster = Self::own(root, env);
+        let base_port = || free_ports((nodes + spare) * 10);
+        let new = NewCluster {
+            nodes,
+            shards: None,
+            base_port: base_port(),
+            options,
+        };
+        let created = cluster.nodes.launcher.create(&new, (0..4).map(|_| base_port()));
+        created.unwrap_or_else(|error| panic!("{error}"));
+        cluster
     }
 
     /// Starts the existing cluster in a directory, with environment variables for the nodes.
@@ -191,15 +154,16 @@ impl DevCluster {
     /// # Panics
     /// If it fails to start.
     pub fn start_in(dir: TempDir, env: &[(&str, &str)]) -> Self {
-        let cluster = Self { dir };
-        let up = Command::new(binary())
-            .args(["cluster", "up", "--detach", "--dir"])
-            .arg(cluster.path())
-            .envs(env.iter().copied())
-            .output();
-        let (code, text) = exit_and_output(&up.expect("the binary starts"));
-        assert_eq!(code, 0, "{text}");
+        let cluster = Self::own(dir, env);
+        let started = cluster.nodes.launcher.start_all();
+        started.unwrap_or_else(|error| panic!("{error}"));
         cluster
+    }
+
+    fn own(root: TempDir, env: &[(&str, &str)]) -> Self {
+        let launcher = NodeLauncher::new(Command::new(binary()).envs(env.iter().copied()), root.path());
+        let nodes = TemporaryCluster { launcher, root };
+        Self { nodes }
     }
 
     /// A cluster shared by the tests of one file while any of them is running.
@@ -217,7 +181,7 @@ impl DevCluster {
     }
 
     pub fn path(&self) -> &Path {
-        self.dir.path()
+        self.nodes.root.path()
     }
 
     /// Runs `holdfast cluster COMMAND … --dir`.
@@ -248,7 +212,13 @@ impl DevCluster {
     }
 
     pub fn kill(&self, id: usize) {
-        kill(&self.node(id));
+        let _ = self.process(id).map(|process| process.kill());
+        super::eventually("the node exits", || (!self.is_running(id)).then_some(()));
+    }
+
+    fn process(&self, id: usize) -> Option<ProcessHandle> {
+        let node = self.node(id);
+        Some(ProcessHandle::from_parts(node.pid?.try_into().ok()?, node.pid_started?))
     }
 
     /// # Panics
@@ -260,15 +230,11 @@ impl DevCluster {
 
     /// Resident memory of node `id` in bytes; 0 if it is not running.
     pub fn resident_bytes(&self, id: usize) -> u64 {
-        let Some(pid) = self.node(id).pid else { return 0 };
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"));
-        let kib = line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok());
-        kib.unwrap_or(0) * 1024
+        self.process(id).and_then(|it| it.resident_bytes()).unwrap_or(0)
     }
 
     pub fn is_running(&self, id: usize) -> bool {
-        is_ours(&self.node(id))
+        self.process(id).is_some_and(|process| process.is_alive())
     }
 
     pub fn log(&self, id: usize) -> String {
@@ -296,37 +262,10 @@ impl DevCluster {
 
 impl Drop for DevCluster {
     fn drop(&mut self) {
-        if !self.path().join("cluster.json").exists() {
-            return;
-        }
-        for node in self.file().nodes {
-            if std::thread::panicking() {
-                let log = std::fs::read(&node.log).unwrap_or_default();
-                let log = String::from_utf8_lossy(&log);
-                let tail: Vec<_> = log.lines().rev().take(15).collect();
-                eprintln!("--- the end of node {}'s log", node.id);
-                tail.iter().rev().for_each(|line| eprintln!("{line}"));
+        if std::thread::panicking() && self.path().join("cluster.json").exists() {
+            for node in self.file().nodes {
+                eprintln!("{}", log_tail(&node.log));
             }
-            kill(&node);
         }
-    }
-}
-
-/// Whether the recorded process still has a thread. Its sockets and file locks stay open until the last one has exited.
-fn is_ours(node: &DevClusterNode) -> bool {
-    let pid = node.pid.and_then(|pid| u32::try_from(pid).ok());
-    pid.zip(node.pid_started)
-        .is_some_and(|(pid, started)| ProcessHandle::from_parts(pid, started).is_alive())
-}
-
-/// Sends SIGKILL and waits until the process has exited.
-fn kill(node: &DevClusterNode) {
-    if !is_ours(node) {
-        return;
-    }
-    let pid = node.pid.expect("checked above");
-    let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
-    while is_ours(node) {
-        std::thread::sleep(Duration::from_millis(5));
     }
 }

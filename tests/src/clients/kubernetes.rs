@@ -6,17 +6,17 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use chaos::process::ChildGuard;
 use serde_json::{json, Value};
 use tempfile::TempDir;
 
 use super::dev::free_ports;
-use super::tls_cluster::KillOnDrop;
 use super::{deploy, eventually};
 
 const CONTROLLERS: &str = "statefulset,disruption,serviceaccount,job";
 
 pub struct KubernetesControlPlane {
-    processes: Vec<KillOnDrop>,
+    processes: Vec<ChildGuard>,
     port: u16,
     dir: TempDir,
 }
@@ -82,7 +82,7 @@ impl KubernetesControlPlane {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn();
-        self.processes.push(KillOnDrop(child.expect("the program starts")));
+        self.processes.push(ChildGuard(child.expect("the program starts")));
     }
 
     /// The empty environment keeps the user's own Kubernetes settings out of the test.

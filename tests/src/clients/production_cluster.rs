@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 
+use chaos::launcher::SupervisedNode;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -16,9 +17,9 @@ use super::http::TestHttpClient;
 
 /// One to seven initial members of a production cluster.
 pub struct ProductionCluster {
+    children: Vec<Option<SupervisedNode>>,
     dir: TempDir,
     base: u16,
-    children: Vec<Option<Child>>,
     starts: Vec<usize>,
 }
 
@@ -87,12 +88,13 @@ impl ProductionCluster {
     pub fn start_with(&mut self, id: usize, variables: &[(&str, &str)]) {
         let start = self.starts[id - 1] + 1;
         self.starts[id - 1] = start;
-        let file = |kind: &str| File::create(self.path().join(format!("node-{id}.{start}.{kind}"))).expect("made");
+        let file = |kind: &str| self.path().join(format!("node-{id}.{start}.{kind}"));
         let mut node = Command::new(binary());
         node.args(["node", "--config"])
             .arg(self.config(id))
             .envs(variables.iter().copied());
-        let child = node.stdout(file("out")).stderr(file("log")).spawn();
+        node.stdout(File::create(file("out")).expect("created"));
+        let child = SupervisedNode::spawn(&mut node, &file("log"));
         self.children[id - 1] = Some(child.expect("the binary starts"));
     }
 
@@ -113,23 +115,20 @@ impl ProductionCluster {
 
     /// Sends SIGKILL.
     pub fn kill(&mut self, id: usize) {
-        if let Some(mut child) = self.children[id - 1].take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.children[id - 1] = None;
     }
 
     /// Exit code of a node that exited on its own; `None` while it is running.
     pub fn exit_code(&mut self, id: usize) -> Option<i32> {
-        let status = self.children[id - 1].as_mut()?.try_wait().expect("a child of ours")?;
-        status.code()
+        let child = &mut self.children[id - 1].as_mut()?.child.0;
+        child.try_wait().expect("a child of ours")?.code()
     }
 
     /// # Panics
     /// If the node is not running.
     pub fn signal(&self, id: usize, signal: Signal) {
-        let child = self.children[id - 1].as_ref().expect("the node is running");
-        let pid = Pid::from_raw(i32::try_from(child.id()).expect("a pid"));
+        let node = self.children[id - 1].as_ref().expect("the node is running");
+        let pid = Pid::from_raw(i32::try_from(node.child.0.id()).expect("a pid"));
         kill(pid, signal).expect("the node is running");
     }
 
@@ -171,19 +170,5 @@ impl ProductionCluster {
             texts.iter().any(has)
         };
         self.files().into_iter().filter(contains_any).collect()
-    }
-}
-
-impl Drop for ProductionCluster {
-    fn drop(&mut self) {
-        for id in self.ids() {
-            if std::thread::panicking() {
-                let (_, log) = self.output(id);
-                let tail: Vec<_> = log.lines().rev().take(15).collect();
-                eprintln!("--- the end of node {id}'s log");
-                tail.iter().rev().for_each(|line| eprintln!("{line}"));
-            }
-            self.kill(id);
-        }
     }
 }

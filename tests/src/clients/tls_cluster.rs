@@ -1,11 +1,13 @@
 //! Three nodes from `cluster init --production` that, like nodes on other hosts, are reachable only over TLS. The test
 //! itself listens at their advertised plaintext addresses, to detect any client that connects there.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use chaos::launcher::SupervisedNode;
+use chaos::process::ChildGuard;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -13,18 +15,8 @@ use super::dev::{binary, exit_and_output, free_ports};
 use super::eventually;
 use super::http::TestHttpClient;
 
-/// A child process that is killed when it is dropped.
-pub struct KillOnDrop(pub Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 pub struct TlsOnlyCluster {
-    nodes: Vec<Option<KillOnDrop>>,
+    nodes: Vec<Option<SupervisedNode>>,
     plaintext_listeners: Vec<TcpListener>,
     /// Additional variables for every command.
     pub environment: Vec<(&'static str, std::ffi::OsString)>,
@@ -87,11 +79,11 @@ impl TlsOnlyCluster {
     }
 
     pub fn start_node(&mut self, id: u16) {
-        let log = File::create(self.path(&format!("node-{id}.log"))).expect("created");
+        let log = self.path(&format!("node-{id}.log"));
         let mut node = self.command(&format!("node --config plant/node-{id}/node.toml"));
         let node = node.env("HOLDFAST_CHAOS_ALLOW_DRILLS", "true");
-        let child = node.stdout(Stdio::null()).stderr(log).spawn();
-        self.nodes[usize::from(id) - 1] = Some(KillOnDrop(child.expect("the binary starts")));
+        let child = SupervisedNode::spawn(node.stdout(Stdio::null()), &log);
+        self.nodes[usize::from(id) - 1] = Some(child.expect("the binary starts"));
     }
 
     pub fn kill_node(&mut self, id: u16) {
@@ -130,13 +122,13 @@ impl TlsOnlyCluster {
         command
     }
 
-    pub fn spawn(&self, arguments: &str) -> KillOnDrop {
+    pub fn spawn(&self, arguments: &str) -> ChildGuard {
         let child = self
             .command(arguments)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        KillOnDrop(child.expect("the binary starts"))
+        ChildGuard(child.expect("the binary starts"))
     }
 
     /// Runs a command and returns its output.

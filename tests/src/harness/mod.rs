@@ -8,14 +8,18 @@ mod wait;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use actors::wire::cluster::{LocalClusterFile, NodeEntry};
-use chaos::process::{with_argument_below, ProcessHandle};
+use chaos::launcher::{
+    log_tail, LaunchError, LaunchFailure, NewCluster, NodeLauncher, SupervisedNode, TemporaryCluster,
+};
+use chaos::process::ProcessHandle;
+use chaos::site::cluster_file;
 use nix::sys::signal::Signal;
 use reqwest::{Method, RequestBuilder};
 use serde::de::DeserializeOwned;
@@ -24,15 +28,11 @@ use serde_json::Value;
 use simulator::clients::http::{BlockingHttpClient, HttpReply};
 use tempfile::TempDir;
 
-use self::wait::POLL;
 pub use self::wait::{as_soon_as, eventually, eventually_exceeds, eventually_true};
 use crate::clients::dev::free_ports;
 
-/// `cluster up` and `cluster start` have shorter deadlines of their own.
-const COMMAND_DEADLINE: Duration = Duration::from_secs(120);
 /// The default of `cluster up`.
 pub const DEFAULT_SHARDS: u16 = 16;
-const PORTS_PER_NODE: u16 = 10;
 /// Leaves ports for nodes that are added later.
 const PORTS_PER_CLUSTER: u16 = 100;
 
@@ -157,10 +157,9 @@ pub struct TestClusterOptions {
 
 pub struct TestCluster {
     pub file: LocalClusterFile,
-    dir: PathBuf,
-    env: BTreeMap<String, String>,
+    supervised: Vec<SupervisedNode>,
+    nodes: TemporaryCluster,
     http: BlockingHttpClient,
-    temporary: Option<TempDir>,
     _exclusive: MutexGuard<'static, ()>,
 }
 
@@ -180,82 +179,42 @@ impl TestCluster {
     }
 
     pub fn start_with_shards(shards: u16, plan: TestClusterOptions) -> Self {
-        let mut cluster = Self::allocate(plan);
-        let (nodes, base) = (
-            cluster.file.nodes.len().to_string(),
-            cluster.file.nodes[0].mqtt.port().to_string(),
-        );
-        let shards = format!("--shards={shards}");
-        cluster.command(&[
-            "cluster",
-            "up",
-            "--nodes",
-            &nodes,
-            &shards,
-            "--base-port",
-            &base,
-            "--detach",
-        ]);
-        cluster.reload();
+        let exclusive = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let root = TempDir::with_prefix("holdfast-test-").expect("a temporary directory");
+        let dir = root.path().canonicalize().expect("the directory was just created");
+        let launcher = NodeLauncher::new(Command::new(program()).envs(plan.env), &dir.join("cluster"));
+        // Nodes are killed and paused, which would leave dead connections in a pool.
+        let builder = reqwest::Client::builder().pool_max_idle_per_host(0);
+        let mut cluster = Self {
+            file: LocalClusterFile::default(),
+            supervised: Vec::new(),
+            nodes: TemporaryCluster { launcher, root },
+            http: BlockingHttpClient::new(builder.timeout(Duration::from_secs(20)), None).expect("an HTTP client"),
+            _exclusive: exclusive,
+        };
+        let new = NewCluster {
+            nodes: plan.nodes,
+            shards: Some(shards),
+            base_port: free_ports(PORTS_PER_CLUSTER),
+            options: &[],
+        };
+        cluster.launch(|launcher| launcher.create(&new, None));
         cluster
     }
 
-    /// Allocates a directory and ports without starting any process.
-    fn allocate(plan: TestClusterOptions) -> Self {
-        let guard = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let temporary = tempfile::Builder::new()
-            .prefix("holdfast-test-")
-            .tempdir()
-            .expect("a temporary directory");
-        let dir = temporary
-            .path()
-            .canonicalize()
-            .expect("the directory was just created")
-            .join("cluster");
-        let base = free_ports(PORTS_PER_CLUSTER);
-        let entry = |number: u16| {
-            let at =
-                |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, base + PORTS_PER_NODE * (number - 1) + offset));
-            let own = dir.join(format!("node-{number}"));
-            NodeEntry {
-                id: number.into(),
-                pid: None,
-                mqtt: at(0),
-                http: at(1),
-                peer: at(2),
-                ws: at(3),
-                tls: None,
-                kafka: None,
-                amqp: None,
-                postgres: None,
-                pid_started: None,
-                zone: String::new(),
-                config: own.join("node.toml"),
-                log: own.join("node.log"),
-                dir: own,
-                joined: false,
-                replaces: None,
-                data: None,
-            }
-        };
-        let file = LocalClusterFile {
-            nodes: (1..=plan.nodes).map(entry).collect(),
-            ..LocalClusterFile::default()
-        };
-        // Nodes are killed and paused, which would leave dead connections in a pool.
-        let builder = reqwest::Client::builder().pool_max_idle_per_host(0);
-        Self {
-            file,
-            env: plan.env.into_iter().collect(),
-            http: BlockingHttpClient::new(builder.timeout(Duration::from_secs(20)), None).expect("an HTTP client"),
-            temporary: Some(temporary),
-            dir,
-            _exclusive: guard,
-        }
+    fn launch(&mut self, action: impl FnOnce(&NodeLauncher) -> Result<(), LaunchError>) {
+        let result = action(&self.nodes.launcher);
+        self.reload();
+        result.unwrap_or_else(|error| self.fail(&error.to_string()));
+    }
+
+    fn fail(&self, reason: &str) {
+        let logs: Vec<String> = self.ids().into_iter().map(|id| self.log_tail(id)).collect();
+        panic!("{reason}\n{}", logs.join("\n"));
     }
 
     pub fn dir(&self) -> &Path {
-        &self.dir
+        &self.nodes.launcher.dir
     }
 
     pub fn ids(&self) -> Vec<u64> {
@@ -342,14 +301,12 @@ impl TestCluster {
 
     /// Restarts a node and waits until it responds.
     pub fn start(&mut self, id: u64) {
-        self.command(&["cluster", "start", &id.to_string()]);
-        self.reload();
+        self.launch(|launcher| launcher.start(id));
     }
 
     /// Starts all stopped nodes and waits until every shard has a leader.
     pub fn start_all(&mut self) {
-        self.command(&["cluster", "up", "--detach"]);
-        self.reload();
+        self.launch(NodeLauncher::start_all);
     }
 
     /// Like [`Self::start_all`], for a cluster that may legitimately fail to start.
@@ -370,77 +327,44 @@ impl TestCluster {
 
     /// Runs a CLI command against this cluster.
     pub fn command(&self, arguments: &[&str]) {
-        if let Err(reason) = self.try_command(arguments) {
-            let logs: Vec<String> = self.ids().into_iter().map(|id| self.log_tail(id)).collect();
-            panic!("{reason}\n{}", logs.join("\n"));
-        }
+        self.try_command(arguments).unwrap_or_else(|reason| self.fail(&reason));
     }
 
     /// Like [`Self::command`], and returns its standard output.
     pub fn command_output(&self, arguments: &[&str]) -> String {
         self.command(arguments);
-        fs::read_to_string(self.dir.with_extension("out")).unwrap_or_default()
+        fs::read_to_string(self.dir().with_extension("out")).unwrap_or_default()
     }
 
     /// Starts a node directly from its configuration, as a supervisor would. It is killed with the cluster.
-    pub fn supervise(&self, config: &Path) {
-        let log = config.with_file_name("node.log");
-        let log = fs::OpenOptions::new().create(true).append(true).open(log);
-        let log = log.expect("the node's directory can be written");
-        let child = Command::new(program())
-            .args(["node", "--config"])
-            .arg(config)
-            .envs(&self.env)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn();
-        // The child is not awaited; cleanup finds it by its configuration path.
-        drop(child.unwrap_or_else(|error| panic!("holdfast node: {error}")));
+    pub fn supervise(&mut self, config: &Path) {
+        let mut command = self.nodes.launcher.command();
+        command.args(["node", "--config"]).arg(config).stdout(Stdio::null());
+        let node = SupervisedNode::spawn(&mut command, &config.with_file_name("node.log"));
+        self.supervised.push(node.expect("the binary starts"));
     }
 
     /// # Errors
     /// The command's exit status and output.
     pub fn try_command(&self, arguments: &[&str]) -> Result<(), String> {
-        let what = format!("holdfast {}", arguments.join(" "));
-        let log = self.dir.with_extension("log");
-        let out = self.dir.with_extension("out");
-        let output = File::create(&out).expect("the test's directory can be written");
-        let errors = File::create(&log).expect("the test's directory can be written");
-        let mut child = Command::new(program())
-            .args(arguments)
-            .env("HOLDFAST_DIR", &self.dir)
-            .envs(&self.env)
-            .stdin(Stdio::null())
-            .stdout(output)
-            .stderr(errors)
-            .spawn()
-            .unwrap_or_else(|error| panic!("{what}: {error}"));
-        let end = Instant::now() + COMMAND_DEADLINE;
-        loop {
-            if let Some(status) = child.try_wait().expect("our own child can be waited for") {
-                let text = [&out, &log]
-                    .map(|file| fs::read_to_string(file).unwrap_or_default())
-                    .concat();
-                return status
-                    .success()
-                    .then_some(())
-                    .ok_or(format!("{what}: {status}\n{text}"));
+        let out = self.dir().with_extension("out");
+        let stdout = File::create(&out).expect("the test's directory can be written");
+        let launcher = &self.nodes.launcher;
+        let result = launcher.run_with(arguments, |it| it.env("HOLDFAST_DIR", self.dir()).stdout(stdout));
+        result.map(drop).map_err(|error| match &error.cause {
+            LaunchFailure::Exited { status, output } => {
+                let stdout = fs::read_to_string(&out).unwrap_or_default();
+                format!("holdfast {}: {status}\n{stdout}{output}", error.command)
             }
-            if Instant::now() > end {
-                let _ = child.kill();
-                let _ = child.wait();
-                return Err(format!("{what}: timed out after {COMMAND_DEADLINE:?}"));
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+            LaunchFailure::TimedOut(_) => error.to_string(),
+            _ => panic!("{error}"),
+        })
     }
 
     /// Reads `cluster.json` again, because pids change.
     pub fn reload(&mut self) {
-        let file = self.dir.join("cluster.json");
-        if let Ok(bytes) = fs::read(&file) {
-            self.file = serde_json::from_slice(&bytes).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+        if self.dir().join("cluster.json").exists() {
+            self.file = cluster_file(self.dir()).expect("a valid cluster.json");
         }
     }
 
@@ -577,15 +501,7 @@ impl TestCluster {
 
     /// The end of a node's log, for failure messages.
     pub fn log_tail(&self, id: u64) -> String {
-        let log = &self.node(id).log;
-        let bytes = fs::read(log).unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
-        let lines: Vec<&str> = text.lines().collect();
-        format!(
-            "{} ends with\n{}",
-            log.display(),
-            lines[lines.len().saturating_sub(15)..].join("\n")
-        )
+        log_tail(&self.node(id).log)
     }
 
     pub fn log_contains(&self, id: u64, text: &str) -> bool {
@@ -595,30 +511,10 @@ impl TestCluster {
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
-        // Scan twice to catch a process that was starting during the first scan.
-        for _ in 0..2 {
-            for process in with_argument_below(&self.dir, "node.toml") {
-                if let Err(error) = process.kill() {
-                    eprintln!("failed to kill a node: {error}");
-                }
-            }
-            std::thread::sleep(POLL);
-        }
         if std::thread::panicking() && std::env::var_os("HOLDFAST_KEEP").is_some() {
-            if let Some(kept) = self.temporary.take() {
-                eprintln!("kept for inspection: {}", kept.keep().display());
-            }
+            self.nodes.root.disable_cleanup(true);
+            eprintln!("kept for inspection: {}", self.nodes.root.path().display());
         }
-    }
-}
-
-/// A child process that is killed with SIGKILL however the test ends.
-pub struct ChildGuard(pub Child);
-
-impl Drop for ChildGuard {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

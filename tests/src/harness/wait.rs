@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-pub(super) const POLL: Duration = Duration::from_millis(30);
+const POLL: Duration = Duration::from_millis(30);
 const POLL_MAX: Duration = Duration::from_millis(500);
 
 /// Waits until `condition` returns a value. On timeout, panics with its last error.

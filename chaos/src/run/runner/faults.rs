@@ -19,7 +19,7 @@ use crate::site::{cluster_file, NodeHttpClient, TargetCluster};
 /// A fault's lease outlasts its duration by this much, so that it normally ends by an explicit heal and not by expiry.
 const GRACE_MS: u64 = 15_000;
 /// Maintenance extends the fault phase by at most this long, which the workload's recovery allowance covers.
-const EXTENSION_US_MAX: u64 = crate::site::DATA_COMMAND_DEADLINE.as_micros() as u64;
+const EXTENSION_US_MAX: u64 = crate::launcher::DATA_COMMAND_DEADLINE.as_micros() as u64;
 
 impl DrillRunner<'_> {
     /// Injects the planned faults until the phase ends or the drill is aborted.

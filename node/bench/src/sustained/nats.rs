@@ -3,10 +3,10 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use chaos::process::ProcessHandle;
+use chaos::process::{ChildGuard, ProcessHandle};
 use simulator::clients::mqtt::SimMqttClient;
 use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimMqttVersion};
@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct NatsCluster {
     pub endpoints: Vec<SocketAddr>,
-    servers: Vec<Child>,
+    servers: Vec<ChildGuard>,
     dir: TempDir,
 }
 
@@ -70,7 +70,7 @@ impl NatsCluster {
             let mut command = Command::new(binary);
             command.args(["-c", &file]).current_dir(cluster.dir.path());
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            cluster.servers.push(command.spawn().map_err(failed)?);
+            cluster.servers.push(ChildGuard(command.spawn().map_err(failed)?));
             cluster.endpoints.push(mqtt);
         }
         let runtime = simulator::run::api::runtime().map_err(failed)?;
@@ -86,7 +86,7 @@ impl NatsCluster {
     }
 
     pub fn processes(&self) -> Result<Vec<ProcessHandle>, HarnessError> {
-        let handles = self.servers.iter().map(|server| ProcessHandle::from_pid(server.id()));
+        let handles = self.servers.iter().map(|server| ProcessHandle::from_pid(server.0.id()));
         handles
             .collect::<Result<_, _>>()
             .map_err(|error| HarnessError::new("nats-server", error))
@@ -104,15 +104,6 @@ impl NatsCluster {
         };
         let mut client = SimMqttClient::open(self.endpoints[0], SimMqttVersion::V311, &options).await?;
         client.subscribe_and_wait("#").await
-    }
-}
-
-impl Drop for NatsCluster {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
     }
 }
 

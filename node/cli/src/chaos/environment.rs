@@ -11,10 +11,10 @@ use chaos::agent::{
 };
 use chaos::drill::model::DrillClusterSpec;
 use chaos::fault_step::{FaultStep, InjectionOutcome};
+use chaos::launcher::NewCluster;
 use chaos::preload::PreloadError;
-use chaos::process::ProcessError;
 use chaos::run::{observe, DrillEnvironment};
-use chaos::site::{NodeHttpClient, TargetCluster, TargetClusterError, TargetNode};
+use chaos::site::{NodeHttpClient, TargetCluster, TargetNode};
 
 use super::DrillTargetArgs;
 use crate::failure::{CliError, Exit};
@@ -343,44 +343,30 @@ fn env(spec: &DrillClusterSpec) -> Vec<(String, String)> {
 fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u16>) -> Result<(), CliError> {
     let failed = |error| CliError::new(Exit::Harness, "failed to start the temporary cluster").because(error);
     let dir = site.dir.clone().unwrap_or_default();
-    let mut tries = 0;
-    loop {
-        let base = match base_port {
-            Some(port) => port,
-            None => base_port_of(spec.nodes, tries)?,
-        };
-        let Err(error) = up(site, spec, base) else { break };
-        tries += 1;
-        // Drills that start simultaneously can pick the same free ports.
-        let is_taken = error.to_string().contains("cannot listen on");
-        if base_port.is_some() || !is_taken || tries >= PORT_ATTEMPTS {
-            return Err(failed(error.to_string()));
-        }
-        clear(&dir).map_err(failed)?;
-    }
+    let zones = spec.zones.map(|zones| zones.to_string());
+    let mut options: Vec<&str> = zones.iter().flat_map(|zones| ["--zones", zones]).collect();
+    options.extend(site.has_network.then_some("--own-addresses"));
+    // An archive would grow for the duration of a soak test. Older binaries reject the option.
+    options.extend(site.former.is_none().then_some("--no-archive"));
+    let cluster = NewCluster {
+        nodes: spec.nodes,
+        shards: Some(spec.shards),
+        base_port: base_port.map_or_else(|| base_port_of(spec.nodes, 0), Ok)?,
+        options: &options,
+    };
+    // Drills that start simultaneously can pick the same free ports.
+    let retries = (1..PORT_ATTEMPTS).filter(|_| base_port.is_none());
+    let other_ports = retries.map_while(|tries| base_port_of(spec.nodes, tries).ok());
+    let launcher = site.launcher(site.former.as_ref().unwrap_or(&site.program), &dir);
+    launcher
+        .create(&cluster, other_ports)
+        .map_err(|error| failed(error.to_string()))?;
     let known =
         TargetCluster::local(&site.program, &dir, site.env.clone()).map_err(|error| failed(error.to_string()))?;
     site.token = known.token;
     site.cluster = known.cluster;
     site.nodes = known.nodes;
     Ok(())
-}
-
-fn up(site: &TargetCluster, spec: &DrillClusterSpec, base: u16) -> Result<String, TargetClusterError> {
-    let (nodes, shards, base) = (spec.nodes.to_string(), spec.shards.to_string(), base.to_string());
-    let mut arguments = vec!["cluster", "up", "--detach"];
-    arguments.extend(["--nodes", &nodes, "--shards", &shards, "--base-port", &base]);
-    let zones = spec.zones.map(|zones| zones.to_string());
-    arguments.extend(zones.iter().flat_map(|zones| ["--zones", zones]));
-    arguments.extend(site.has_network.then_some("--own-addresses"));
-    // An archive would grow for the duration of a soak test. Older binaries reject the option.
-    arguments.extend(site.former.is_none().then_some("--no-archive"));
-    let current_binary = site.former.clone().unwrap_or_else(|| site.program.clone());
-    TargetCluster {
-        program: current_binary,
-        ..site.clone()
-    }
-    .command(&arguments)
 }
 
 /// Returns the first free base port. After a collision, skips a pid-dependent number of them, so that two drills do not
@@ -393,20 +379,6 @@ fn base_port_of(nodes: u16, tries: u32) -> Result<u16, CliError> {
     let mut free_ports = free_base_ports(nodes);
     let found = free_ports.nth(skipped).or_else(|| free_base_ports(nodes).next());
     found.ok_or_else(|| CliError::new(Exit::Harness, "no free ports for the temporary cluster"))
-}
-
-/// Kills the nodes of a partially started cluster and deletes its directory.
-fn clear(dir: &Path) -> Result<(), String> {
-    for process in chaos::process::with_argument_below(dir, "node.toml") {
-        match process.kill() {
-            Ok(()) | Err(ProcessError::Gone { .. }) => {}
-            Err(error) => return Err(error.to_string()),
-        }
-    }
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(format!("{}: {error}", dir.display())),
-        _ => Ok(()),
-    }
 }
 
 /// Stops the fault agent, which removes the drill's temporary resources.
