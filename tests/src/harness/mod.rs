@@ -4,8 +4,6 @@
 //! The harness treats the product as a black box. Every wait is for a condition and has a deadline. Harness failures
 //! panic with their reason, because the test cannot continue without its cluster.
 
-mod wait;
-
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -27,8 +25,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use simulator::clients::http::{BlockingHttpClient, HttpReply};
 use tempfile::TempDir;
+pub use test_wait::{as_soon_as, eventually, eventually_exceeds, eventually_true};
 
-pub use self::wait::{as_soon_as, eventually, eventually_exceeds, eventually_true};
 use crate::clients::dev::free_ports;
 
 /// The default of `cluster up`.

@@ -1,4 +1,5 @@
-//! Waits for conditions, with deadlines.
+#![allow(clippy::disallowed_methods)] // tests run in real time
+//! Waits for conditions in the tests of every crate. Each function panics at its deadline.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
