@@ -380,11 +380,9 @@ mod tests {
         {
             let mut fault = ProcessPause::new(process);
             fault.inject().unwrap();
-            let deadline = Instant::now() + Duration::from_secs(5);
-            while ProcStat::read(child.id()).unwrap().state != 'T' {
-                assert!(Instant::now() < deadline);
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            test_wait::until("the process stops", Duration::from_secs(5), || {
+                ProcStat::read(child.id()).unwrap().state == 'T'
+            });
         }
         assert_ne!(ProcStat::read(child.id()).unwrap().state, 'T');
         child.kill().unwrap();

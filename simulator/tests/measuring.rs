@@ -217,7 +217,7 @@ fn server_crash_never_passes() {
         let text = scenario(&stub, "drain = \"1s\"", "count = 10\nrate = 200", 4) + limits;
         let publishes = stub.publishes.clone();
         let killer = std::thread::spawn(move || {
-            support::eventually("too few messages were sent", || {
+            test_wait::until("enough messages are sent", Duration::from_secs(60), || {
                 publishes.load(Ordering::Relaxed) >= 400
             });
             drop(stub);

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use chaos::process::ChildGuard;
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
@@ -46,11 +46,9 @@ impl MosquittoProcess {
             address,
             _dir: dir,
         };
-        let end = Instant::now() + Duration::from_secs(20);
-        while TcpStream::connect(address).is_err() {
-            assert!(Instant::now() < end, "mosquitto is not listening");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        test_wait::until("mosquitto listens", Duration::from_secs(20), || {
+            TcpStream::connect(address).is_ok()
+        });
         broker
     }
 }
@@ -274,11 +272,9 @@ fn an_interrupted_run_writes_its_report() {
         .stderr(Stdio::null())
         .spawn();
     let mut child = child.unwrap();
-    let end = Instant::now() + Duration::from_secs(60);
-    while scrape_acked(&metrics).is_none_or(|acked| acked <= 100) {
-        assert!(Instant::now() < end, "timed out waiting for acknowledgements");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    test_wait::eventually_true("messages are acknowledged", Duration::from_secs(60), || {
+        scrape_acked(&metrics).is_some_and(|acked| acked > 100)
+    });
     nix::sys::signal::kill(
         nix::unistd::Pid::from_raw(child.id() as i32),
         nix::sys::signal::Signal::SIGINT,
@@ -350,11 +346,7 @@ fn killed_simulator_can_be_resumed() {
         let parts = fs::read_dir(out.join("history")).into_iter().flatten().flatten();
         parts.map(|part| part.metadata().unwrap().len()).sum::<u64>()
     };
-    let end = Instant::now() + Duration::from_secs(60);
-    while recorded() < 8_000 {
-        assert!(Instant::now() < end, "timed out waiting for history records");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    test_wait::until("the history grows", Duration::from_secs(60), || recorded() >= 8_000);
     child.kill().unwrap();
     child.wait().unwrap();
     let path = out.to_str().unwrap();

@@ -40,11 +40,9 @@ impl RestartableMosquitto {
             .stderr(Stdio::null())
             .spawn();
         self.child = Some(child.expect("failed to start Debian's mosquitto"));
-        let end = Instant::now() + Duration::from_secs(10);
-        while TcpStream::connect(self.address).is_err() {
-            assert!(Instant::now() < end, "mosquitto is not listening");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        test_wait::until("mosquitto listens", Duration::from_secs(10), || {
+            TcpStream::connect(self.address).is_ok()
+        });
     }
 
     fn kill(&mut self) {
@@ -62,12 +60,8 @@ impl Drop for RestartableMosquitto {
     }
 }
 
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(120);
-    while !condition() {
-        assert!(Instant::now() < end, "{what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    test_wait::until(what, Duration::from_secs(120), condition);
 }
 
 /// Every publish is acknowledged once with both MQTT versions, even if the broker is killed and outstanding messages

@@ -34,11 +34,7 @@ impl DummyNode {
 
     /// Waits until the process is stopped; SIGSTOP takes effect asynchronously.
     fn await_stopped(&self) {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !self.is_stopped() {
-            assert!(Instant::now() < deadline, "the node was not paused");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        test_wait::until("the node is paused", Duration::from_secs(30), || self.is_stopped());
     }
 }
 

@@ -85,11 +85,9 @@ fn connection_with_lost_bytes_is_reset() {
         fixture.round_trip(&mut stream, PACKET).unwrap();
         fixture.proxies.set(1, "x", toxic, None);
         stream.write_all(PACKET).unwrap();
-        let end = Instant::now() + Duration::from_secs(20);
-        while fixture.proxies.hits("x") == 0 {
-            assert!(Instant::now() < end, "{toxic:?} discarded nothing");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        test_wait::until(&format!("{toxic:?} discards data"), Duration::from_secs(20), || {
+            fixture.proxies.hits("x") > 0
+        });
         fixture.proxies.clear("x");
         let mut rest = Vec::new();
         let ended = stream.read_to_end(&mut rest);

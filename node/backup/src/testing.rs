@@ -6,7 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actors::id::{NodeId, ShardId};
 use actors::level::Level;
@@ -321,16 +321,6 @@ impl ObjectStore for FlakyStore {
 }
 
 /// Polls until `check` succeeds. Panics with the last error after 30 s.
-pub async fn eventually<T: fmt::Debug>(
-    what: &str,
-    mut check: impl AsyncFnMut() -> std::result::Result<T, String>,
-) -> T {
-    let started = Instant::now();
-    loop {
-        match check().await {
-            Ok(found) => return found,
-            Err(error) if started.elapsed() > Duration::from_secs(30) => panic!("{what}: {error}"),
-            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    }
+pub async fn eventually<T>(what: &str, check: impl AsyncFnMut() -> std::result::Result<T, String>) -> T {
+    test_wait::eventually_async(what, Duration::from_secs(30), check).await
 }

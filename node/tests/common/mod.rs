@@ -75,13 +75,6 @@ pub fn free_base_port(ports: u16) -> (u16, Vec<TcpListener>) {
 
 /// Waits for a condition and panics after a generous timeout.
 #[track_caller]
-pub fn eventually(mut condition: impl FnMut() -> bool) {
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while !condition() {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "timed out waiting for the condition"
-        );
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
+pub fn eventually(condition: impl FnMut() -> bool) {
+    test_wait::until("the condition holds", std::time::Duration::from_secs(30), condition);
 }

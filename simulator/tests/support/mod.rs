@@ -272,14 +272,6 @@ pub fn run_scenario(text: &str, out: &Path, watcher: &mut SilentWatcher) -> RunF
     simulator::run::run(loaded, &options, watcher).unwrap()
 }
 
-pub fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(Instant::now() < end, "{description}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// Resident memory of this process, in bytes.
 pub fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();

@@ -21,6 +21,60 @@ pub fn as_soon_as<T>(what: &str, deadline: Duration, condition: impl FnMut() -> 
     poll(what, deadline, Duration::ZERO..=Duration::from_millis(10), condition)
 }
 
+/// Like [`as_soon_as`], for a boolean condition.
+#[track_caller]
+pub fn until(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
+    as_soon_as(what, deadline, || holds(condition()));
+}
+
+/// Like [`eventually`], on the clock of the tokio runtime, which may be paused.
+pub async fn eventually_async<T>(
+    what: &str,
+    deadline: Duration,
+    mut condition: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
+    let started = tokio::time::Instant::now();
+    loop {
+        match condition().await {
+            Ok(value) => return value,
+            Err(reason) if started.elapsed() >= deadline => panic!("{what}: not within {deadline:?}; {reason}"),
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    }
+}
+
+/// Like [`until`], on the clock of the tokio runtime.
+pub async fn until_async(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
+    let started = tokio::time::Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < deadline, "{what}: not within {deadline:?}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Like [`eventually`], for a boolean condition.
+#[track_caller]
+pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
+    eventually(what, deadline, || holds(condition()));
+}
+
+/// Waits until a counter exceeds `target`, at any rate. Panics if it stops increasing for a minute.
+#[track_caller]
+pub fn eventually_exceeds(what: &str, target: u64, mut counter: impl FnMut() -> Result<u64, String>) {
+    let mut last = 0;
+    while last <= target {
+        std::thread::sleep(POLL_MAX);
+        last = eventually(what, Duration::from_secs(60), || match counter()? {
+            now if now > last => Ok(now),
+            now => Err(format!("stalled at {now} of {target}")),
+        });
+    }
+}
+
+fn holds(condition: bool) -> Result<(), String> {
+    condition.then_some(()).ok_or_else(|| "still false".to_owned())
+}
+
 #[track_caller]
 fn poll<T>(
     what: &str,
@@ -39,26 +93,5 @@ fn poll<T>(
                 std::thread::sleep(wanted.clamp(*pause.start(), *pause.end()));
             }
         }
-    }
-}
-
-/// Like [`eventually`], for a boolean condition.
-#[track_caller]
-pub fn eventually_true(what: &str, deadline: Duration, mut condition: impl FnMut() -> bool) {
-    eventually(what, deadline, || {
-        condition().then_some(()).ok_or_else(|| "still false".to_owned())
-    });
-}
-
-/// Waits until a counter exceeds `target`, at any rate. Panics if it stops increasing for a minute.
-#[track_caller]
-pub fn eventually_exceeds(what: &str, target: u64, mut counter: impl FnMut() -> Result<u64, String>) {
-    let mut last = 0;
-    while last <= target {
-        std::thread::sleep(POLL_MAX);
-        last = eventually(what, Duration::from_secs(60), || match counter()? {
-            now if now > last => Ok(now),
-            now => Err(format!("stalled at {now} of {target}")),
-        });
     }
 }

@@ -52,12 +52,8 @@ struct TestResponse {
 }
 
 /// Waits for a condition, and panics after a minute.
-async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "timed out: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+async fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    test_wait::until_async(what, Duration::from_secs(60), condition).await;
 }
 
 fn test_server() -> TestServer {

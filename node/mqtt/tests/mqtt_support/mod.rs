@@ -82,15 +82,8 @@ pub fn with_images<F: Future<Output = ()>>(
 }
 
 /// Waits until `condition` holds.
-pub async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
-    while !condition() {
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "timed out waiting until: {description}"
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+pub async fn eventually(description: &str, condition: impl FnMut() -> bool) {
+    test_wait::until_async(description, WAIT_TIMEOUT, condition).await;
 }
 
 /// A TCP connection for sending arbitrary bytes.
