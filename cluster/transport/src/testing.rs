@@ -239,10 +239,6 @@ pub async fn pair_with(adapt: impl Fn(&mut TransportConfig)) -> (TransportTestNo
 }
 
 /// Waits for a condition and panics on timeout.
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + LONG;
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for: {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+pub async fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    test_wait::until_async(what, LONG, condition).await;
 }

@@ -60,15 +60,7 @@ fn hits(faults: &Faults, id: &str) -> u64 {
 
 /// Waits for a condition that another thread establishes.
 fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let (tx, rx) = mpsc::channel::<()>();
-    for _ in 0..6_000 {
-        if condition() {
-            return;
-        }
-        let _ = rx.recv_timeout(Duration::from_millis(10));
-    }
-    drop(tx);
-    panic!("timed out waiting until {what}");
+    test_wait::until(what, TIMEOUT, condition);
 }
 
 fn examples() -> Vec<Value> {

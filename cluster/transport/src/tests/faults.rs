@@ -32,12 +32,8 @@ fn hits(faults: &Faults) -> u64 {
 }
 
 /// Like `eventually` with a longer timeout, because some transport timeouts take seconds.
-async fn eventually_slow(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(tokio::time::Instant::now() < deadline, "timed out waiting for: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+async fn eventually_slow(what: &str, condition: impl FnMut() -> bool) {
+    test_wait::until_async(what, TIMEOUT, condition).await;
 }
 
 async fn echo_request(
