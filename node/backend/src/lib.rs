@@ -14,6 +14,7 @@ mod keys;
 mod quotas;
 mod rules;
 mod status;
+mod tenant_client;
 mod topology;
 
 use cluster::Cluster;
@@ -27,6 +28,7 @@ pub use self::jobs::JobApi;
 pub use self::quotas::QuotaApi;
 pub use self::rules::RuleApi;
 pub use self::status::NodeStatus;
+pub use self::tenant_client::{TenantCallError, TenantClient};
 pub use self::topology::ClusterTopology;
 
 /// All cluster operations, for components that use several concerns. Code that needs one concern takes that trait

@@ -23,7 +23,6 @@ use super::jobs::job_view;
 use super::membership::admin;
 use super::models::validation::{check_fleet, DeviceWrite};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
-use super::twin::read_twin;
 
 /// Time limit for the job that applies a change.
 const UNTIL_MS: u64 = 90 * 86_400_000;
@@ -217,7 +216,7 @@ pub async fn explain(context: HttpRequestContext, id: web::Path<String>) -> Resu
     let CommandResponse::Device(view) = reply.answer else {
         return Err(unexpected_reply(&reply.answer));
     };
-    let twin = read_twin(&context, &device).await?;
+    let twin = context.client().twin(&device).await?;
     let jobs = context.app.backend.jobs();
     let all: Vec<_> = jobs.configurations(context.tenant).collect();
     let desired = document(&twin.sections, TwinSection::Desired);

@@ -14,7 +14,7 @@ use actors::id::{DeviceId, DeviceKey, NodeId, ShardMap, TenantId};
 use actors::ports::{CallError, CallReply};
 use cluster::audit::CLUSTER;
 use cluster::requests::NodeRequest;
-use node_backend::Backend;
+use node_backend::{Backend, TenantClient};
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use node_base::limiter::CommandPermit;
@@ -38,9 +38,6 @@ use super::session::SignInLinks;
 pub const TIMEOUT_HEADER: &str = "X-Holdfast-Timeout-Ms";
 /// Allowed range of a client's deadline.
 pub const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 100..=60_000;
-/// Extra time after the deadline before a call is abandoned, because the cluster's own timeout error is more precise
-/// than "unknown".
-const GRACE: Duration = Duration::from_millis(250);
 
 /// How long a request waits for a permit or a memory reservation before it is rejected.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -176,9 +173,17 @@ impl HttpRequestContext {
         self.requested_timeout
     }
 
+    pub fn client(&self) -> TenantClient<'_> {
+        TenantClient {
+            backend: &*self.app.backend,
+            tenant: self.tenant,
+            deadline: self.until,
+        }
+    }
+
     /// Returns the time remaining until the deadline.
     pub fn remaining(&self) -> Duration {
-        self.until.saturating_duration_since(Instant::now())
+        self.client().remaining()
     }
 
     /// Resolves a device id from a path within the caller's tenant. HTTP clients normalize `.` and `..` out of paths,
@@ -294,12 +299,8 @@ impl HttpRequestContext {
         command: Command,
         access: AccessKind,
     ) -> Result<CallReply, HttpProblem> {
-        let call = self.app.backend.call(device, self.audited(command), self.remaining());
-        let reply = self.finish(call, access).await?;
-        match reply.answer {
-            CommandResponse::Refused(refusal) => Err(HttpProblem::of_refusal(refusal, access)),
-            answer => Ok(CallReply { answer, ..reply }),
-        }
+        let reply = self.client().call(device, self.audited(command)).await;
+        reply.map_err(|error| HttpProblem::of_call(error, access))
     }
 
     /// Sends a request to one node.
@@ -376,10 +377,8 @@ impl HttpRequestContext {
         call: impl Future<Output = Result<T, CallError>>,
         access: AccessKind,
     ) -> Result<T, HttpProblem> {
-        match tokio::time::timeout_at(self.until + GRACE, call).await {
-            Ok(result) => result.map_err(|e| HttpProblem::of_call(e, access)),
-            Err(_) => Err(HttpProblem::of_call(CallError::Unknown, access)),
-        }
+        let result = self.client().finish(call).await;
+        result.map_err(|error| HttpProblem::of_call(error, access))
     }
 }
 

@@ -184,7 +184,7 @@ async fn update(
         checked.map_err(|refusal| HttpProblem::of_refusal(refusal, AccessKind::Write))?;
     }
     if !writes.is_empty() {
-        let twin = twin::read_twin(context, device).await?;
+        let twin = context.client().twin(device).await?;
         writes.retain(|write| !is_applied(write, &twin.sections[write.section as usize].json));
     }
     if !writes.is_empty() {

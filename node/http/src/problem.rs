@@ -3,7 +3,8 @@
 //! 429 and 503 mean that nothing was committed; 504 means that the outcome is unknown. Handlers choose a
 //! [`AuditRecordKind`], never a status code.
 
-use node_regions::StampError;
+mod features;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use cluster::quota::QuotaKind;
 use node_archive::ArchiveError;
 use node_backup::service::ErasureRecordError;
 use node_erasure::ErasureError;
+use node_regions::StampError;
 use node_sql::{SqlError, SqlErrorKind};
 use serde_json::{Map, Value};
 

@@ -54,14 +54,6 @@ pub(super) fn document(section: &SectionView) -> Result<Box<RawValue>, HttpProbl
     })
 }
 
-pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) -> Result<TwinView, HttpProblem> {
-    let reply = context.call(device, Command::ReadTwin, AccessKind::Read).await?;
-    match reply.answer {
-        CommandResponse::Twin(view) => Ok(*view),
-        other => Err(unexpected_reply(&other)),
-    }
-}
-
 #[utoipa::path(get, path = "/api/v1/devices/{id}/twin", tag = "twin", operation_id = "getTwin",
     params(("id" = String, Path, description = "Device id"),
         ("If-None-Match" = Option<String>, Header, description = "ETags that the client has cached")),
@@ -69,7 +61,7 @@ pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) 
         (status = 304, description = "The client already has this version")))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
-    let view = read_twin(&context, &device).await?;
+    let view = context.client().twin(&device).await?;
     let tag = (ETAG, etag::text(view.twin_version));
     if etag::is_not_modified(context.headers(), view.twin_version) {
         return Ok(HttpResponse::NotModified().insert_header(tag).finish());
@@ -207,7 +199,7 @@ pub async fn get_section(
 ) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&path.0)?;
     let section = section(&path.1)?;
-    let view = read_twin(&context, &device).await?;
+    let view = context.client().twin(&device).await?;
     let view = &view.sections[section as usize];
     let tag = (ETAG, etag::text(view.version));
     if etag::is_not_modified(context.headers(), view.version) {

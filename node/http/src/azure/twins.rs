@@ -3,8 +3,7 @@
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
 use actors::device::{
-    Command, CommandResponse, DeviceView, SectionView, SectionWrite, TwinMatch, TwinSection, TwinView, WriteMode,
-    WriteOrigin,
+    Command, DeviceView, SectionView, SectionWrite, TwinMatch, TwinSection, TwinView, WriteMode, WriteOrigin,
 };
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
@@ -14,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{json, Map, Value};
 
 use super::super::body::{HttpRequestBody, JSON};
-use super::super::context::{unexpected_reply, HttpRequestContext};
+use super::super::context::HttpRequestContext;
 use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::devices::{authentication_type, connection_state, last_activity, read};
 use super::{check_module, etag_mismatch, if_match, is_patch, with_ids, AzureIfMatch};
@@ -138,18 +137,11 @@ pub(super) async fn change(
 
 async fn twin_response(context: &HttpRequestContext, device: &DeviceKey) -> Result<HttpResponse, HttpProblem> {
     let view = read(context, device).await?;
-    let twin = read_twin(context, device).await?;
+    let twin = context.client().twin(device).await?;
     let tag = format!("\"{}\"", tag(&twin));
     Ok(HttpResponse::Ok()
         .insert_header((ETAG, tag))
         .json(twin_json(&view, &twin)?))
-}
-
-pub(super) async fn read_twin(context: &HttpRequestContext, device: &DeviceKey) -> Result<TwinView, HttpProblem> {
-    match context.call(device, Command::ReadTwin, AccessKind::Read).await?.answer {
-        CommandResponse::Twin(twin) => Ok(*twin),
-        other => Err(unexpected_reply(&other)),
-    }
 }
 
 /// Returns the etag. It covers only tags and desired properties, so that device reports cause no conflicts.

@@ -9,13 +9,12 @@ use actors::expr::{Expr, ExprDialect, FieldPath, NameRoot};
 use actors::id::{DeviceId, DeviceKey};
 use cluster::api::{CountQuery, DeviceQuery};
 use dtdl::{DeviceModel, FieldMismatch, ModelLibrary};
-use futures::StreamExt;
+use futures::StreamExt as _;
 use node_api::models::ForceParam;
 use serde_json::{json, Value};
 
 use crate::context::{params, HttpRequestContext};
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
-use crate::twin::read_twin;
 
 const CONCURRENT_READS: usize = 64;
 /// For longer lists, a search is faster than reading each twin.
@@ -82,7 +81,7 @@ pub async fn model_of(
     if models.is_empty() {
         return Ok(None);
     }
-    match read_twin(context, device).await {
+    match context.client().twin(device).await.map_err(HttpProblem::from) {
         Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
         twin => Ok(twin?.model.and_then(|id| models.get(&id))),
     }
@@ -97,7 +96,7 @@ pub async fn check_twin(
     let Some((models, write)) = enforced_models(context)?.zip(desired) else {
         return Ok(());
     };
-    let twin = read_twin(context, device).await?;
+    let twin = context.client().twin(device).await?;
     // The device actor explains what is wrong with a malformed document.
     let (Some(model), Ok(mut patch @ Value::Object(_))) = (
         twin.model.and_then(|id| models.get(&id)),
