@@ -1,33 +1,15 @@
-//! Backtests a rule against stored telemetry, reporting the alarms it would have raised and its evaluation cost.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+//! The endpoint that backtests a stored or a submitted rule.
 
 use actix_web::{web, HttpResponse};
-use actors::device::{DeviceView, RegistrationStatus, TwinSection};
-use actors::id::DeviceKey;
-use actors::rules::{group_id, Backtest, BacktestAlarm, GroupBacktest, Rule, RuleTrigger, TenantRules};
-use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
+use actors::rules::{Rule, RuleTrigger};
 use cluster::catalog::DefinitionKind;
-use node_api::backtests::{BacktestAlarmView, BacktestParams, BacktestView};
+use node_api::backtests::{BacktestParams, BacktestView};
 use node_base::clock::now;
-use node_base::rfc3339;
-use serde_json::value::RawValue;
 
 use super::body::HttpRequestBody;
 use super::context::{params, HttpRequestContext};
-use super::problem::{AccessKind, HttpProblem, ProblemKind};
-use super::time_range::TimeRange;
-use super::unevaluated;
-
-/// Limits on the devices, messages and alarms of one backtest.
-const DEVICES_MAX: usize = 10_000;
-const MESSAGES_MAX: u64 = 1_000_000;
-const ITEMS_MAX: usize = 1_000;
-const PAGE_ROWS: u32 = 1_000;
-/// Time reserved before the request deadline for building the response.
-const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
+use super::problem::{HttpProblem, ProblemKind};
+use super::time_range::parse_range;
 
 #[utoipa::path(post, path = "/api/v1/rules/{name}/test", tag = "alarms", operation_id = "testRule",
     params(("name" = String, Path, description = "Any name if the body contains the rule; otherwise the name of a stored rule"), BacktestParams),
@@ -39,74 +21,16 @@ pub async fn post(
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
-    let mut rule = load_rule(&context, &name, &body)?;
-    rule.runs_at_edge = false;
+    let rule = load_rule(&context, &name, &body)?;
     if rule.on != RuleTrigger::Telemetry {
         let detail = "only rules on telemetry can be backtested: other records are not retained long enough";
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
     let params: BacktestParams = params(&context.request)?;
-    let range = TimeRange::parse(params.from.as_deref(), params.to.as_deref(), now())?;
+    let range = parse_range(params.from.as_deref(), params.to.as_deref(), now())?;
     context.reserve_page().await?;
-    let tables = context
-        .app
-        .backend
-        .rules()
-        .for_tenant(context.tenant)
-        .map(|rules| rules.tables.clone());
-    let filter = rule.device_filter.clone();
-    super::devices::check_level(&context, filter.as_ref().map(actors::expr::Expr::level))?;
-    let rule = Arc::new(rule);
-    let mut rules = TenantRules::new(1, vec![rule.clone()], tables.unwrap_or_default());
-    rules.schemas = context.app.backend.rules().schemas(context.tenant).clone();
-    let rules = Arc::new(rules);
-    let mut run = BacktestRun {
-        groups: GroupBacktest::new(context.tenant, &rules),
-        rule,
-        rules,
-        range,
-        cpu_time: Duration::ZERO,
-        spans_ms: Vec::new(),
-        referenced: BTreeMap::new(),
-        view: BacktestView {
-            from: rfc3339::text(range.from),
-            to: rfc3339::text(range.to),
-            devices: 0,
-            groups: None,
-            messages: 0,
-            alarms: 0,
-            alarms_per_day: None,
-            covered: None,
-            cost_us: 0.0,
-            never_seen: Vec::new(),
-            unevaluated: Vec::new(),
-            is_complete: true,
-            items: Vec::new(),
-        },
-    };
-    let mut after = None;
-    'pages: loop {
-        let query = DeviceQuery {
-            tenant: context.tenant,
-            after: after.take(),
-            limit: 200,
-            filter: filter.clone(),
-        };
-        let page = context.app.backend.find_devices(query, true, context.remaining());
-        let page = context.finish(page, AccessKind::Read).await?;
-        for device in page.devices {
-            if run.is_limit_reached(&context) {
-                run.view.is_complete = false;
-                break 'pages;
-            }
-            run.evaluate_device(&context, device).await?;
-        }
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
-    Ok(HttpResponse::Ok().json(run.into_view()))
+    super::devices::check_level(&context, rule.device_filter.as_ref().map(actors::expr::Expr::level))?;
+    Ok(HttpResponse::Ok().json(node_analytics::backtest::run(context.client(), rule, range).await?))
 }
 
 fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -> Result<Rule, HttpProblem> {
@@ -123,149 +47,5 @@ fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -
         }
     };
     let rule = super::rules::read(name, &text)?;
-    let mut rule =
-        rule.ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the rule is disabled: mode = \"off\""))?;
-    // Reminders raise no alarms, and would use up the backtest's steps.
-    rule.remind_ms = None;
-    Ok(rule)
-}
-
-/// Evaluates and removes the rows of one commit.
-fn evaluate_batch(backtest: &mut Backtest, batch: &mut Vec<TelemetryRow>) {
-    if let Some(at) = batch.first().map(|row| row.enqueued_at) {
-        backtest.add_batch(batch.drain(..).map(|row| row.telemetry), at);
-    }
-}
-
-struct BacktestRun {
-    rule: Arc<Rule>,
-    rules: Arc<TenantRules>,
-    groups: Option<GroupBacktest>,
-    range: TimeRange,
-    cpu_time: Duration,
-    /// The time that each device's readings cover.
-    spans_ms: Vec<u64>,
-    /// Values that the rule referenced, and whether any message contained them.
-    referenced: BTreeMap<String, bool>,
-    view: BacktestView,
-}
-
-impl BacktestRun {
-    fn is_limit_reached(&self, context: &HttpRequestContext) -> bool {
-        let view = &self.view;
-        let is_full = self.groups.as_ref().is_some_and(GroupBacktest::is_full);
-        is_full
-            || context.remaining() < RESPONSE_MARGIN
-            || view.devices >= DEVICES_MAX as u64
-            || view.messages >= MESSAGES_MAX
-    }
-
-    async fn evaluate_device(&mut self, context: &HttpRequestContext, found: FoundDevice) -> Result<(), HttpProblem> {
-        let TimeRange { from, to, read_to } = self.range;
-        let FoundDevice { view, twin } = found;
-        let DeviceView {
-            id, status, created_at, ..
-        } = view;
-        if created_at >= read_to {
-            return Ok(());
-        }
-        // Inactivity rules do not apply to disabled devices.
-        if status == RegistrationStatus::Disabled && self.rule.silent_ms.is_some() {
-            return Ok(());
-        }
-        let key = DeviceKey::new(context.tenant, id);
-        let documents = TwinSection::ALL.map(|section| {
-            let twin = twin.as_ref()?;
-            let json = &twin.sections[section as usize].json;
-            let model = twin.model.as_ref().filter(|_| section == TwinSection::Reported);
-            model
-                .and_then(|model| actors::device::with_model(Some(json), model))
-                .or_else(|| Some(json.clone()))
-        });
-        let mut backtest = Backtest::new(key.clone(), documents, self.rules.clone(), from.max(created_at));
-        let (mut after_seq, mut batch) = (0, Vec::<TelemetryRow>::new());
-        loop {
-            let query = TelemetryQuery {
-                after_seq,
-                limit: PAGE_ROWS,
-                from: Some(from),
-                to: Some(read_to),
-            };
-            let page = context.app.backend.telemetry(&key, query, context.remaining());
-            let page = context.finish(page, AccessKind::Read).await?;
-            let started = Instant::now();
-            self.view.messages += page.rows.len() as u64;
-            for row in page.rows {
-                let commit = |row: &TelemetryRow| (row.receipt.index, row.enqueued_at);
-                if batch.last().is_some_and(|last| commit(last) != commit(&row)) {
-                    evaluate_batch(&mut backtest, &mut batch);
-                }
-                batch.push(row);
-            }
-            self.cpu_time += started.elapsed();
-            match page.next {
-                Some(next) if !self.is_limit_reached(context) => after_seq = next,
-                Some(_) => {
-                    self.view.is_complete = false;
-                    break;
-                }
-                None => break,
-            }
-        }
-        let started = Instant::now();
-        evaluate_batch(&mut backtest, &mut batch);
-        self.cpu_time += started.elapsed();
-        backtest.advance_to(to);
-        self.view.devices += 1;
-        self.spans_ms.extend(backtest.span.map(|(from, to)| to.0 - from.0));
-        if let Some(groups) = &mut self.groups {
-            groups.add(&mut backtest);
-        }
-        for (name, has) in backtest.referenced_fields {
-            *self.referenced.entry(name.to_string()).or_default() |= has;
-        }
-        self.record_alarms((key.device.as_str(), None), backtest.alarms);
-        Ok(())
-    }
-
-    fn record_alarms(&mut self, (device, group): (&str, Option<&str>), alarms: Vec<BacktestAlarm>) {
-        self.view.alarms += alarms.len() as u64;
-        let capacity = ITEMS_MAX.saturating_sub(self.view.items.len());
-        let alarm = alarms.into_iter().take(capacity).map(|alarm| BacktestAlarmView {
-            device: device.to_owned(),
-            group: group.map(str::to_owned),
-            since: Some(rfc3339::text(alarm.since)),
-            raised_at: rfc3339::text(alarm.raised_at),
-            ended_at: alarm.ended_at.map(rfc3339::text),
-            values: RawValue::from_string(alarm.values).ok(),
-        });
-        self.view.items.extend(alarm);
-    }
-
-    fn into_view(mut self) -> BacktestView {
-        if let Some(groups) = self.groups.take() {
-            let mut count = 0;
-            for (group, alarms) in groups.alarms(self.range.to) {
-                count += 1;
-                self.record_alarms((group_id(&self.rule.name, group).as_str(), Some(group)), alarms);
-            }
-            self.view.groups = Some(count);
-        }
-        // A silence rule raises alarms when there are no readings.
-        let period_ms = self.rule.silent_ms.map(|_| self.range.to.0 - self.range.from.0);
-        // The median ignores devices with a wrong clock.
-        self.spans_ms.sort_unstable();
-        let span_ms = period_ms
-            .or(self.spans_ms.get(self.spans_ms.len() / 2).copied())
-            .map(|ms| ms.max(1).next_multiple_of(1000));
-        self.view.covered = span_ms.map(|ms| actors::wire::duration::show(Duration::from_millis(ms)));
-        self.view.alarms_per_day = span_ms.map(|ms| self.view.alarms as f64 * 86_400_000.0 / ms as f64);
-        if self.view.messages > 0 {
-            self.view.cost_us = self.cpu_time.as_secs_f64() * 1e6 / self.view.messages as f64;
-            let unseen = self.referenced.into_iter().filter(|(_, has)| !has);
-            self.view.never_seen = unseen.map(|(name, _)| name).collect();
-        }
-        self.view.unevaluated = unevaluated::views(self.rule.unevaluated.counts());
-        self.view
-    }
+    rule.ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the rule is disabled: mode = \"off\""))
 }

@@ -8,6 +8,7 @@ use actors::device::{Command, CommandResponse, DeviceView, SectionView, TwinSect
 use cluster::admin::{CreateJob, JobCreated, PutConfiguration};
 use cluster::catalog::jobs::ConfigurationRecord;
 use cluster::catalog::plan::{condition, JobPlan, JobTarget, SettingsText, WaveAdvancePolicy};
+use node_analytics::models::validation::DeviceWrite;
 use node_api::configurations::{
     ConfigurationList, ConfigurationPut, ConfigurationSpecBody, ConfigurationView, Explanation, SettingView,
 };
@@ -21,7 +22,6 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};
 use super::jobs::job_view;
 use super::membership::admin;
-use super::models::validation::{check_fleet, DeviceWrite};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 /// Time limit for the job that applies a change.
@@ -138,12 +138,10 @@ pub(super) async fn apply_configuration(
         return Err(HttpProblem::new(ProblemKind::InvalidBody, format!("desired: {error}")));
     }
     if let Some(SettingsText { condition, desired }) = settings {
-        check_fleet(
-            context,
-            condition,
-            &DeviceWrite::Desired(serde_json::from_str(desired).unwrap_or_default()),
-        )
-        .await?;
+        if let Some(validator) = crate::models::validator(context)? {
+            let write = DeviceWrite::Desired(serde_json::from_str(desired).unwrap_or_default());
+            validator.check_fleet(condition, &write).await?;
+        }
     }
     let jobs = context.app.backend.jobs();
     let previous = jobs

@@ -3,10 +3,10 @@
 use actix_web::{web, HttpResponse};
 use actors::payload::PayloadDecoder;
 use cluster::catalog::{Definition, DefinitionKind};
-use node_api::decoders::{DecoderBody, DecoderExample, DecoderList, DecoderTestView, DecoderView};
+use node_analytics::decoder_test;
+use node_api::decoders::{DecoderBody, DecoderList, DecoderTestView, DecoderView};
 use node_api::models::SampleParams;
 use node_base::rfc3339;
-use node_live::telemetry::decoded_view;
 
 use crate::body::HttpRequestBody;
 use crate::context::HttpRequestContext;
@@ -14,8 +14,6 @@ use crate::definitions::{check_name, define, find, remove};
 use crate::problem::{HttpProblem, ProblemKind};
 
 const KIND: DefinitionKind = DefinitionKind::Decoder;
-const DECODED_EXAMPLES_MAX: u64 = 5;
-const FAILED_EXAMPLES_MAX: usize = 20;
 
 fn view(name: &str, definition: &Definition) -> DecoderView {
     DecoderView {
@@ -86,44 +84,9 @@ pub async fn test(context: HttpRequestContext, name: web::Path<String>) -> Resul
             name.into_inner(),
         )));
     }
-    let (mut decoded, mut failed, mut overridden) = (0, 0, 0);
-    let (mut examples, mut failures) = (Vec::new(), Vec::<DecoderExample>::new());
-    let scan = crate::sample::scan(&context, None, |device, row| {
-        let (message, format) = (&row.telemetry, decoders.format_of(device, &row.telemetry));
-        if !tested.map_or(!format.is_json(), |decoder| decoder.selects(device, message)) {
-            return;
-        }
-        if tested.is_some()
-            && decoders
-                .decoder_of(device, message)
-                .is_none_or(|chosen| chosen.name != *name)
-        {
-            overridden += 1;
-            return;
-        }
-        let example = DecoderExample {
-            device: device.to_owned(),
-            seq: row.seq,
-            result: decoded_view(format, message, row.enqueued_at),
-        };
-        if example.result.decode_error.is_some() {
-            failed += 1;
-            let is_new = failures
-                .iter()
-                .all(|known| known.result.decode_error != example.result.decode_error);
-            failures.extend((is_new && failures.len() < FAILED_EXAMPLES_MAX).then_some(example));
-        } else {
-            decoded += 1;
-            examples.extend((decoded <= DECODED_EXAMPLES_MAX).then_some(example));
-        }
-    });
-    let coverage = scan.await?;
-    examples.append(&mut failures);
-    Ok(HttpResponse::Ok().json(DecoderTestView {
-        coverage,
-        decoded,
-        failed,
-        overridden,
-        examples,
-    }))
+    let sample = crate::sample::admit(&context, None).await?;
+    Ok(
+        HttpResponse::Ok()
+            .json(decoder_test::run(context.client(), decoders, tested.map(AsRef::as_ref), sample).await?),
+    )
 }

@@ -100,7 +100,6 @@ mod tenants;
 mod time_range;
 mod tokens;
 mod twin;
-mod unevaluated;
 mod uploads;
 mod usage;
 mod worker;

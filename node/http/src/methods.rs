@@ -7,6 +7,7 @@ use actors::audit::AuditOrigin;
 use actors::id::DeviceKey;
 use actors::wire::topic::is_method_name;
 use cluster::api::METHOD_BYTES_MAX;
+use node_analytics::models::validation::DeviceWrite;
 use node_api::methods::{MethodRequest, MethodResponse};
 use node_api::models::ForceParam;
 use serde_json::json;
@@ -14,7 +15,6 @@ use serde_json::value::RawValue;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
-use super::models::validation::{check_devices, DeviceWrite};
 use super::problem::{HttpProblem, ProblemKind};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -67,8 +67,11 @@ pub(super) async fn invoke(
         )
         .with("max_bytes", METHOD_BYTES_MAX));
     }
-    let write = DeviceWrite::Method(name, serde_json::from_str(&payload).unwrap_or_default());
-    check_devices(context, std::slice::from_ref(&device.device), &write).await?;
+    if let Some(validator) = crate::models::validator(context)? {
+        let write = DeviceWrite::Method(name, serde_json::from_str(&payload).unwrap_or_default());
+        let devices = std::slice::from_ref(&device.device);
+        validator.check_devices(devices, &write).await?;
+    }
     let by = AuditOrigin {
         detail: json!({ "method": name, "payload_bytes": payload.len() }).to_string(),
         ..context.actor()

@@ -5,6 +5,7 @@ use actix_web::{web, HttpResponse};
 use actors::rules::{LookupTable, NotificationAction, NotificationTarget, Rule, RuleAction};
 use cluster::catalog::{Definition, DefinitionKind};
 use cluster::requests::alarms::GetRuleStatus;
+use node_analytics::unevaluated;
 use node_api::rules::{RuleList, RuleView, RuleWatchView};
 use node_api::tables::{TableList, TableView};
 use node_auth::access::permission::Permission;
@@ -20,7 +21,6 @@ use super::definitions::{check_name, define, not_found, remove};
 use super::destinations;
 use super::etag;
 use super::problem::{HttpProblem, ProblemKind};
-use super::unevaluated;
 
 fn rule_view(name: &str, definition: &Definition) -> RuleView {
     let rule = Rule::compile(name, 0, &definition.text).ok().flatten();
@@ -50,7 +50,7 @@ async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
         all.disabled_on.extend(watch.is_quarantined.then_some(node));
         undecided = undecided.zip(watch.undecided).map(|(all, more)| all + more);
     }
-    all.unevaluated = unevaluated::for_rule(context, rule, all.late_messages).await;
+    all.unevaluated = unevaluated::for_rule(context.client(), rule, all.late_messages).await;
     all.health_issue = undecided.filter(|count| *count > 0).map(|count| {
         format!(
             "raise was neither true nor false for all {count} messages so far: a name may be misspelled, a table \

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actors::time::Timestamp;
+use node_analytics::TimeRange;
 use node_base::rfc3339;
 
 use crate::problem::{HttpProblem, ProblemKind};
@@ -12,34 +13,22 @@ const LENGTH_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 /// How far the cluster clock of a shard leader may be ahead of this node's: the largest difference that is slewed.
 const LEADER_CLOCK_AHEAD_MS: u64 = 1_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimeRange {
-    pub from: Timestamp,
-    /// Exclusive. Timers and buckets end here.
-    pub to: Timestamp,
-    /// Exclusive end of the data to read. It is later than `to` if the range ends now, because a message that has just
-    /// been acknowledged can have a timestamp in the current millisecond, or a later one from its leader's clock.
-    pub read_to: Timestamp,
-}
-
-impl TimeRange {
-    /// `to` defaults to `now`, and `from` to 24 hours before `to`.
-    ///
-    /// # Errors
-    /// Returns 400 if a time is invalid or the range is empty.
-    pub fn parse(from: Option<&str>, to: Option<&str>, now: Timestamp) -> Result<Self, HttpProblem> {
-        let to = to.filter(|text| !is_now(text));
-        let end = to.map(|text| parse_time("to", text, now)).transpose()?;
-        let (to, read_to) = end.map_or((now, now.plus_millis(LEADER_CLOCK_AHEAD_MS)), |end| (end, end));
-        let from = from.map_or(Ok(before(to, LENGTH_DEFAULT)), |text| parse_time("from", text, now))?;
-        if from >= read_to {
-            let detail = end.map_or("from must not be in the future", |_| "from must be before to");
-            return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "from"));
-        }
-        // `from` may be the timestamp of a message that has just been acknowledged.
-        let to = to.max(from.plus_millis(1));
-        Ok(Self { from, to, read_to })
+/// `to` defaults to `now`, and `from` to 24 hours before `to`.
+///
+/// # Errors
+/// Returns 400 if a time is invalid or the range is empty.
+pub fn parse_range(from: Option<&str>, to: Option<&str>, now: Timestamp) -> Result<TimeRange, HttpProblem> {
+    let to = to.filter(|text| !is_now(text));
+    let end = to.map(|text| parse_time("to", text, now)).transpose()?;
+    let (to, read_to) = end.map_or((now, now.plus_millis(LEADER_CLOCK_AHEAD_MS)), |end| (end, end));
+    let from = from.map_or(Ok(before(to, LENGTH_DEFAULT)), |text| parse_time("from", text, now))?;
+    if from >= read_to {
+        let detail = end.map_or("from must not be in the future", |_| "from must be before to");
+        return Err(HttpProblem::new(ProblemKind::BadParameter, detail).with("parameter", "from"));
     }
+    // `from` may be the timestamp of a message that has just been acknowledged.
+    let to = to.max(from.plus_millis(1));
+    Ok(TimeRange { from, to, read_to })
 }
 
 fn is_now(text: &str) -> bool {

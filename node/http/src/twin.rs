@@ -158,7 +158,9 @@ async fn update(
     condition: Option<TwinMatch>,
     tag: impl Fn(&TwinWritten) -> u64,
 ) -> Result<HttpResponse, HttpProblem> {
-    crate::models::validation::check_twin(context, device, &writes).await?;
+    if let Some(validator) = crate::models::validator(context)? {
+        validator.check_twin(device, &writes).await?;
+    }
     let command = Command::UpdateTwin {
         origin: origin(context)?,
         writes,

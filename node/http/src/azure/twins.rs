@@ -126,7 +126,9 @@ pub(super) async fn change(
         })
     });
     let writes: Vec<_> = section_writes.collect();
-    crate::models::validation::check_twin(context, device, &writes).await?;
+    if let Some(validator) = crate::models::validator(context)? {
+        validator.check_twin(device, &writes).await?;
+    }
     let command = Command::UpdateTwin {
         origin: WriteOrigin::Operator,
         writes,

@@ -18,6 +18,7 @@ use cluster::catalog::jobs::{JobStage, JobTallies};
 use cluster::catalog::plan::{condition, JobTarget};
 use cluster::catalog::JobRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
+use node_analytics::models::validation::DeviceWrite;
 use node_api::artifacts::LinkView;
 use node_api::job_spec::JobSpec;
 use node_api::jobs::{
@@ -33,7 +34,6 @@ use super::artifacts;
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
 use super::membership::admin;
-use super::models::validation::{check_devices, check_fleet, DeviceWrite};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::query::bad_filter;
 use super::respond::{bad_param, limit};
@@ -98,10 +98,15 @@ pub(super) fn authorize_work(context: &HttpRequestContext, work: &JobAction) -> 
 }
 
 async fn check_models(context: &HttpRequestContext, job: &CreateJob) -> Result<(), HttpProblem> {
-    match (DeviceWrite::of_job(&job.plan.work), &job.plan.target) {
-        (Some(write), JobTarget::Where(condition)) => check_fleet(context, condition, &write).await,
-        (Some(write), JobTarget::Devices(_)) => check_devices(context, &job.devices, &write).await,
-        _ => Ok(()),
+    let target = &job.plan.target;
+    let (Some(write), JobTarget::Where(_) | JobTarget::Devices(_)) = (DeviceWrite::of_job(&job.plan.work), target)
+    else {
+        return Ok(());
+    };
+    match (crate::models::validator(context)?, target) {
+        (Some(validator), JobTarget::Where(condition)) => Ok(validator.check_fleet(condition, &write).await?),
+        (Some(validator), _) => Ok(validator.check_devices(&job.devices, &write).await?),
+        (None, _) => Ok(()),
     }
 }
 

@@ -2,16 +2,16 @@
 
 pub mod assignment;
 pub mod report;
-pub mod validation;
 
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use actix_web::{web, HttpResponse};
-use actors::expr::{Expr, ExprDialect};
+use actors::expr::Expr;
 use cluster::catalog::{Definition, DefinitionKind};
 use dtdl::{ContentKind, DeviceModel, ModelField, ModelLibrary};
-use node_api::models::{ModelFieldView, ModelList, ModelParams, ModelView};
+use node_analytics::models::validation::ModelValidator;
+use node_api::models::{ForceParam, ModelFieldView, ModelList, ModelParams, ModelView};
 use node_base::rfc3339;
 use serde_json::Value;
 
@@ -35,8 +35,22 @@ fn resolve(context: &HttpRequestContext, id: &str) -> Result<Arc<DeviceModel>, H
         .ok_or_else(|| not_found(&(context.tenant, KIND, id.to_owned())))
 }
 
+/// `None` if the tenant has no models, or the request has `force=true`.
+pub fn validator(context: &HttpRequestContext) -> Result<Option<ModelValidator<'_>>, HttpProblem> {
+    let models = library(context);
+    if models.is_empty() {
+        return Ok(None);
+    }
+    let client = context.client();
+    match params::<ForceParam>(&context.request)?.force.as_deref() {
+        None | Some("false") => Ok(Some(ModelValidator { client, models })),
+        Some("true") => Ok(None),
+        Some(other) => Err(bad_param("force", other, "true or false")),
+    }
+}
+
 fn has_model(id: &str) -> Result<Expr, HttpProblem> {
-    Expr::parse(&format!("model = '{}'", id.replace('\'', "''")), ExprDialect::Device).map_err(crate::query::bad_filter)
+    node_analytics::models::has_model(id).map_err(crate::query::bad_filter)
 }
 
 /// Resolving many models takes too long for the HTTP thread.
@@ -46,7 +60,7 @@ async fn blocking<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) 
         .map_err(|error| HttpProblem::new(ProblemKind::Internal, error.to_string()))
 }
 
-fn listed(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     items
         .into_iter()
         .take(LISTED_MAX)

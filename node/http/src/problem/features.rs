@@ -1,8 +1,12 @@
 //! Maps the errors of features that call the cluster or a store on behalf of a request to problems.
 
+use node_analytics::models::report::ModelDraftError;
+use node_analytics::models::validation::ModelCheckError;
+use node_analytics::series::SeriesError;
 use node_backend::TenantCallError;
+use serde_json::{json, Value};
 
-use super::{AccessKind, HttpProblem};
+use super::{AccessKind, HttpProblem, ProblemKind};
 use crate::context::unexpected_reply;
 
 impl From<TenantCallError> for HttpProblem {
@@ -12,5 +16,44 @@ impl From<TenantCallError> for HttpProblem {
             TenantCallError::Write(error) => Self::of_call(error, AccessKind::Write),
             TenantCallError::UnexpectedReply(answer) => unexpected_reply(&answer),
         }
+    }
+}
+
+impl From<SeriesError> for HttpProblem {
+    fn from(error: SeriesError) -> Self {
+        match error {
+            SeriesError::TooManyInRange | SeriesError::TooManySinceStart => {
+                Self::new(ProblemKind::BadParameter, error.to_string()).with("parameter", "from")
+            }
+            SeriesError::Call(error) => error.into(),
+        }
+    }
+}
+
+impl From<ModelDraftError> for HttpProblem {
+    fn from(error: ModelDraftError) -> Self {
+        match error {
+            ModelDraftError::NoFields { .. } => Self::new(ProblemKind::BadParameter, error.to_string()),
+            ModelDraftError::Call(error) => error.into(),
+        }
+    }
+}
+
+impl From<ModelCheckError> for HttpProblem {
+    fn from(error: ModelCheckError) -> Self {
+        let (model, found) = match error {
+            ModelCheckError::Mismatch { model, mismatches } => (model, mismatches),
+            ModelCheckError::Condition(error) => return crate::query::bad_filter(error),
+            ModelCheckError::Call(error) => return error.into(),
+        };
+        let lines = crate::models::listed(found.iter().map(|it| format!("{}: {}", it.path, it.detail))).join("; ");
+        let detail = format!("{lines} (model {model}); to send it anyway, add --force (force=true)");
+        let all = found
+            .iter()
+            .map(|it| json!({ "path": it.path, "kind": it.kind.name(), "detail": it.detail }));
+        Self::new(ProblemKind::ModelMismatch, detail)
+            .with("model", model)
+            .with("path", found.first().map(|first| first.path.as_str()))
+            .with("mismatches", all.collect::<Value>())
     }
 }

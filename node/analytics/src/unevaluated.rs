@@ -7,14 +7,13 @@ use actors::level::Level;
 use actors::rules::{SkipCount, SkipReason};
 use cluster::requests::unevaluated::CountUnevaluated;
 use node_api::unevaluated::UnevaluatedView;
-
-use super::context::HttpRequestContext;
+use node_backend::TenantClient;
 
 /// Nodes that do not respond within this time are skipped.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds up counts of the same reason.
-pub fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView> {
+pub(crate) fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView> {
     let mut by_reason: BTreeMap<SkipReason, UnevaluatedView> = BTreeMap::new();
     for counted in counts {
         let view = by_reason.entry(counted.reason).or_insert(UnevaluatedView {
@@ -30,16 +29,19 @@ pub fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<UnevaluatedView
 
 /// Queries every node, because a node that leads no shard now may have led some earlier. `stored_late` is the number of
 /// late readings in the devices' state, which survives restarts.
-pub async fn for_rule(context: &HttpRequestContext, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
-    let backend = &context.app.backend;
+pub async fn for_rule(client: TenantClient<'_>, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
+    let backend = client.backend;
     let nodes: Vec<_> = match backend.level() >= Level::UNEVALUATED {
         true => backend.catalog().nodes.keys().copied().collect(),
         false => vec![backend.node()],
     };
-    let timeout = NODE_TIMEOUT.min(context.remaining());
+    let timeout = NODE_TIMEOUT.min(client.remaining());
     let requests = nodes.into_iter().map(|node| {
-        let (tenant, rule) = (context.tenant, rule.to_owned());
-        backend.ask(node, CountUnevaluated { tenant, rule }.into(), timeout)
+        let request = CountUnevaluated {
+            tenant: client.tenant,
+            rule: rule.to_owned(),
+        };
+        backend.ask(node, request.into(), timeout)
     });
     let responses = futures::future::join_all(requests).await.into_iter().flatten();
     let responses = responses.filter_map(|response| Vec::<SkipCount>::try_from(response).ok());

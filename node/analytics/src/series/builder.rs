@@ -8,11 +8,12 @@ use actors::payload::{
 };
 use actors::time::Timestamp;
 use cluster::api::TelemetryRow;
-use node_api::series::SeriesView;
+use node_api::series::{SeriesPoint, SeriesView};
+use node_base::rfc3339;
 use serde_json::Value;
 
-use super::aggregator::SeriesAggregator;
-use super::{series_point, SeriesQuery};
+use super::aggregator::{Point, SeriesAggregator};
+use super::SeriesQuery;
 
 /// Number of messages sampled for the field names that a hint suggests.
 const SAMPLED_MESSAGES_MAX: u64 = 20;
@@ -189,5 +190,17 @@ fn collect_numbers(name: &str, value: &Value, found: &mut BTreeSet<String>) {
             }
         }
         _ => {}
+    }
+}
+
+fn series_point(point: &Point) -> SeriesPoint {
+    SeriesPoint {
+        at: rfc3339::text(point.at),
+        count: point.count(),
+        avg: point.of.avg,
+        min: point.of.min,
+        max: point.of.max,
+        first: point.of.first,
+        last: point.of.last,
     }
 }
