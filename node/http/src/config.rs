@@ -96,7 +96,7 @@ pub struct HttpConfig {
     /// `None` disables single sign-on.
     pub oidc: Option<Arc<crate::OidcProvider>>,
     /// `None` disables file upload.
-    pub uploads: Option<Arc<crate::UploadStore>>,
+    pub uploads: Option<Arc<node_uploads::UploadStore>>,
     /// The backup service, if backups are enabled.
     pub backups: Option<Arc<BackupService>>,
     /// `None` if the node is quarantined.

@@ -114,4 +114,3 @@ pub use node_oidc::OidcProvider;
 pub use not_ready::serve_not_ready;
 pub use seal::SessionCookieCipher;
 pub use server::{serve, HttpServer};
-pub use uploads::UploadStore;

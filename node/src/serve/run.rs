@@ -343,7 +343,7 @@ fn start_listeners(
         registrar,
         starting,
         device_roots: authority,
-        uploads: node_http::UploadStore::new(config),
+        uploads: node_uploads::UploadStore::new(config),
         origin: backup::origin(config, cluster),
         backups,
         data_services: servers.data.clone(),

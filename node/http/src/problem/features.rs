@@ -4,9 +4,11 @@ use node_analytics::models::report::ModelDraftError;
 use node_analytics::models::validation::ModelCheckError;
 use node_analytics::series::SeriesError;
 use node_backend::TenantCallError;
+use node_uploads::UploadError;
 use serde_json::{json, Value};
 
 use super::{AccessKind, HttpProblem, ProblemKind};
+use crate::body::BodyLimit;
 use crate::context::unexpected_reply;
 
 impl From<TenantCallError> for HttpProblem {
@@ -55,5 +57,28 @@ impl From<ModelCheckError> for HttpProblem {
             .with("model", model)
             .with("path", found.first().map(|first| first.path.as_str()))
             .with("mismatches", all.collect::<Value>())
+    }
+}
+
+impl From<UploadError> for HttpProblem {
+    fn from(error: UploadError) -> Self {
+        let kind = match &error {
+            UploadError::InvalidName => ProblemKind::InvalidBody,
+            // Blob Storage clients retry 503, but not 429.
+            UploadError::Busy => ProblemKind::Unavailable,
+            UploadError::TooLarge { bytes_max } => {
+                let bytes = *bytes_max as usize;
+                let origin = "uploads.file_bytes_max";
+                return BodyLimit { bytes, origin }.exceeded();
+            }
+            UploadError::TooManyBlocks => ProblemKind::TooLarge,
+            UploadError::MissingBlock | UploadError::MissingFile | UploadError::Incomplete => ProblemKind::BadRequest,
+            UploadError::TimedOut => ProblemKind::RequestTimeout,
+            UploadError::Store(cause) => {
+                node_uploads::log_store_error(cause);
+                ProblemKind::Unavailable
+            }
+        };
+        Self::new(kind, error.to_string())
     }
 }

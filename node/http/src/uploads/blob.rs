@@ -8,11 +8,12 @@ use actors::device::{Command, CommandResponse, Refusal, RegistrationStatus};
 use actors::ports::CallError;
 use futures::StreamExt as _;
 use node_base::observe::metrics::names;
+use node_uploads::{UploadError, UploadGrant};
 use quick_xml::escape::escape;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{UploadGrant, SIGNATURE};
+use super::SIGNATURE;
 use crate::body::{self, BodyLimit};
 use crate::context::{params, HttpAppState};
 use crate::middleware::OtherDialect;
@@ -88,7 +89,8 @@ async fn write(
     payload: web::Payload,
 ) -> Result<(), HttpProblem> {
     let BlobParams { sig, comp, blockid } = params(request)?;
-    let (grant, store) = (authorize(app, &sig, name).await?, super::store(app)?);
+    let grant = authorize(app, &sig, name).await?;
+    let store = super::store(app)?;
     let invalid = |detail| HttpProblem::new(ProblemKind::BadRequest, detail);
     let headers = request.headers();
     if headers.get("x-ms-blob-type").is_some_and(|kind| kind != "BlockBlob")
@@ -98,7 +100,7 @@ async fn write(
         return Err(invalid("only block blobs with their content in the body are supported"));
     }
     if body::content_length(request) > Some(store.settings.file_bytes_max) {
-        return Err(store.too_large());
+        return Err(store.too_large().into());
     }
     let _permit = store.admit(&grant.device).await?;
     if headers.get("if-none-match").is_some_and(|it| it == "*") && store.size(&grant).await?.is_some() {
@@ -108,18 +110,15 @@ async fn write(
     let chunks = |payload| {
         futures::stream::unfold(payload, move |mut payload: web::Payload| async move {
             let chunk = match tokio::time::timeout_at(end.min(Instant::now() + IDLE_TIMEOUT), payload.next()).await {
-                Ok(chunk) => chunk?.map_err(|_| invalid("the body is incomplete")),
-                Err(_) => Err(HttpProblem::new(
-                    ProblemKind::RequestTimeout,
-                    "the body did not arrive in time",
-                )),
+                Ok(chunk) => chunk?.map_err(|_| UploadError::Incomplete),
+                Err(_) => Err(UploadError::TimedOut),
             };
             Some((chunk, payload))
         })
     };
     let size = match (comp.as_deref(), blockid) {
         (None, _) => store.put_file(&grant, chunks(payload)).await?,
-        (Some("block"), Some(id)) => return store.put_block(&grant, &id, chunks(payload)).await,
+        (Some("block"), Some(id)) => return Ok(store.put_block(&grant, &id, chunks(payload)).await?),
         (Some("blocklist"), _) => {
             let list = body::read(request, payload.into_inner(), BLOCK_LIST).await?;
             let ids = block_ids(&list.without_bom())

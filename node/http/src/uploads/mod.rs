@@ -2,41 +2,19 @@
 //! client or a plain PUT, and reports the result. The URL points to this cluster, which writes to the object store.
 
 pub mod blob;
-mod store;
 
 use actix_web::{web, HttpResponse};
-use actors::device::{Command, TelemetryMessage, WriteOrigin};
-use actors::id::DeviceKey;
-use node_base::clock::now;
-use node_base::{random, rfc3339};
-use serde::{Deserialize, Serialize};
+use actors::device::{Command, WriteOrigin};
+use node_uploads::{UploadGrant, UploadName, UploadStore};
+use serde::Deserialize;
 use serde_json::json;
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{HttpAppState, HttpRequestContext};
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
-pub use store::UploadStore;
 
-const NAME_BYTES_MAX: usize = 512;
-const SEGMENT_BYTES_MAX: usize = 240;
 const SIGNATURE: &str = "upload signature";
 const CORRELATION: &str = "upload correlation";
-
-/// The permission to write one file. The device holds it, encrypted, so any node can serve the upload.
-#[derive(Serialize, Deserialize)]
-struct UploadGrant {
-    device: DeviceKey,
-    /// `TENANT/DEVICE/NAME`
-    object: String,
-    /// Unique. It starts with the expiry in milliseconds.
-    id: String,
-}
-
-impl UploadGrant {
-    fn blob_name(&self) -> &str {
-        self.object.split_once('/').unwrap_or_default().1
-    }
-}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -56,25 +34,14 @@ pub async fn start(
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let (device, store) = (context.device(&id)?, store(&context.app)?);
+    let device = context.device(&id)?;
+    let store = store(&context.app)?;
     let UploadRequestBody { blob_name } = body.object(&[JSON])?;
-    let name = normalize(&blob_name)
-        .filter(|_| device.device.is_device())
-        .ok_or_else(|| {
-            let detail = format!(
-                "blobName must be a path of at most {NAME_BYTES_MAX} bytes, with parts of at most \
-             {SEGMENT_BYTES_MAX} after percent-encoding, and without `..`, ?, #, %, ; or control characters"
-            );
-            HttpProblem::new(ProblemKind::InvalidBody, detail)
-        })?;
+    let name = UploadName::parse(&device, &blob_name)?;
     context.call(&device, Command::ReadDevice, AccessKind::Read).await?;
-    let (ttl, seal) = (store.settings.ttl, &context.app.config.seal);
-    let id = format!("{}-{}", now().plus_millis(ttl.as_secs() * 1000).0, random::hex(8)?);
-    let grant = UploadGrant {
-        object: format!("{}/{}/{name}", context.tenant_name(), device.device),
-        device,
-        id,
-    };
+    let ttl = store.settings.ttl;
+    let seal = &context.app.config.seal;
+    let grant = UploadGrant::new(&context.tenant_name(), device, &name, ttl)?;
     store.delete_abandoned_blocks();
     Ok(HttpResponse::Ok().json(json!({
         "correlationId": seal.seal_for(CORRELATION, &grant, 2 * ttl)?,
@@ -91,7 +58,8 @@ pub async fn finish(
     path: web::Path<Vec<String>>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let (device, store) = (context.device(&path[0])?, store(&context.app)?);
+    let device = context.device(&path[0])?;
+    let store = store(&context.app)?;
     let result: UploadResultBody = body.object(&[JSON])?;
     let grant: Option<UploadGrant> = path
         .get(1)
@@ -101,34 +69,11 @@ pub async fn finish(
         .filter(|it| it.device == device)
         .ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the correlation id is unknown or has expired"))?;
     if result.is_success && store.settings.notifications {
-        let size = store
-            .size(&grant)
-            .await?
-            .ok_or_else(|| HttpProblem::new(ProblemKind::BadRequest, "the file was not uploaded"))?;
-        let body = json!({
-            "deviceId": device.device,
-            "blobName": grant.blob_name(),
-            "blobUri": store.uri(&grant),
-            "blobSizeInBytes": size,
-            "lastUpdatedTime": rfc3339::text(now()),
-        });
-        let telemetry = TelemetryMessage {
-            stream: "file-upload".to_owned(),
-            content_type: Some(JSON.to_owned()),
-            message_id: Some(format!("upload-{}", grant.id)),
-            body: body.to_string().into_bytes(),
-            ..TelemetryMessage::default()
+        let command = Command::RecordTelemetry {
+            origin: WriteOrigin::Operator,
+            telemetry: store.notification(&grant).await?,
         };
-        context
-            .call(
-                &device,
-                Command::RecordTelemetry {
-                    origin: WriteOrigin::Operator,
-                    telemetry,
-                },
-                AccessKind::Write,
-            )
-            .await?;
+        context.call(&device, command, AccessKind::Write).await?;
     }
     Ok(HttpResponse::NoContent().finish())
 }
@@ -141,31 +86,4 @@ fn store(app: &HttpAppState) -> Result<&std::sync::Arc<UploadStore>, HttpProblem
         )
     };
     app.config.uploads.as_ref().ok_or_else(disabled)
-}
-
-/// Devices often send a local path. Clients put the result into a URL without escaping it.
-fn normalize(name: &str) -> Option<String> {
-    let parts: Vec<&str> = name
-        .split(['/', '\\'])
-        .filter(|part| !matches!(*part, "" | "."))
-        .collect();
-    let is_valid = |part: &&str| {
-        *part != ".."
-            && node_objectstore::BlobStore::stored_name(part).len() <= SEGMENT_BYTES_MAX
-            && !part.contains(|c: char| c.is_control() || "?#%;".contains(c))
-    };
-    (name.len() <= NAME_BYTES_MAX && !parts.is_empty() && parts.iter().all(is_valid)).then(|| parts.join("/"))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::{Component, Path};
-
-    proptest::proptest! {
-        #[test]
-        fn fuzzed_names_stay_in_the_folder_of_the_device(name in "[a./\\\\%\\x00é]{0,12}") {
-            let name = super::normalize(&name).unwrap_or_default();
-            assert!(Path::new(&name).components().all(|part| matches!(part, Component::Normal(_))), "{name:?}");
-        }
-    }
 }
