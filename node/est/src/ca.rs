@@ -5,7 +5,7 @@ use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use cluster::catalog::definitions::{DefinitionKey, DefinitionKind, Definitions};
+use cluster::catalog::definitions::{DefinitionChange, DefinitionKey, DefinitionKind, Definitions};
 use node_auth::tls::{self, CertificateInfo};
 use node_base::random;
 use rcgen::{
@@ -72,6 +72,17 @@ impl DeviceCa {
     pub fn read(definitions: &Definitions, tenant: TenantId) -> Option<(Self, u64)> {
         let definition = definitions.get(&Self::key(tenant))?;
         Some((serde_json::from_str(&definition.text).ok()?, definition.revision))
+    }
+
+    /// The change that stores this CA, provided that the stored one has `revision`.
+    pub fn put_change(&self, tenant: TenantId, revision: u64) -> DefinitionChange {
+        DefinitionChange::Put {
+            at: Self::key(tenant),
+            text: serde_json::json!(self).to_string(),
+            changed: Timestamp(0),
+            changed_by: String::new(),
+            if_revision: Some(revision),
+        }
     }
 
     /// Creates a self-signed CA with an ECDSA P-256 key.

@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 
 use actix_web::HttpResponse;
-use actors::time::Timestamp;
 use cluster::catalog::definitions::DefinitionChange;
 use node_api::ca::{DeviceCaBody, DeviceCaView};
 use node_base::clock::now;
@@ -116,14 +115,8 @@ async fn apply(
     Ok(view(context, ca).await)
 }
 
-pub(crate) async fn store(context: &HttpRequestContext, ca: &DeviceCa, revision: u64) -> Result<(), HttpProblem> {
-    let change = DefinitionChange::Put {
-        at: DeviceCa::key(context.tenant),
-        text: serde_json::json!(ca).to_string(),
-        changed: Timestamp(0),
-        changed_by: String::new(),
-        if_revision: Some(revision),
-    };
+async fn store(context: &HttpRequestContext, ca: &DeviceCa, revision: u64) -> Result<(), HttpProblem> {
+    let change = ca.put_change(context.tenant, revision);
     admin(context, Box::new(change)).await.map(drop)
 }
 

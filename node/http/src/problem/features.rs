@@ -4,12 +4,14 @@ use node_analytics::models::report::ModelDraftError;
 use node_analytics::models::validation::ModelCheckError;
 use node_analytics::series::SeriesError;
 use node_backend::TenantCallError;
+use node_rewrap::RewrapError;
 use node_uploads::UploadError;
 use serde_json::{json, Value};
 
 use super::{AccessKind, HttpProblem, ProblemKind};
 use crate::body::BodyLimit;
 use crate::context::unexpected_reply;
+use crate::membership;
 
 impl From<TenantCallError> for HttpProblem {
     fn from(error: TenantCallError) -> Self {
@@ -78,6 +80,19 @@ impl From<UploadError> for HttpProblem {
                 node_uploads::log_store_error(cause);
                 ProblemKind::Unavailable
             }
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+impl From<RewrapError> for HttpProblem {
+    fn from(error: RewrapError) -> Self {
+        let kind = match error {
+            RewrapError::NoRootKey | RewrapError::OtherRootKey { .. } => ProblemKind::ClusterConflict,
+            RewrapError::Contended(_) => ProblemKind::Overloaded,
+            RewrapError::GroupRejected(cause) => return membership::problem(cause, ProblemKind::EnrollmentNotFound),
+            RewrapError::Rejected(cause) => return membership::problem(cause, ProblemKind::RouteNotFound),
+            RewrapError::Call(error) => return error.into(),
         };
         Self::new(kind, error.to_string())
     }
