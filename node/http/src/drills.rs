@@ -9,7 +9,7 @@ use serde_json::{json, Value};
 use super::auth;
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
-use super::leases::allowed;
+use super::fault_leases::allowed;
 use super::node::{blocking, control};
 use super::problem::{HttpProblem, ProblemKind};
 

@@ -21,9 +21,9 @@ use super::problem::{HttpProblem, ProblemKind};
 use super::{
     alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
     credentials, dashboards, decoders, deliveries, device_exports, device_imports, devices, dps, drills, edges,
-    enrollments, erasures, events, feed_routes, feeds, history, iceberg, ingest, jobs, leases, membership, messages,
-    methods, models, node, policies, probes, query, rejections, restore, retention, rewrap, rules, series, session,
-    slos, sql, telemetry, tenants, tokens, twin, usage,
+    enrollments, erasures, events, fault_leases, feed_routes, feeds, iceberg, ingest, jobs, membership, messages,
+    methods, metrics_history, models, node, policies, probes, query, rejections, restore, retention, rewrap, rules,
+    series, session, slos, sql, telemetry, tenants, tokens, twin, usage,
 };
 
 macro_rules! resources {
@@ -254,7 +254,7 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/receipts/{receipt}" { get Token(DevicesRead) => cluster::receipt }
     "/v1/cluster" { get Token(ClusterRead) => cluster::get }
     "/v1/cluster/shards/{id}/digest" { get Token(ClusterRead) => cluster::digest }
-    "/v1/cluster/history" { get Token(ClusterRead) => history::get }
+    "/v1/cluster/history" { get Token(ClusterRead) => metrics_history::get }
     "/v1/cluster/nodes" { post Token(ClusterWrite) => membership::add }
     "/v1/cluster/nodes/{id}/remove" { post Token(ClusterWrite) => membership::remove }
     "/v1/cluster/level" { post Token(ClusterWrite) => cluster::raise_level }
@@ -281,8 +281,8 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/backups/shards/{shard}/reached" { get Token(BackupCopy) => backup_export::reached }
     "/v1/backups/shards/{shard}/entries" { get Token(BackupCopy) => backup_export::entries }
     "/v1/backups/shards/{shard}/base" { get Token(BackupCopy) => backup_export::base }
-    "/v1/chaos/leases" { get Token(ClusterRead) => leases::list, delete Token(ChaosWrite) => leases::heal_all }
-    "/v1/chaos/leases/{id}" { put Token(ChaosWrite) => leases::put, delete Token(ChaosWrite) => leases::heal }
+    "/v1/chaos/leases" { get Token(ClusterRead) => fault_leases::list, delete Token(ChaosWrite) => fault_leases::heal_all }
+    "/v1/chaos/leases/{id}" { put Token(ChaosWrite) => fault_leases::put, delete Token(ChaosWrite) => fault_leases::heal }
     "/v1/chaos/drills" { get Token(ClusterRead) => drills::list }
     "/v1/chaos/runs" { get Token(ClusterRead) => drills::runs, post Token(ChaosWrite) => drills::start }
     "/v1/chaos/runs/{id}" { get Token(ClusterRead) => drills::get }
