@@ -18,6 +18,7 @@ use actor_types::wire::{pem, text};
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use hmac::{Hmac, Mac};
+use node_formats::csv::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 use rand::{Rng as _, SeedableRng as _};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -26,7 +27,6 @@ use sha2::{Digest as _, Sha256};
 use crate::drive::ingest::escape;
 use crate::drive::tls::SimClientIdentity;
 use crate::scenario::{CredentialsSpec, KeyPresentation};
-use crate::table::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
 pub(crate) use export::ExportedCredentials;
 

@@ -3,7 +3,7 @@
 //! Device fleet simulator: generates load against a cluster and records a history of every operation.
 //!
 //! The simulator treats the cluster as a black box. It speaks MQTT and HTTP over sockets and records what was
-//! acknowledged. From the other crates it uses only identifiers (`actor_types::id`) and the public wire formats
+//! acknowledged. From the server's crates it uses only identifiers (`actor_types::id`) and the public wire formats
 //! (`actor_types::wire`), so its verdicts are independent of the server implementation.
 
 pub mod audit;
@@ -21,6 +21,5 @@ pub mod protocol;
 pub mod report;
 pub mod run;
 pub mod scenario;
-pub mod table;
 pub mod target;
 pub mod trace;

@@ -3,10 +3,9 @@
 
 use std::fmt::Write;
 
-use simulator::report::charts::{chart, Chart, ChartBand, ChartLine};
-use simulator::report::junit::escape;
-use simulator::report::numbers::{format_duration, grouped, millis, rate};
-use simulator::report::page::STYLE;
+use node_formats::charts::{chart, Chart, ChartBand, ChartLine};
+use node_formats::html::{escape, STYLE};
+use node_formats::numbers::{format_duration, grouped, millis, rate};
 use simulator::run::window::StatsWindow;
 
 use super::ShardTimeline;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use simulator::report::junit::escape;
+use node_formats::html::escape;
 
 use crate::check::{InvariantResult, InvariantStatus};
 use crate::run::{DrillResult, DrillVerdict, FaultRecord};

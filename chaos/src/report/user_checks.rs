@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use simulator::report::junit::escape;
-use simulator::report::numbers::format_duration;
+use node_formats::html::escape;
+use node_formats::numbers::format_duration;
 use simulator::report::{JobResults, RequestResults};
 
 use crate::check::InvariantStatus;

@@ -6,12 +6,12 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use actor_types::id::ShardMap;
+use node_formats::numbers::millis;
 use serde::Deserialize;
 use serde_json::Value;
 use simulator::audit::RestoreEvent;
 use simulator::leak_detection::NodeSample;
 use simulator::report::conclude::{conclude as audit, AuditMode};
-use simulator::report::numbers::millis;
 use simulator::report::SimulatorReport;
 use simulator::run::directory::{read_lines, JsonLinesWriter, RunDir, RunFile};
 

@@ -2,10 +2,11 @@
 //! Counting only acknowledged messages would hide an outage.
 
 use hdrhistogram::Histogram;
+use node_formats::latency::histogram;
+use node_formats::numbers::millis;
 use simulator::drive::backlog::BacklogAges;
-use simulator::drive::stats::{histogram, LoadStats};
+use simulator::drive::stats::LoadStats;
 use simulator::history::{HistoryOp, SimOpOutcome};
-use simulator::report::numbers::millis;
 
 use crate::check::SERVED_US;
 

@@ -1,11 +1,9 @@
 //! Renders the `report.html` of a soak test. The page reloads itself until the test has finished.
 
+use node_formats::charts::{chart, Chart, ChartLine};
+use node_formats::html::{escape, table, STYLE};
+use node_formats::numbers::{format_duration, grouped, millis, rate};
 use simulator::consumer::output::LINE_CLASSES;
-use simulator::report::charts::{chart, Chart, ChartLine};
-use simulator::report::junit::escape;
-use simulator::report::numbers::{format_duration, grouped, millis, rate};
-use simulator::report::page::STYLE;
-use simulator::report::table;
 
 use super::resources::{RESOURCES, RESOURCE_COLUMNS};
 use super::{SoakResult, SoakRound};

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
+use node_formats::html::escape;
+use node_formats::numbers::{format_duration, grouped};
 use serde::{Deserialize, Serialize};
-use simulator::report::junit::escape;
-use simulator::report::numbers::{format_duration, grouped};
 use simulator::report::SimulatorReport;
 use simulator::run::directory::RunDir;
 

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use actors::id::{DeviceId, DeviceKey, ShardMap, TenantId};
-use simulator::drive::stats::histogram;
+use node_formats::latency::histogram;
+use node_formats::numbers::LatencyPercentiles;
 use simulator::history::{
     self, ConnectionEventKind, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome, HANDSHAKE_RESUMED,
 };
 use simulator::plan::LoadPlan;
-use simulator::report::numbers::LatencyPercentiles;
 use tempfile::TempDir;
 
 use crate::harness::HarnessError;

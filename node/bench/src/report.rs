@@ -1,8 +1,8 @@
 //! Benchmark results and their output as a table or JSON.
 
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, Table};
+use node_formats::numbers::grouped;
 use serde::Serialize;
-use simulator::report::numbers::grouped;
 
 use crate::harness::HarnessError;
 

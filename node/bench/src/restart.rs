@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use simulator::report::numbers::grouped;
+use node_formats::numbers::grouped;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};

@@ -1,6 +1,6 @@
 //! Units and their formatting. Sizes are decimal, and a month has 30 days, as in the vendors' examples.
 
-use simulator::report::numbers::grouped;
+use node_formats::numbers::grouped;
 
 pub const DAY_SECS: f64 = 86_400.0;
 pub const MONTH_SECS: f64 = 30.0 * DAY_SECS;

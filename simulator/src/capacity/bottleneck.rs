@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use node_formats::numbers::{grouped, millis};
 use serde::Serialize;
 
 use crate::leak_detection::NodeSample;
-use crate::report::numbers::{grouped, millis};
 use crate::report::{ProblemCause, SimulatorReport};
 use crate::run::window::StatsWindow;
 

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use node_formats::numbers::LatencyPercentiles;
 use serde::Serialize;
 
 use super::bottleneck::{self, Bottleneck};
 use crate::consumer::{ConsumerProtocol, ConsumerResults};
-use crate::report::numbers::LatencyPercentiles;
 use crate::report::{ProblemCause, SimulatorReport, SimulatorVerdict, ThresholdCheck};
 use crate::run::directory::read_lines;
 

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use nix::time::ClockId;
+use node_formats::latency::histogram;
+use node_formats::numbers::format_duration;
 use tokio::sync::oneshot;
 
 use super::context::ConsumerContext;
@@ -15,8 +17,6 @@ use super::results::{ConsumerResults, ConsumerSample};
 use super::spec::ConsumerProtocol;
 use super::tracker::EXAMPLES_MAX;
 use super::{kafka, mqtt, webhook};
-use crate::drive::stats::histogram;
-use crate::report::numbers::format_duration;
 use crate::run::api::runtime;
 
 /// Time for the server to commit the final offsets of closed connections, which would recreate a deleted group.

@@ -2,12 +2,12 @@
 
 use std::fmt::Write;
 
+use node_formats::charts::{chart, Chart, ChartLine};
+use node_formats::html::{escape, table};
+use node_formats::latency::HistogramPairs;
+use node_formats::numbers::{grouped, millis};
+
 use super::results::{ConsumerResults, ConsumerSample};
-use crate::report::charts::{chart, Chart, ChartLine};
-use crate::report::junit::escape;
-use crate::report::numbers::{grouped, millis};
-use crate::report::table;
-use crate::run::window::HistogramPairs;
 
 /// CSS classes for the lines of a chart.
 pub const LINE_CLASSES: [&str; 6] = ["c1", "c2", "c3", "c4", "c5", "c6"];
@@ -118,7 +118,7 @@ pub fn html(consumers: &[ConsumerResults], out: &mut String) {
         "Consumer lag",
         "Acknowledged messages that are not yet delivered.",
         |it| Some(it.pending as f64),
-        crate::report::numbers::rate,
+        node_formats::numbers::rate,
     );
 }
 

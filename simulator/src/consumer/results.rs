@@ -2,14 +2,14 @@
 
 use std::fmt;
 
+use node_formats::latency::HistogramPairs;
+use node_formats::numbers::{grouped, millis, LatencyPercentiles};
 use serde::{Deserialize, Serialize};
 
 use super::spec::{self, ConsumerProtocol, ScenarioConsumer};
 use crate::drive::backlog::BacklogAges;
-use crate::report::numbers::{grouped, millis, LatencyPercentiles};
 use crate::report::{ProblemCause, RunConditions, ThresholdCheck};
 use crate::run::directory::RunDir;
-use crate::run::window::HistogramPairs;
 use crate::scenario::{LoadScenario, RunThresholds};
 
 /// The file in the run directory. It is rewritten during the run.

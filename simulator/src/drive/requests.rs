@@ -135,7 +135,7 @@ impl RequestTally {
     }
 
     pub fn histogram(&self) -> hdrhistogram::Histogram<u64> {
-        let mut full = super::stats::histogram();
+        let mut full = node_formats::latency::histogram();
         self.latency
             .iter()
             .for_each(|(us, count)| full.saturating_record_n(*us, *count));

@@ -4,18 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use hdrhistogram::Histogram;
+use node_formats::latency::histogram;
 use serde::{Deserialize, Serialize};
 
 use super::backlog::Backlog;
 use super::requests::RequestStats;
-
-/// Upper limit of the latency histograms: one hour, in µs. Longer latencies are recorded as this value.
-const LATENCY_MAX_US: u64 = 3_600_000_000;
-
-/// Creates an empty histogram of µs values with three significant digits.
-pub fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("the bounds are constants in range")
-}
 
 /// Counters for one time interval. Intervals can be added together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use hdrhistogram::Histogram;
+use node_formats::latency::histogram;
 
 use super::op::{
     ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome, HANDSHAKE_FULL,
@@ -12,7 +13,7 @@ use super::op::{
 use super::reader::{read, HistoryPartStatus, HistoryReadError};
 use crate::drive::errors::{CLOSED, RESET, TLS_FAILED, UNTRUSTED};
 use crate::drive::requests::RequestStats;
-use crate::drive::stats::{histogram, LoadCounters};
+use crate::drive::stats::LoadCounters;
 use crate::plan::curve::PhaseSpan;
 use crate::plan::presence::PlannedPresence;
 use crate::plan::roster::FleetRoster;

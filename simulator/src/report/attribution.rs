@@ -3,9 +3,8 @@
 
 use std::fmt;
 
+use node_formats::numbers::{format_duration, grouped, LatencyPercentiles};
 use serde::{Deserialize, Serialize};
-
-use super::numbers::{format_duration, grouped, LatencyPercentiles};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -83,7 +82,7 @@ impl RunConditions {
         }
         let is_own = ms - own_ms <= limit_ms;
         is_own.then(|| {
-            let own = super::numbers::millis(own_ms);
+            let own = node_formats::numbers::millis(own_ms);
             (
                 ProblemCause::Generator,
                 format!("the generator's own send lag was {own}; without it, the limit would be met"),

@@ -1,7 +1,8 @@
 //! Computes the results of each fleet and phase, and checks their thresholds.
 
+use node_formats::numbers::LatencyPercentiles;
+
 use super::builder::SimReportBuilder;
-use super::numbers::LatencyPercentiles;
 use super::{sending, verdict, FleetResults, PhaseResults, RunConditions, ThresholdCheck};
 use crate::drive::backlog::Backlog;
 use crate::drive::requests::RequestStats;

@@ -1,8 +1,8 @@
 //! Computes the totals of a run from its history and live metrics, and assembles the report.
 
 use hdrhistogram::Histogram;
+use node_formats::numbers::LatencyPercentiles;
 
-use super::numbers::LatencyPercentiles;
 use super::{
     jobs, sending, verdict, warnings, JobResults, ReportSeries, RequestResults, RunConditions, SimulatorReport,
 };

@@ -1,9 +1,9 @@
 //! Results and threshold checks of a scenario's jobs.
 
+use node_formats::numbers::{grouped, millis};
 use serde::{Deserialize, Serialize};
 
 use super::attribution::ProblemCause;
-use super::numbers::{grouped, millis};
 use super::requests::{check_share, list_counts};
 use super::verdict::ThresholdCheck;
 use crate::run::directory::RunDir;

@@ -2,6 +2,8 @@
 
 use std::fmt::Write;
 
+use node_formats::html::escape;
+
 use super::{SimulatorReport, SimulatorVerdict, ThresholdCheck};
 
 /// Maximum number of violations listed in one test case.
@@ -86,23 +88,4 @@ pub fn xml(report: &SimulatorReport) -> String {
     let entries = entries.map(|(name, value)| format!("<property name=\"{name}\" value=\"{}\"/>", escape(&value)));
     let properties = format!("  <properties>{}</properties>\n", entries.concat());
     format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n{head}{properties}{cases}</testsuite>\n")
-}
-
-/// Escapes text and attribute values. Control characters that XML cannot represent become spaces.
-pub fn escape(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '&' => out.push_str("&amp;"),
-            '"' => out.push_str("&quot;"),
-            '\'' => out.push_str("&#39;"),
-            '\n' | '\t' => out.push(character),
-            '\u{fffe}' | '\u{ffff}' => out.push(' '),
-            control if control.is_control() => out.push(' '),
-            other => out.push(other),
-        }
-    }
-    out
 }

@@ -1,6 +1,7 @@
 //! Live status of a running fleet, as text for terminals and logs.
 
-use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+use node_formats::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+
 use crate::drive::stats::LoadStats;
 use crate::run::RunProgress;
 use crate::scenario::LoopMode;

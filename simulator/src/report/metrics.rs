@@ -6,8 +6,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use node_formats::numbers::LatencyPercentiles;
+
 use super::latency_metrics::LatencyMetrics;
-use super::numbers::LatencyPercentiles;
 use crate::run::RunProgress;
 
 /// Holds the current metrics page.

@@ -7,18 +7,16 @@ mod abort;
 mod attribution;
 mod breakdown;
 mod builder;
-pub mod charts;
 pub mod compare;
 pub mod conclude;
 mod html;
 mod jobs;
-pub mod junit;
+mod junit;
 mod latency_metrics;
 pub mod live;
 pub mod metrics;
 mod model;
-pub mod numbers;
-pub mod page;
+mod page;
 mod requests;
 mod sending;
 mod verdict;
@@ -26,6 +24,8 @@ mod warnings;
 
 use std::io;
 use std::path::Path;
+
+use node_formats::numbers::LatencyPercentiles;
 
 use crate::audit::AuditFindings;
 use crate::consumer;
@@ -36,11 +36,9 @@ use crate::plan::roster::FleetRoster;
 use crate::run::directory::{read_lines, RunDir, RunFile};
 use crate::scenario::{self, LoadScenario};
 use builder::SimReportBuilder;
-use numbers::LatencyPercentiles;
 
 pub use abort::AbortEvaluator;
 pub use attribution::{ProblemCause, RunConditions};
-pub use html::table;
 pub use jobs::JobResults;
 pub use model::{FleetResults, PhaseResults, ReportSeries, SimulatorReport};
 pub use requests::RequestResults;

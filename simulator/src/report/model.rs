@@ -1,8 +1,8 @@
 //! The contents of `report.json`, and the time series of the charts.
 
+use node_formats::numbers::LatencyPercentiles;
 use serde::{Deserialize, Serialize};
 
-use super::numbers::LatencyPercentiles;
 use super::{JobResults, RequestResults, SimulatorVerdict, ThresholdCheck};
 use crate::audit::AuditFindings;
 use crate::consumer::ConsumerResults;

@@ -1,9 +1,6 @@
-//! The stylesheet, header and footer of the HTML report.
+//! The header and footer of the HTML report.
 
-use super::junit::escape;
-
-/// The stylesheet shared by all reports.
-pub const STYLE: &str = include_str!("style.css");
+use node_formats::html::{escape, STYLE};
 
 pub fn head(title: &str) -> String {
     format!(

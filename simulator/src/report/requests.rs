@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use node_formats::numbers::{grouped, millis, LatencyPercentiles};
 use serde::{Deserialize, Serialize};
 
 use super::attribution::{ProblemCause, RunConditions};
-use super::numbers::{grouped, millis, LatencyPercentiles};
 use super::verdict::{ThresholdCheck, ThresholdMeasurements};
 use crate::drive::backlog::BacklogAges;
 use crate::drive::requests::{RequestOutcomes, RequestStats, RequestTally, SimRequestKind, DEVICE_OFFLINE};

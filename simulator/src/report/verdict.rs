@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use node_formats::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
 use serde::{Deserialize, Serialize};
 
 use super::attribution::{ProblemCause, RunConditions};
 use super::jobs::JobResults;
-use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
 use super::requests::{self, RequestResults};
 use crate::audit::{AuditFindings, AuditInvariant};
 use crate::drive::backlog::Backlog;

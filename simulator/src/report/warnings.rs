@@ -1,8 +1,9 @@
 //! Warnings that a reader needs in order to interpret a report's results.
 
+use node_formats::numbers::{grouped, millis, LatencyPercentiles};
+
 use super::attribution::{ProblemCause, RunConditions};
 use super::is_bottleneck;
-use super::numbers::{grouped, millis, LatencyPercentiles};
 use crate::audit::AuditFindings;
 use crate::drive::requests::{RequestStats, SimRequestKind};
 use crate::drive::stats::LoadCounters;

@@ -1,10 +1,10 @@
 //! Records what a resumed run has not tested, so that an interruption cannot hide an outage or most of the load.
 
+use node_formats::numbers::{format_duration, grouped};
 use serde::{Deserialize, Serialize};
 
 use super::directory::{RunDir, RunFile};
 use crate::consumer::results;
-use crate::report::numbers::{format_duration, grouped};
 use crate::scenario::LoadScenario;
 
 /// An operation that has waited for this long indicates a stall, in µs.

@@ -2,41 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use hdrhistogram::Histogram;
+use node_formats::latency::HistogramPairs;
 use serde::{Deserialize, Serialize};
 
 use crate::drive::requests::RequestStats;
-use crate::drive::stats::{histogram, DeviceStateCounts, LoadCounters, LoadStats};
-
-/// A histogram of µs as (value, count) pairs. The conversion is lossless.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct HistogramPairs(pub Vec<(u64, u64)>);
-
-impl From<&Histogram<u64>> for HistogramPairs {
-    fn from(histogram: &Histogram<u64>) -> Self {
-        let pairs = histogram.iter_recorded();
-        Self(
-            pairs
-                .map(|step| (step.value_iterated_to(), step.count_at_value()))
-                .collect(),
-        )
-    }
-}
-
-impl HistogramPairs {
-    pub fn add_to(&self, into: &mut Histogram<u64>) {
-        for (value, count) in &self.0 {
-            let _ = into.record_n(*value, *count);
-        }
-    }
-
-    pub fn histogram(&self) -> Histogram<u64> {
-        let mut full = histogram();
-        self.add_to(&mut full);
-        full
-    }
-}
+use crate::drive::stats::{DeviceStateCounts, LoadCounters, LoadStats};
 
 /// Statistics from `from_us` to `to_us`, in real µs since the start of the run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -103,6 +73,8 @@ impl StatsWindow {
 
 #[cfg(test)]
 mod tests {
+    use node_formats::latency::histogram;
+
     use super::*;
     use crate::payloads::SeededRng;
 

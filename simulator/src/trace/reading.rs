@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use node_formats::csv::{excerpt, words, CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 use serde::de::IgnoredAny;
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
@@ -12,7 +13,6 @@ use time::OffsetDateTime;
 use super::times::{TimeFormatDetector, TraceTimeFormat, TraceTimeParser, TraceTimeUnit};
 use super::{ReplayTrace, TraceMessage, TracePreviewRow, TraceSummary, ROWS_MAX, TRACE_BYTES_MAX};
 use crate::scenario::limits::{DEVICES_MAX, PAYLOAD_BYTES_MAX};
-use crate::table::{excerpt, words, CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
 /// Maximum length of a device name, in bytes.
 const NAME_BYTES_MAX: usize = 1_024;

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use node_formats::csv::CsvTableError;
+
 use super::*;
 use crate::scenario::limits::PAYLOAD_BYTES_MAX;
-use crate::table::CsvTableError;
 
 fn bytes(text: &[u8]) -> Result<ReplayTrace, CsvTableError> {
     let file = tempfile::NamedTempFile::new().unwrap();

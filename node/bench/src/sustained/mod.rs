@@ -9,7 +9,7 @@ mod systems;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use simulator::report::numbers::LatencyPercentiles;
+use node_formats::numbers::LatencyPercentiles;
 
 use crate::fleet::{BenchFleet, BenchLoad, BenchPayload};
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};

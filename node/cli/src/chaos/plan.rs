@@ -11,8 +11,8 @@ use chaos::drill::{
 };
 use chaos::host_agent::controller::DrillAgents;
 use clap::Args;
+use node_formats::numbers::format_duration;
 use serde_json::json;
-use simulator::report::numbers::format_duration;
 
 use super::verdict;
 use crate::failure::{CliError, Exit};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use chaos::check::{InvariantResult, InvariantStatus};
 use chaos::run::{DrillResult, DrillVerdict};
 use clap::Args;
+use node_formats::numbers::{grouped, millis};
 use serde_json::json;
-use simulator::report::numbers::{grouped, millis};
 use simulator::run::directory::RunDir;
 
 use crate::failure::{CliError, Exit};

@@ -2,7 +2,7 @@
 
 use node_api::client::ApiResponse;
 use node_api::jobs::{JobDryRun, JobList, JobView, WaveView};
-use simulator::report::numbers::grouped;
+use node_formats::numbers::grouped;
 
 use crate::output::{self, OutputMode};
 

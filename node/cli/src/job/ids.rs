@@ -7,8 +7,8 @@ use std::path::Path;
 
 use actors::id::DeviceId;
 use actors::wire::text;
+use node_formats::csv::{column, CsvColumnSpec, CsvTableError};
 use serde_json::Value;
-use simulator::table::{column, CsvColumnSpec, CsvTableError};
 
 use crate::failure::{CliError, Exit};
 use crate::{csv, output};

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use node_formats::numbers::{millis, rate};
 use serde_json::json;
 use simulator::capacity::{CapacityBounds, CapacityReport, CapacitySearch, CapacityStep, StepScenario};
-use simulator::report::numbers::{millis, rate};
 use simulator::run::directory::RunDir;
 use simulator::scenario::limits::FACTOR_MAX;
 use simulator::scenario::HumanDuration;

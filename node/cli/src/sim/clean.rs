@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use node_formats::numbers::grouped;
 use serde_json::json;
-use simulator::report::numbers::grouped;
 use simulator::run::clean::{clean, CleanError};
 
 use crate::failure::{CliError, Exit};

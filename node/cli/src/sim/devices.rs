@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use node_formats::numbers::grouped;
 use simulator::audit::AuditError;
 use simulator::report::conclude::{conclude, AuditMode, ConcludeError};
-use simulator::report::numbers::grouped;
 use simulator::run::api::SimApiError;
 use simulator::run::SimRunError;
 use simulator::scenario::LoadedScenario;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use node_formats::numbers::{format_duration, grouped, rate};
 use serde_json::json;
 use simulator::plan::LoadPlan;
 use simulator::profiles;
-use simulator::report::numbers::{format_duration, grouped, rate};
 use simulator::scenario::{self, FileValidationError, LoadedScenario, ScenarioLoadError};
 use simulator::trace::{self, TraceSummary};
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use node_formats::numbers::grouped;
 use simulator::report::live;
 use simulator::report::metrics::SimMetricsExporter;
-use simulator::report::numbers::grouped;
 use simulator::run::{RunControl, RunObserver, RunProgress};
 
 use crate::failure::{CliError, Exit};

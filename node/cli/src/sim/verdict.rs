@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
 use clap::Args;
+use node_formats::numbers::{grouped, millis, rate, LatencyPercentiles};
 use serde_json::json;
 use simulator::audit::AuditInvariant;
 use simulator::drive::stats::LoadCounters;
 use simulator::history::{self, HistoryPartEnd, HistoryRecord};
 use simulator::plan::LoadPlan;
 use simulator::report::conclude::{conclude, AuditMode, ConcludeError};
-use simulator::report::numbers::{grouped, millis, rate, LatencyPercentiles};
 use simulator::report::{JobResults, RequestResults, SimulatorReport, SimulatorVerdict};
 use simulator::run::directory::RunDir;
 use simulator::scenario;

@@ -8,8 +8,8 @@ use actors::wire::duration;
 use clap::{Args, Subcommand};
 use cluster::slo::Objective;
 use node_api::slos::{SloView, READ_ONLY_FIELDS};
+use node_formats::numbers::grouped;
 use serde_json::{json, Map, Value};
-use simulator::report::numbers::grouped;
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};

@@ -6,9 +6,9 @@ use std::io::Read as _;
 use std::path::Path;
 
 use actors::rules::LookupTable as ReferenceTable;
+use node_formats::csv::{CsvTable, CsvTableError, CsvTableRow};
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
-use simulator::table::{CsvTable, CsvTableError, CsvTableRow};
 
 use super::number::{self, Notation};
 use crate::csv::unescape_formula;

@@ -3,7 +3,7 @@
 use clap::Args;
 use node_api::usage::{ChattyParams, ChattyReport};
 use node_cost::units::bytes;
-use simulator::report::numbers::grouped;
+use node_formats::numbers::grouped;
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::CliError;

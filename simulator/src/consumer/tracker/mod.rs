@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, HashMap};
 
 use hdrhistogram::Histogram;
+use node_formats::latency::histogram;
 
 use super::published::PublishedMessage;
 use super::results::DeliveryCounts;
 use crate::drive::backlog::BacklogAges;
-use crate::drive::stats::histogram;
 
 /// Maximum number of unmatched messages, and of unmatched deliveries.
 pub const UNMATCHED_MAX: usize = 1_000_000;

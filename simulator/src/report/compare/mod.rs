@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use hdrhistogram::Histogram;
+use node_formats::latency::histogram;
+use node_formats::numbers::{grouped, millis, rate, LatencyPercentiles};
 use serde::Serialize;
 
 use super::conclude::stored_report;
-use super::numbers::{grouped, millis, rate, LatencyPercentiles};
 use super::requests::due_p99_ms;
 use super::{scenario_of, sending, ReportError, SimulatorReport, SimulatorVerdict};
 use crate::drive::backlog::BacklogAges;
 use crate::drive::requests::{RequestStats, SimRequestKind};
-use crate::drive::stats::{histogram, LoadStats};
+use crate::drive::stats::LoadStats;
 use crate::plan::curve::LoadCurve;
 use crate::run::directory::RunDir;
 use noise::RunIntervals;

@@ -8,14 +8,13 @@ mod tables;
 
 use std::fmt::Write;
 
-use super::junit::escape;
-use super::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+use node_formats::html::escape;
+use node_formats::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+
 use super::page::{foot, head};
 use super::{ReportSeries, SimulatorReport, SimulatorVerdict};
 use crate::audit::AuditInvariant;
 use crate::drive::stats::LoadCounters;
-
-pub use tables::table;
 
 pub fn page(report: &SimulatorReport, series: &ReportSeries) -> String {
     let mut out = head(&report.run.name);

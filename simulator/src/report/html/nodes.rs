@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use node_formats::charts::{chart, Chart, ChartLine};
+use node_formats::html::{escape, table};
+use node_formats::numbers::{millis, rate};
+
 use super::over_time::bands;
-use super::tables::table;
 use crate::leak_detection::Trend;
-use crate::report::charts::{chart, Chart, ChartLine};
-use crate::report::junit::escape;
-use crate::report::numbers::{millis, rate};
 use crate::report::{ReportSeries, SimulatorReport};
 
 pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String) {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use node_formats::charts::{chart, heat_map, Chart, ChartBand, ChartLine, HeatMap};
+use node_formats::numbers::{millis, rate};
+
 use crate::drive::stats::LoadStats;
 use crate::leak_detection::NodeSample;
-use crate::report::charts::{chart, heat_map, Chart, ChartBand, ChartLine, HeatMap};
-use crate::report::numbers::{millis, rate};
 use crate::report::{ReportSeries, SimulatorReport};
 use crate::run::window::StatsWindow;
 

@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
-use crate::report::junit::escape;
-use crate::report::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+use node_formats::html::{escape, table};
+use node_formats::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
+
 use crate::report::{JobResults, RequestResults, SimulatorReport, ThresholdCheck};
 
 /// Maximum number of violations shown on the page. The JSON report has more.
@@ -250,26 +251,6 @@ pub fn configuration(report: &SimulatorReport, out: &mut String) {
     }
     rows.retain(|row| !row[1].is_empty());
     table("Run configuration", &["", ""], rows, out);
-}
-
-pub fn table(title: &str, header: &[&str], rows: Vec<Vec<String>>, out: &mut String) {
-    if rows.is_empty() {
-        return;
-    }
-    let _ = write!(out, "<section><h2>{}</h2><div class=\"scroll\"><table>", escape(title));
-    if header.iter().any(|cell| !cell.is_empty()) {
-        let cells: String = header.iter().map(|cell| format!("<th>{}</th>", escape(cell))).collect();
-        let _ = write!(out, "<thead><tr>{cells}</tr></thead>");
-    }
-    out.push_str("<tbody>");
-    for row in rows {
-        out.push_str("<tr>");
-        for cell in row {
-            let _ = write!(out, "<td>{cell}</td>");
-        }
-        out.push_str("</tr>");
-    }
-    out.push_str("</tbody></table></div></section>\n");
 }
 
 /// Formats a percentile, or a dash if nothing was measured.

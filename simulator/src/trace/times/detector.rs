@@ -1,9 +1,10 @@
 //! Detects the format of a time column by inspecting all of its rows.
 
+use node_formats::csv::{excerpt, CsvTableError};
+
 use super::number::ExactDecimal;
 use super::timestamp::{TraceDate, TraceTimeZone, TraceTimestamp};
 use super::{parse_cell, TraceTimeCell, TraceTimeForm, TraceTimeFormat, TraceTimeParser, TraceTimeUnit, EPOCH_SECS};
-use crate::table::{excerpt, CsvTableError};
 
 /// The years 2020 to 2030, in seconds since the Unix epoch.
 const CURRENT_DECADE_SECS: std::ops::Range<f64> = 1_577_836_800.0..1_893_456_000.0;

@@ -5,10 +5,10 @@ mod detector;
 mod number;
 mod timestamp;
 
+use node_formats::csv::excerpt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::table::excerpt;
 use number::ExactDecimal;
 use timestamp::TraceTimeZone;
 

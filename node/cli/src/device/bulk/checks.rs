@@ -2,7 +2,7 @@
 //! truncated end.
 
 use actors::id::DeviceId;
-use simulator::table::{excerpt, CsvTable, CsvTableError, CsvTableRow};
+use node_formats::csv::{excerpt, CsvTable, CsvTableError, CsvTableRow};
 
 use super::columns::parse_header;
 

@@ -9,9 +9,9 @@ use clap::{Args, ValueEnum};
 use futures::StreamExt as _;
 use node_api::client::ApiClient;
 use node_api::device_imports::{DeviceImportBody, IfExists, ImportOutcome, IMPORT_BYTES_MAX, IMPORT_DEVICES_MAX};
+use node_formats::csv::CsvTableError;
 use serde_json::value::{to_raw_value, RawValue};
 use serde_json::{json, Value};
-use simulator::table::CsvTableError;
 
 use super::reader::{self, DeviceFile, DeviceLine, FILE_BYTES_MAX};
 use super::{is_transient, is_transient_problem, pause_after, ATTEMPTS_MAX, REQUEST_DEADLINE};

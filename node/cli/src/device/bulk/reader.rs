@@ -10,8 +10,8 @@ use actors::expr::{FieldPath, NameRoot};
 use actors::id::DeviceId;
 use actors::wire::text;
 use node_api::device_imports::DeviceRecord;
+use node_formats::csv::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 use serde_json::{Map, Value};
-use simulator::table::{CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 
 use super::columns::{parse_header, DeviceColumn};
 use super::{cells, checks};

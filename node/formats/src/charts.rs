@@ -5,8 +5,8 @@
 
 use std::fmt::Write;
 
-use super::junit::escape;
-use super::numbers::format_duration;
+use crate::html::escape;
+use crate::numbers::format_duration;
 
 /// A line or area over time. Times are µs; `None` marks a missing measurement.
 pub struct ChartLine {
