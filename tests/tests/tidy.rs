@@ -394,7 +394,6 @@ fn libraries_are_used_only_where_allowed() {
                 "simulator/",
                 "node/bench/",
                 "node/cli/",
-                "node/cost/",
                 "node/runs/",
                 "tests/",
             ]

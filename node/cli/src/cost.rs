@@ -10,6 +10,7 @@ use clap::Args;
 use node_api::usage::UsageParams;
 use node_cost::{report, CostForecast, FleetWorkload, ForecastOptions, MachineProfile, PriceList};
 use serde_json::json;
+use simulator::plan::traffic::PlannedTraffic;
 use simulator::plan::LoadPlan;
 use simulator::scenario::text;
 
@@ -129,9 +130,23 @@ pub async fn run(args: CostArgs, output: OutputMode) -> Result<(), CliError> {
 async fn read_workload(args: &CostArgs, warnings: &mut Vec<String>) -> Result<FleetWorkload, CliError> {
     if let Some(file) = &args.scenario {
         let loaded = simulator::scenario::load(file).map_err(|error| crate::sim::load_error(&error))?;
-        let load = FleetWorkload::from_scenario(&LoadPlan::new(Arc::new(loaded)), warnings);
-        return load.map_err(|reason| {
+        let traffic = PlannedTraffic::estimate(&LoadPlan::new(Arc::new(loaded)), warnings);
+        let traffic = traffic.map_err(|reason| {
             CliError::new(Exit::BadInput, format!("{} has no message rate", file.display())).because(reason)
+        })?;
+        return Ok(FleetWorkload {
+            devices: traffic.devices,
+            connections: traffic.connections,
+            messages_per_sec: traffic.messages_per_sec,
+            peak_factor: traffic.peak_factor,
+            payload_bytes: traffic.payload_bytes,
+            compression: traffic.compression,
+            units_4k_per_message: traffic.units_4k_per_message,
+            units_5k_per_message: traffic.units_5k_per_message,
+            twin_updates_per_sec: traffic.twin_updates_per_sec,
+            method_calls_per_sec: traffic.method_calls_per_sec,
+            connects_per_sec: traffic.connects_per_sec,
+            messages_to_devices_per_sec: 0.0,
         });
     }
     let params = UsageParams {

@@ -5,7 +5,6 @@ mod forecast;
 mod machine;
 mod prices;
 pub mod report;
-mod scenario;
 mod sizing;
 #[cfg(test)]
 mod tests;

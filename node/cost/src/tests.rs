@@ -110,33 +110,6 @@ fn the_count_limit_ends_the_retention_of_fast_devices() {
 }
 
 #[test]
-fn a_scenario_gives_rates_sizes_and_connections() {
-    let dir = tempfile::tempdir().unwrap();
-    let load = |fleet: &str| {
-        let file = dir.path().join("s.toml");
-        let text = "name = 's'\ntarget.mqtt = ['127.0.0.1:1']\ntarget.http = ['127.0.0.1:2']\nphase = [{ kind = 'steady', duration = '1m' }]";
-        std::fs::write(
-            &file,
-            format!("{text}\nfleet = [{{ name = 'f', count = 20, {fleet} }}]"),
-        )
-        .unwrap();
-        let plan = simulator::plan::LoadPlan::new(simulator::scenario::load(&file).unwrap().into());
-        FleetWorkload::from_scenario(&plan, &mut Vec::new()).unwrap()
-    };
-    let it = load("profile = 'thermostat', interval = '2s', payload_bytes = 4500");
-    let values = [
-        it.connections,
-        it.messages_per_sec,
-        it.payload_bytes,
-        it.units_4k_per_message,
-        it.units_5k_per_message,
-    ];
-    assert_eq!(values.map(f64::round), [20.0, 10.0, 4500.0, 2.0, 1.0]);
-    // Its interval depends on its state. The nominal rate is 1.07.
-    assert!(load("profile = 'elevator'").messages_per_sec > 1.5);
-}
-
-#[test]
 fn the_archive_accumulates_until_its_retention_and_text_is_escaped() {
     let forecast = forecast(fleet(86_400.0, 1.0), DAY_SECS);
     let sizes: Vec<_> = forecast

@@ -7,6 +7,7 @@ pub mod names;
 pub mod presence;
 pub mod roster;
 pub mod stream;
+pub mod traffic;
 
 use std::sync::Arc;
 

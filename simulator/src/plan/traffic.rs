@@ -1,13 +1,11 @@
-//! Derives a workload from a simulator scenario: its nominal rates in simulated time, and a sample of its payloads.
+//! Estimates a plan's traffic for the cost forecast, from its nominal rates in simulated time and sampled payloads.
 
-use simulator::plan::cursor::{CursorContext, StreamSender};
-use simulator::plan::curve::LoadCurve;
-use simulator::plan::roster::DevicePlan;
-use simulator::plan::stream::PayloadSource;
-use simulator::plan::LoadPlan;
-use simulator::scenario::{DeviceProtocol, LoopMode};
-
-use crate::workload::FleetWorkload;
+use super::cursor::{CursorContext, StreamSender};
+use super::curve::LoadCurve;
+use super::roster::DevicePlan;
+use super::stream::PayloadSource;
+use super::LoadPlan;
+use crate::scenario::{DeviceProtocol, LoopMode};
 
 const SAMPLED_DEVICES: u32 = 20;
 const SAMPLED_MESSAGES: usize = 50;
@@ -17,10 +15,28 @@ const BLOCK_BYTES: usize = 4096;
 /// Points of each phase at which the load factor is read.
 const PHASE_POINTS: u64 = 1_000;
 
-impl FleetWorkload {
+/// Rates and sizes are averages.
+#[derive(Debug, Default)]
+pub struct PlannedTraffic {
+    pub devices: f64,
+    pub connections: f64,
+    pub messages_per_sec: f64,
+    /// The highest message rate as a multiple of the average.
+    pub peak_factor: f64,
+    pub payload_bytes: f64,
+    /// The size of payloads after LZ4, as a share of their original size.
+    pub compression: f64,
+    pub units_4k_per_message: f64,
+    pub units_5k_per_message: f64,
+    pub twin_updates_per_sec: f64,
+    pub method_calls_per_sec: f64,
+    pub connects_per_sec: f64,
+}
+
+impl PlannedTraffic {
     /// # Errors
     /// The scenario has no message rate.
-    pub fn from_scenario(plan: &LoadPlan, warnings: &mut Vec<String>) -> Result<Self, &'static str> {
+    pub fn estimate(plan: &LoadPlan, warnings: &mut Vec<String>) -> Result<Self, &'static str> {
         let scenario = &plan.loaded.scenario;
         if scenario.run.mode == LoopMode::Closed {
             return Err("a closed loop sends as fast as it can; use loop = \"open\"");
@@ -196,4 +212,36 @@ fn sample(plan: &LoadPlan, number: u32) -> Vec<Vec<u8>> {
         }
     }
     payloads
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scenario_gives_rates_sizes_and_connections() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = |fleet: &str| {
+            let file = dir.path().join("s.toml");
+            let text = "name = 's'\ntarget.mqtt = ['127.0.0.1:1']\ntarget.http = ['127.0.0.1:2']\nphase = [{ kind = 'steady', duration = '1m' }]";
+            std::fs::write(
+                &file,
+                format!("{text}\nfleet = [{{ name = 'f', count = 20, {fleet} }}]"),
+            )
+            .unwrap();
+            let plan = LoadPlan::new(crate::scenario::load(&file).unwrap().into());
+            PlannedTraffic::estimate(&plan, &mut Vec::new()).unwrap()
+        };
+        let it = load("profile = 'thermostat', interval = '2s', payload_bytes = 4500");
+        let values = [
+            it.connections,
+            it.messages_per_sec,
+            it.payload_bytes,
+            it.units_4k_per_message,
+            it.units_5k_per_message,
+        ];
+        assert_eq!(values.map(f64::round), [20.0, 10.0, 4500.0, 2.0, 1.0]);
+        // Its interval depends on its state. The nominal rate is 1.07.
+        assert!(load("profile = 'elevator'").messages_per_sec > 1.5);
+    }
 }
