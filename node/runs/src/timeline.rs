@@ -1,19 +1,54 @@
 //! Reads the charts of a run from the files to which its process appends.
+//!
+//! The types here name only the fields that the charts need, so that the server does not depend on the simulator.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use node_api::drills::{RunFault, RunKind, RunPoint, RunTimeline};
+use node_formats::latency::HistogramPairs;
 use serde::de::DeserializeOwned;
 use serde::Deserialize;
-use simulator::leak_detection::NodeSample;
-use simulator::run::directory::{RunDir, RunFile};
-use simulator::run::window::StatsWindow;
 
 use crate::folder::tail;
 
 /// Read from the end of each file.
 const TAIL_BYTES_MAX: u64 = 8 << 20;
+
+/// `run.json`
+#[derive(Deserialize)]
+struct RunStart {
+    begin_unix_us: u64,
+}
+
+/// A line of `windows.jsonl`.
+#[derive(Deserialize)]
+struct WindowLine {
+    from_us: u64,
+    to_us: u64,
+    counts: WindowCounts,
+    states: WindowStates,
+    latency: HistogramPairs,
+}
+
+#[derive(Deserialize)]
+struct WindowCounts {
+    sent: u64,
+    acked: u64,
+}
+
+#[derive(Deserialize)]
+struct WindowStates {
+    connected: u32,
+}
+
+/// A line of `nodes.jsonl`.
+#[derive(Deserialize)]
+struct ScrapeLine {
+    at_us: u64,
+    node: u64,
+    up: bool,
+}
 
 /// A line of `faults.jsonl`. A later line with the same id replaces it.
 #[derive(Deserialize)]
@@ -28,21 +63,18 @@ struct FaultLine {
 }
 
 pub fn read(out: &Path, kind: RunKind) -> Option<RunTimeline> {
-    let load = RunDir(if kind == RunKind::Drill {
-        out.join("run")
-    } else {
-        out.to_owned()
-    });
-    let begin_us = load.read_json::<RunFile>("run.json").ok()?.begin_unix_us;
-    let millis = |us: u64| begin_us.saturating_add(us) / 1_000;
-    let windows = records::<StatsWindow>(&load.file("windows.jsonl")).filter(|window| window.to_us > window.from_us);
+    let load = if kind == RunKind::Drill { &out.join("run") } else { out };
+    let start: RunStart = serde_json::from_slice(&std::fs::read(load.join("run.json")).ok()?).ok()?;
+    let millis = |us: u64| start.begin_unix_us.saturating_add(us) / 1_000;
+    let windows = records::<WindowLine>(&load.join("windows.jsonl")).filter(|window| window.to_us > window.from_us);
     let points = windows.map(|window| {
+        let secs = (window.to_us - window.from_us) as f64 / 1e6;
         let latency = window.latency.histogram();
         let quantile = |quantile| (!latency.is_empty()).then(|| latency.value_at_quantile(quantile) as f64 / 1e3);
         RunPoint {
             at_ms: millis(window.to_us),
-            sent_per_sec: window.counts.sent as f64 / window.seconds(),
-            acknowledged_per_sec: window.counts.acked as f64 / window.seconds(),
+            sent_per_sec: window.counts.sent as f64 / secs,
+            acknowledged_per_sec: window.counts.acked as f64 / secs,
             connected: window.states.connected,
             p50_ms: quantile(0.5),
             p99_ms: quantile(0.99),
@@ -64,15 +96,16 @@ pub fn read(out: &Path, kind: RunKind) -> Option<RunTimeline> {
         points: points.collect(),
         faults: match kind {
             RunKind::Drill => faults.collect(),
-            RunKind::LoadTest => outages(records(&load.file("nodes.jsonl")), millis),
+            RunKind::LoadTest => outages(records(&load.join("nodes.jsonl")), millis),
         },
     })
 }
 
 /// The periods from a failed scrape of a node to its next successful one.
-fn outages(samples: impl Iterator<Item = NodeSample>, millis: impl Fn(u64) -> u64) -> Vec<RunFault> {
-    let (mut open, mut ended) = (BTreeMap::new(), Vec::new());
-    for NodeSample { node, up, at_us, .. } in samples {
+fn outages(samples: impl Iterator<Item = ScrapeLine>, millis: impl Fn(u64) -> u64) -> Vec<RunFault> {
+    let mut open = BTreeMap::new();
+    let mut ended = Vec::new();
+    for ScrapeLine { node, up, at_us } in samples {
         if up {
             ended.extend(open.remove(&node).map(|outage| RunFault {
                 to_ms: Some(millis(at_us)),
@@ -103,15 +136,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_files_of_the_simulator_are_readable() {
+        fn check<T: DeserializeOwned>(written: impl serde::Serialize) {
+            serde_json::from_value::<T>(serde_json::json!(written)).unwrap();
+        }
+        check::<RunStart>(simulator::run::directory::RunFile::default());
+        check::<WindowLine>(simulator::run::window::StatsWindow::default());
+        check::<ScrapeLine>(simulator::leak_detection::NodeSample::default());
+    }
+
+    #[test]
     fn an_outage_lasts_until_the_same_node_responds() {
         let samples = (0..).zip([(1, true), (1, false), (2, true), (1, false), (2, false), (1, true)]);
-        let samples = samples.map(|(at_us, (node, up))| NodeSample {
-            at_us,
-            node,
-            up,
-            metrics: BTreeMap::new(),
-            stages: BTreeMap::new(),
-        });
+        let samples = samples.map(|(at_us, (node, up))| ScrapeLine { at_us, node, up });
         let found: Vec<_> = outages(samples, |us| us)
             .iter()
             .map(|it| (it.nodes[0], it.from_ms, it.to_ms))
