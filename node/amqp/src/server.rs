@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::quota::{Resource, SlotPool};
+use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use node_base::audit::AuditBuffer;
+use node_base::listener::accept_connections;
 use node_base::observe::metrics::names;
 use node_base::pipe::{Pipe, PipeAcceptor};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, Semaphore};
 
 use super::connection::{serve, AmqpContext};
@@ -28,8 +30,6 @@ const CONNECTIONS_MAX: usize = 4_096;
 const READERS_MAX: usize = 1_024;
 /// Maximum concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 32;
-/// Delay after a failed accept, usually caused by running out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub struct AmqpConfig {
@@ -72,7 +72,6 @@ impl AmqpServer {
         for (name, address, tls) in listeners {
             let Some(address) = address else { continue };
             let listener = std::net::TcpListener::bind(address)?;
-            listener.set_nonblocking(true)?;
             tracing::info!(%address, listener = name, "AMQP listener started");
             bound.push((listener, tls));
         }
@@ -92,15 +91,22 @@ impl AmqpServer {
                 connections: SlotPool::new(Resource::ConsumerConnections, CONNECTIONS_MAX, tenants),
                 buffered_bytes: Cell::new(0),
             });
-            let limits = Rc::new(AmqpAcceptLimits {
-                connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-                handshake: TlsHandshakeLimiter {
-                    timeout: config.handshake_timeout,
-                    permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-                },
-            });
+            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            let handshakes = TlsHandshakeLimiter {
+                timeout: config.handshake_timeout,
+                permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            };
             for (listener, tls) in bound {
-                actix_rt::spawn(accept(shared.clone(), limits.clone(), listener, tls));
+                let shared = shared.clone();
+                let handshakes = handshakes.clone();
+                let serve = async move |stream, peer| {
+                    serve_connection(shared.clone(), &handshakes, stream, peer, tls.as_deref()).await;
+                };
+                let on_failure = |error| tracing::warn!(%error, "failed to accept an AMQP connection");
+                let accepting = accept_connections(listener, permits.clone(), on_failure, serve);
+                actix_rt::spawn(
+                    accepting.map_err(|error| tracing::error!(%error, "failed to start the AMQP listener")),
+                );
             }
             actix_rt::spawn(accept_piped(shared, piped));
         });
@@ -136,44 +142,12 @@ async fn accept_piped(shared: Rc<AmqpContext>, mut piped: mpsc::UnboundedReceive
     }
 }
 
-struct AmqpAcceptLimits {
-    connections: Arc<Semaphore>,
-    handshake: TlsHandshakeLimiter,
-}
-
-async fn accept(
-    shared: Rc<AmqpContext>,
-    limits: Rc<AmqpAcceptLimits>,
-    listener: std::net::TcpListener,
-    tls: Option<Arc<ServerTls>>,
-) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "failed to start the AMQP listener"),
-    };
-    loop {
-        let permit = limits.connections.clone().acquire_owned().await;
-        let (stream, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept an AMQP connection");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
-            }
-        };
-        let (shared, limits, tls) = (shared.clone(), limits.clone(), tls.clone());
-        actix_rt::spawn(async move {
-            serve_connection(shared, &limits, (stream, peer), tls).await;
-            drop(permit);
-        });
-    }
-}
-
 async fn serve_connection(
     shared: Rc<AmqpContext>,
-    limits: &AmqpAcceptLimits,
-    (stream, peer): (TcpStream, SocketAddr),
-    tls: Option<Arc<ServerTls>>,
+    handshakes: &TlsHandshakeLimiter,
+    stream: TcpStream,
+    peer: SocketAddr,
+    tls: Option<&ServerTls>,
 ) {
     // Frames are already batched into writes.
     let _ = stream.set_nodelay(true);
@@ -187,10 +161,7 @@ async fn serve_connection(
     match tls {
         None => serve_with_metrics(shared, stream, plaintext).await,
         Some(tls) => {
-            let accepted = limits
-                .handshake
-                .accept(&tls.amqp(), stream, TlsListenerKind::Amqps)
-                .await;
+            let accepted = handshakes.accept(&tls.amqp(), stream, TlsListenerKind::Amqps).await;
             if let Some(stream) = accepted {
                 let session = stream.get_ref().1;
                 let peer_info = AmqpPeerInfo {

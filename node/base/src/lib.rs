@@ -1,5 +1,5 @@
 //! Infrastructure shared by all parts of a node: logs, metrics, the audit buffer, the clock, the concurrency limiter,
-//! the data directory lock and signals.
+//! the data directory lock, signals and the accept loop.
 //!
 //! Code that belongs to a feature goes into the crate of that feature. This crate starts no listeners.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // network I/O uses the real clock
@@ -8,6 +8,7 @@ pub mod audit;
 pub mod clock;
 pub mod diagnostics;
 pub mod limiter;
+pub mod listener;
 pub mod lock;
 pub mod observe;
 pub mod pipe;

@@ -10,12 +10,14 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use cluster::config::FeedLimits;
 use cluster::quota::{Resource, SlotPool};
+use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use node_backend::Backend;
 use node_base::audit::AuditBuffer;
+use node_base::listener::accept_connections;
 use node_base::observe::metrics::names;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::brokers::BrokerDirectory;
@@ -30,8 +32,6 @@ const FETCH_SLOTS_MAX: usize = 16;
 const HANDSHAKES_MAX: usize = 32;
 /// Consumers run at a lower priority than publishers, because feeds retain unread records.
 const NICE: i32 = 10;
-/// Delay after a failed accept, usually caused by running out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub struct KafkaConfig {
@@ -63,7 +63,6 @@ impl KafkaServer {
         for (name, address, tls) in listeners {
             let Some(address) = address else { continue };
             let listener = std::net::TcpListener::bind(address)?;
-            listener.set_nonblocking(true)?;
             tracing::info!(%address, listener = name, "Kafka listener started");
             bound.push((name, listener, tls));
         }
@@ -88,15 +87,25 @@ impl KafkaServer {
             });
             let coordinating = shared.clone();
             actix_rt::spawn(async move { coordinating.groups.run().await });
-            let limits = Rc::new(KafkaAcceptLimits {
-                connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-                handshake: TlsHandshakeLimiter {
-                    timeout: shared.config.handshake_timeout,
-                    permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-                },
-            });
+            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            let handshakes = TlsHandshakeLimiter {
+                timeout: shared.config.handshake_timeout,
+                permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            };
             for (name, listener, tls) in bound {
-                actix_rt::spawn(accept(shared.clone(), limits.clone(), (name, listener, tls)));
+                let shared = shared.clone();
+                let handshakes = handshakes.clone();
+                let serve = async move |stream, peer| {
+                    let gauge = metrics::gauge!(names::KAFKA_CONNECTIONS);
+                    gauge.increment(1.0);
+                    serve_connection(shared.clone(), &handshakes, stream, peer, name, tls.as_deref()).await;
+                    gauge.decrement(1.0);
+                };
+                let on_failure = |error| tracing::warn!(%error, "failed to accept a Kafka connection");
+                let accepting = accept_connections(listener, permits.clone(), on_failure, serve);
+                actix_rt::spawn(
+                    accepting.map_err(|error| tracing::error!(%error, "failed to start the Kafka listener")),
+                );
             }
         });
         Ok(Some(Self { arbiter }))
@@ -108,56 +117,19 @@ impl KafkaServer {
     }
 }
 
-struct KafkaAcceptLimits {
-    connections: Arc<Semaphore>,
-    handshake: TlsHandshakeLimiter,
-}
-
-async fn accept(
-    shared: Rc<KafkaContext>,
-    limits: Rc<KafkaAcceptLimits>,
-    (name, listener, tls): (&'static str, std::net::TcpListener, Option<Arc<ServerTls>>),
-) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "failed to start the Kafka listener"),
-    };
-    loop {
-        let permit = limits.connections.clone().acquire_owned().await;
-        let (stream, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a Kafka connection");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
-            }
-        };
-        let (shared, limits, tls) = (shared.clone(), limits.clone(), tls.clone());
-        actix_rt::spawn(async move {
-            let gauge = metrics::gauge!(names::KAFKA_CONNECTIONS);
-            gauge.increment(1.0);
-            serve_connection(shared, &limits, (stream, peer), (name, tls)).await;
-            gauge.decrement(1.0);
-            drop(permit);
-        });
-    }
-}
-
 async fn serve_connection(
     shared: Rc<KafkaContext>,
-    limits: &KafkaAcceptLimits,
-    (stream, peer): (TcpStream, SocketAddr),
-    (name, tls): (&'static str, Option<Arc<ServerTls>>),
+    handshakes: &TlsHandshakeLimiter,
+    stream: TcpStream,
+    peer: SocketAddr,
+    name: &'static str,
+    tls: Option<&ServerTls>,
 ) {
     // Responses are written in large chunks, so Nagle's algorithm is not needed.
     let _ = stream.set_nodelay(true);
     let result = match tls {
         None => serve(shared, stream, (peer, name)).await,
-        Some(tls) => match limits
-            .handshake
-            .accept(&tls.kafka(), stream, TlsListenerKind::Kafkas)
-            .await
-        {
+        Some(tls) => match handshakes.accept(&tls.kafka(), stream, TlsListenerKind::Kafkas).await {
             Some(stream) => serve(shared, stream, (peer, name)).await,
             None => return,
         },

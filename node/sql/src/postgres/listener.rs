@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::quota::{Resource, SlotPool};
+use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use node_base::audit::AuditBuffer;
+use node_base::listener::accept_connections;
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::connection::{before_login, PostgresServer};
@@ -26,8 +28,6 @@ const SESSIONS_MAX: usize = 64;
 /// Connections per listener, including logins and cancel requests. Further clients wait.
 const SOCKETS_MAX: usize = 256;
 const HANDSHAKES_MAX: usize = 16;
-/// Delay after a failed accept, usually caused by running out of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub struct PostgresSettings {
@@ -48,7 +48,6 @@ pub(crate) fn listen(context: &Arc<SqlContext>, settings: PostgresSettings) -> i
     for (address, tls) in [(settings.listen, None), (settings.listen_tls, settings.tls)] {
         let Some(address) = address else { continue };
         let listener = std::net::TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
         tracing::info!(%address, tls = tls.is_some(), "PostgreSQL listener started");
         listeners.push((listener, tls));
     }
@@ -69,36 +68,20 @@ pub(crate) fn listen(context: &Arc<SqlContext>, settings: PostgresSettings) -> i
             context: shared,
         });
         for (listener, tls) in listeners {
-            actix_rt::spawn(accept(server.clone(), listener, tls));
+            let server = server.clone();
+            let serve = async move |stream, peer| {
+                if let Err(error) = negotiate(&server, stream, peer, tls.as_deref()).await {
+                    tracing::debug!(%peer, error = error.message, "PostgreSQL connection closed");
+                }
+            };
+            let on_failure = |error| tracing::warn!(%error, "failed to accept a PostgreSQL connection");
+            let accepting = accept_connections(listener, Arc::new(Semaphore::new(SOCKETS_MAX)), on_failure, serve);
+            actix_rt::spawn(
+                accepting.map_err(|error| tracing::error!(%error, "failed to start the PostgreSQL listener")),
+            );
         }
     });
     Ok(())
-}
-
-async fn accept(server: Rc<PostgresServer>, listener: std::net::TcpListener, tls: Option<Arc<ServerTls>>) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "failed to start the PostgreSQL listener"),
-    };
-    let sockets = Arc::new(Semaphore::new(SOCKETS_MAX));
-    loop {
-        let permit = sockets.clone().acquire_owned().await;
-        let (socket, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a PostgreSQL connection");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
-            }
-        };
-        let (server, tls) = (server.clone(), tls.clone());
-        actix_rt::spawn(async move {
-            if let Err(error) = negotiate(&server, socket, peer, tls.as_deref()).await {
-                tracing::debug!(%peer, error = error.message, "PostgreSQL connection closed");
-            }
-            drop(permit);
-        });
-    }
 }
 
 async fn negotiate(
