@@ -1,6 +1,6 @@
 //! Authenticates a connection, and serves it until the client leaves or loses its access.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -125,7 +125,9 @@ impl PostgresServer {
         // The same response for another tenant and for a missing one, so that tenant names stay private.
         let no_database =
             format!("database {database:?} is not available to this token; use its tenant's name, such as \"default\"");
+        let is_other_database = Cell::new(false);
         let sign_in = |authenticator: &ConsumerAuthenticator| {
+            is_other_database.set(false);
             let tenant = self
                 .context
                 .backend
@@ -137,10 +139,11 @@ impl PostgresServer {
                 .sign_in(&format!("@{database}"), token)
                 .or_else(|_| authenticator.sign_in("", token))?;
             principal.authorize(Operation::QuerySql)?;
-            match tenant == Some(principal.tenant) {
-                true => Ok(principal),
-                false => Err(ConsumerRejection::Denied(no_database.clone())),
+            if tenant == Some(principal.tenant) {
+                return Ok(principal);
             }
+            is_other_database.set(true);
+            Err(ConsumerRejection::Denied(no_database.clone()))
         };
         let result = self.authenticator.authenticate_for_queries(sign_in).await;
         if let Err(ConsumerRejection::Denied(reason)) = &result {
@@ -154,7 +157,7 @@ impl PostgresServer {
             self.audit
                 .note((CLUSTER, AuditRecordKind::Refused), by, AuditDetails::default(), now());
             tokio::time::sleep(LOGIN_FAILURE_DELAY).await;
-            if *reason == no_database {
+            if is_other_database.get() {
                 return Err(PostgresError::new(INVALID_CATALOG_NAME, reason));
             }
         }

@@ -25,6 +25,8 @@ pub type Result<T> = std::result::Result<T, PostgresError>;
 pub struct PostgresError {
     pub code: &'static str,
     pub message: String,
+    /// The PostgreSQL function that would report the error.
+    pub routine: Option<&'static str>,
 }
 
 impl PostgresError {
@@ -32,6 +34,15 @@ impl PostgresError {
         Self {
             code,
             message: message.to_string(),
+            routine: None,
+        }
+    }
+
+    /// Drivers recognize this error and prepare the statement again.
+    pub fn result_type_changed() -> Self {
+        Self {
+            routine: Some("RevalidateCachedQuery"),
+            ..Self::new(FEATURE_NOT_SUPPORTED, "cached plan must not change result type")
         }
     }
 }

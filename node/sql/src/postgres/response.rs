@@ -15,8 +15,6 @@ pub const CLOSE_COMPLETE: u8 = b'3';
 pub const EMPTY_QUERY: u8 = b'I';
 pub const PORTAL_SUSPENDED: u8 = b's';
 const NO_DATA: u8 = b'n';
-/// Drivers recognize this error and prepare the statement again.
-pub const RESULT_TYPE_CHANGED: &str = "cached plan must not change result type";
 
 const BUFFER_BYTES: usize = 64 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -147,7 +145,7 @@ impl<'a> ResponseWriter<'a> {
             (b'C', error.code),
             (b'M', &error.message),
         ];
-        let routine = (error.message == RESULT_TYPE_CHANGED).then_some((b'R', "RevalidateCachedQuery"));
+        let routine = error.routine.map(|routine| (b'R', routine));
         self.message(tag, |body| {
             for (field, value) in fields.into_iter().chain(routine) {
                 body.put_u8(field);

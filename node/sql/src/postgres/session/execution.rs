@@ -10,7 +10,7 @@ use crate::postgres::command::SessionCommand;
 use crate::postgres::error::{PostgresError, Result, FEATURE_NOT_SUPPORTED, IN_FAILED_TRANSACTION};
 use crate::postgres::oid;
 use crate::postgres::portal::{Portal, PortalRows, PreparedStatement};
-use crate::postgres::response::{EMPTY_QUERY, PORTAL_SUSPENDED, RESULT_TYPE_CHANGED};
+use crate::postgres::response::{EMPTY_QUERY, PORTAL_SUSPENDED};
 use crate::query::{QueryTimeouts, RunningQuery};
 
 impl PostgresSession<'_, '_> {
@@ -72,7 +72,7 @@ impl PostgresSession<'_, '_> {
             return Ok(());
         };
         if !portal.statement.matches_description(&rows.columns) {
-            return Err(PostgresError::new(FEATURE_NOT_SUPPORTED, RESULT_TYPE_CHANGED));
+            return Err(PostgresError::result_type_changed());
         }
         match rows.send(self.out, rows_max).await? {
             sent if sent == rows_max => self.out.empty(PORTAL_SUSPENDED),
