@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 
 use crate::connection::{Connection, Dialer};
 use crate::tls::{self, LinkKey};
-use crate::tunnel::{ProxyChoice, TunnelOptions, CLOSED};
+use crate::tunnel::{ProxyChoice, TunnelError, TunnelOptions};
 use crate::PING_INTERVAL;
 
 /// The HTTP server's send buffer limits one connection to about 256 KiB per round trip.
@@ -48,7 +48,7 @@ impl LinkClient {
         }
     }
 
-    async fn send(&self, call: &LinkCall) -> Result<Bytes, String> {
+    async fn send(&self, call: &LinkCall) -> Result<Bytes, TunnelError> {
         self.connection(call).send(call.request.clone()).await
     }
 
@@ -95,11 +95,12 @@ impl LinkTransport for LinkClient {
     fn call(&self, call: LinkCall) -> BoxFuture<'static, Result<Bytes, String>> {
         let client = self.clone();
         Box::pin(async move {
-            match client.send(&call).await {
+            let response = match client.send(&call).await {
                 // The other node is stopping, or had only granted one request. All requests are safe to repeat.
-                Err(reason) if reason == CLOSED => client.send(&call).await,
+                Err(TunnelError::Closed) => client.send(&call).await,
                 response => response,
-            }
+            };
+            response.map_err(|error| error.to_string())
         })
     }
 }

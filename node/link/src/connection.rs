@@ -17,14 +17,14 @@ use tokio_rustls::TlsConnector;
 use tokio_util::codec::Framed;
 
 use crate::frame::{FrameCodec, FRAME_BYTES_MAX};
-use crate::tunnel::{self, Pump, TunnelOptions, CLOSED};
+use crate::tunnel::{self, Pump, TunnelError, TunnelOptions};
 
 const QUEUE_MAX: usize = 256;
 /// How long an attempt to connect runs alone before the next URL is tried too.
 const CONNECT_STAGGER: Duration = Duration::from_millis(700);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Responder = oneshot::Sender<Result<Bytes, String>>;
+type Responder = oneshot::Sender<Result<Bytes, TunnelError>>;
 
 pub struct Dialer {
     pub config: Arc<ClientConfig>,
@@ -58,11 +58,11 @@ impl Connection {
         !self.0.is_closed()
     }
 
-    pub async fn send(self, request: Bytes) -> Result<Bytes, String> {
+    pub async fn send(self, request: Bytes) -> Result<Bytes, TunnelError> {
         let (responder, response) = oneshot::channel();
         // If this fails, so does the response.
         let _ = self.0.send((request, responder)).await;
-        response.await.unwrap_or_else(|_| Err(CLOSED.to_owned()))
+        response.await.unwrap_or(Err(TunnelError::Closed))
     }
 }
 
@@ -92,7 +92,7 @@ async fn exchange(
     stream: TlsStream<DuplexStream>,
     queue: &mut mpsc::Receiver<(Bytes, Responder)>,
     pending: &Mutex<BTreeMap<u32, Responder>>,
-) -> String {
+) -> TunnelError {
     let pending = || pending.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut sink, mut frames) = Framed::new(
         stream,
@@ -131,16 +131,16 @@ async fn exchange(
         () = send => {}
         () = receive => {}
     }
-    CLOSED.to_owned()
+    TunnelError::Closed
 }
 
-async fn connect_any(urls: &[String], dialer: &Dialer) -> Result<(TlsStream<DuplexStream>, Pump), String> {
+async fn connect_any(urls: &[String], dialer: &Dialer) -> Result<(TlsStream<DuplexStream>, Pump), TunnelError> {
     let (mut remaining, mut attempts) = (urls.iter(), FuturesUnordered::new());
     let mut failures = BTreeMap::new();
     loop {
         attempts.extend(remaining.next().map(|url| async move {
             let connected = tokio::time::timeout(dialer.tunnel.silence_max, connect(url, dialer)).await;
-            (url, connected.unwrap_or_else(|_| Err("timed out".to_owned())))
+            (url, connected.unwrap_or_else(|_| Err("timed out".to_owned().into())))
         }));
         match tokio::time::timeout(CONNECT_STAGGER, attempts.next()).await {
             Ok(Some((_, Ok(connection)))) => return Ok(connection),
@@ -154,14 +154,14 @@ async fn connect_any(urls: &[String], dialer: &Dialer) -> Result<(TlsStream<Dupl
     } else {
         ""
     };
-    Err(failures
-        .pop_first()
-        .map_or("it has announced no URL".to_owned(), |(url, reason)| {
-            format!("{url}: {reason}{others}")
-        }))
+    Err(match failures.pop_first() {
+        Some((url, TunnelError::OtherCluster(reason))) => TunnelError::OtherCluster(format!("{url}: {reason}{others}")),
+        Some((url, reason)) => TunnelError::Failed(format!("{url}: {reason}{others}")),
+        None => TunnelError::Failed("it has announced no URL".to_owned()),
+    })
 }
 
-async fn connect(url: &str, dialer: &Dialer) -> Result<(TlsStream<DuplexStream>, Pump), String> {
+async fn connect(url: &str, dialer: &Dialer) -> Result<(TlsStream<DuplexStream>, Pump), TunnelError> {
     let (pipe, mut pump) = tunnel::open(url, &dialer.tunnel).await?;
     let name = ServerName::try_from("stamp").expect("a valid host name");
     let connected = tokio::select! {
@@ -169,8 +169,8 @@ async fn connect(url: &str, dialer: &Dialer) -> Result<(TlsStream<DuplexStream>,
         reason = &mut pump => return Err(reason),
     };
     let stream = connected.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(_)) => dialer.wrong_key.to_owned(),
-        _ => format!("the link's TLS handshake failed: {error}"),
+        Some(rustls::Error::InvalidCertificate(_)) => TunnelError::OtherCluster(dialer.wrong_key.to_owned()),
+        _ => TunnelError::Failed(format!("the link's TLS handshake failed: {error}")),
     })?;
     Ok((stream, pump))
 }

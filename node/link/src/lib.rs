@@ -20,6 +20,8 @@ use std::time::Duration;
 pub use client::LinkClient;
 pub use proxy::HttpProxy;
 pub use server::{LinkEndpoint, LinkServer};
+pub use tunnel::TunnelError;
+
 pub const PATH: &str = "/api/v1/link";
 /// The largest WebSocket message that either side sends.
 pub const CHUNK_BYTES: usize = 60 * 1024;

@@ -16,16 +16,33 @@ use tokio_tungstenite::WebSocketStream;
 
 use crate::{HttpProxy, CHUNK_BYTES, PATH, PING_INTERVAL};
 
-pub const CLOSED: &str = "the connection was closed";
+/// Why a connection could not be opened, or has ended.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum TunnelError {
+    /// An established connection was closed, so a new one may succeed.
+    #[error("the connection was closed")]
+    Closed,
+    /// The cluster at the URL has another key, or does not know the edge.
+    #[error("{0}")]
+    OtherCluster(String),
+    #[error("{0}")]
+    Failed(String),
+}
 
-pub const UNKNOWN_EDGE: &str = "the cluster has no such edge: it was deleted, or the token is from another cluster";
+impl From<String> for TunnelError {
+    fn from(reason: String) -> Self {
+        Self::Failed(reason)
+    }
+}
+
+const UNKNOWN_EDGE: &str = "the cluster has no such edge: it was deleted, or the token is from another cluster";
 
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
 
 /// Moves the bytes while it is polled, and returns why the connection has ended.
-pub type Pump = BoxFuture<'static, String>;
+pub type Pump = BoxFuture<'static, TunnelError>;
 
 pub enum ProxyChoice {
     Direct,
@@ -44,10 +61,10 @@ pub struct TunnelOptions {
     pub silence_max: Duration,
 }
 
-pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, Pump), String> {
+pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, Pump), TunnelError> {
     let TunnelOptions { query, url_key, .. } = options;
     let url = format!("{}{PATH}?{query}", base.trim_end_matches('/').replacen("http", "ws", 1));
-    let url: http::Uri = url.parse().map_err(|_| "invalid URL")?;
+    let url: http::Uri = url.parse().map_err(|_| "invalid URL".to_owned())?;
     let (host, is_tls) = (
         url.host().unwrap_or_default().trim_matches(['[', ']']),
         url.scheme_str() == Some("wss"),
@@ -82,13 +99,15 @@ pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, 
         .max_frame_size(Some(CHUNK_BYTES));
     let upgraded = tokio_tungstenite::client_async_with_config(url, socket, Some(limits)).await;
     let (websocket, _) = upgraded.map_err(|error| match error {
-        Error::Http(response) if response.status() == 503 => "the node is not ready, or accepts no links".to_owned(),
-        Error::Http(response) if response.status() == 410 => UNKNOWN_EDGE.to_owned(),
-        Error::Http(response) => format!(
+        Error::Http(response) if response.status() == 503 => {
+            TunnelError::Failed("the node is not ready, or accepts no links".to_owned())
+        }
+        Error::Http(response) if response.status() == 410 => TunnelError::OtherCluster(UNKNOWN_EDGE.to_owned()),
+        Error::Http(response) => TunnelError::Failed(format!(
             "{PATH} responded with {}; check {url_key}, and that proxies pass WebSockets",
             response.status()
-        ),
-        error => error.to_string(),
+        )),
+        error => TunnelError::Failed(error.to_string()),
     })?;
     let (inner, outer) = tokio::io::duplex(4 * CHUNK_BYTES);
     Ok((
@@ -101,18 +120,17 @@ async fn pump(
     websocket: WebSocketStream<Box<dyn ByteStream>>,
     pipe: DuplexStream,
     (ping_interval, silence_max): (Duration, Duration),
-) -> String {
+) -> TunnelError {
     let ((mut sink, mut messages), (mut reader, mut writer)) = (websocket.split(), tokio::io::split(pipe));
-    let closed = || CLOSED.to_owned();
     let receive = async {
         loop {
             match tokio::time::timeout(silence_max, messages.next()).await {
-                Err(_) => return format!("received nothing for {} s", silence_max.as_secs()),
+                Err(_) => return format!("received nothing for {} s", silence_max.as_secs()).into(),
                 Ok(None | Some(Err(_) | Ok(Message::Close(_)))) => {
                     // The reader gets the last bytes first, which may be a response or a TLS alert.
                     let _ = writer.shutdown().await;
                     tokio::time::sleep(PING_INTERVAL).await;
-                    return closed();
+                    return TunnelError::Closed;
                 }
                 Ok(Some(Ok(Message::Binary(bytes)))) => drop(writer.write_all(&bytes).await),
                 Ok(Some(Ok(_))) => {}
@@ -131,7 +149,7 @@ async fn pump(
             {
                 Err(_) => Message::Ping(Bytes::new()),
                 Ok(Ok(1..)) => Message::Binary(buffer.split().freeze()),
-                Ok(_) => return closed(),
+                Ok(_) => return TunnelError::Closed,
             };
             if sink.send(message).await.is_err() {
                 return std::future::pending().await;

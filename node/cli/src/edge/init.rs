@@ -10,7 +10,7 @@ use node_config::edge::{parse_upstream, EdgeSection};
 use node_edge::protocol::{decode_response, EdgeError, EdgeRequest, Enrollment, EARLIEST};
 use node_edge::UplinkTransport as _;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkClient, UplinkRoute};
-use node_link::HttpProxy;
+use node_link::{HttpProxy, TunnelError};
 use serde_json::json;
 
 use super::files::{self, NewEdge};
@@ -181,29 +181,26 @@ async fn enroll_again(
 
 async fn enroll(route: &UplinkRoute, token: [u8; 32]) -> Result<Enrollment, CliError> {
     let (name, dialled) = (&route.access.edge.device, route.clone());
-    let (client, mut failure) = (UplinkClient::new(move || Ok(dialled.clone())), String::new());
+    let client = UplinkClient::new(move || Ok(dialled.clone()));
+    let mut failure = TunnelError::Closed;
     for attempt in 0..ATTEMPTS.max(route.urls.len() as u32) {
         tokio::time::sleep(Duration::from_millis(500) * attempt).await;
-        let response = tokio::time::timeout(
-            ATTEMPT_TIMEOUT,
-            client.call(EdgeRequest::Enroll { token }.encode(), false),
-        )
-        .await;
-        failure = match response
-            .unwrap_or_else(|_| Err("timed out".to_owned()))
-            .map_err(EdgeError::Unavailable)
-            .and_then(|bytes| decode_response(&bytes))
-        {
-            Ok(enrollment) => return Ok(enrollment),
-            Err(EdgeError::Unavailable(reason)) => reason,
-            Err(error) => return Err(rejected(name.as_str(), error.to_string())),
+        let request = client.send(EdgeRequest::Enroll { token }.encode());
+        failure = match tokio::time::timeout(ATTEMPT_TIMEOUT, request).await {
+            Ok(Ok(bytes)) => match decode_response(&bytes) {
+                Ok(enrollment) => return Ok(enrollment),
+                Err(EdgeError::Unavailable(reason)) => TunnelError::Failed(reason),
+                Err(error) => return Err(rejected(name.as_str(), error.to_string())),
+            },
+            Ok(Err(error)) => error,
+            Err(_) => TunnelError::Failed("timed out".to_owned()),
         };
         client.reconnect(false);
     }
-    Err(match node_link::edge::is_other_cluster(&failure) {
-        true => rejected(name.as_str(), failure),
-        false => CliError::new(Exit::Unavailable, "failed to reach upstream")
-            .because(failure)
+    Err(match failure {
+        TunnelError::OtherCluster(reason) => rejected(name.as_str(), reason),
+        _ => CliError::new(Exit::Unavailable, "failed to reach upstream")
+            .because(failure.to_string())
             .advise(
                 "check the scheme (https or http) and port of --upstream, and the proxy, then run the command again",
             ),

@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use super::{EdgeAccess, PING_INTERVAL, SILENCE_MAX};
 use crate::connection::{Connection, Dialer};
 use crate::tls::{self, LinkKey};
-use crate::tunnel::{ProxyChoice, TunnelOptions};
+use crate::tunnel::{ProxyChoice, TunnelError, TunnelOptions};
 use crate::HttpProxy;
 
 const BULK_CONNECTIONS_MAX: usize = 3;
@@ -52,6 +52,11 @@ impl UplinkClient {
         })
     }
 
+    /// Sends a request over the connection for polls.
+    pub async fn send(&self, request: Bytes) -> Result<Bytes, TunnelError> {
+        self.connection(false)?.send(request).await
+    }
+
     fn pool(&self, is_bulk: bool) -> MutexGuard<'_, UplinkPool> {
         self.pools[usize::from(is_bulk)]
             .lock()
@@ -74,7 +79,7 @@ impl UplinkClient {
         let name = utf8_percent_encode(access.edge.device.as_str(), NON_ALPHANUMERIC);
         let dialer = Dialer {
             config: LinkKey::from_seed(&access.secret).client_config(access.upstream_key),
-            wrong_key: super::WRONG_KEY,
+            wrong_key: "it is not the cluster that issued the token, or the edge was deleted and created again",
             tunnel: TunnelOptions {
                 query: format!("edge={name}&tenant={}&bulk={is_bulk}", access.edge.tenant.0),
                 url_key: "edge.upstream",
@@ -93,7 +98,7 @@ impl UplinkClient {
 impl UplinkTransport for UplinkClient {
     fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, String>> {
         let connection = self.connection(is_bulk);
-        Box::pin(async move { connection?.send(request).await })
+        Box::pin(async move { connection?.send(request).await.map_err(|error| error.to_string()) })
     }
 
     fn reconnect(&self, is_bulk: bool) {

@@ -14,10 +14,3 @@ pub use server::UplinkServer;
 /// Longer than between stamps, because uplinks are often slow and metered.
 pub const PING_INTERVAL: Duration = Duration::from_secs(5);
 pub const SILENCE_MAX: Duration = Duration::from_secs(45);
-
-const WRONG_KEY: &str = "it is not the cluster that issued the token, or the edge was deleted and created again";
-
-/// Whether a call has failed because the cluster at the URL does not know the edge.
-pub fn is_other_cluster(failure: &str) -> bool {
-    failure.contains(WRONG_KEY) || failure.contains(crate::tunnel::UNKNOWN_EDGE)
-}
