@@ -123,12 +123,7 @@ pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
         filter: filter.to_owned(),
         reason,
     };
-    let named = LEGACY_TARGETS
-        .iter()
-        .fold(filter.to_owned(), |text, (legacy, current)| {
-            text.replace(legacy, current)
-        });
-    let mut parsed = EnvFilter::try_new(named).map_err(|e| bad(e.to_string()))?;
+    let mut parsed = EnvFilter::try_new(super::log_targets::translate(filter)).map_err(|e| bad(e.to_string()))?;
     for (library, directive) in MUTED_LIBRARIES {
         if !filter.contains(library) {
             let directive = directive.parse().map_err(|e| bad(format!("{e}")))?;
@@ -137,25 +132,6 @@ pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     }
     Ok(parsed)
 }
-
-/// Maps the log targets of earlier versions to their current names, so that old filters keep working.
-const LEGACY_TARGETS: [(&str, &str); 15] = [
-    ("node::gateway", "node_mqtt"),
-    ("node::http", "node_http"),
-    ("node::live", "node_live"),
-    ("node::cli", "node_cli"),
-    ("node::audit", "node_base::audit"),
-    ("node::clock", "node_base::clock"),
-    ("node::config", "node_config"),
-    ("node::identity", "node_auth::identity"),
-    ("node::keys", "node_auth::keys"),
-    ("node::observe", "node_base::observe"),
-    ("node::provisioning", "node_auth::provisioning"),
-    ("node::tls", "node_auth::tls"),
-    ("node_base::control", "node_config::control"),
-    ("node_base::provisioning", "node_auth::provisioning"),
-    ("node_base::tls", "node_auth::tls"),
-];
 
 /// Libraries that log every malformed input, which would let a remote client flood the log. They are muted unless the
 /// filter names them; rejections are counted in metrics instead.
@@ -189,22 +165,6 @@ mod tests {
         };
         assert!(matches!(init(&file), Err(LogError::File { .. })));
         assert!("xml".parse::<LogFormat>().is_err());
-    }
-
-    #[test]
-    fn legacy_targets_are_translated() {
-        for (legacy, current) in [
-            ("info,node::gateway=debug", "info,node_mqtt=debug"),
-            ("node::gateway::connection=trace", "node_mqtt::connection=trace"),
-            ("node_base::tls=debug", "node_auth::tls=debug"),
-            ("node=debug", "node=debug"),
-        ] {
-            assert_eq!(parse(legacy).unwrap().to_string(), parse(current).unwrap().to_string());
-        }
-        assert!(parse("node::http=debug")
-            .unwrap()
-            .to_string()
-            .contains("node_http=debug"));
     }
 
     /// The only test that initializes logging, which is process-wide.
