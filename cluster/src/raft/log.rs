@@ -407,7 +407,12 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         {
             let mut shared = self.lock();
             for mut entry in entries {
-                first_index.get_or_insert(entry.log_id.index);
+                let first = *first_index.get_or_insert(entry.log_id.index);
+                assert_eq!(
+                    entry.log_id.index,
+                    first + encoded.len() as u64,
+                    "appended entries are not consecutive"
+                );
                 let bytes = encode_entry(&entry);
                 // Cache the encoded copy, because the original may keep a whole frame or an oversized buffer alive.
                 if let EntryPayload::Normal(payload) = &mut entry.payload {

@@ -33,6 +33,11 @@ impl GroupMeta {
     }
 
     pub(super) fn advance(&mut self, id: LogId) {
+        assert!(
+            self.applied.is_none_or(|last| last.index < id.index),
+            "entry {id} was applied after {:?}",
+            self.applied
+        );
         let term = term_of(&id);
         if self.terms.last().is_none_or(|(last, _)| *last < term) {
             self.terms.push((term, id.index));

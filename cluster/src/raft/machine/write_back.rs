@@ -17,6 +17,7 @@ use crate::raft::key_space::KeySpace;
 use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, RaftPayload, StoredMembership};
 use crate::storage::compression;
 use crate::storage::keys;
+use crate::storage::{StateBatch, StateOp};
 
 /// The applied state, including changes that are not in the store yet.
 pub(super) struct MachineCore {
@@ -128,6 +129,7 @@ impl MachineCore {
             buffered: &mut self.buffered,
         };
         self.app.drain(&mut rows);
+        assert_within(&rows.buffered.batch, rows.space);
         rows.put(keys::meta(shared.shard), codec::encode(&self.meta));
         let BufferedOps { batch, .. } = std::mem::take(&mut self.buffered);
         self.write_failed = true;
@@ -135,6 +137,18 @@ impl MachineCore {
         self.write_failed = false;
         self.written = self.meta.applied;
         Ok(())
+    }
+}
+
+/// All groups share one store, so a change outside of the active generation would corrupt another replica.
+fn assert_within(batch: &StateBatch, space: KeySpace) {
+    let own = space.all();
+    for op in &batch.ops {
+        let is_own = match op {
+            StateOp::Put { key, .. } | StateOp::Delete { key } => own.contains(key),
+            StateOp::DeleteRange { from, to } => own.contains(from) && *to <= own.to,
+        };
+        assert!(is_own, "an entry changed rows outside of {space:?}");
     }
 }
 

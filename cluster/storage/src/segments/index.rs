@@ -181,5 +181,8 @@ fn release(live: &mut BTreeMap<u32, u64>, location: EntryLocation) {
         if *bytes == 0 {
             live.remove(&location.at.segment);
         }
+    } else {
+        // A segment without live bytes is recycled.
+        assert_eq!(location.len, 0, "a live entry is missing from the count of its segment");
     }
 }

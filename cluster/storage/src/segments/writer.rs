@@ -161,7 +161,15 @@ impl SegmentWriter {
                 state.counters.bytes += items.iter().map(|item| item.op.payload_bytes() as u64).sum::<u64>();
                 state.counters.sync_us += written.took_us;
                 written.changes.into_iter().for_each(|change| state.index.apply(change));
+                assert!(
+                    state.counters.ops <= state.counters.submitted,
+                    "a log operation was written twice"
+                );
                 if written.synced {
+                    assert!(
+                        state.durable.changes <= self.end.changes,
+                        "the durable end of the log moved back"
+                    );
                     state.durable = self.end;
                 }
             }
@@ -213,6 +221,7 @@ impl SegmentWriter {
 
     /// Appends a batch to the current segment.
     pub(super) fn put(&mut self, batch: SegmentBatch, sync: bool) -> io::Result<WriteOutcome> {
+        assert!(self.synced <= self.end.up_to, "a write would overwrite synced log data");
         let mark = LogMark {
             up_to: self.synced,
             changes: self.end.changes,
