@@ -56,6 +56,7 @@ pub enum UnhealthyReason {
     PeerCertificate,
     Archive,
     Replication,
+    TaskFailed,
 }
 
 /// The description and consequences of a reason.
@@ -69,7 +70,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Quarantined,
         Self::Removed,
         Self::Stopping,
@@ -97,6 +98,7 @@ impl UnhealthyReason {
         Self::PeerCertificate,
         Self::Archive,
         Self::Replication,
+        Self::TaskFailed,
     ];
 
     fn info(self) -> ReasonInfo {
@@ -114,6 +116,7 @@ impl UnhealthyReason {
                 Elsewhere,
             ),
             Self::ReplicaHalted => ("replica_halted", "a replica on the node has halted", true, Welcome),
+            Self::TaskFailed => ("task_failed", "a background task of the node has failed", true, Welcome),
             Self::Archive => ("archive", "the node cannot write to the archive", true, Welcome),
             Self::Replication => (
                 "replication",

@@ -23,6 +23,8 @@ pub type TaskError = Box<dyn std::error::Error + Send + Sync>;
 pub enum RestartPolicy {
     /// Restart immediately, at most `max` times within `within_ms`; the next failure escalates.
     Always { max: u32, within_ms: u64 },
+    /// The node can run without the task: call `on_escalate` after every failure, and restart after `delay`.
+    Delayed { delay: Duration },
     /// Log the failure and do not restart.
     Never,
     /// The task is essential to the node: call `on_escalate`.
@@ -54,7 +56,7 @@ impl StopSignal {
     }
 }
 
-/// Reports a task that failed and will not be restarted. The other tasks keep running.
+/// Reports a task that failed and is not restarted immediately. The other tasks keep running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskEscalation {
     pub task: &'static str,
@@ -116,6 +118,7 @@ impl Supervisor {
         root: &ActorRef<SupervisorMsg>,
         state: &mut SupervisorState,
         task: usize,
+        delay: Duration,
     ) -> Result<(), SpawnErr> {
         let body = TaskActor {
             task: Arc::clone(&self.tasks[task]),
@@ -124,7 +127,7 @@ impl Supervisor {
         let (actor, _) = Actor::spawn_linked(None, body, (), root.get_cell()).await?;
         state.running.insert(actor.get_id(), task);
         // Cannot fail: the actor is running and exits only after this message.
-        let _ = actor.cast(RunTask);
+        let _ = actor.cast(RunTask { delay });
         Ok(())
     }
 
@@ -140,19 +143,31 @@ impl Supervisor {
             tracing::warn!(task = name, reason, "task failed while stopping");
             return;
         }
-        match restart {
-            RestartPolicy::Never => tracing::warn!(task = name, reason, "task failed and will not be restarted"),
-            RestartPolicy::Escalate => self.escalate(name, reason),
+        let delay = match restart {
+            RestartPolicy::Never => {
+                return tracing::warn!(task = name, reason, "task failed and will not be restarted")
+            }
+            RestartPolicy::Escalate => return self.escalate(name, reason),
             RestartPolicy::Always { max, within_ms } => {
                 if !state.may_restart(task, self.clock.monotonic_ms(), max, within_ms) {
                     return self.escalate(name, reason);
                 }
-                self.restarts[name].fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(task = name, reason, "task failed; restarting it");
-                if let Err(err) = self.start_task(root, state, task).await {
-                    self.escalate(name, err.to_string());
-                }
+                Duration::ZERO
             }
+            RestartPolicy::Delayed { delay } => {
+                let restarts = self.restarts[name].load(Ordering::Relaxed);
+                (self.on_escalate)(TaskEscalation {
+                    task: name,
+                    restarts,
+                    reason,
+                });
+                delay
+            }
+        };
+        self.restarts[name].fetch_add(1, Ordering::Relaxed);
+        if let Err(err) = self.start_task(root, state, task, delay).await {
+            self.escalate(name, err.to_string());
         }
     }
 
@@ -234,7 +249,7 @@ impl Actor for Supervisor {
     async fn pre_start(&self, myself: ActorRef<SupervisorMsg>, (): ()) -> Result<SupervisorState, ActorProcessingErr> {
         let mut children = SupervisorState::default();
         for task in 0..self.tasks.len() {
-            if let Err(err) = self.start_task(&myself, &mut children, task).await {
+            if let Err(err) = self.start_task(&myself, &mut children, task, Duration::ZERO).await {
                 myself.stop_children(None);
                 return Err(err.into());
             }
@@ -287,7 +302,9 @@ struct TaskActor {
     stop: StopSignal,
 }
 
-struct RunTask;
+struct RunTask {
+    delay: Duration,
+}
 
 impl Actor for TaskActor {
     type Msg = RunTask;
@@ -298,8 +315,15 @@ impl Actor for TaskActor {
         Ok(())
     }
 
-    async fn handle(&self, myself: ActorRef<RunTask>, _: RunTask, (): &mut ()) -> Result<(), ActorProcessingErr> {
-        (self.task.start)(self.stop.clone()).await?;
+    async fn handle(
+        &self,
+        myself: ActorRef<RunTask>,
+        RunTask { delay }: RunTask,
+        (): &mut (),
+    ) -> Result<(), ActorProcessingErr> {
+        if delay.is_zero() || tokio::time::timeout(delay, self.stop.clone().stopped()).await.is_err() {
+            (self.task.start)(self.stop.clone()).await?;
+        }
         myself.stop(None);
         Ok(())
     }

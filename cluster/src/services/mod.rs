@@ -18,10 +18,9 @@ use crate::handle::Cluster;
 /// Starts the services that act through the [`Cluster`] handle, on the first arbiter. Call it once, after the node's
 /// root key has been checked, and not on a quarantined node. [`Cluster::start`] starts the feed and image services.
 pub fn start(cluster: &Cluster) {
-    let arbiter = &cluster.running.arbiter_handles[0];
-    restore::start(cluster, arbiter);
-    jobs::start(cluster, arbiter);
-    rules::start(cluster, arbiter);
-    erasure::start(cluster, arbiter);
-    encryption::start(cluster, arbiter);
+    cluster.start_service("the restore monitor", restore::run);
+    jobs::start(cluster);
+    rules::start(cluster);
+    cluster.start_service("the erasure purger", erasure::run);
+    cluster.start_service("the data key rotation", encryption::run);
 }

@@ -27,8 +27,7 @@ type Objectives = BTreeMap<SloKey, Objective>;
 
 /// Runs the service until the node stops. Call it once, and not on a quarantined node.
 pub fn start(cluster: &Cluster) {
-    let handle = cluster.clone();
-    cluster.supervise(&cluster.arbiters()[0], "the SLO evaluator", move || run(handle.clone()));
+    cluster.start_service("the SLO evaluator", run);
 }
 
 fn is_evaluator(cluster: &Cluster) -> bool {

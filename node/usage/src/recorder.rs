@@ -19,12 +19,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 
 /// Runs the recorder until the node stops. Call it once, and not on a quarantined node.
 pub fn start(cluster: &Cluster) {
-    let handle = cluster.clone();
-    cluster.supervise(
-        &cluster.arbiters()[0],
-        "the usage recorder",
-        move || run(handle.clone()),
-    );
+    cluster.start_service("the usage recorder", run);
 }
 
 /// A failed step is repeated in the next round.

@@ -6,7 +6,6 @@ use std::io;
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use actix_rt::ArbiterHandle;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
@@ -38,16 +37,8 @@ impl Cluster {
     }
 }
 
-pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
-    let task = KeyRotationTask(cluster.clone());
-    arbiter.spawn(async move {
-        let mut stop = task.0.running.stop.subscribe();
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stopped| *stopped) => {}
-            () = task.run() => {}
-        }
-    });
+pub(super) async fn run(cluster: Cluster) {
+    KeyRotationTask(cluster).run().await;
 }
 
 struct KeyRotationTask(Cluster);

@@ -17,7 +17,7 @@ use crate::handle::Cluster;
 use crate::requests::erasure::{
     ApplyErasureStep, CommitBarrier, GetErasureCutoff, PurgeFiles, ReadErasures, SearchReplica,
 };
-pub(super) use purger::start;
+pub(super) use purger::run;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 const SEARCH_DEADLINE: Duration = Duration::from_secs(30);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use actors::id::ShardId;
 use tokio::time::{sleep, Instant};
 
-use crate::api::ArbiterHandle;
 use crate::handle::Cluster;
 use crate::keys::{self, KeyRange};
 use crate::node::running::RunningNode;
@@ -20,18 +19,8 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-pub(in crate::services) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
-    let node = cluster.running.clone();
-    arbiter.spawn(async move {
-        let mut stop = node.stop.subscribe();
-        tokio::select! {
-            _ = stop.wait_for(|stopped| *stopped) => {}
-            () = run(&node) => {}
-        }
-    });
-}
-
-async fn run(node: &RunningNode) {
+pub(in crate::services) async fn run(cluster: Cluster) {
+    let node = &*cluster.running;
     let purges = &node.service.purges;
     let mut changes = purges.subscribe();
     loop {

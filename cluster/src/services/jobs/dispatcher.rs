@@ -11,7 +11,6 @@ use actors::device::{Command, CommandResponse, ExecutionReason, ExecutionRequest
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
-use actors::shell::supervisor::TaskError;
 use actors::time::Timestamp;
 use futures::{stream, StreamExt as _};
 use tokio::sync::oneshot;
@@ -82,9 +81,7 @@ impl JobDispatcher {
         }
     }
 
-    /// # Errors
-    /// Fails when the node shuts down.
-    pub async fn run(self) -> Result<(), TaskError> {
+    pub async fn run(self) {
         let mut watched = self.cluster.running.jobs.clone();
         let mut cleared = None;
         loop {
@@ -100,7 +97,7 @@ impl JobDispatcher {
             self.cluster.freshness().wait_installed(version).await;
             let busy = self.round(&jobs).await;
             tokio::select! {
-                changed = watched.changed() => changed?,
+                changed = watched.changed() => if changed.is_err() { return },
                 () = self.cluster.running.service.driver_contacts.granted() => {}
                 // Without active jobs, only the cleanup needs to run.
                 () = tokio::time::sleep(if jobs.unfinished().next().is_some() { TICK } else { CLEANUP_INTERVAL }), if !busy => {}

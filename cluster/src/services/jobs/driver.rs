@@ -10,7 +10,6 @@ use actors::device::ExecutionReason;
 use actors::id::ShardId;
 use actors::level::Level;
 use actors::ports::CallError;
-use actors::shell::supervisor::TaskError;
 use actors::time::Timestamp;
 
 use super::outage::{is_next_wave_last, LastCounts, PartialCounts};
@@ -36,7 +35,7 @@ struct DriverState {
     last_counts: LastCounts,
 }
 
-pub async fn run(cluster: Cluster) -> Result<(), TaskError> {
+pub async fn run(cluster: Cluster) {
     let state = RefCell::new(DriverState::default());
     loop {
         crate::aligned_tick::sleep(TICK).await;

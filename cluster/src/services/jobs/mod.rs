@@ -12,8 +12,6 @@ mod slo_pause;
 
 use std::sync::Arc;
 
-use super::supervisor::supervise;
-use crate::api::ArbiterHandle;
 use crate::catalog::jobs::{JobKey, JobStage};
 use crate::catalog::{JobRecord, JobRegistry};
 use crate::handle::Cluster;
@@ -22,23 +20,11 @@ pub use outage::has_enough_shards;
 
 type ActiveJobs = Vec<(JobKey, Arc<JobRecord>)>;
 
-/// Starts the dispatcher and the driver on `arbiter`.
-pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
-    arbiter.spawn(run(cluster.clone()));
-}
-
-/// Runs until the node stops. Must run on a `LocalSet`.
-async fn run(cluster: Cluster) {
-    let mut stop = cluster.running.stop.subscribe();
-    let dispatcher = supervise("the job dispatcher", || {
-        dispatcher::JobDispatcher::new(cluster.clone()).run()
+pub(super) fn start(cluster: &Cluster) {
+    cluster.start_service("the job dispatcher", |cluster| {
+        dispatcher::JobDispatcher::new(cluster).run()
     });
-    let driver = supervise("the job driver", || driver::run(cluster.clone()));
-    tokio::select! {
-        _ = stop.wait_for(|stopped| *stopped) => {}
-        () = dispatcher => {}
-        () = driver => {}
-    }
+    cluster.start_service("the job driver", driver::run);
 }
 
 /// The jobs to process. Jobs of a disabled tenant or a paused cluster are skipped, unless they are being stopped.

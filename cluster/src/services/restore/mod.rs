@@ -9,7 +9,6 @@ use actors::time::Timestamp;
 use serde_json::json;
 
 use crate::admin::AnyAdminRequest;
-use crate::api::ArbiterHandle;
 use crate::audit::{AuditEvent, AuditRecordKind, CLUSTER};
 use crate::catalog::Definitions;
 use crate::handle::Cluster;
@@ -20,21 +19,8 @@ pub const AUDIT_ACTOR: &str = "restore";
 const RETRY: Duration = Duration::from_millis(100);
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Starts the task that monitors the restore state on `arbiter`.
-pub(super) fn start(cluster: &Cluster, arbiter: &ArbiterHandle) {
-    arbiter.spawn(run(cluster.clone()));
-}
-
-/// Runs until the node stops.
-async fn run(cluster: Cluster) {
-    let mut stop = cluster.running.stop.subscribe();
-    tokio::select! {
-        _ = stop.wait_for(|stopped| *stopped) => {}
-        () = watch(&cluster) => {}
-    }
-}
-
-async fn watch(cluster: &Cluster) {
+/// Monitors the restore state.
+pub(super) async fn run(cluster: Cluster) {
     let mut watched = cluster.definitions();
     let mut audited_at = None;
     loop {
@@ -43,7 +29,7 @@ async fn watch(cluster: &Cluster) {
         metrics::gauge!("holdfast_restore_paused").set(f64::from(u8::from(state.is_paused())));
         if state.is_paused() && state.started_at.is_none() {
             if cluster.leader(ShardId::CATALOG) == Some(cluster.gateway().node) {
-                record_start(cluster, &definitions, &mut audited_at).await;
+                record_start(&cluster, &definitions, &mut audited_at).await;
             }
             tokio::time::sleep(RETRY).await;
         } else if watched.changed().await.is_err() {
