@@ -5,7 +5,7 @@ use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
 use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
-use crate::catalog::definitions::{DefinitionKind, DefinitionRefusal, LEVEL_1_BYTES_MAX};
+use crate::catalog::definitions::{DefinitionRefusal, LEVEL_1_BYTES_MAX};
 use crate::catalog::{CatalogCommand, Definition, DefinitionChange};
 
 /// The result of a [`DefinitionChange`].
@@ -21,15 +21,7 @@ impl AdminRequest for Box<DefinitionChange> {
     type Response = Box<DefinitionChanged>;
 
     async fn decide(mut self, admin: &CatalogAdmin) -> Result<Box<DefinitionChanged>, AdminError> {
-        let required = match self.key().1 {
-            DefinitionKind::RetentionPolicy => Level::ARCHIVE,
-            DefinitionKind::DeviceCa => Level::SECURITY,
-            DefinitionKind::Model | DefinitionKind::Decoder => Level::INSIGHT,
-            DefinitionKind::Slo => Level::METERING,
-            DefinitionKind::Dashboard => Level::DASHBOARDS,
-            _ => Level::FEEDS,
-        };
-        if *admin.level.borrow() < required {
+        if *admin.level.borrow() < self.key().1.properties().level {
             let reason = "not every node supports this feature yet; complete the upgrade with `holdfast cluster \
                  upgrade --finish`";
             return Err(rejected(AdminRejectionKind::Conflict, reason));

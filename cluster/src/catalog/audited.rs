@@ -175,7 +175,7 @@ impl AuditSubject {
             Self::Image(tenant, id) => json!(images.get(*tenant, *id).map(|image| json!({
                 "name": image.name, "size": image.size,
             }))),
-            Self::Definition(at @ (_, super::definitions::DefinitionKind::DeviceCa, _)) => {
+            Self::Definition(at) if at.1.has_secret() => {
                 let stored = state
                     .definitions
                     .get(at)

@@ -1,7 +1,10 @@
-//! Named per-tenant definitions stored as text: routes, rules and lookup tables.
+//! Named definitions, such as routes, rules and lookup tables. The catalog group replicates each as one row of JSON.
 //!
-//! They are replicated to every node by the catalog group, one row each. The components that accept and use a
-//! definition validate its content; this module does not.
+//! This module applies changes without parsing the text, so that replicas of every version agree. [`DefinitionKind`]
+//! declares the level and limits of each kind, and [`DefinitionType`] gives it a type for validation and reading.
+
+mod kind;
+mod typed;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +15,11 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
+pub use self::kind::{DefinitionKind, KindProperties};
+pub use self::typed::{
+    DefinitionDraft, DefinitionSource, DefinitionType, InvalidDefinition, ModelDocument, StoredDefinition,
+    UnreadableDefinition,
+};
 use super::rows;
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::state_kinds::RowKind;
@@ -21,99 +29,6 @@ pub const LEVEL_1_BYTES_MAX: usize = 1 << 20;
 
 /// Total size of the models of one tenant.
 const MODELS_BYTES_MAX: usize = 16 << 20;
-
-/// The variant order is part of the storage format: append only.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum DefinitionKind {
-    /// Forwards feed records to a destination.
-    Route,
-    /// A condition and its actions. Requires [`actors::level::Level::RULES`], as does `Table`.
-    Rule,
-    /// Values that rules look up.
-    Table,
-    /// The state of the last restore; see [`super::restore`]. Requires [`actors::level::Level::RESTORE_PAUSE`].
-    Restore,
-    /// How long archived telemetry is kept. Requires [`actors::level::Level::ARCHIVE`].
-    RetentionPolicy,
-    /// A write that could not be reapplied after a failover. Requires [`actors::level::Level::STAMPS`].
-    Conflict,
-    /// The tenants to which an enrollment group assigns devices. Requires [`actors::level::Level::STAMPS`].
-    Allocation,
-    /// The name and [`actors::edge::EdgeOptions`] of an edge. Requires [`actors::level::Level::EDGES`].
-    Edge,
-    /// The CA that issues a tenant's device certificates. Requires [`actors::level::Level::SECURITY`].
-    DeviceCa,
-    /// A DTDL interface, named by its id. Immutable. Requires [`actors::level::Level::INSIGHT`], as does `Decoder`.
-    Model,
-    /// An [`actors::payload::DecoderSpec`].
-    Decoder,
-    /// A [`crate::slo::Objective`]. Requires [`actors::level::Level::METERING`].
-    Slo,
-    /// Panels of the console. Requires [`actors::level::Level::DASHBOARDS`].
-    Dashboard,
-}
-
-impl DefinitionKind {
-    /// The kinds that belong to a tenant instead of the cluster.
-    pub const OF_TENANTS: [Self; 12] = [
-        Self::Dashboard,
-        Self::Slo,
-        Self::Model,
-        Self::Decoder,
-        Self::DeviceCa,
-        Self::Route,
-        Self::Rule,
-        Self::Table,
-        Self::RetentionPolicy,
-        Self::Conflict,
-        Self::Allocation,
-        Self::Edge,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Route => "route",
-            Self::Rule => "rule",
-            Self::Table => "table",
-            Self::Restore => "restore",
-            Self::RetentionPolicy => "retention policy",
-            Self::Conflict => "conflict",
-            Self::Allocation => "allocation",
-            Self::Edge => "edge",
-            Self::Model => "model",
-            Self::Slo => "slo",
-            Self::Dashboard => "dashboard",
-            Self::Decoder => "decoder",
-            Self::DeviceCa => "issuing",
-        }
-    }
-
-    /// Maximum number of definitions of this kind per tenant.
-    pub fn count_max(self) -> usize {
-        match self {
-            Self::Route | Self::Dashboard => 100,
-            Self::Rule => 500,
-            Self::Slo => 20,
-            Self::Table | Self::Decoder => 32,
-            Self::Restore | Self::DeviceCa => 1,
-            Self::RetentionPolicy => 16,
-            Self::Conflict | Self::Allocation | Self::Edge | Self::Model => 1_000,
-        }
-    }
-
-    /// Maximum size of one definition.
-    pub fn bytes_max(self) -> usize {
-        match self {
-            Self::Route | Self::Rule | Self::RetentionPolicy | Self::Allocation | Self::Slo | Self::Conflict => {
-                16 << 10
-            }
-            Self::Table => actors::rules::LookupTable::BYTES_MAX,
-            Self::Restore | Self::Edge => 1 << 10,
-            Self::DeviceCa | Self::Dashboard => 64 << 10,
-            Self::Model | Self::Decoder => 256 << 10,
-        }
-    }
-}
 
 pub type DefinitionKey = (TenantId, DefinitionKind, String);
 
@@ -188,6 +103,14 @@ impl Definitions {
             .filter(move |((_, entry_kind, _), _)| *entry_kind == kind)
     }
 
+    /// The definitions that move with a tenant to another stamp.
+    pub fn owned_by(&self, tenant: TenantId) -> impl Iterator<Item = (&DefinitionKey, &Arc<Definition>)> {
+        let range = self.by_key.range((tenant, DefinitionKind::FIRST, String::new())..);
+        range
+            .take_while(move |(at, _)| at.0 == tenant)
+            .filter(|(at, _)| at.1.belongs_to_tenant())
+    }
+
     /// Validates a change without applying it.
     pub fn validate(&self, change: &DefinitionChange) -> Result<(), DefinitionRefusal> {
         let known = self.get(change.key());
@@ -200,7 +123,9 @@ impl Definitions {
                 if if_revision.is_some_and(|expected| expected != revision) {
                     return Err(DefinitionRefusal::Stale);
                 }
-                let (count_max, bytes_max) = (at.1.count_max(), at.1.bytes_max());
+                let KindProperties {
+                    count_max, bytes_max, ..
+                } = at.1.properties();
                 if text.len() > bytes_max {
                     return Err(DefinitionRefusal::TooLarge(bytes_max));
                 }
@@ -237,7 +162,7 @@ impl Definitions {
     }
 
     /// Returns the key to persist, or `None` if the change was rejected.
-    pub(super) fn apply(&mut self, change: DefinitionChange) -> Option<DefinitionKey> {
+    pub fn apply(&mut self, change: DefinitionChange) -> Option<DefinitionKey> {
         self.validate(&change).ok()?;
         self.version += 1;
         match change {
@@ -292,6 +217,17 @@ impl Definitions {
 }
 
 impl DefinitionChange {
+    /// The catalog leader sets the time and author.
+    pub fn put(at: DefinitionKey, text: String, if_revision: Option<u64>) -> Self {
+        Self::Put {
+            at,
+            text,
+            changed: Timestamp(0),
+            changed_by: String::new(),
+            if_revision,
+        }
+    }
+
     pub fn key(&self) -> &DefinitionKey {
         match self {
             Self::Put { at, .. } | Self::Remove { at } => at,
@@ -308,13 +244,7 @@ mod tests {
     }
 
     fn put(at: DefinitionKey, if_revision: Option<u64>) -> DefinitionChange {
-        DefinitionChange::Put {
-            at,
-            text: "{}".into(),
-            changed: Timestamp(7),
-            changed_by: "config".into(),
-            if_revision,
-        }
+        DefinitionChange::put(at, "{}".into(), if_revision)
     }
 
     #[test]
@@ -333,13 +263,7 @@ mod tests {
 
     #[test]
     fn only_identical_put_is_a_no_op() {
-        let with = |name: &str, text: &str| DefinitionChange::Put {
-            at: at(1, name),
-            text: text.into(),
-            changed: Timestamp(9),
-            changed_by: "script".into(),
-            if_revision: None,
-        };
+        let with = |name: &str, text: &str| DefinitionChange::put(at(1, name), text.into(), None);
         let mut all = Definitions::default();
         all.apply(with("a", r#"{"x":1,"y":[1,2]}"#)).unwrap();
         for (change, is_unchanged) in [
@@ -354,20 +278,48 @@ mod tests {
     }
 
     #[test]
-    fn count_limit_is_per_tenant() {
-        let mut all = Definitions::default();
-        let limit = DefinitionKind::Route.count_max();
-        for number in 0..limit {
-            assert!(all.apply(put(at(1, &number.to_string()), None)).is_some());
+    fn every_kind_keeps_its_format_level_and_limits() {
+        use DefinitionKind::*;
+        // In the order of the storage format: the level, the number per tenant, and the size in KiB.
+        let kinds = [
+            (Route, 1, 100, 16),
+            (Rule, 1, 500, 16),
+            (Table, 1, 32, actors::rules::LookupTable::BYTES_MAX >> 10),
+            (Restore, 2, 1, 1),
+            (RetentionPolicy, 2, 16, 16),
+            (Conflict, 2, 1_000, 16),
+            (Allocation, 2, 1_000, 16),
+            (Edge, 2, 1_000, 1),
+            (DeviceCa, 2, 1, 64),
+            (Model, 2, 1_000, 256),
+            (Decoder, 2, 32, 256),
+            (Slo, 2, 20, 16),
+            (Dashboard, 2, 100, 64),
+        ];
+        let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
+        assert_eq!(decode(kinds.len()), None, "add the new kind to the table");
+        for (index, (kind, level, count_max, kib_max)) in kinds.into_iter().enumerate() {
+            assert_eq!((decode(index), kind.properties().level.0), (Some(kind), level));
+            let put = |tenant, name: usize, bytes| {
+                DefinitionChange::put((TenantId(tenant), kind, name.to_string()), " ".repeat(bytes), None)
+            };
+            let mut all = Definitions::default();
+            for name in 0..count_max {
+                all.apply(put(1, name, 1)).unwrap();
+            }
+            let bytes_max = kib_max << 10;
+            for (change, refusal) in [
+                (put(1, count_max, 1), Some(DefinitionRefusal::TooMany(count_max))),
+                (put(1, 0, 2), (kind == Model).then_some(DefinitionRefusal::Immutable)),
+                (put(2, 0, bytes_max), None),
+                (put(2, 0, bytes_max + 1), Some(DefinitionRefusal::TooLarge(bytes_max))),
+            ] {
+                assert_eq!(all.validate(&change).err(), refusal, "{:?}", change.key());
+            }
+            all.apply(put(2, 0, 1)).unwrap();
+            assert_eq!(all.all(kind).count(), count_max + 1);
+            let owned = if kind == Restore { 0 } else { count_max };
+            assert_eq!(all.owned_by(TenantId(1)).count(), owned, "{kind:?}");
         }
-        assert_eq!(
-            all.validate(&put(at(1, "more"), None)),
-            Err(DefinitionRefusal::TooMany(limit))
-        );
-        assert_eq!(all.validate(&put(at(1, "0"), None)), Ok(()));
-        assert!(all.apply(put(at(2, "0"), None)).is_some());
-        let names = all.for_tenant(TenantId(2), DefinitionKind::Route).map(|(name, _)| name);
-        assert_eq!(names.collect::<Vec<_>>(), ["0"]);
-        assert_eq!(all.all(DefinitionKind::Route).count(), limit + 1);
     }
 }

@@ -46,7 +46,10 @@ use tokio::sync::watch;
 
 pub use access::{AccessChange, AccessControl, ApiToken};
 pub use change::CatalogCommand;
-pub use definitions::{Definition, DefinitionChange, DefinitionKey, DefinitionKind, Definitions};
+pub use definitions::{
+    Definition, DefinitionChange, DefinitionDraft, DefinitionKey, DefinitionKind, DefinitionSource, DefinitionType,
+    Definitions, InvalidDefinition, ModelDocument, StoredDefinition, UnreadableDefinition,
+};
 pub use enrollment::{EnrollmentGroup, Reprovision, AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
 pub use erasures::{ErasedDevice, ErasureChange};
 pub use images::{Image, ImageChange, ImageRegistry};

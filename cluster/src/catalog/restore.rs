@@ -10,37 +10,34 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 
 use super::jobs::ModifiedEntries;
-use super::{job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, JobRecord};
+use super::{
+    job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, DefinitionType, Definitions,
+    JobRecord,
+};
 use crate::audit::CLUSTER;
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::state_kinds::RowKind;
 
-fn key() -> DefinitionKey {
-    (CLUSTER, DefinitionKind::Restore, "state".to_owned())
-}
+const NAME: &str = "state";
 
 impl Definitions {
     /// The last restore. A record that cannot be parsed counts as paused.
     pub fn restore(&self) -> RestoreState {
-        self.get(&key()).map_or_else(RestoreState::default, |record| {
-            serde_json::from_str(&record.text).unwrap_or(RestoreState::paused(Timestamp(0)))
+        self.find(CLUSTER, NAME).map_or_else(RestoreState::default, |stored| {
+            stored.read().unwrap_or(RestoreState::paused(Timestamp(0)))
         })
     }
 
     /// The revision of [`Self::restore`]; `None`: the cluster was never restored.
     pub fn restore_revision(&self) -> Option<u64> {
-        self.get(&key()).map(|record| record.revision)
+        Some(self.get(&RestoreState::key(CLUSTER, NAME))?.revision)
     }
 
     /// Builds the change that stores `state`. It is rejected if the state has changed since `self` was read.
     pub fn restore_update(&self, state: RestoreState) -> DefinitionChange {
-        DefinitionChange::Put {
-            at: key(),
-            text: serde_json::json!(state).to_string(),
-            changed: Timestamp(0),
-            changed_by: String::new(),
-            if_revision: Some(self.restore_revision().unwrap_or(0)),
-        }
+        let text = serde_json::json!(state).to_string();
+        let revision = self.restore_revision().unwrap_or(0);
+        DefinitionChange::put(RestoreState::key(CLUSTER, NAME), text, Some(revision))
     }
 }
 

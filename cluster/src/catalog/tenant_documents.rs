@@ -155,10 +155,8 @@ impl CatalogSnapshot {
                     }
                 }
                 DocumentSet::Definitions => {
-                    for kind in DefinitionKind::OF_TENANTS {
-                        for (name, it) in self.definitions.for_tenant(tenant, kind) {
-                            all.insert(Key::Definition(kind, name.to_owned()), Document::Definition(it.clone()));
-                        }
+                    for ((_, kind, name), it) in self.definitions.owned_by(tenant) {
+                        all.insert(Key::Definition(*kind, name.clone()), Document::Definition(it.clone()));
                     }
                 }
                 DocumentSet::Jobs => {

@@ -1,12 +1,13 @@
 //! Parses the catalog's rules and lookup tables into the rule set that the policy installer publishes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actors::id::TenantId;
+use actors::edge::EdgeOptions;
+use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::rules::{LookupTable, Rule, RuleSet};
 
-use crate::catalog::{Definition, DefinitionKey, DefinitionKind, Definitions};
+use crate::catalog::{DefinitionKey, DefinitionKind, DefinitionType, Definitions, StoredDefinition};
 use crate::slo::{BurnLevel, Objective};
 
 const LARGE_TABLE_BYTES: usize = 64 << 10;
@@ -19,6 +20,7 @@ pub struct DefinitionCache {
     rules: ParsedDefinitions<Rule>,
     tables: ParsedDefinitions<LookupTable>,
     slo_alarms: ParsedDefinitions<Vec<Arc<Rule>>>,
+    edges: ParsedDefinitions<EdgeOptions>,
     schemas: super::schema_cache::SchemaCache,
 }
 
@@ -35,42 +37,34 @@ impl DefinitionCache {
 
     /// Does the slow part of [`Self::read`].
     pub fn prepare(&mut self, all: &Definitions) {
-        self.read_tables(all);
+        refresh(&mut self.tables, all);
         self.schemas.read(all);
     }
 
-    fn read_tables(&mut self, all: &Definitions) {
-        refresh(&mut self.tables, all, DefinitionKind::Table, |_, definition, _| {
-            LookupTable::parse(&definition.text).map(Some)
-        });
+    /// An edge with unreadable options keeps its devices, and gets the default options, which permit the least.
+    pub fn edges(&mut self, all: &Definitions) -> impl Iterator<Item = (DeviceKey, EdgeOptions)> + '_ {
+        refresh(&mut self.edges, all);
+        self.edges.iter().filter_map(|((tenant, _, name), (_, options))| {
+            let edge = DeviceKey::new(*tenant, DeviceId::parse(name).ok()?);
+            Some((edge, options.as_deref().copied().unwrap_or_default()))
+        })
     }
 
     /// Builds the rule set. Skips definitions that cannot be parsed, which another version may have written.
     pub fn read(&mut self, all: &Definitions) -> RuleSet {
-        refresh(
+        refresh_with(
             &mut self.rules,
             all,
-            DefinitionKind::Rule,
-            |name, definition, previous| {
-                let rule = Rule::compile(name, definition.revision, &definition.text)?;
-                Ok(rule.map(|rule| match previous {
-                    Some(previous) => rule.replacing(previous, definition.changed),
+            |stored: &StoredDefinition<Option<Rule>>, previous| {
+                let rule = stored.read_or_skip()??;
+                Some(match previous {
+                    Some(previous) => rule.replacing(previous, stored.record.changed),
                     None => rule,
-                }))
+                })
             },
         );
-        self.read_tables(all);
-        refresh(&mut self.slo_alarms, all, DefinitionKind::Slo, |name, definition, _| {
-            let objective = Objective::from_stored(&definition.text).ok_or("the SLO is invalid")?;
-            let rules = BurnLevel::ALL.map(|level| {
-                Rule::compile(
-                    &level.rule_name(name),
-                    definition.revision,
-                    &objective.alarm_rule(level),
-                )
-            });
-            rules.into_iter().map(|rule| Ok(rule?.map(Arc::new))).collect()
-        });
+        refresh(&mut self.tables, all);
+        refresh_with(&mut self.slo_alarms, all, |stored, _| alarm_rules(stored));
         let slo_alarms = self
             .slo_alarms
             .iter()
@@ -104,31 +98,36 @@ impl DefinitionCache {
     }
 }
 
-pub(super) fn refresh<T>(
-    read: &mut ParsedDefinitions<T>,
+fn alarm_rules(stored: &StoredDefinition<Objective>) -> Option<Vec<Arc<Rule>>> {
+    let objective = stored.read_or_skip()?;
+    let compile = |level: BurnLevel| {
+        let name = level.rule_name(&stored.name);
+        let rule = Rule::compile(&name, stored.record.revision, &objective.alarm_rule(level));
+        rule.inspect_err(|reason| stored.unreadable(reason).log())
+            .ok()?
+            .map(Arc::new)
+    };
+    BurnLevel::ALL.into_iter().map(compile).collect()
+}
+
+/// Parses the definitions that have changed, and drops the deleted ones.
+pub(super) fn refresh<T: DefinitionType>(cache: &mut ParsedDefinitions<T>, all: &Definitions) {
+    refresh_with::<T, T>(cache, all, |stored, _| stored.read_or_skip());
+}
+
+/// `build` also receives the value of the previous revision.
+fn refresh_with<T: DefinitionType, V>(
+    cache: &mut ParsedDefinitions<V>,
     all: &Definitions,
-    kind: DefinitionKind,
-    parse: impl Fn(&str, &Definition, Option<&T>) -> Result<Option<T>, String>,
+    build: impl Fn(&StoredDefinition<T>, Option<&V>) -> Option<V>,
 ) {
-    let known: BTreeSet<&DefinitionKey> = all.all(kind).map(|(at, _)| at).collect();
-    read.retain(|at, _| known.contains(at));
-    for (at, definition) in all.all(kind) {
-        if read
-            .get(at)
-            .is_some_and(|(revision, _)| *revision == definition.revision)
-        {
-            continue;
+    cache.retain(|at, _| all.get(at).is_some());
+    for (at, record) in all.all(T::KIND) {
+        let known = cache.get(at);
+        if known.is_none_or(|(revision, _)| *revision != record.revision) {
+            let previous = known.and_then(|(_, previous)| previous.as_deref());
+            let value = build(&StoredDefinition::new(at.0, &at.2, record.clone()), previous);
+            cache.insert(at.clone(), (record.revision, value.map(Arc::new)));
         }
-        let previous = read.get(at).and_then(|(_, previous)| previous.as_deref());
-        let parsed = parse(&at.2, definition, previous).unwrap_or_else(|reason| {
-            tracing::warn!(
-                kind = kind.name(),
-                name = at.2,
-                reason,
-                "failed to parse a definition; skipping it"
-            );
-            None
-        });
-        read.insert(at.clone(), (definition.revision, parsed.map(Arc::new)));
     }
 }

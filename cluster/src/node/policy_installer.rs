@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::id::TenantId;
 use actors::level::Level;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::shell::LivePolicy;
 use tokio::sync::watch;
 
 use super::definition_cache::DefinitionCache;
-use crate::catalog::{DefinitionKind, Definitions, JobRegistry, Tenants};
+use crate::catalog::{Definitions, JobRegistry, Tenants};
 use crate::freshness::{CatalogState, CatalogVersion, Freshness};
 
 pub struct PolicyInstaller {
@@ -111,15 +111,7 @@ impl PolicyInstaller {
             active_jobs.tenant_changed.insert(tenant.id, tenant.updated);
         }
 
-        let edges = definitions
-            .all(DefinitionKind::Edge)
-            .filter_map(|((tenant, _, name), edge)| {
-                Some((
-                    DeviceKey::new(*tenant, DeviceId::parse(name).ok()?),
-                    serde_json::from_str(&edge.text).unwrap_or_default(),
-                ))
-            });
-        let edges = edges.collect();
+        let edges = library.edges(&definitions).collect();
         let version = CatalogVersion {
             tenants: tenants.version,
             jobs: jobs.version,

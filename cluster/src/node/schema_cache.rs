@@ -8,12 +8,12 @@ use actors::payload::{PayloadDecoder, TenantSchemas};
 use dtdl::ModelLibrary;
 
 use super::definition_cache::{refresh, ParsedDefinitions};
-use crate::catalog::{DefinitionKind, Definitions};
+use crate::catalog::{DefinitionKind, Definitions, ModelDocument};
 
 #[derive(Clone, Default)]
 pub struct SchemaCache {
     decoders: ParsedDefinitions<PayloadDecoder>,
-    documents: ParsedDefinitions<Arc<str>>,
+    documents: ParsedDefinitions<ModelDocument>,
     /// With the revisions of their documents.
     libraries: BTreeMap<TenantId, (Vec<u64>, Arc<ModelLibrary>)>,
 }
@@ -26,15 +26,8 @@ impl SchemaCache {
     }
 
     pub fn read(&mut self, all: &Definitions) -> BTreeMap<TenantId, TenantSchemas> {
-        refresh(
-            &mut self.decoders,
-            all,
-            DefinitionKind::Decoder,
-            |name, definition, _| PayloadDecoder::parse(name, &definition.text).map(Some),
-        );
-        refresh(&mut self.documents, all, DefinitionKind::Model, |_, definition, _| {
-            Ok(Some(definition.text.as_str().into()))
-        });
+        refresh(&mut self.decoders, all);
+        refresh(&mut self.documents, all);
 
         let mut schemas = BTreeMap::<_, TenantSchemas>::new();
         for (tenant, decoders) in by_tenant(&self.decoders) {
@@ -45,7 +38,7 @@ impl SchemaCache {
             let revisions: Vec<u64> = documents.iter().map(|(_, revision, _)| *revision).collect();
             let documents = documents
                 .into_iter()
-                .map(|(id, _, text)| (id.to_owned(), Arc::unwrap_or_clone(text)));
+                .map(|(id, _, document)| (id.to_owned(), document.0.clone()));
             let unchanged = previous.remove(&tenant).filter(|(known, _)| *known == revisions);
             let library = unchanged.map_or_else(|| Arc::new(ModelLibrary::new(documents)), |(_, library)| library);
             schemas.entry(tenant).or_default().models = library.clone();

@@ -125,9 +125,16 @@ impl TenantArchive {
     }
 
     pub(crate) async fn expiry_preview(&self, name: &str, policy: &RetentionPolicy) -> Result<ExpiryPreview> {
-        let (manifest, policies) = (self.complete_manifest().await?, self.policies()?);
+        let manifest = self.complete_manifest().await?;
+        // An unreadable policy must stay replaceable. Like a missing one, it expires nothing.
+        let stored = self
+            .cluster()
+            .definitions()
+            .borrow()
+            .find::<RetentionPolicy>(self.id, name);
+        let old = stored.and_then(|stored| stored.read_or_skip());
         let files: Vec<_> = manifest.files.values().filter(|file| file.policy == name).collect();
-        let old_keep_ms = |table| policies.named(name).map_or(u64::MAX, |old| old.keep_ms(table));
+        let old_keep_ms = |table| old.as_ref().map_or(u64::MAX, |old| old.keep_ms(table));
         let has_data_or_limit =
             |table| old_keep_ms(table) < u64::MAX || files.iter().any(|file| file.every_ms == table);
         let mut tables = policy.rollups.keys().copied().map(Some).chain([None]);
@@ -136,7 +143,7 @@ impl TenantArchive {
             ..ExpiryPreview::default()
         };
         // Without a condition, even a new policy would take every later message from the default policy.
-        preview.shortens |= policy.discards_all() && !policies.named(name).is_some_and(RetentionPolicy::discards_all);
+        preview.shortens |= policy.discards_all() && !old.as_ref().is_some_and(RetentionPolicy::discards_all);
         for file in files.iter().filter(|file| policy.has_expired(file, self.now_ms())) {
             preview.files += 1;
             preview.rows += file.stats.rows;

@@ -7,6 +7,7 @@
 mod admin;
 mod audit;
 mod catalog;
+mod definitions;
 mod devices;
 mod feeds;
 mod jobs;
@@ -22,6 +23,7 @@ use cluster::Cluster;
 pub use self::admin::AdminApi;
 pub use self::audit::AuditApi;
 pub use self::catalog::CatalogReader;
+pub use self::definitions::{DefinitionError, DefinitionWriter, RevisionCondition};
 pub use self::devices::DeviceApi;
 pub use self::feeds::FeedApi;
 pub use self::jobs::JobApi;

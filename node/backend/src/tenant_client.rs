@@ -4,9 +4,12 @@ use std::future::Future;
 use std::time::Duration;
 
 use actors::device::{Command, CommandResponse, TwinView};
+use actors::feed::FeedId;
 use actors::id::{DeviceKey, TenantId};
 use actors::ports::{CallError, CallReply, CallResult};
-use cluster::api::{DeviceQuery, FoundPage, TelemetryPage, TelemetryQuery};
+use cluster::api::{
+    DeviceQuery, FeedPage, FeedPartition, FeedQuery, FeedStart, FoundPage, TelemetryPage, TelemetryQuery,
+};
 use tokio::time::Instant;
 
 use crate::Backend;
@@ -51,6 +54,38 @@ impl TenantClient<'_> {
         match reply.answer {
             CommandResponse::Refused(refusal) => Err(refusal.into()),
             answer => Ok(CallReply { answer, ..reply }),
+        }
+    }
+
+    /// Makes up to five attempts.
+    pub async fn feed_page(
+        self,
+        (topic, shard): FeedPartition,
+        from: FeedStart,
+        bytes_max: u64,
+        wait: Duration,
+    ) -> Result<FeedPage, TenantCallError> {
+        let query = FeedQuery {
+            shard,
+            feed: FeedId {
+                tenant: self.tenant,
+                topic,
+            },
+            from,
+            bytes_max,
+            wait_ms: u64::try_from(wait.min(self.remaining()).as_millis()).unwrap_or(0),
+        };
+        let mut attempt = 0;
+        loop {
+            let read = self.backend.feed(query.clone(), attempt).await;
+            attempt += 1;
+            match read {
+                Ok(page) => return Ok(page),
+                Err(_) if attempt < 5 && !self.remaining().is_zero() => {
+                    tokio::time::sleep(Duration::from_millis(100).min(self.remaining())).await;
+                }
+                Err(error) => return Err(TenantCallError::Read(error)),
+            }
         }
     }
 

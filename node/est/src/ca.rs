@@ -5,7 +5,10 @@ use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use cluster::catalog::definitions::{DefinitionChange, DefinitionKey, DefinitionKind, Definitions};
+use cluster::catalog::{
+    DefinitionChange, DefinitionKind, DefinitionSource, DefinitionType, Definitions, InvalidDefinition,
+    UnreadableDefinition,
+};
 use node_auth::tls::{self, CertificateInfo};
 use node_base::random;
 use rcgen::{
@@ -20,6 +23,7 @@ use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
 pub const DAY_SECS: u64 = 86_400;
+const PERIOD_SECS_MAX: u64 = 3650 * DAY_SECS;
 const CA_LIFETIME_SECS: u64 = 20 * 365 * DAY_SECS;
 /// Allows for clocks that are behind.
 const BACKDATED_SECS: u64 = 300;
@@ -63,26 +67,40 @@ pub struct DeviceCa {
     private_key: String,
 }
 
-impl DeviceCa {
-    pub fn key(tenant: TenantId) -> DefinitionKey {
-        (tenant, DefinitionKind::DeviceCa, "ca".to_owned())
+impl DefinitionType for DeviceCa {
+    const KIND: DefinitionKind = DefinitionKind::DeviceCa;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        source.json()
     }
+}
+
+impl DeviceCa {
+    /// The name of a tenant's only definition of this kind.
+    pub const NAME: &str = "ca";
 
     /// The CA and its revision.
-    pub fn read(definitions: &Definitions, tenant: TenantId) -> Option<(Self, u64)> {
-        let definition = definitions.get(&Self::key(tenant))?;
-        Some((serde_json::from_str(&definition.text).ok()?, definition.revision))
+    pub fn read(definitions: &Definitions, tenant: TenantId) -> Result<Option<(Self, u64)>, UnreadableDefinition> {
+        let stored = definitions.find(tenant, Self::NAME);
+        stored.map(|it| Ok((it.read()?, it.record.revision))).transpose()
+    }
+
+    /// `None` keeps a value.
+    pub fn set_periods(&mut self, lifetime_secs: Option<u64>, grace_secs: Option<u64>) -> Result<(), DeviceCaError> {
+        let settings = &mut self.summary;
+        settings.lifetime_secs = lifetime_secs.unwrap_or(settings.lifetime_secs);
+        settings.grace_secs = grace_secs.unwrap_or(settings.grace_secs);
+        if !(10..=PERIOD_SECS_MAX).contains(&settings.lifetime_secs) || settings.grace_secs > PERIOD_SECS_MAX {
+            let reason = "the lifetime must be 10 s to 3650 days, and the grace period at most 3650 days";
+            return Err(DeviceCaError::Invalid(reason.to_owned()));
+        }
+        Ok(())
     }
 
     /// The change that stores this CA, provided that the stored one has `revision`.
     pub fn put_change(&self, tenant: TenantId, revision: u64) -> DefinitionChange {
-        DefinitionChange::Put {
-            at: Self::key(tenant),
-            text: serde_json::json!(self).to_string(),
-            changed: Timestamp(0),
-            changed_by: String::new(),
-            if_revision: Some(revision),
-        }
+        let text = serde_json::json!(self).to_string();
+        DefinitionChange::put(Self::key(tenant, Self::NAME), text, Some(revision))
     }
 
     /// Creates a self-signed CA with an ECDSA P-256 key.

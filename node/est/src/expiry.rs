@@ -7,7 +7,6 @@ use actors::expr::{Expr, ExprDialect};
 use actors::id::TenantId;
 use actors::ports::CallError;
 use cluster::api::CountQuery;
-use cluster::catalog::definitions::DefinitionKind;
 use node_backend::Backend;
 use node_base::observe::metrics::names;
 use tokio::time::Instant;
@@ -58,17 +57,18 @@ pub async fn monitor(backend: &dyn Backend) {
     loop {
         cluster::aligned_tick::sleep(TICK).await;
         let (definitions, tenants) = (backend.definitions(), backend.tenants().borrow().clone());
-        for (_, (name, ..)) in counted.extract_if(.., |tenant, _| definitions.get(&DeviceCa::key(*tenant)).is_none()) {
+        for (_, (name, ..)) in counted.extract_if(.., |tenant, _| {
+            definitions.find::<DeviceCa>(*tenant, DeviceCa::NAME).is_none()
+        }) {
             export(&name, 0.0, f64::NAN);
         }
-        for ((tenant, ..), definition) in definitions.all(DefinitionKind::DeviceCa) {
-            if counted
-                .get(tenant)
-                .is_some_and(|(_, revision, due)| *revision == definition.revision && Instant::now() < *due)
-            {
+        for stored in definitions.list_all::<DeviceCa>() {
+            let revision = stored.record.revision;
+            let known = counted.get(&stored.tenant);
+            if known.is_some_and(|(_, counted, due)| *counted == revision && Instant::now() < *due) {
                 continue;
             }
-            let Some(((ca, revision), tenant)) = DeviceCa::read(&definitions, *tenant).zip(tenants.get(*tenant)) else {
+            let Some((ca, tenant)) = stored.read_or_skip().zip(tenants.get(stored.tenant)) else {
                 continue;
             };
             match count(backend, tenant.id, ca.summary.warning_secs(), COUNT_TIMEOUT).await {

@@ -1,28 +1,22 @@
-//! Validates and stores the allocation policy of an enrollment group.
+//! Decodes, stores and encodes the allocation policy of an enrollment group.
 
-use std::collections::BTreeSet;
-
-use actors::level::Level;
-use actors::time::Timestamp;
-use cluster::catalog::{DefinitionChange, DefinitionKind};
+use cluster::catalog::{DefinitionDraft, DefinitionType as _};
 use node_api::enrollments::{AllocationSpec, AllocationTarget};
 use node_auth::access::permission::Permission;
-use node_auth::provisioning::allocation::{Allocation, AllocationPolicy};
+use node_auth::provisioning::allocation::Allocation;
+use node_backend::DefinitionWriter;
 use serde_json::json;
 
 use super::auth::require_permission;
 use super::context::HttpRequestContext;
-use super::membership::admin;
+use super::definitions::find;
 use super::problem::{HttpProblem, ProblemKind};
-
-const TARGETS_MAX: usize = 16;
-const WEIGHT_MAX: u32 = 1_000;
 
 /// # Errors
 /// 403 for a tenant's token, because the group creates devices in other tenants; 400 for an invalid policy.
 pub fn validate(context: &HttpRequestContext, spec: AllocationSpec) -> Result<Allocation, HttpProblem> {
     require_permission(&context.principal, Permission::TenantsWrite)?;
-    if context.app.backend.level() < Level::STAMPS {
+    if context.app.backend.level() < Allocation::KIND.properties().level {
         let detail = "allocation policies require all nodes to be upgraded; run `holdfast cluster upgrade --finish`";
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
@@ -32,32 +26,14 @@ pub fn validate(context: &HttpRequestContext, spec: AllocationSpec) -> Result<Al
     let policy = serde_json::from_value(json!(spec.policy.to_ascii_lowercase()));
     let policy =
         policy.map_err(|_| invalid("the allocation policy must be static, hashed or geolatency".to_owned()))?;
-    let count_max = if policy == AllocationPolicy::Static {
-        1
-    } else {
-        TARGETS_MAX
-    };
-    let distinct: BTreeSet<&String> = spec.targets.iter().map(|target| &target.tenant).collect();
-    if !(1..=count_max).contains(&distinct.len()) || distinct.len() < spec.targets.len() {
-        return Err(invalid(format!(
-            "a static allocation needs one target, and the others 1 to {TARGETS_MAX} distinct ones"
-        )));
-    }
-    let tenants = context.app.backend.tenants().borrow().clone();
-    let target = |AllocationTarget { tenant, weight }| match (tenants.by_name(&tenant), weight.unwrap_or(1)) {
-        (None, _) => Err(invalid(format!(
-            "this stamp has no tenant {tenant:?}; a tenant of another stamp must be replicated here"
-        ))),
-        (Some(known), _) if known.hosts.is_empty() && known.id != context.tenant => Err(invalid(format!(
-            "tenant {tenant} has no host name to assign to devices"
-        ))),
-        (_, weight @ 1..=WEIGHT_MAX) => Ok((tenant, weight)),
-        _ => Err(invalid(format!("the weight of {tenant} must be 1 to {WEIGHT_MAX}"))),
-    };
-    Ok(Allocation {
-        policy,
-        targets: spec.targets.into_iter().map(target).collect::<Result<_, _>>()?,
-    })
+    let targets = spec
+        .targets
+        .into_iter()
+        .map(|it| (it.tenant, it.weight.unwrap_or(1)))
+        .collect();
+    let allocation = Allocation { policy, targets };
+    let checked = allocation.check(context.tenant, &context.app.backend.tenants().borrow());
+    checked.map(|()| allocation).map_err(|error| invalid(error.0))
 }
 
 /// # Errors
@@ -67,29 +43,27 @@ pub async fn store(
     group: &str,
     allocation: Option<&Allocation>,
 ) -> Result<(), HttpProblem> {
-    let at = (context.tenant, DefinitionKind::Allocation, group.to_owned());
-    let change = match allocation {
-        Some(allocation) => DefinitionChange::Put {
-            at,
-            text: json!(allocation).to_string(),
-            changed: Timestamp(0),
-            changed_by: String::new(),
-            if_revision: None,
-        },
-        None if read(context, group).is_some() => DefinitionChange::Remove { at },
-        None => return Ok(()),
+    // The request's conditional headers apply to the enrollment group.
+    let writer = DefinitionWriter {
+        client: context.client(),
+        by: context.actor(),
+        condition: None,
     };
-    admin(context, Box::new(change)).await.map(drop)
+    if let Some(allocation) = allocation {
+        let (draft, _) = DefinitionDraft::<Allocation>::parse(group, json!(allocation).to_string())?;
+        writer.put(draft).await?;
+    } else if exists(context, group) {
+        writer.remove::<Allocation>(group).await?;
+    }
+    Ok(())
 }
 
-pub fn read(context: &HttpRequestContext, group: &str) -> Option<Allocation> {
-    let definitions = context.app.backend.definitions();
-    serde_json::from_str(
-        &definitions
-            .get(&(context.tenant, DefinitionKind::Allocation, group.to_owned()))?
-            .text,
-    )
-    .ok()
+pub fn exists(context: &HttpRequestContext, group: &str) -> bool {
+    find::<Allocation>(context, group).is_ok()
+}
+
+pub fn read(context: &HttpRequestContext, group: &str) -> Result<Option<Allocation>, HttpProblem> {
+    Ok(find(context, group).ok().map(|stored| stored.read()).transpose()?)
 }
 
 pub fn view(allocation: Allocation) -> AllocationSpec {

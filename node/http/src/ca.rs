@@ -1,26 +1,22 @@
 //! Manages the CA that issues a tenant's device certificates.
 
-use std::ops::RangeInclusive;
-
+use actix_web::http::StatusCode;
 use actix_web::HttpResponse;
-use cluster::catalog::definitions::DefinitionChange;
+use cluster::catalog::{DefinitionDraft, StoredDefinition};
 use node_api::ca::{DeviceCaBody, DeviceCaView};
 use node_base::clock::now;
 use node_base::rfc3339;
-use node_est::ca::{DeviceCa, DeviceCaError, DAY_SECS};
+use node_est::ca::{DeviceCa, DeviceCaError};
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::HttpRequestContext;
-use crate::membership::admin;
+use crate::definitions::{find, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{HttpProblem, ProblemKind};
-
-const LIFETIME_SECS: RangeInclusive<u64> = 10..=3650 * DAY_SECS;
 
 #[utoipa::path(get, path = "/api/v1/ca", tag = "enrollments", operation_id = "getDeviceCa",
     responses((status = 200, description = "The tenant's CA", body = DeviceCaView), (status = 404, description = "The tenant has no CA")))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    let (ca, _) = read(&context).await?.ok_or_else(missing)?;
-    Ok(HttpResponse::Ok().json(view(&context, ca).await))
+    respond(&context, &current(&context).await?.ok_or_else(missing)?).await
 }
 
 #[utoipa::path(post, path = "/api/v1/ca", tag = "enrollments", operation_id = "createDeviceCa", request_body = DeviceCaBody,
@@ -28,47 +24,46 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
         (status = 409, description = "The tenant already has a CA")))]
 pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let body = body.object(&[JSON])?;
-    if read(&context).await?.is_some() {
+    if current(&context).await?.is_some() {
         return Err(HttpProblem::new(
             ProblemKind::Conflict,
             "the tenant already has a CA; replace it with `holdfast ca rotate`",
         ));
     }
-    Ok(HttpResponse::Created().json(apply(&context, (new_ca(&context, &body)?, 0), &body).await?))
+    let mut response = store(&context, new_ca(&context, &body)?, 0, &body).await?;
+    *response.status_mut() = StatusCode::CREATED;
+    Ok(response)
 }
 
-#[utoipa::path(post, path = "/api/v1/ca/rotate", tag = "enrollments", operation_id = "rotateDeviceCa", request_body = DeviceCaBody,
+#[utoipa::path(post, path = "/api/v1/ca/rotate", tag = "enrollments", operation_id = "rotateDeviceCa",
+    params(ConditionHeaders), request_body = DeviceCaBody,
     responses((status = 200, description = "A new CA issues from now on. Existing certificates stay valid", body = DeviceCaView)))]
 pub async fn rotate(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let body = body.object(&[JSON])?;
-    let (old, revision) = read(&context).await?.ok_or_else(missing)?;
+    let old = current(&context).await?.ok_or_else(missing)?;
     let mut ca = new_ca(&context, &body)?;
-    ca.succeed(old);
-    Ok(HttpResponse::Ok().json(apply(&context, (ca, revision), &body).await?))
+    ca.succeed(old.read()?);
+    store(&context, ca, old.record.revision, &body).await
 }
 
-#[utoipa::path(patch, path = "/api/v1/ca", tag = "enrollments", operation_id = "updateDeviceCa", request_body = DeviceCaBody,
+#[utoipa::path(patch, path = "/api/v1/ca", tag = "enrollments", operation_id = "updateDeviceCa",
+    params(ConditionHeaders), request_body = DeviceCaBody,
     responses((status = 200, description = "The lifetime or the grace period was changed", body = DeviceCaView)))]
 pub async fn update(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let body: DeviceCaBody = body.object(&[JSON])?;
     if body.certificate.is_some() || body.private_key.is_some() {
         return Err(invalid("to replace the certificate or the key, rotate the CA"));
     }
-    Ok(HttpResponse::Ok().json(apply(&context, read(&context).await?.ok_or_else(missing)?, &body).await?))
+    let old = current(&context).await?.ok_or_else(missing)?;
+    store(&context, old.read()?, old.record.revision, &body).await
 }
 
 #[utoipa::path(delete, path = "/api/v1/ca", tag = "enrollments", operation_id = "deleteDeviceCa",
+    params(ConditionHeaders),
     responses((status = 204, description = "EST is disabled. Existing certificates stay valid, but cannot be renewed")))]
 pub async fn delete(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    read(&context).await?.ok_or_else(missing)?;
-    admin(
-        &context,
-        Box::new(DefinitionChange::Remove {
-            at: DeviceCa::key(context.tenant),
-        }),
-    )
-    .await?;
-    Ok(HttpResponse::NoContent().finish())
+    current(&context).await?.ok_or_else(missing)?;
+    remove::<DeviceCa>(&context, DeviceCa::NAME).await
 }
 
 pub(crate) fn missing() -> HttpProblem {
@@ -78,11 +73,11 @@ pub(crate) fn missing() -> HttpProblem {
     )
 }
 
-async fn read(context: &HttpRequestContext) -> Result<Option<(DeviceCa, u64)>, HttpProblem> {
+async fn current(context: &HttpRequestContext) -> Result<Option<StoredDefinition<DeviceCa>>, HttpProblem> {
     if !context.app.backend.sync_catalog(context.remaining()).await {
         return Err(crate::stale_catalog::not_current());
     }
-    Ok(DeviceCa::read(&context.app.backend.definitions(), context.tenant))
+    Ok(find(context, DeviceCa::NAME).ok())
 }
 
 fn new_ca(context: &HttpRequestContext, body: &DeviceCaBody) -> Result<DeviceCa, HttpProblem> {
@@ -92,37 +87,37 @@ fn new_ca(context: &HttpRequestContext, body: &DeviceCaBody) -> Result<DeviceCa,
         (Some(certificate), Some(key)) => DeviceCa::import(context.tenant, (certificate, key), roots, now()),
         _ => return Err(invalid("an import needs both certificate and private_key")),
     };
-    created.map_err(|error| match error {
+    created.map_err(problem)
+}
+
+fn problem(error: DeviceCaError) -> HttpProblem {
+    match error {
         DeviceCaError::Invalid(reason) => invalid(&reason),
         DeviceCaError::Failed(_) => HttpProblem::new(ProblemKind::Internal, error.to_string()),
-    })
-}
-
-async fn apply(
-    context: &HttpRequestContext,
-    (mut ca, revision): (DeviceCa, u64),
-    body: &DeviceCaBody,
-) -> Result<DeviceCaView, HttpProblem> {
-    let settings = &mut ca.summary;
-    settings.lifetime_secs = body.lifetime_secs.unwrap_or(settings.lifetime_secs);
-    settings.grace_secs = body.grace_secs.unwrap_or(settings.grace_secs);
-    if !LIFETIME_SECS.contains(&settings.lifetime_secs) || settings.grace_secs > *LIFETIME_SECS.end() {
-        return Err(invalid(
-            "the lifetime must be 10 s to 3650 days, and the grace period at most 3650 days",
-        ));
     }
-    store(context, &ca, revision).await?;
-    Ok(view(context, ca).await)
 }
 
-async fn store(context: &HttpRequestContext, ca: &DeviceCa, revision: u64) -> Result<(), HttpProblem> {
-    let change = ca.put_change(context.tenant, revision);
-    admin(context, Box::new(change)).await.map(drop)
+/// Replaces the CA if it still has `revision`.
+async fn store(
+    context: &HttpRequestContext,
+    mut ca: DeviceCa,
+    revision: u64,
+    body: &DeviceCaBody,
+) -> Result<HttpResponse, HttpProblem> {
+    ca.set_periods(body.lifetime_secs, body.grace_secs).map_err(problem)?;
+    let (draft, _) = DefinitionDraft::parse(DeviceCa::NAME, serde_json::json!(ca).to_string())?;
+    let writer = writer(context)?;
+    writer.check::<DeviceCa>(DeviceCa::NAME).await?;
+    respond(context, &writer.commit(draft, Some(revision)).await?).await
 }
 
-async fn view(context: &HttpRequestContext, DeviceCa { summary, chain, .. }: DeviceCa) -> DeviceCaView {
+async fn respond(
+    context: &HttpRequestContext,
+    stored: &StoredDefinition<DeviceCa>,
+) -> Result<HttpResponse, HttpProblem> {
+    let DeviceCa { summary, chain, .. } = stored.read()?;
     let warning_secs = summary.warning_secs();
-    DeviceCaView {
+    Ok(tagged(stored).json(DeviceCaView {
         devices_expiring: node_est::expiry::count(
             &*context.app.backend,
             context.tenant,
@@ -139,7 +134,7 @@ async fn view(context: &HttpRequestContext, DeviceCa { summary, chain, .. }: Dev
         est_path: format!("/.well-known/est/{}", context.tenant_name()),
         warning_secs,
         certificate: chain.concat(),
-    }
+    }))
 }
 
 fn invalid(reason: &str) -> HttpProblem {

@@ -1,35 +1,25 @@
 //! The dead letters of routes: list, show, replay and purge (`docs/adr/0072`).
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use actix_web::{web, HttpResponse};
 use actors::feed::{DecodedFeedRecord, FeedTopic};
-use actors::id::{ShardId, ShardMap};
+use actors::id::ShardId;
 use actors::level::Level;
-use actors::ports::CallError;
-use cluster::api::{DeadLetterChange, DeadLetterCount, DeadLetterId, DeadLetterQuery, DeadLetterRecord, RouteKey};
-use cluster::catalog::DefinitionKind;
-use cluster::requests::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
-use cluster::requests::NodeRequest;
+use cluster::api::{DeadLetterChange, DeadLetterId, DeadLetterQuery, DeadLetterRecord, RouteKey};
 use futures::future::try_join_all;
 use node_api::dead_letters::{DeadLetterParams, RouteDeadLetter, RouteDeadLetterList, RouteDeadLettersChanged};
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
 use node_base::rfc3339;
+use node_routes::dead_letter_client::{commit, counts_of, page};
+use node_routes::definition::ParsedRoute;
 use serde::Deserialize;
 use serde_json::json;
-use tokio::time::{sleep, timeout};
 
 use super::context::{params, HttpRequestContext};
-use super::problem::{AccessKind, HttpProblem, ProblemKind};
+use super::problem::{HttpProblem, ProblemKind};
 use super::respond::{bad_param, limit};
 
 const LIMIT_DEFAULT: u32 = 100;
-/// Delay between attempts to reach a shard's leader.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// A route's status is shown without its dead letters if they cannot be counted in this time.
-const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Rejects query parameters: changes take no filter, and ignoring one would purge more than intended.
 #[derive(Debug, Deserialize)]
@@ -53,7 +43,7 @@ pub async fn list(context: HttpRequestContext, name: web::Path<String>) -> Resul
     let after = after.transpose()?;
     let route = route_key(&context, &name)?;
     context.reserve_page().await?;
-    let counts = counts_of(&context, &route).await?;
+    let counts = counts_of(context.client(), &route).await?;
     let mut items = Vec::new();
     for (shard, count) in &counts {
         if count.records == 0 || items.len() > page_size as usize || after.is_some_and(|(first, _)| *shard < first) {
@@ -67,14 +57,8 @@ pub async fn list(context: HttpRequestContext, name: web::Path<String>) -> Resul
             with_records: false,
             limit: page_size + 1,
         };
-        let page = at_leader(
-            &context,
-            *shard,
-            ListDeadLetters { shard: *shard, query },
-            AccessKind::Read,
-        )
-        .await?;
-        items.extend(page.0.into_iter().map(|letter| view(*shard, letter)));
+        let page = page(context.client(), *shard, query).await?;
+        items.extend(page.into_iter().map(|letter| view(*shard, letter)));
     }
     let has_more = items.len() > page_size as usize;
     items.truncate(page_size as usize);
@@ -102,8 +86,8 @@ pub async fn get(context: HttpRequestContext, path: web::Path<(String, String)>)
         with_records: true,
         limit: 1,
     };
-    let page = at_leader(&context, shard, ListDeadLetters { shard, query }, AccessKind::Read).await?;
-    let letter = page.0.into_iter().find(|letter| letter.id == id);
+    let page = page(context.client(), shard, query).await?;
+    let letter = page.into_iter().find(|letter| letter.id == id);
     let letter = letter.ok_or_else(|| not_found(&text))?;
     let event = DecodedFeedRecord::decode(id.0, &letter.record).ok().and_then(|record| {
         let (_, json) = node_live::record::to_json(
@@ -160,25 +144,6 @@ pub async fn purge_one(
     Ok(HttpResponse::Ok().json(change(&context, &path.0, Some(&path.1), DeadLetterChange::Purge).await?))
 }
 
-/// Returns the number of stored and dropped dead letters by route name, or `None` if a shard did not respond in time.
-pub(super) async fn totals(context: &HttpRequestContext) -> Option<BTreeMap<String, (u64, u64)>> {
-    let mut totals = BTreeMap::<String, (u64, u64)>::new();
-    for (_, count) in timeout(STATUS_DEADLINE, counts(context)).await.ok()?.ok()? {
-        let total = totals.entry(count.route.1).or_default();
-        *total = (total.0 + count.records, total.1 + count.dropped);
-    }
-    Some(totals)
-}
-
-/// Removes the list of a route that does not exist in this version of the definitions.
-pub(super) async fn remove_list(context: &HttpRequestContext, name: &str, version: u64) -> Result<(), HttpProblem> {
-    let route = (context.tenant, name.to_owned());
-    for (shard, _) in counts_of(context, &route).await? {
-        commit(context, shard, &route, DeadLetterChange::RouteRemoved { version }).await?;
-    }
-    Ok(())
-}
-
 async fn change(
     context: &HttpRequestContext,
     name: &str,
@@ -193,14 +158,14 @@ async fn change(
             (vec![(shard, Some(id))], 1)
         }
         None => {
-            let counts = counts_of(context, &route).await?;
+            let counts = counts_of(context.client(), &route).await?;
             let total = counts.iter().map(|(_, count)| count.records).sum();
             (counts.into_iter().map(|(shard, _)| (shard, None)).collect(), total)
         }
     };
     let commits = targets
         .into_iter()
-        .map(|(shard, id)| commit(context, shard, &route, change(id)));
+        .map(|(shard, id)| commit(context.client(), shard, &route, change(id)));
     let committed = try_join_all(commits).await;
     if let (Some(text), Ok([false])) = (only, committed.as_deref()) {
         return Err(not_found(text));
@@ -218,80 +183,13 @@ async fn change(
         record,
         now(),
     );
-    committed.map(|_| RouteDeadLettersChanged { count })
-}
-
-/// Returns whether the change had an effect.
-async fn commit(
-    context: &HttpRequestContext,
-    shard: ShardId,
-    route: &RouteKey,
-    change: DeadLetterChange,
-) -> Result<bool, HttpProblem> {
-    let route = route.clone();
-    let request = ChangeDeadLetters { shard, route, change };
-    Ok(at_leader(context, shard, request, AccessKind::Write).await?.is_ok())
-}
-
-/// Returns the tenant's dead letter counts, ordered by shard.
-async fn counts(context: &HttpRequestContext) -> Result<Vec<(ShardId, DeadLetterCount)>, HttpProblem> {
-    let backend = &context.app.backend;
-    if backend.level() < Level::DEAD_LETTERS {
-        return Ok(Vec::new());
-    }
-    let shards = ShardMap::new(backend.shard_count()).shards();
-    let reads = shards.map(|shard| {
-        at_leader(
-            context,
-            shard,
-            CountDeadLetters { shard: Some(shard) },
-            AccessKind::Read,
-        )
-    });
-    let all = try_join_all(reads).await?.into_iter().flat_map(|counts| counts.0);
-    Ok(all.filter(|(_, count)| count.route.0 == context.tenant).collect())
-}
-
-async fn counts_of(
-    context: &HttpRequestContext,
-    route: &RouteKey,
-) -> Result<Vec<(ShardId, DeadLetterCount)>, HttpProblem> {
-    let mut counts = counts(context).await?;
-    counts.retain(|(_, count)| count.route == *route);
-    Ok(counts)
-}
-
-/// Sends a request to the shard's leader, and follows a change of leader until the deadline.
-async fn at_leader<R: NodeRequest>(
-    context: &HttpRequestContext,
-    shard: ShardId,
-    request: R,
-    access: AccessKind,
-) -> Result<R::Response, HttpProblem> {
-    let backend = &context.app.backend;
-    let call = async {
-        let mut hint = None;
-        loop {
-            let node = hint.or_else(|| backend.leader(shard)).unwrap_or_else(|| backend.node());
-            match backend.ask(node, request.clone().into(), context.remaining()).await {
-                Err(CallError::NotLeader { leader, .. }) if context.remaining() > RETRY_PAUSE => hint = leader,
-                result => return result?.try_into().map_err(|_| CallError::Unknown),
-            }
-            sleep(RETRY_PAUSE).await;
-        }
-    };
-    context.finish(call, access).await
+    committed?;
+    Ok(RouteDeadLettersChanged { count })
 }
 
 fn route_key(context: &HttpRequestContext, name: &str) -> Result<RouteKey, HttpProblem> {
-    let key = (context.tenant, DefinitionKind::Route, name.to_owned());
-    match context.app.backend.definitions().get(&key) {
-        Some(_) => Ok((key.0, key.2)),
-        None => {
-            let detail = format!("there is no route {name:?}; `holdfast route list` shows them");
-            Err(HttpProblem::new(ProblemKind::RouteNotFound, detail))
-        }
-    }
+    let stored = super::definitions::find::<ParsedRoute>(context, name)?;
+    Ok((stored.tenant, stored.name))
 }
 
 fn parse_id(text: &str) -> Option<(ShardId, DeadLetterId)> {

@@ -2,7 +2,7 @@
 
 use actix_web::{web, HttpResponse};
 use actors::payload::PayloadDecoder;
-use cluster::catalog::{Definition, DefinitionKind};
+use cluster::catalog::{DefinitionDraft, DefinitionKind, InvalidDefinition, StoredDefinition};
 use node_analytics::decoder_test;
 use node_api::decoders::{DecoderBody, DecoderList, DecoderTestView, DecoderView};
 use node_api::models::SampleParams;
@@ -10,30 +10,26 @@ use node_base::rfc3339;
 
 use crate::body::HttpRequestBody;
 use crate::context::HttpRequestContext;
-use crate::definitions::{check_name, define, find, remove};
-use crate::problem::{HttpProblem, ProblemKind};
+use crate::definitions::{all, find, not_found, remove, tagged, writer, ConditionHeaders};
+use crate::problem::HttpProblem;
 
 const KIND: DefinitionKind = DefinitionKind::Decoder;
 
-fn view(name: &str, definition: &Definition) -> DecoderView {
-    DecoderView {
-        name: name.to_owned(),
-        decoder: serde_json::from_str(&definition.text).unwrap_or_default(),
-        updated_at: rfc3339::text(definition.changed),
-        by: definition.changed_by.clone(),
-    }
+fn view(stored: &StoredDefinition<PayloadDecoder>) -> Result<DecoderView, HttpProblem> {
+    Ok(DecoderView {
+        name: stored.name.clone(),
+        decoder: stored.fields()?,
+        updated_at: rfc3339::text(stored.record.changed),
+        by: stored.record.changed_by.clone(),
+    })
 }
 
 #[utoipa::path(get, path = "/api/v1/decoders", tag = "telemetry", operation_id = "listDecoders",
     responses((status = 200, description = "All decoders of the tenant", body = DecoderList)))]
-pub async fn list(context: HttpRequestContext) -> HttpResponse {
-    let definitions = context.app.backend.definitions();
-    let mut items: Vec<_> = definitions
-        .for_tenant(context.tenant, KIND)
-        .map(|(name, definition)| view(name, definition))
-        .collect();
+pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
+    let mut items = all(&context).iter().map(view).collect::<Result<Vec<_>, _>>()?;
     items.iter_mut().for_each(|item| item.decoder.descriptor = None);
-    HttpResponse::Ok().json(DecoderList { items })
+    Ok(HttpResponse::Ok().json(DecoderList { items }))
 }
 
 #[utoipa::path(get, path = "/api/v1/decoders/{name}", tag = "telemetry", operation_id = "getDecoder",
@@ -41,11 +37,12 @@ pub async fn list(context: HttpRequestContext) -> HttpResponse {
     responses((status = 200, description = "The decoder", body = DecoderView),
         (status = 404, description = "The tenant has no such decoder")))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    Ok(HttpResponse::Ok().json(view(&name, &*find(&context, KIND, &name)?)))
+    let stored = find(&context, &name)?;
+    Ok(tagged(&stored).json(view(&stored)?))
 }
 
 #[utoipa::path(put, path = "/api/v1/decoders/{name}", tag = "telemetry", operation_id = "putDecoder",
-    params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = DecoderBody,
+    params(("name" = String, Path, description = "1 to 64 letters, digits and -._"), ConditionHeaders), request_body = DecoderBody,
     responses((status = 200, description = "The decoder applies to new messages, and to those that the shards retain", body = DecoderView),
         (status = 409, description = "The limit on decoders is reached")))]
 pub async fn put(
@@ -53,20 +50,20 @@ pub async fn put(
     name: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    check_name(&name)?;
+    KIND.check_name(&name)?;
     let text = crate::rules::rule_json(&body)?;
-    let checked = web::block(move || PayloadDecoder::parse("", &text).map(|_| text)).await;
-    let checked = checked.unwrap_or_else(|_| Err("descriptor: the set is malformed".to_owned()));
-    let text = checked.map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, reason))?;
-    Ok(HttpResponse::Ok().json(view(&name, &define(&context, (KIND, name.clone()), text, None).await?)))
+    let parsed = web::block(move || DefinitionDraft::parse(&name, text)).await;
+    let (draft, _) = parsed.map_err(|_| InvalidDefinition("descriptor: the set is malformed".to_owned()))??;
+    let stored = writer(&context)?.put(draft).await?;
+    Ok(tagged(&stored).json(view(&stored)?))
 }
 
 #[utoipa::path(delete, path = "/api/v1/decoders/{name}", tag = "telemetry", operation_id = "deleteDecoder",
-    params(("name" = String, Path, description = "Decoder")),
+    params(("name" = String, Path, description = "Decoder"), ConditionHeaders),
     responses((status = 204, description = "The decoder is deleted. Archived values remain"),
         (status = 404, description = "The tenant has no such decoder")))]
 pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    remove(&context, (context.tenant, KIND, name.into_inner())).await
+    remove::<PayloadDecoder>(&context, &name).await
 }
 
 #[utoipa::path(get, path = "/api/v1/decoders/{name}/test", tag = "telemetry", operation_id = "testDecoder",
@@ -78,11 +75,7 @@ pub async fn test(context: HttpRequestContext, name: web::Path<String>) -> Resul
     let decoders = &rules.schemas(context.tenant).decoders;
     let tested = decoders.all().iter().find(|decoder| decoder.name == *name);
     if tested.is_none() && *name != "*" {
-        return Err(crate::definitions::not_found(&(
-            context.tenant,
-            KIND,
-            name.into_inner(),
-        )));
+        return Err(not_found(KIND, &name));
     }
     let sample = crate::sample::admit(&context, None).await?;
     Ok(

@@ -1,109 +1,116 @@
-//! Stores and removes definitions: rules, tables, models, decoders, SLOs and dashboards.
+//! What the endpoints of all definitions share: lookups, conditional headers, entity tags and problems.
 
-use std::sync::Arc;
-
-use actix_web::HttpResponse;
-use actors::time::Timestamp;
-use cluster::catalog::{Definition, DefinitionChange, DefinitionKey, DefinitionKind};
-use cluster::requests::alarms::AwaitRules;
-use node_routes::definition::{is_valid_name, NAME_CHARS_MAX};
+use actix_web::http::header::ETAG;
+use actix_web::{HttpResponse, HttpResponseBuilder};
+use cluster::catalog::{DefinitionKind, DefinitionType, InvalidDefinition, StoredDefinition, UnreadableDefinition};
+use node_backend::{DefinitionError, DefinitionWriter, RevisionCondition};
+use utoipa::openapi::path::{Parameter, ParameterBuilder, ParameterIn};
+use utoipa::{IntoParams, PartialSchema as _};
 
 use crate::context::HttpRequestContext;
 use crate::etag::{self, IfMatchHeader};
-use crate::membership::admin;
 use crate::problem::{HttpProblem, ProblemKind};
 
-pub fn find(context: &HttpRequestContext, kind: DefinitionKind, name: &str) -> Result<Arc<Definition>, HttpProblem> {
-    let at = (context.tenant, kind, name.to_owned());
-    context
-        .app
-        .backend
-        .definitions()
-        .get(&at)
-        .cloned()
-        .ok_or_else(|| not_found(&at))
+/// Describes the headers that [`writer`] reads in the OpenAPI document.
+pub struct ConditionHeaders;
+
+impl IntoParams for ConditionHeaders {
+    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
+        let header = |name: &str, description: &str| {
+            let header = ParameterBuilder::new().name(name).parameter_in(ParameterIn::Header);
+            header
+                .description(Some(description))
+                .schema(Some(String::schema()))
+                .build()
+        };
+        vec![
+            header("If-None-Match", "`*`: only if it does not exist"),
+            header("If-Match", "Only if it still has this ETag; `*`: only if it exists"),
+        ]
+    }
 }
 
-pub fn not_found((_, kind, name): &DefinitionKey) -> HttpProblem {
-    let problem = match kind {
-        DefinitionKind::Model => ProblemKind::ModelNotFound,
-        DefinitionKind::Decoder => ProblemKind::DecoderNotFound,
-        DefinitionKind::Slo => ProblemKind::SloNotFound,
-        DefinitionKind::Dashboard => ProblemKind::DashboardNotFound,
-        _ => ProblemKind::RuleNotFound,
-    };
-    let (kind, known) = (kind.name(), format!("`holdfast {} list` shows them", kind.name()));
-    HttpProblem::new(problem, format!("there is no {kind} {name:?}; {known}"))
-}
-
-pub fn check_name(name: &str) -> Result<(), HttpProblem> {
-    match is_valid_name(name) {
-        true => Ok(()),
-        false => {
-            let detail = format!("a name must have 1 to {NAME_CHARS_MAX} letters, digits and -._");
-            Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
+/// Writes for the caller, under the request's conditional headers.
+pub fn writer(context: &HttpRequestContext) -> Result<DefinitionWriter<'_>, HttpProblem> {
+    let condition = if etag::must_be_absent(context.headers())? {
+        Some(RevisionCondition::Equals(0))
+    } else {
+        match etag::if_match(context.headers())? {
+            IfMatchHeader::Absent => None,
+            IfMatchHeader::Any => Some(RevisionCondition::Exists),
+            IfMatchHeader::Version(revision) => Some(RevisionCondition::Equals(revision)),
         }
-    }
-}
-
-pub async fn define(
-    context: &HttpRequestContext,
-    (kind, name): (DefinitionKind, String),
-    text: String,
-    if_revision: Option<u64>,
-) -> Result<Definition, HttpProblem> {
-    let at = (context.tenant, kind, name);
-    let change = DefinitionChange::Put {
-        at: at.clone(),
-        text,
-        changed: Timestamp(0),
-        changed_by: String::new(),
-        if_revision,
     };
-    let definition = admin(context, Box::new(change)).await?.definition;
-    // Wait until the leaders have the rule, so that it applies to messages sent after the response. A node that does
-    // not respond in time leads no shard.
-    let backend = &context.app.backend;
-    let timeout = AwaitRules::TIMEOUT.min(context.remaining());
-    let mut nodes = backend.leaders();
-    nodes.insert(backend.node());
-    let known = nodes
-        .into_iter()
-        .map(|node| backend.ask(node, AwaitRules(definition.revision).into(), timeout));
-    futures::future::join_all(known).await;
-    Ok(definition)
+    Ok(DefinitionWriter {
+        client: context.client(),
+        by: context.actor(),
+        condition,
+    })
 }
 
-pub async fn remove(context: &HttpRequestContext, at: DefinitionKey) -> Result<HttpResponse, HttpProblem> {
-    if context.app.backend.definitions().get(&at).is_none() {
-        return Err(not_found(&at));
-    }
-    admin(context, Box::new(DefinitionChange::Remove { at })).await?;
+pub fn find<T: DefinitionType>(context: &HttpRequestContext, name: &str) -> Result<StoredDefinition<T>, HttpProblem> {
+    let stored = context.app.backend.definitions().find(context.tenant, name);
+    stored.ok_or_else(|| not_found(T::KIND, name))
+}
+
+pub fn all<T: DefinitionType>(context: &HttpRequestContext) -> Vec<StoredDefinition<T>> {
+    context.app.backend.definitions().list(context.tenant).collect()
+}
+
+pub async fn remove<T: DefinitionType>(context: &HttpRequestContext, name: &str) -> Result<HttpResponse, HttpProblem> {
+    find::<T>(context, name)?;
+    writer(context)?.remove::<T>(name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// Returns the revision that a conditional request expects; 0 means that the definition must not exist.
-pub fn expected_revision(
-    context: &HttpRequestContext,
-    kind: DefinitionKind,
-    name: &str,
-) -> Result<Option<u64>, HttpProblem> {
-    if etag::must_be_absent(context.headers())? {
-        return Ok(Some(0));
-    }
-    match etag::if_match(context.headers())? {
-        IfMatchHeader::Absent => Ok(None),
-        IfMatchHeader::Version(revision) => Ok(Some(revision)),
-        IfMatchHeader::Any => {
-            let definitions = context.app.backend.definitions();
-            let known = definitions.get(&(context.tenant, kind, name.to_owned()));
-            let absent = || {
-                HttpProblem::new(
-                    ProblemKind::PreconditionFailed,
-                    format!("there is no {} {name:?}", kind.name()),
-                )
-            };
-            known.map(|known| Some(known.revision)).ok_or_else(absent)
+/// Starts a 200 response with the definition's `ETag`.
+pub fn tagged<T>(stored: &StoredDefinition<T>) -> HttpResponseBuilder {
+    let mut response = HttpResponse::Ok();
+    response.insert_header((ETAG, etag::text(stored.record.revision)));
+    response
+}
+
+pub fn not_found(kind: DefinitionKind, name: &str) -> HttpProblem {
+    use DefinitionKind::*;
+    let noun = kind.name();
+    let missing = |problem| HttpProblem::new(problem, format!("there is no {noun} {name:?}"));
+    let mut problem = missing(match kind {
+        Route => ProblemKind::RouteNotFound,
+        Rule | Table => ProblemKind::RuleNotFound,
+        Model => ProblemKind::ModelNotFound,
+        Decoder => ProblemKind::DecoderNotFound,
+        Slo => ProblemKind::SloNotFound,
+        Dashboard => ProblemKind::DashboardNotFound,
+        Edge => ProblemKind::EdgeNotFound,
+        RetentionPolicy => return missing(ProblemKind::RetentionPolicyNotFound),
+        Restore | Conflict | Allocation => return missing(ProblemKind::NotFound),
+        DeviceCa => return crate::ca::missing(),
+    });
+    problem.detail += &format!("; `holdfast {noun} list` shows them");
+    problem
+}
+
+impl From<DefinitionError> for HttpProblem {
+    fn from(error: DefinitionError) -> Self {
+        match error {
+            DefinitionError::Invalid(detail) => Self::new(ProblemKind::InvalidBody, detail),
+            DefinitionError::Conflict(detail) => Self::new(ProblemKind::ClusterConflict, detail),
+            DefinitionError::PreconditionFailed(detail) => Self::new(ProblemKind::PreconditionFailed, detail),
+            DefinitionError::Missing(kind) => Self::new(not_found(kind, "").kind, error.to_string()),
+            DefinitionError::StaleCatalog => crate::stale_catalog::not_current(),
+            DefinitionError::Call(error) => error.into(),
         }
+    }
+}
+
+impl From<InvalidDefinition> for HttpProblem {
+    fn from(error: InvalidDefinition) -> Self {
+        Self::new(ProblemKind::InvalidBody, error.0)
+    }
+}
+
+impl From<UnreadableDefinition> for HttpProblem {
+    fn from(error: UnreadableDefinition) -> Self {
+        Self::new(ProblemKind::Internal, error.to_string())
     }
 }

@@ -1,4 +1,4 @@
-//! Destinations of rules and routes: their state, test notifications and template validation.
+//! Destinations of rules and routes: their state, and test notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,7 +6,6 @@ use std::sync::Arc;
 use actix_web::{web, HttpResponse};
 use actors::id::{ShardId, TenantId};
 use actors::level::Level;
-use actors::rules::{NotificationAction, NotificationTarget};
 use cluster::catalog::DefinitionKind;
 use cluster::requests::delivery_errors::ListDeliveryErrors;
 use futures::{stream, StreamExt as _};
@@ -15,9 +14,8 @@ use node_api::destinations::{
 };
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
-use node_config::destinations::{Destination, DestinationTarget, Destinations};
-use node_routes::definition::{self, RouteDefinition, RouteOffsetMetadata};
-use node_routes::{email_template, json_template};
+use node_config::destinations::{Destination, Destinations};
+use node_routes::definition::{self, ParsedRoute, RouteOffsetMetadata};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -147,75 +145,15 @@ async fn route_failures(context: &HttpRequestContext, tenant: TenantId) -> Optio
     let groups = context.finish(backend.feed_groups(tenant, context.remaining()), AccessKind::Read);
     let groups: BTreeMap<_, _> = groups.await.ok()?.into_iter().collect();
     let definitions = backend.definitions();
-    let routes = definitions.for_tenant(tenant, DefinitionKind::Route);
-    let failures = routes.filter_map(|(name, definition)| {
-        let mut cursors = groups.get(&definition::group(tenant, name))?.cursors.values();
+    let failures = definitions.list::<ParsedRoute>(tenant).filter_map(|stored| {
+        let mut cursors = groups.get(&definition::group(tenant, &stored.name))?.cursors.values();
         let error = cursors.find_map(|cursor| RouteOffsetMetadata::read(&cursor.metadata).told.error)?;
         Some(DestinationFailureView {
             tenant: tenant_name(context, tenant),
-            destination: serde_json::from_str::<RouteDefinition>(&definition.text).ok()?.to,
-            route: Some(name.to_owned()),
+            destination: stored.read_or_skip()?.definition.to,
+            route: Some(stored.name),
             error,
         })
     });
     Some(failures.collect())
-}
-
-/// Requires the feature level for notification options. Older nodes would ignore a route's `body` and skip any rule
-/// with an unknown key.
-pub fn require_level(context: &HttpRequestContext, key: &str) -> Result<(), HttpProblem> {
-    if context.app.backend.level() >= Level::NOTIFICATION_OPTIONS {
-        return Ok(());
-    }
-    let detail = format!("{key} needs feature level 2; finish the upgrade first");
-    Err(HttpProblem::new(ProblemKind::ClusterConflict, detail))
-}
-
-fn check_body(context: &HttpRequestContext, template: &str, variables: &[&str]) -> Result<(), HttpProblem> {
-    json_template::check(template, variables)
-        .map_err(|reason| HttpProblem::new(ProblemKind::InvalidBody, format!("body: {reason}")))?;
-    require_level(context, "body")
-}
-
-/// Checks the templates of a rule's action, if it is a webhook.
-pub fn check_webhook_action(
-    context: &HttpRequestContext,
-    action: &NotificationAction,
-    destination: &Destination,
-) -> Result<(), HttpProblem> {
-    let NotificationTarget::Webhook(name) = &action.target else {
-        return Ok(());
-    };
-    if let Some(template) = &action.body {
-        return check_body(context, template, &email_template::VARIABLES);
-    }
-    if action.subject.is_none() && action.text.is_none() {
-        return Ok(());
-    }
-    if destination.format.is_none() {
-        let detail = format!("subject and text need a destination with a format, and {name} has none; use body");
-        return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
-    }
-    require_level(context, "subject or text of a webhook")
-}
-
-/// Checks a route's template against its destination.
-pub fn check_route(context: &HttpRequestContext, route: &RouteDefinition) -> Result<(), HttpProblem> {
-    let destinations = context.app.live.destinations();
-    let Some(destination) = destinations.get(&route.to) else {
-        return Ok(());
-    };
-    let detail = match (&route.body, &destination.target, destination.format) {
-        (Some(template), DestinationTarget::Webhook(_), _) => {
-            return check_body(context, template, &json_template::ROUTE_VARIABLES)
-        }
-        (Some(_), ..) => "body applies only to a webhook".to_owned(),
-        (None, _, Some(format)) => format!(
-            "body is missing: the format {} of {} applies only to alarm notifications",
-            format.name(),
-            route.to
-        ),
-        (None, _, None) => return Ok(()),
-    };
-    Err(HttpProblem::new(ProblemKind::InvalidBody, detail))
 }

@@ -72,7 +72,7 @@ pub async fn put(
         group: Box::new(group),
         if_version,
     };
-    if allocation == allocations::read(&context, &id) {
+    if allocations::read(&context, &id).is_ok_and(|stored| stored == allocation) {
         return one(admin(&context, put(group, if_version)).await?, allocation);
     }
     // The group is disabled while its policy changes, so that no device registers under the wrong one.
@@ -99,8 +99,8 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let groups = admin(&context, ReadEnrollments { tenant, id: None }).await?;
     let items = groups
         .iter()
-        .map(|(id, group)| group_view(id.clone(), group, allocations::read(&context, id)));
-    let items = items.collect();
+        .map(|(id, group)| Ok(group_view(id.clone(), group, allocations::read(&context, id)?)));
+    let items = items.collect::<Result<_, HttpProblem>>()?;
     Ok(HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
         .json(EnrollmentGroupList { items }))
@@ -115,7 +115,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
         id: Some(id.to_string()),
     };
     context.app.backend.sync_catalog(SYNC_TIMEOUT).await;
-    one(admin(&context, request).await?, allocations::read(&context, &id))
+    one(admin(&context, request).await?, allocations::read(&context, &id)?)
 }
 
 #[utoipa::path(delete, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "deleteEnrollment",

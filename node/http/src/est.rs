@@ -106,12 +106,9 @@ async fn resolve(app: &HttpAppState, request: &HttpRequest) -> Result<(TenantRec
         Some(name) => tenants.by_name(name),
         None => tenants.get(by_host.unwrap_or(TenantId::DEFAULT)),
     };
-    let with_ca =
-        |tenant: &TenantRecord| Some((tenant.clone(), DeviceCa::read(&app.backend.definitions(), tenant.id)?.0));
-    tenant
-        .filter(|it| it.enabled)
-        .and_then(with_ca)
-        .ok_or_else(crate::ca::missing)
+    let tenant = tenant.filter(|it| it.enabled).ok_or_else(crate::ca::missing)?;
+    let (ca, _) = DeviceCa::read(&app.backend.definitions(), tenant.id)?.ok_or_else(crate::ca::missing)?;
+    Ok((tenant.clone(), ca))
 }
 
 /// Errors are plain text (RFC 7030, 4.2.3).

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
-use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
+use actors::feed::{DecodedFeedRecord, FeedTopic};
 use actors::id::{ShardId, ShardMap};
 use actors::level::Level;
 use actors::wire::duration;
 use cluster::api::{
-    partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart,
-    GROUP_NAME_BYTES_MAX,
+    partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, FeedStart, GROUP_NAME_BYTES_MAX,
 };
 use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
@@ -42,7 +41,11 @@ const RENDERED_BYTES_MAX: usize = 32 << 20;
 pub async fn get(context: HttpRequestContext, topic: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let topic = topic_of(&context, &topic)?;
     let shards = ShardMap::new(context.app.backend.shard_count()).shards();
-    let requests = shards.map(|shard| fetch_page(&context, (topic, shard), FeedStart::Oldest, 0, Duration::ZERO));
+    let requests = shards.map(|shard| {
+        context
+            .client()
+            .feed_page((topic, shard), FeedStart::Oldest, 0, Duration::ZERO)
+    });
     let pages = try_join_all(requests).await?;
     let parts = (0..).zip(pages).map(|(shard, page)| FeedPartView {
         shard,
@@ -86,7 +89,7 @@ pub async fn read(context: HttpRequestContext, path: web::Path<(String, String)>
             let detail = "the token was revoked or expired, or its tenant was disabled, during the request";
             return Err(HttpProblem::new(ProblemKind::Unauthenticated, detail));
         }
-        page = fetch_page(&context, (topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)) => page?,
+        page = context.client().feed_page((topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)) => page?,
     };
     let missed = matches!(from, FeedStart::Number(from) if from < page.oldest);
     if page.from > page.upcoming {
@@ -134,37 +137,6 @@ fn parse_start(text: &str) -> Result<FeedStart, HttpProblem> {
                 "`oldest`, `end`, or a timestamp such as 2026-03-01T08:00:00Z",
             )),
         },
-    }
-}
-
-pub(super) async fn fetch_page(
-    context: &HttpRequestContext,
-    (topic, shard): FeedPartition,
-    from: FeedStart,
-    bytes_max: u64,
-    wait: Duration,
-) -> Result<FeedPage, HttpProblem> {
-    let query = FeedQuery {
-        shard,
-        feed: FeedId {
-            tenant: context.tenant,
-            topic,
-        },
-        from,
-        bytes_max,
-        wait_ms: u64::try_from(wait.min(context.remaining()).as_millis()).unwrap_or(0),
-    };
-    let mut attempt = 0;
-    loop {
-        let read = context.app.backend.feed(query.clone(), attempt).await;
-        attempt += 1;
-        match read {
-            Ok(page) => return Ok(page),
-            Err(_) if attempt < 5 && !context.remaining().is_zero() => {
-                tokio::time::sleep(Duration::from_millis(100).min(context.remaining())).await;
-            }
-            Err(error) => return Err(HttpProblem::of_call(error, AccessKind::Read)),
-        }
     }
 }
 
@@ -272,7 +244,7 @@ pub async fn move_group(
         let pages = try_join_all(
             parts
                 .iter()
-                .map(|part| fetch_page(&context, *part, from, 0, Duration::ZERO)),
+                .map(|part| context.client().feed_page(*part, from, 0, Duration::ZERO)),
         )
         .await?;
         parts
@@ -284,7 +256,10 @@ pub async fn move_group(
         let topic = topic_of(&context, topic)?;
         for (shard, next) in parts {
             let part = (topic, shard_of(&context, shard)?);
-            let page = fetch_page(&context, part, FeedStart::Number(*next), 0, Duration::ZERO).await?;
+            let page = context
+                .client()
+                .feed_page(part, FeedStart::Number(*next), 0, Duration::ZERO)
+                .await?;
             if *next > page.upcoming {
                 let (topic, end) = (topic.name(), page.upcoming);
                 let detail = format!("offset {next} is beyond the end of {topic} in shard {shard}, which is {end}");
@@ -401,13 +376,15 @@ pub(super) async fn ends<'a>(
     cursors.for_each(|(part, cursor)| offsets.entry(*part).or_default().push(cursor.next));
     let has_gaps = context.app.backend.may_have_feed_gaps();
     let requests = offsets.into_iter().map(|(part, offsets)| async move {
-        let end = fetch_page(context, part, FeedStart::End, 0, Duration::ZERO)
+        let end = context
+            .client()
+            .feed_page(part, FeedStart::End, 0, Duration::ZERO)
             .await
             .ok()?
             .end;
         let mut ends = Vec::new();
         for next in offsets {
-            let read = |from| fetch_page(context, part, from, 0, Duration::ZERO);
+            let read = |from| context.client().feed_page(part, from, 0, Duration::ZERO);
             let lag = partition_lag((next, end), has_gaps, read).await?;
             ends.push(((part, next), next + lag));
         }

@@ -134,7 +134,6 @@ pub(super) async fn admin<R: AdminRequest>(
         AnyAdminRequest::ChangeTenant(_) => ProblemKind::TenantNotFound,
         AnyAdminRequest::ChangePolicy(_) | AnyAdminRequest::ReadPolicy(_) => ProblemKind::PolicyNotFound,
         AnyAdminRequest::ChangeImage(_) => ProblemKind::ArtifactNotFound,
-        AnyAdminRequest::ChangeDefinition(_) => ProblemKind::RouteNotFound,
         _ => ProblemKind::TokenNotFound,
     };
     let call = context

@@ -169,6 +169,10 @@ fn add_common_parts(operation: &mut Operation, traits: OperationTraits) {
             (412, "The precondition failed"),
         ]);
     }
+    let mut parameters = operation.parameters.iter().flatten();
+    if parameters.any(|it| matches!(it, RefOr::T(header) if header.name == "If-Match")) {
+        errors.push((412, "The precondition failed"));
+    }
     for (status, description) in errors {
         operation
             .responses

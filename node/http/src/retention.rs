@@ -3,30 +3,24 @@
 use std::cmp::Reverse;
 
 use actix_web::{web, HttpResponse};
-use actors::time::Timestamp;
-use cluster::catalog::{Definition, DefinitionChange, DefinitionKind};
+use cluster::catalog::{DefinitionDraft, StoredDefinition};
 use node_api::retention::{
     ExpiryPreview, RetentionPolicyList, RetentionPolicySpec, RetentionPolicyView, RetentionPutParams,
 };
-use node_archive::{ArchiveError, RetentionPolicy};
+use node_archive::RetentionPolicy;
 use node_base::rfc3339;
 use serde_json::json;
 
 use super::archive;
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
-use super::membership::admin;
+use super::definitions::{all, find, remove, tagged, writer, ConditionHeaders};
 use super::problem::{HttpProblem, ProblemKind};
-
-const KIND: DefinitionKind = DefinitionKind::RetentionPolicy;
 
 #[utoipa::path(get, path = "/api/v1/retention-policies", tag = "archive", operation_id = "listRetentionPolicies",
     responses((status = 200, description = "All retention policies of the tenant", body = RetentionPolicyList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    let definitions = context.app.backend.definitions();
-    let policies = definitions.for_tenant(context.tenant, KIND);
-    let items = policies.map(|(name, definition)| view(name, definition));
-    let mut items = items.collect::<Result<Vec<_>, _>>()?;
+    let mut items = all(&context).iter().map(view).collect::<Result<Vec<_>, _>>()?;
     // The sort is stable, and the definitions are ordered by name.
     items.sort_by_key(|item| (item.name == "default", Reverse(item.priority), item.condition.is_none()));
     Ok(HttpResponse::Ok().json(RetentionPolicyList { items }))
@@ -36,13 +30,12 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     params(("name" = String, Path, description = "Retention policy")),
     responses((status = 200, description = "The policy", body = RetentionPolicyView)))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let definitions = context.app.backend.definitions();
-    let definition = definitions.get(&(context.tenant, KIND, name.to_string()));
-    Ok(HttpResponse::Ok().json(view(&name, definition.ok_or_else(|| not_found(&name))?)?))
+    let stored = find(&context, &name)?;
+    Ok(tagged(&stored).json(view(&stored)?))
 }
 
 #[utoipa::path(put, path = "/api/v1/retention-policies/{name}", tag = "archive", operation_id = "putRetentionPolicy",
-    params(("name" = String, Path, description = "1 to 64 letters, digits and -._; `default` applies to messages that match no other policy"),
+    params(("name" = String, Path, description = "1 to 64 letters, digits and -._; `default` applies to messages that match no other policy"), ConditionHeaders,
         RetentionPutParams),
     request_body = RetentionPolicySpec,
     responses((status = 200, description = "The policy is saved. It applies only to the archive, also if that is enabled later", body = RetentionPolicyView),
@@ -54,63 +47,44 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     let RetentionPutParams { confirm, .. } = params(&context.request)?;
     let spec: RetentionPolicySpec = body.object(&[JSON])?;
-    let policy = RetentionPolicy::parse(&name, &spec).map_err(ArchiveError::Invalid)?;
-    let at = (context.tenant, KIND, name.to_string());
+    let (draft, policy) = DefinitionDraft::parse(&name, json!(spec).to_string())?;
     let archive = archive::service(&context)?;
     // The preview compares with the stored policy, which may just have changed at another node.
     if !context.app.backend.sync_catalog(context.remaining()).await {
         return Err(super::stale_catalog::not_current());
     }
-    let revision = context
-        .app
-        .backend
-        .definitions()
-        .get(&at)
-        .map_or(0, |stored| stored.revision);
+    let writer = writer(&context)?;
+    let expected = writer.check::<RetentionPolicy>(&name).await?;
+    let previewed = find::<RetentionPolicy>(&context, &name).map_or(0, |stored| stored.record.revision);
     let preview = archive.expiry_preview(context.tenant, &name, &policy).await?;
     if preview.shortens && !confirm {
         return Err(confirmation_required(&name, preview));
     }
-    let change = DefinitionChange::Put {
-        at,
-        text: json!(spec).to_string(),
-        changed: Timestamp(0),
-        changed_by: String::new(),
-        if_revision: Some(revision),
-    };
-    let definition = admin(&context, Box::new(change)).await?.definition;
-    Ok(HttpResponse::Ok().json(RetentionPolicyView {
+    let stored = writer.commit(draft, expected.or(Some(previewed))).await?;
+    Ok(tagged(&stored).json(RetentionPolicyView {
         expires: preview.shortens.then_some(preview),
-        ..view(&name, &definition)?
+        ..view(&stored)?
     }))
 }
 
 #[utoipa::path(delete, path = "/api/v1/retention-policies/{name}", tag = "archive", operation_id = "deleteRetentionPolicy",
-    params(("name" = String, Path, description = "Retention policy")),
+    params(("name" = String, Path, description = "Retention policy"), ConditionHeaders),
     responses((status = 204, description = "The policy is deleted. Its files are kept and no longer expire")))]
 pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let at = (context.tenant, KIND, name.to_string());
-    if context.app.backend.definitions().get(&at).is_none() {
-        return Err(not_found(&name));
-    }
-    admin(&context, Box::new(DefinitionChange::Remove { at })).await?;
-    Ok(HttpResponse::NoContent().finish())
+    remove::<RetentionPolicy>(&context, &name).await
 }
 
-fn view(name: &str, definition: &Definition) -> Result<RetentionPolicyView, HttpProblem> {
-    let spec: RetentionPolicySpec = serde_json::from_str(&definition.text).map_err(|error| {
-        let detail = format!("failed to read retention policy {name:?}: {error}");
-        HttpProblem::new(ProblemKind::Internal, detail)
-    })?;
+fn view(stored: &StoredDefinition<RetentionPolicy>) -> Result<RetentionPolicyView, HttpProblem> {
+    let spec: RetentionPolicySpec = stored.fields()?;
     Ok(RetentionPolicyView {
-        name: name.to_owned(),
+        name: stored.name.clone(),
         condition: spec.condition,
         priority: spec.priority.unwrap_or(0),
         keep: spec.keep.unwrap_or_else(|| "forever".to_owned()),
         time_field: spec.time_field.unwrap_or_else(|| "device".to_owned()),
         rollups: spec.rollups,
-        updated_at: rfc3339::text(definition.changed),
-        by: definition.changed_by.clone(),
+        updated_at: rfc3339::text(stored.record.changed),
+        by: stored.record.changed_by.clone(),
         expires: None,
     })
 }
@@ -121,9 +95,4 @@ fn confirmation_required(name: &str, preview: ExpiryPreview) -> HttpProblem {
          earlier; nothing was changed, repeat with confirm=true"
     );
     HttpProblem::new(ProblemKind::ConfirmationRequired, detail).with("expires", json!(preview))
-}
-
-fn not_found(name: &str) -> HttpProblem {
-    let detail = format!("there is no retention policy {name:?}");
-    HttpProblem::new(ProblemKind::RetentionPolicyNotFound, detail)
 }

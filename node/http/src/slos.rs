@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix_web::dev::ServiceResponse;
 use actix_web::{web, HttpMessage, HttpResponse};
-use cluster::catalog::DefinitionKind;
+use cluster::catalog::{DefinitionDraft, DefinitionKind};
 use cluster::slo::{BurnLevel, Objective, SloIndicator, SloStatus};
 use node_api::slos::{SloList, SloListParams, SloSpec, SloView, READ_ONLY_FIELDS};
 use node_slo::view;
@@ -13,10 +13,9 @@ use serde_json::{Map, Value};
 use crate::auth::Principal;
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{params, HttpAppState, HttpRequestContext};
-use crate::definitions::{check_name, define, find, remove};
+use crate::definitions::{find, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
 
-const KIND: DefinitionKind = DefinitionKind::Slo;
 /// Parts of routes whose duration the caller determines. Only their failures are bad.
 const UNTIMED_ROUTES: [&str; 12] = [
     "/sql",
@@ -46,13 +45,9 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     );
     let (statuses, mut items) = (context.finish(statuses, AccessKind::Read).await?, Vec::new());
     for tenant in &tenants {
-        for (name, definition) in definitions.for_tenant(tenant.id, KIND) {
-            items.push(view(
-                (&tenant.name, name),
-                definition,
-                statuses.get(&(tenant.id, name.to_owned())),
-                cluster.clock().now(),
-            ));
+        for stored in definitions.list(tenant.id) {
+            let status = statuses.get(&(tenant.id, stored.name.clone()));
+            items.push(view(&tenant.name, &stored, status, cluster.clock().now())?);
         }
     }
     Ok(HttpResponse::Ok().json(SloList { items }))
@@ -63,18 +58,14 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     responses((status = 200, description = "The SLO with its status", body = SloView),
         (status = 404, description = "The tenant has no such SLO")))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let definition = find(&context, KIND, &name)?;
+    let stored = find(&context, &name)?;
     let status = read_status(&context, &name).await?;
-    Ok(HttpResponse::Ok().json(view(
-        (&context.tenant_name(), &name),
-        &definition,
-        status.as_ref(),
-        node_base::clock::now(),
-    )))
+    let now = node_base::clock::now();
+    Ok(tagged(&stored).json(view(&context.tenant_name(), &stored, status.as_ref(), now)?))
 }
 
 #[utoipa::path(put, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "putSlo",
-    params(("name" = String, Path, description = "1 to 64 letters, digits and -._")), request_body = SloSpec,
+    params(("name" = String, Path, description = "1 to 64 letters, digits and -._"), ConditionHeaders), request_body = SloSpec,
     responses((status = 200, description = "The SLO is counted. A change of indicator, threshold, where or timeslice_target discards its counts", body = SloView),
         (status = 409, description = "The limit on SLOs is reached")))]
 pub async fn put(
@@ -82,39 +73,35 @@ pub async fn put(
     name: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    check_name(&name)?;
+    DefinitionKind::Slo.check_name(&name)?;
     let mut fields: Map<String, Value> = body.exact_object(&[JSON])?;
     fields.retain(|key, _| !READ_ONLY_FIELDS.contains(&key.as_str()));
     let mut objective =
         Objective::parse(&fields).map_err(|error| HttpProblem::new(ProblemKind::InvalidBody, error.to_string()))?;
-    crate::rules::check(&context, &name, &objective.alarm_rule(BurnLevel::Fast))?;
-    let (known, now) = (
-        find(&context, KIND, &name).ok(),
-        context.data_services()?.cluster.clock().now(),
-    );
-    let previous = known.as_ref().and_then(|known| Objective::from_stored(&known.text));
+    let alarm = crate::rules::read(&name, &objective.alarm_rule(BurnLevel::Fast))?;
+    crate::rules::check(&context, alarm.as_ref())?;
+    let now = context.data_services()?.cluster.clock().now();
+    let writer = writer(&context)?;
+    let expected = writer.check::<Objective>(&name).await?;
+    let known = find::<Objective>(&context, &name).ok();
+    let previous = known.as_ref().and_then(|known| known.read_or_skip());
     objective.since = previous
         .filter(|it| it.measures_the_same_as(&objective))
         .map_or(now, |it| it.since);
     // The condition keeps a stale catalog from discarding the counts.
-    let revision = Some(known.map_or(0, |known| known.revision));
-    let definition = define(
-        &context,
-        (KIND, name.clone()),
-        objective.to_json().to_string(),
-        revision,
-    )
-    .await?;
+    let revision = expected.unwrap_or(known.map_or(0, |known| known.record.revision));
+    let (draft, _) = DefinitionDraft::parse(&name, objective.to_json().to_string())?;
+    let stored = writer.commit(draft, Some(revision)).await?;
     let status = read_status(&context, &name).await.ok().flatten();
-    Ok(HttpResponse::Ok().json(view((&context.tenant_name(), &name), &definition, status.as_ref(), now)))
+    Ok(tagged(&stored).json(view(&context.tenant_name(), &stored, status.as_ref(), now)?))
 }
 
 #[utoipa::path(delete, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "deleteSlo",
-    params(("name" = String, Path, description = "SLO")),
+    params(("name" = String, Path, description = "SLO"), ConditionHeaders),
     responses((status = 204, description = "The SLO and its counts are deleted. Its alarms clear, and its jobs resume"),
         (status = 404, description = "The tenant has no such SLO")))]
 pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    remove(&context, (context.tenant, KIND, name.into_inner())).await
+    remove::<Objective>(&context, &name).await
 }
 
 /// Whether the cluster is at fault, as opposed to the request, a quota or a device.

@@ -5,7 +5,7 @@ use actors::audit::truncate_utf8;
 use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
 use cluster::admin::AnyAdminRequest;
-use cluster::catalog::{DefinitionChange, DefinitionKind};
+use cluster::catalog::{DefinitionChange, DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition};
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 
@@ -53,12 +53,24 @@ impl Conflict {
     }
 }
 
+impl DefinitionType for Conflict {
+    const KIND: DefinitionKind = DefinitionKind::Conflict;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        source.json()
+    }
+}
+
 impl StampService {
-    /// Ordered by epoch, device and object.
+    /// Ordered by epoch, device and object. An unreadable conflict is listed with the error as its reason.
     pub fn conflicts(&self, tenant: TenantId) -> Vec<Conflict> {
         let definitions = self.cluster.definitions().borrow().clone();
-        let all = definitions.for_tenant(tenant, DefinitionKind::Conflict);
-        all.filter_map(|(_, it)| serde_json::from_str(&it.text).ok()).collect()
+        let all = definitions.list::<Conflict>(tenant).map(|stored| {
+            stored
+                .read()
+                .unwrap_or_else(|error| Conflict::new(None, &stored.name, &error.to_string(), None))
+        });
+        all.collect()
     }
 
     /// Deletes the conflicts of one device, or all. Returns their number.
@@ -66,14 +78,18 @@ impl StampService {
     /// # Errors
     /// Fails if the catalog cannot be changed, or the tenant is not active here.
     pub async fn delete_conflicts(&self, tenant: TenantId, device: Option<&DeviceId>) -> Result<usize> {
-        let mut all = self.conflicts(tenant);
-        all.retain(|conflict| device.is_none_or(|device| conflict.device.as_deref() == Some(device.as_str())));
-        let names: Vec<String> = all.iter().map(Conflict::name).collect();
-        let removals = names.into_iter().map(|name| {
-            self.change_conflict(DefinitionChange::Remove {
-                at: (tenant, DefinitionKind::Conflict, name),
-            })
-        });
+        let mut all: Vec<_> = self.cluster.definitions().borrow().list::<Conflict>(tenant).collect();
+        if let Some(device) = device {
+            all.retain(|stored| {
+                stored
+                    .read()
+                    .is_ok_and(|it| it.device.as_deref() == Some(device.as_str()))
+            });
+        }
+        let keys: Vec<_> = all.iter().map(|stored| stored.key()).collect();
+        let removals = keys
+            .into_iter()
+            .map(|at| self.change_conflict(DefinitionChange::Remove { at }));
         stream::iter(removals)
             .buffer_unordered(CONCURRENCY)
             .try_collect::<()>()
@@ -87,7 +103,7 @@ impl StampService {
             let definitions = self.cluster.definitions().borrow().clone();
             // The margin is for the shards that add theirs concurrently.
             if definitions.for_tenant(tenant, DefinitionKind::Conflict).count() + 100
-                >= DefinitionKind::Conflict.count_max()
+                >= DefinitionKind::Conflict.properties().count_max
             {
                 tracing::warn!(
                     tenant = self.tenant_name(tenant),
@@ -107,14 +123,7 @@ impl StampService {
             let at = (tenant, DefinitionKind::Conflict, conflict.name());
             if definitions.get(&at).is_none() {
                 let text = serde_json::json!(conflict).to_string();
-                let put = DefinitionChange::Put {
-                    at,
-                    text,
-                    changed: conflict.found_at,
-                    changed_by: String::new(),
-                    if_revision: None,
-                };
-                self.change_conflict(put).await?;
+                self.change_conflict(DefinitionChange::put(at, text, None)).await?;
             }
         }
         Ok(())

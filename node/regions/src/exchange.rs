@@ -11,7 +11,6 @@ use actors::ports::CallError;
 use cluster::api::ShardRole;
 use cluster::catalog::stamps::{LinkedStamp, ReplicationPhase, StampChange, Stamps, TenantReplication};
 use cluster::catalog::tenant_documents::CatalogSnapshot;
-use cluster::catalog::DefinitionKind;
 use futures::{stream, StreamExt as _};
 
 use crate::protocol::{LinkRequest, StampStatus, StandbyRefusal, TenantOffer, TenantShards, TenantStatus};
@@ -262,11 +261,8 @@ impl StampService {
         let mut destinations = (self.settings.destinations)(&record.name);
         destinations.retain(|name| {
             let quoted = serde_json::json!(name).to_string();
-            let kinds = [DefinitionKind::Route, DefinitionKind::Rule, DefinitionKind::Slo];
-            let mut users = kinds
-                .into_iter()
-                .flat_map(|kind| snapshot.definitions.for_tenant(tenant, kind));
-            users.any(|(_, definition)| definition.text.contains(&quoted))
+            let mut all = snapshot.definitions.owned_by(tenant);
+            all.any(|((_, kind, _), definition)| kind.names_destinations() && definition.text.contains(&quoted))
         });
         Ok(TenantOffer {
             tenant: record.clone(),

@@ -9,7 +9,7 @@ use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::admin::{AdminRejection, AdminRejectionKind, AnyAdminRequest, PutEnrollment};
 use cluster::catalog::policy::WhichKey;
-use cluster::catalog::PolicyChange;
+use cluster::catalog::{PolicyChange, UnreadableDefinition};
 use cluster::state_kinds::{InRewrap, RowKind};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use futures::TryFutureExt as _;
@@ -47,6 +47,8 @@ pub enum RewrapError {
     /// The catalog rejected the change to a policy or to the device CA.
     #[error(transparent)]
     Rejected(AdminRejection),
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableDefinition),
     #[error(transparent)]
     Call(#[from] TenantCallError),
 }
@@ -150,7 +152,7 @@ impl<'a> KeyRewrap<'a> {
     }
 
     async fn device_ca(&mut self) -> Result<(), RewrapError> {
-        let Some((mut ca, revision)) = DeviceCa::read(&self.client.backend.definitions(), self.client.tenant) else {
+        let Some((mut ca, revision)) = DeviceCa::read(&self.client.backend.definitions(), self.client.tenant)? else {
             return Ok(());
         };
         let outcome = match ca.rewrap(self.client.tenant, self.roots) {

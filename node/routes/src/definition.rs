@@ -8,12 +8,11 @@ use actors::feed::FeedTopic;
 use actors::id::{NodeId, TenantId};
 use actors::time::Timestamp;
 use cluster::api::{FeedGroupKey, CURSOR_METADATA_BYTES_MAX};
+use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of routes across all tenants, because every node runs every route.
 pub const ROUTES_MAX: usize = 1_000;
-/// Maximum length of a route name.
-pub const NAME_CHARS_MAX: usize = 64;
 /// Maximum evaluation cost of a condition, because the records of all devices pass through one thread.
 pub const WEIGHT_MAX: usize = 128;
 /// Maximum length of a destination's error in a [`RouteOffsetMetadata`].
@@ -54,9 +53,10 @@ impl RouteStartOffset {
     }
 }
 
-/// The validated topic and parsed condition of a route.
+/// A route with its validated topic and parsed condition.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParsedRoute {
+    pub definition: RouteDefinition,
     pub topic: FeedTopic,
     pub condition: Option<Expr>,
 }
@@ -79,14 +79,20 @@ impl RouteDefinition {
                 "where: the condition is too long: names, values and LIKE characters may total at most {WEIGHT_MAX}"
             ));
         }
-        Ok(ParsedRoute { topic, condition })
+        Ok(ParsedRoute {
+            definition: self.clone(),
+            topic,
+            condition,
+        })
     }
 }
 
-/// Whether `text` is a valid route name.
-pub fn is_valid_name(text: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    (1..=NAME_CHARS_MAX).contains(&text.len()) && text.chars().all(is_allowed)
+impl DefinitionType for ParsedRoute {
+    const KIND: DefinitionKind = DefinitionKind::Route;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        source.json::<RouteDefinition>()?.read().map_err(InvalidDefinition)
+    }
 }
 
 /// The consumer group that stores a route's offsets.
@@ -229,6 +235,7 @@ mod tests {
         let route = route(r#"{"feed":"telemetry","to":"pager"}"#);
         assert_eq!((route.from, &route.condition), (RouteStartOffset::End, &None));
         assert!(route.read().expect("valid route").condition.is_none());
+        let is_valid_name = |name: &str| ParsedRoute::KIND.check_name(name).is_ok();
         assert!(
             is_valid_name("a-1.b_2") && !is_valid_name("a/b") && !is_valid_name("") && !is_valid_name(&"a".repeat(65))
         );

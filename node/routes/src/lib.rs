@@ -5,16 +5,18 @@
 //! node leads. A [`forwarder`] reads one shard and passes batches to an [`sink`]. This crate does not depend on how
 //! feeds are stored.
 //!
-//! The HTTP API validates routes and rules with [`definition`], [`email_template`] and [`json_template`].
+//! The HTTP API creates and deletes routes with [`lifecycle`], and checks rules with [`validation`].
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // destinations run in real time
 
 mod backoff;
 mod batch;
+pub mod dead_letter_client;
 mod dead_letters;
 pub mod definition;
-pub mod email_template;
+mod email_template;
 mod forwarder;
-pub mod json_template;
+mod json_template;
+pub mod lifecycle;
 mod limiter;
 mod notifications;
 mod rejection;
@@ -22,6 +24,7 @@ mod route;
 mod service;
 mod sink;
 mod template_check;
+pub mod validation;
 mod worker;
 
 pub use notifications::test_destination;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use actors::id::{ShardId, ShardMap, TenantId};
 use cluster::aligned_tick;
-use cluster::catalog::{DefinitionKey, DefinitionKind, Tenants};
+use cluster::catalog::{DefinitionKey, Tenants};
 use node_backend::Backend;
 use node_config::destinations::{Destination, Destinations};
 use tokio::sync::{oneshot, watch};
@@ -24,7 +24,7 @@ use super::notifications;
 use super::route::{ActiveRoute, RouteMetrics};
 use super::sink::{RouteIdentity, SinkFactory};
 use super::worker::{self, LedShards};
-use crate::definition::{RouteDefinition, RouteOwner, ROUTES_MAX};
+use crate::definition::{ParsedRoute, RouteOwner, ROUTES_MAX};
 
 /// Routes run at a lower priority than device traffic.
 const NICE: i32 = 10;
@@ -183,17 +183,15 @@ impl RouteSupervisor {
             return;
         }
         let mut desired = BTreeMap::new();
-        let all = definitions.all(DefinitionKind::Route).take(ROUTES_MAX);
-        for (key, definition) in all.filter(|(key, _)| tenants.is_active(key.0)) {
-            // Another version may have written a definition that this one cannot parse.
-            let Ok(route) = serde_json::from_str::<RouteDefinition>(&definition.text) else {
-                continue;
-            };
+        let all = definitions.list_all::<ParsedRoute>().take(ROUTES_MAX);
+        for stored in all.filter(|stored| tenants.is_active(stored.tenant)) {
+            let Some(route) = stored.read_or_skip() else { continue };
+            let tenant = name_of(&tenants, stored.tenant);
             let spec = RouteWorkerSpec {
-                revision: definition.revision,
-                destination: destination(&route.to, name_of(&tenants, key.0), destinations, &self.me),
+                revision: stored.record.revision,
+                destination: destination(&route.definition.to, tenant, destinations, &self.me),
             };
-            desired.insert(key.clone(), (spec, route));
+            desired.insert(stored.key(), (spec, route));
         }
         for (key, running) in &self.running {
             if desired.get(key).is_none_or(|(spec, _)| *spec != running.spec) {
@@ -205,13 +203,13 @@ impl RouteSupervisor {
         self.converged = (!is_stopping).then(|| (definitions.version, tenants.clone(), destinations.clone()));
         for (key, (spec, route)) in desired {
             if !self.running.contains_key(&key) {
-                self.start(key, spec, &route, &tenants);
+                self.start(key, spec, route, &tenants);
             }
         }
     }
 
-    fn start(&mut self, key: DefinitionKey, spec: RouteWorkerSpec, defined: &RouteDefinition, tenants: &Tenants) {
-        let Ok(read) = defined.read() else { return };
+    fn start(&mut self, key: DefinitionKey, spec: RouteWorkerSpec, parsed: ParsedRoute, tenants: &Tenants) {
+        let defined = parsed.definition;
         let (tenant, _, name) = key.clone();
         let identity = RouteIdentity {
             cluster: self.config.cluster_id.clone(),
@@ -224,8 +222,8 @@ impl RouteSupervisor {
             metrics: RouteMetrics::new(name_of(tenants, tenant), &name),
             name,
             revision: spec.revision,
-            topic: read.topic,
-            condition: read.condition,
+            topic: parsed.topic,
+            condition: parsed.condition,
             start_at: defined.from,
             to: defined.to.clone(),
             sink_factory: match &spec.destination {

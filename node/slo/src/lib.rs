@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actors::id::TenantId;
-use cluster::catalog::{DefinitionKind, Definitions};
+use cluster::catalog::Definitions;
 use cluster::slo::history::SloKey;
 use cluster::slo::{Objective, HISTORY_SHARD};
 use cluster::Cluster;
@@ -59,11 +59,9 @@ async fn run(cluster: Cluster) {
 fn install(cluster: &Cluster, definitions: &Definitions) -> Arc<Objectives> {
     let meters = cluster.meters().all().into_iter();
     let mut by_tenant: BTreeMap<_, _> = meters.map(|(tenant, _)| (tenant, BTreeMap::new())).collect();
-    for ((tenant, _, name), definition) in definitions.all(DefinitionKind::Slo) {
-        by_tenant
-            .entry(*tenant)
-            .or_default()
-            .extend(Objective::from_stored(&definition.text).map(|it| (name.clone(), it)));
+    for stored in definitions.list_all::<Objective>() {
+        let objective = stored.read_or_skip().map(|objective| (stored.name, objective));
+        by_tenant.entry(stored.tenant).or_default().extend(objective);
     }
     let mut all = Objectives::new();
     for (tenant, objectives) in by_tenant {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actors::time::Timestamp;
 use actors::wire::duration;
-use cluster::catalog::Definition;
+use cluster::catalog::{StoredDefinition, UnreadableDefinition};
 use cluster::slo::{BurnLevel, Objective, SloStatus};
 use node_api::slos::SloView;
 use node_base::rfc3339;
@@ -13,22 +13,22 @@ const STALE_AFTER_MS: u64 = 15_000;
 
 /// Without a status, the SLO is `stale`.
 pub fn view(
-    (tenant, name): (&str, &str),
-    definition: &Definition,
+    tenant: &str,
+    stored: &StoredDefinition<Objective>,
     status: Option<&SloStatus>,
     now: Timestamp,
-) -> SloView {
+) -> Result<SloView, UnreadableDefinition> {
     let defined = SloView {
-        name: name.to_owned(),
+        name: stored.name.clone(),
         tenant: tenant.to_owned(),
-        spec: serde_json::from_str(&definition.text).unwrap_or_default(),
-        since: rfc3339::text(Objective::from_stored(&definition.text).map_or(definition.changed, |it| it.since)),
-        updated_at: rfc3339::text(definition.changed),
-        by: definition.changed_by.clone(),
+        spec: stored.fields()?,
+        since: rfc3339::text(stored.read()?.since),
+        updated_at: rfc3339::text(stored.record.changed),
+        by: stored.record.changed_by.clone(),
         state: "stale".to_owned(),
         ..SloView::default()
     };
-    let Some(status) = status else { return defined };
+    let Some(status) = status else { return Ok(defined) };
     let state = match (status.level(), status.budget_remaining()) {
         _ if status.evaluated_at.plus_millis(STALE_AFTER_MS) < now => "stale",
         (Some(BurnLevel::Fast), _) => "fast_burn",
@@ -43,7 +43,7 @@ pub fn view(
             status.burn_rate(*minutes),
         )
     };
-    SloView {
+    Ok(SloView {
         state: state.to_owned(),
         evaluated_at: Some(rfc3339::text(status.evaluated_at)),
         good: status.counts.good,
@@ -55,5 +55,5 @@ pub fn view(
         burn_rate: status.burn_rate(60),
         burn_rates: status.recent.keys().map(rate).collect(),
         ..defined
-    }
+    })
 }

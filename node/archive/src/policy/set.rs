@@ -7,7 +7,7 @@ use actors::event_time::TimeSource;
 use actors::feed::TelemetryRecord;
 use actors::id::TenantId;
 use actors::payload::{DecoderSet, MessageFields, PayloadItem};
-use cluster::catalog::definitions::{DefinitionKind, Definitions};
+use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, Definitions, InvalidDefinition};
 use worker_protocol::row::MessageRow;
 
 use super::{RetentionPolicy, DEFAULT};
@@ -33,16 +33,18 @@ pub(crate) struct ClassifiedMessage {
     pub has_bad_time: bool,
 }
 
+impl DefinitionType for RetentionPolicy {
+    const KIND: DefinitionKind = DefinitionKind::RetentionPolicy;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        Self::parse(source.name, &source.json()?).map_err(InvalidDefinition)
+    }
+}
+
 impl PolicySet {
     pub fn load(definitions: &Definitions, tenant: TenantId, max_lateness: Duration) -> Result<Self, String> {
-        let policies = definitions
-            .for_tenant(tenant, DefinitionKind::RetentionPolicy)
-            .map(|(name, definition)| {
-                let spec = serde_json::from_str(&definition.text).map_err(|error| error.to_string());
-                let policy = spec.and_then(|spec| RetentionPolicy::parse(name, &spec));
-                policy.map_err(|error| format!("the retention policy {name} is invalid: {error}"))
-            });
-        Self::new(policies.collect::<Result<_, _>>()?, max_lateness)
+        let policies: Result<_, _> = definitions.list(tenant).map(|stored| stored.read()).collect();
+        Self::new(policies.map_err(|error| error.to_string())?, max_lateness)
     }
 
     pub fn new(mut policies: Vec<RetentionPolicy>, max_lateness: Duration) -> Result<Self, String> {

@@ -3,16 +3,21 @@
 //! No assignment is stored. A device belongs to the target in which it exists, so adding a target moves no device, and
 //! it is created only once every target has confirmed that it does not have it.
 
+use std::collections::BTreeSet;
+
 use actors::device::{Command, Refusal};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
-use cluster::catalog::{DefinitionKind, Tenants};
+use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition, Tenants};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use super::{Registrant, Registrar, RegistrationError};
+
+const TARGETS_MAX: usize = 16;
+const WEIGHT_MAX: u32 = 1_000;
 
 /// Stored as JSON, in a definition with the name of its enrollment group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +38,43 @@ pub enum AllocationPolicy {
     Geolatency,
 }
 
+impl DefinitionType for Allocation {
+    const KIND: DefinitionKind = DefinitionKind::Allocation;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        source.json()
+    }
+}
+
 impl Allocation {
+    /// Checks the targets for an enrollment group of `owner`.
+    pub fn check(&self, owner: TenantId, tenants: &Tenants) -> Result<(), InvalidDefinition> {
+        let count_max = match self.policy {
+            AllocationPolicy::Static => 1,
+            AllocationPolicy::Hashed | AllocationPolicy::Geolatency => TARGETS_MAX,
+        };
+        let distinct: BTreeSet<&String> = self.targets.iter().map(|(tenant, _)| tenant).collect();
+        if !(1..=count_max).contains(&distinct.len()) || distinct.len() < self.targets.len() {
+            return Err(InvalidDefinition(format!(
+                "a static allocation needs one target, and the others 1 to {TARGETS_MAX} distinct ones"
+            )));
+        }
+        for (tenant, weight) in &self.targets {
+            let reason = match tenants.by_name(tenant) {
+                None => {
+                    format!("this stamp has no tenant {tenant:?}; a tenant of another stamp must be replicated here")
+                }
+                Some(known) if known.hosts.is_empty() && known.id != owner => {
+                    format!("tenant {tenant} has no host name to assign to devices")
+                }
+                Some(_) if (1..=WEIGHT_MAX).contains(weight) => continue,
+                Some(_) => format!("the weight of {tenant} must be 1 to {WEIGHT_MAX}"),
+            };
+            return Err(InvalidDefinition(reason));
+        }
+        Ok(())
+    }
+
     /// The targets, the preferred one first. `None` if this stamp does not know one of them.
     fn rank(&self, device: &DeviceId, tenants: &Tenants) -> Option<Vec<TenantId>> {
         let ranked = self.targets.iter().map(|(name, weight)| {
@@ -72,15 +113,11 @@ impl Registrar {
             .next()
             .is_some();
         let group = has_allocations.then(|| self.enrollment(registrant, now)).flatten();
-        let Some(definition) =
-            group.and_then(|group| definitions.get(&(device.tenant, DefinitionKind::Allocation, group.id)))
-        else {
+        let Some(stored) = group.and_then(|group| definitions.find::<Allocation>(device.tenant, &group.id)) else {
             return Ok(device);
         };
         let tenants = self.backend.tenants().borrow().clone();
-        let ranked = serde_json::from_str(&definition.text)
-            .ok()
-            .and_then(|it: Allocation| it.rank(&device.device, &tenants));
+        let ranked = stored.read_or_skip().and_then(|it| it.rank(&device.device, &tenants));
         let candidates = ranked
             .into_iter()
             .flatten()

@@ -82,7 +82,7 @@ impl ModelFiles {
     }
 
     fn conclude(&self, mut checked: BatchCheck) -> Result<Vec<CheckedModel>, CliError> {
-        let bytes_max = DefinitionKind::Model.bytes_max();
+        let bytes_max = DefinitionKind::Model.properties().bytes_max;
         for (document, _) in self
             .documents
             .iter()

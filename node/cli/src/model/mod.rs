@@ -188,7 +188,8 @@ async fn put(args: &ModelFileArgs, output: OutputMode) -> Result<(), CliError> {
         .map(|model| model.id)
         .collect();
     let (known, new): (Vec<_>, Vec<_>) = models.iter().partition(|model| stored.contains(&model.id));
-    let (count, count_max) = (stored.len() + new.len(), DefinitionKind::Model.count_max());
+    let count = stored.len() + new.len();
+    let count_max = DefinitionKind::Model.properties().count_max;
     if count > count_max {
         return Err(CliError::new(
             Exit::BadInput,

@@ -218,7 +218,9 @@ impl EdgeHub {
 
     fn options(&self, edge: &DeviceKey) -> Option<EdgeOptions> {
         let definitions = self.cluster.definitions().borrow().clone();
-        Some(serde_json::from_str(&definitions.get(&definition_key(edge))?.text).unwrap_or_default())
+        let stored = definitions.find::<EdgeOptions>(edge.tenant, edge.device.as_str())?;
+        // The policy installer logs unreadable options, and enforces the defaults.
+        Some(stored.read().unwrap_or_default())
     }
 
     pub(super) fn check_exists(&self, edge: &DeviceKey) -> Result<()> {
@@ -234,13 +236,7 @@ fn definition_key(edge: &DeviceKey) -> DefinitionKey {
 }
 
 fn put(at: DefinitionKey, json: serde_json::Value, if_revision: Option<u64>) -> Box<DefinitionChange> {
-    Box::new(DefinitionChange::Put {
-        at,
-        text: json.to_string(),
-        changed: Timestamp(0),
-        changed_by: String::new(),
-        if_revision,
-    })
+    Box::new(DefinitionChange::put(at, json.to_string(), if_revision))
 }
 
 /// An ordinary rule, so that operators can add destinations or a hold time.

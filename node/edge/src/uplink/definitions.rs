@@ -1,7 +1,6 @@
 //! Installs the rules, tables and decoders from upstream in the edge's catalog.
 
 use actors::id::TenantId;
-use actors::time::Timestamp;
 use cluster::api::digest_of;
 use cluster::catalog::{DefinitionChange, DefinitionKind};
 use serde_json::{Map, Value};
@@ -52,14 +51,7 @@ impl EdgeUplink {
                     continue;
                 }
             }
-            let at = (TenantId::DEFAULT, kind, name);
-            let put = DefinitionChange::Put {
-                at,
-                text,
-                changed: Timestamp(0),
-                changed_by: String::new(),
-                if_revision: None,
-            };
+            let put = DefinitionChange::put((TenantId::DEFAULT, kind, name), text, None);
             if installed.unchanged_by(&put).is_none() {
                 administer(&self.cluster, None, Box::new(put)).await?;
             }

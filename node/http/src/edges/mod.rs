@@ -17,11 +17,11 @@ use node_link::edge::{EdgeAccess, SecretKind, UplinkServer};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
+use super::definitions::{find, tagged, writer, ConditionHeaders};
 use super::problem::{HttpProblem, ProblemKind};
 
 const TOKEN_TTL_SECS: u64 = 7 * 86_400;
 const TOKEN_TTL_SECS_MAX: u64 = 90 * 86_400;
-const NAME_BYTES_MAX: usize = 64;
 const CONFLICTS_MAX: usize = 1_000;
 
 #[derive(Clone)]
@@ -75,6 +75,8 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
               (status = 404, description = "The tenant has no such edge")))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (EdgeServices { hub, uplink, .. }, edge) = (&context.data_services()?.edges, context.device(&name)?);
+    // An edge does not store its own definition.
+    let mut response = find::<EdgeOptions>(&context, &name).map_or_else(|_| HttpResponse::Ok(), |it| tagged(&it));
     let found = match uplink {
         Some(uplink) => Some(view::of_uplink(uplink.status().await?)).filter(|own| own.name == *name),
         None => {
@@ -91,7 +93,7 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
             })
         }
     };
-    Ok(HttpResponse::Ok().json(found.ok_or_else(|| EdgeError::NotFound(format!("this edge is not called {name}")))?))
+    Ok(response.json(found.ok_or_else(|| EdgeError::NotFound(format!("this edge is not called {name}")))?))
 }
 
 #[utoipa::path(post, path = "/api/v1/edges", tag = "edges", operation_id = "createEdge", request_body = CreateEdgeBody,
@@ -106,17 +108,7 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
             "the token's lifetime must be 1 second to 90 days",
         ));
     }
-    if !(1..=NAME_BYTES_MAX).contains(&body.name.len())
-        || !body
-            .name
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
-    {
-        return Err(HttpProblem::new(
-            ProblemKind::InvalidBody,
-            "the name of an edge must have 1 to 64 letters, digits and -._",
-        ));
-    }
+    cluster::catalog::DefinitionKind::Edge.check_name(&body.name)?;
     let (edge, expires_at) = (context.device(&body.name)?, now().plus_millis(ttl_secs * 1_000));
     let (mut token, mut key) = ([0; 32], [0; 32]);
     random::fill(&mut token)
@@ -153,12 +145,15 @@ pub async fn revoke(context: HttpRequestContext, name: web::Path<String>) -> Res
 }
 
 #[utoipa::path(delete, path = "/api/v1/edges/{name}", tag = "edges", operation_id = "deleteEdge",
-    params(("name" = String, Path, description = "Edge")),
+    params(("name" = String, Path, description = "Edge"), ConditionHeaders),
     responses((status = 204, description = "The edge and the device that represents it are deleted"),
               (status = 404, description = "The tenant has no such edge"),
               (status = 409, description = "The edge is not revoked, or still has devices")))]
 pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    hub(&context)?.delete(context.actor(), &context.device(&name)?).await?;
+    let hub = hub(&context)?;
+    let edge = context.device(&name)?;
+    writer(&context)?.check::<EdgeOptions>(edge.device.as_str()).await?;
+    hub.delete(context.actor(), &edge).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -60,7 +60,7 @@ pub async fn create(context: HttpRequestContext, payload: web::Payload) -> Resul
     if let Some(slo) = &input.slo {
         let unknown =
             |problem: HttpProblem| HttpProblem::new(ProblemKind::InvalidBody, format!("slo: {}", problem.detail));
-        crate::definitions::find(&context, cluster::catalog::DefinitionKind::Slo, slo).map_err(unknown)?;
+        crate::definitions::find::<cluster::slo::Objective>(&context, slo).map_err(unknown)?;
     }
     let link = |id, until| match artifacts::link(&context, id, until) {
         Ok(LinkView { url, size, .. }) => Ok(ImageLinkInfo { url, size }),

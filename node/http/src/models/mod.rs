@@ -8,7 +8,10 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{web, HttpResponse};
 use actors::expr::Expr;
-use cluster::catalog::{Definition, DefinitionKind};
+use actors::rules::RuleSet;
+use cluster::catalog::{
+    Definition, DefinitionDraft, DefinitionKind, Definitions, ModelDocument, StoredDefinition, UnreadableDefinition,
+};
 use dtdl::{ContentKind, DeviceModel, ModelField, ModelLibrary};
 use node_analytics::models::validation::ModelValidator;
 use node_api::models::{ForceParam, ModelFieldView, ModelList, ModelParams, ModelView};
@@ -17,11 +20,10 @@ use serde_json::Value;
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{params, HttpRequestContext};
-use crate::definitions::{define, find, not_found, remove};
+use crate::definitions::{find, not_found, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{HttpProblem, ProblemKind};
 use crate::respond::bad_param;
 
-const KIND: DefinitionKind = DefinitionKind::Model;
 /// How many errors or models a message lists.
 const LISTED_MAX: usize = 10;
 
@@ -29,10 +31,24 @@ fn library(context: &HttpRequestContext) -> Arc<ModelLibrary> {
     context.app.backend.rules().schemas(context.tenant).models.clone()
 }
 
+/// `None` if this node may not have installed the model yet.
+fn installed(
+    rules: &RuleSet,
+    definitions: &Definitions,
+    stored: &StoredDefinition<ModelDocument>,
+) -> Result<Option<Arc<DeviceModel>>, UnreadableDefinition> {
+    let model = rules.schemas(stored.tenant).models.get(&stored.name);
+    if model.is_none() && rules.definitions_version == definitions.version {
+        return Err(stored.unreadable("it is invalid, or refers to a missing model"));
+    }
+    Ok(model)
+}
+
 fn resolve(context: &HttpRequestContext, id: &str) -> Result<Arc<DeviceModel>, HttpProblem> {
-    library(context)
-        .get(id)
-        .ok_or_else(|| not_found(&(context.tenant, KIND, id.to_owned())))
+    let missing = || not_found(DefinitionKind::Model, id);
+    let definitions = context.app.backend.definitions();
+    let stored = definitions.find(context.tenant, id).ok_or_else(missing)?;
+    installed(&context.app.backend.rules(), &definitions, &stored)?.ok_or_else(missing)
 }
 
 /// `None` if the tenant has no models, or the request has `force=true`.
@@ -118,16 +134,17 @@ fn field_view(field: &ModelField) -> ModelFieldView {
 #[utoipa::path(get, path = "/api/v1/models", tag = "models", operation_id = "listModels",
     responses((status = 200, description = "All models of the tenant", body = ModelList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    let (definitions, library, tenant) = (context.app.backend.definitions(), library(&context), context.tenant);
-    let views = move || {
-        definitions
-            .for_tenant(tenant, KIND)
-            .filter_map(|(id, definition)| Some(view(&*library.get(id)?, definition)))
-            .collect()
-    };
-    Ok(HttpResponse::Ok().json(ModelList {
-        items: blocking(views).await?,
-    }))
+    let definitions = context.app.backend.definitions();
+    let rules = context.app.backend.rules();
+    let tenant = context.tenant;
+    let list = blocking(move || {
+        let mut items = Vec::new();
+        for stored in definitions.list(tenant) {
+            items.extend(installed(&rules, &definitions, &stored)?.map(|model| view(&model, &stored.record)));
+        }
+        Ok::<_, UnreadableDefinition>(ModelList { items })
+    });
+    Ok(HttpResponse::Ok().json(list.await??))
 }
 
 #[utoipa::path(get, path = "/api/v1/models/{id}", tag = "models", operation_id = "getModel",
@@ -135,15 +152,15 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     responses((status = 200, description = "The DTDL document, a `ModelView` or a JSON Schema", body = Value),
         (status = 404, description = "The tenant has no such model")))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
-    let definition = find(&context, KIND, &id)?;
+    let stored = find::<ModelDocument>(&context, &id)?;
     Ok(match params::<ModelParams>(&context.request)?.format.as_deref() {
-        None | Some("dtdl") => HttpResponse::Ok().content_type(JSON).body(definition.text.clone()),
-        Some("json-schema") => HttpResponse::Ok().json(resolve(&context, &id)?.json_schema()),
+        None | Some("dtdl") => tagged(&stored).content_type(JSON).body(stored.record.text.clone()),
+        Some("json-schema") => tagged(&stored).json(resolve(&context, &id)?.json_schema()),
         Some("summary") => {
             let model = resolve(&context, &id)?;
-            HttpResponse::Ok().json(ModelView {
+            tagged(&stored).json(ModelView {
                 fields: model.fields().iter().map(field_view).collect(),
-                ..view(&model, &definition)
+                ..view(&model, &stored.record)
             })
         }
         Some(other) => return Err(bad_param("format", other, "dtdl, summary or json-schema")),
@@ -151,7 +168,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 }
 
 #[utoipa::path(put, path = "/api/v1/models/{id}", tag = "models", operation_id = "putModel",
-    params(("id" = String, Path, description = "The interface's `@id`")),
+    params(("id" = String, Path, description = "The interface's `@id`"), ConditionHeaders),
     request_body(content = Value, description = "One DTDL v2 or v3 interface. The models that it refers to must exist"),
     responses((status = 201, description = "The model is stored", body = ModelView),
         (status = 200, description = "An identical model exists", body = ModelView),
@@ -181,21 +198,23 @@ pub async fn put(
     if model.id != *id {
         return Err(invalid(format!("@id is {}, but the path names {id}", model.id)));
     }
-    let (status, definition) = match find(&context, KIND, &id) {
-        Ok(stored) if stored.text == text => (StatusCode::OK, Definition::clone(&stored)),
-        _ => (
-            StatusCode::CREATED,
-            define(&context, (KIND, id.into_inner()), text, None).await?,
-        ),
+    let writer = writer(&context)?;
+    let if_revision = writer.check::<ModelDocument>(&id).await?;
+    let (status, stored) = match find::<ModelDocument>(&context, &id) {
+        Ok(stored) if stored.record.text == text => (StatusCode::OK, stored),
+        _ => {
+            let (draft, _) = DefinitionDraft::parse(&id, text)?;
+            (StatusCode::CREATED, writer.commit(draft, if_revision).await?)
+        }
     };
-    Ok(HttpResponse::build(status).json(ModelView {
+    Ok(tagged(&stored).status(status).json(ModelView {
         warnings: listed(&checked.warnings),
-        ..view(model, &definition)
+        ..view(model, &stored.record)
     }))
 }
 
 #[utoipa::path(delete, path = "/api/v1/models/{id}", tag = "models", operation_id = "deleteModel",
-    params(("id" = String, Path, description = "The model's DTMI")),
+    params(("id" = String, Path, description = "The model's DTMI"), ConditionHeaders),
     responses((status = 204, description = "The model is deleted. Its devices keep its id, and are no longer validated"),
         (status = 404, description = "The tenant has no such model"),
         (status = 409, description = "Another model refers to it")))]
@@ -206,5 +225,5 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
         let detail = format!("{id} is used by {}; delete those first", dependents.join(", "));
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
-    remove(&context, (context.tenant, KIND, id.into_inner())).await
+    remove::<ModelDocument>(&context, &id).await
 }

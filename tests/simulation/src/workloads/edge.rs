@@ -108,13 +108,7 @@ async fn set_up(world: &World) -> Result<(), Violation> {
         };
         hub.create(AuditOrigin::default(), &edge_key(), invitation).await?;
         let at = (TenantId::DEFAULT, DefinitionKind::Rule, "hot".to_owned());
-        let rule = DefinitionChange::Put {
-            at,
-            text: RULE.to_owned(),
-            changed: Timestamp(0),
-            changed_by: String::new(),
-            if_revision: None,
-        };
+        let rule = DefinitionChange::put(at, RULE.to_owned(), None);
         retry_rejection(admin(&node, Box::new(rule)).await?)?;
         let put = Command::PutDevice {
             status: RegistrationStatus::Enabled,

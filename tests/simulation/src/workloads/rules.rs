@@ -34,13 +34,7 @@ pub fn draw_temperature(rng: &mut SmallRng) -> u64 {
 }
 
 async fn put(world: &World, name: String, rule: Value) -> Result<(), Violation> {
-    let change = DefinitionChange::Put {
-        at: (TenantId::DEFAULT, DefinitionKind::Rule, name),
-        text: rule.to_string(),
-        changed: Timestamp(0),
-        changed_by: String::new(),
-        if_revision: None,
-    };
+    let change = DefinitionChange::put((TenantId::DEFAULT, DefinitionKind::Rule, name), rule.to_string(), None);
     let put = async move |node: Cluster| retry_rejection(admin(&node, Box::new(change)).await?);
     world.retry("create a rule", put).await.map(drop)
 }

@@ -83,7 +83,7 @@ async fn store(
     };
     // Such a group registers devices in other tenants.
     context.app.backend.sync_catalog(context.remaining()).await;
-    if crate::allocations::read(context, id).is_some() {
+    if crate::allocations::exists(context, id) {
         crate::auth::require_permission(
             &context.principal,
             node_auth::access::permission::Permission::TenantsWrite,
