@@ -4,6 +4,7 @@ mod artifacts;
 mod azure;
 mod cluster;
 mod credentials;
+mod definitions;
 mod device_auth;
 mod device_imports;
 mod devices;

@@ -380,6 +380,18 @@ impl AdminApi for FakeBackend {
                     self.change(|access| access.tokens.insert(id, token.clone()));
                     Ok(ApiTokenAdded { token }.into())
                 }
+                // Only definitions that a test has stored can be changed.
+                AnyAdminRequest::ChangeDefinition(change) if self.definitions().get(change.key()).is_some() => {
+                    let mut all = self.definitions.lock().unwrap();
+                    let before = all.get(change.key()).unwrap().clone();
+                    let at = all.apply(*change).unwrap();
+                    let definition = all.get(&at).unwrap_or(&before).as_ref().clone();
+                    Ok(Box::new(DefinitionChanged {
+                        definition,
+                        existed: true,
+                    })
+                    .into())
+                }
                 AnyAdminRequest::ChangeTenant(change) => self.change_tenants(&change),
                 AnyAdminRequest::ChangeImage(change) => self.change_images(change),
                 AnyAdminRequest::ChangePolicy(change) => self.change_policies(change),
@@ -452,7 +464,7 @@ impl CatalogReader for FakeBackend {
     }
 
     fn definitions(&self) -> Arc<Definitions> {
-        Arc::default()
+        Arc::new(self.definitions.lock().unwrap().clone())
     }
 
     fn level(&self) -> Level {

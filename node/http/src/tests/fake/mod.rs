@@ -25,7 +25,8 @@ use cluster::catalog::images::ImageRefusal;
 use cluster::catalog::policy::WhichKey;
 use cluster::catalog::tenants::TenantRefusal;
 use cluster::catalog::{
-    AccessControl, Catalog, EnrollmentGroup, ImageChange, ImageRegistry, PolicyChange, TenantChange, Tenants,
+    AccessControl, Catalog, Definitions, EnrollmentGroup, ImageChange, ImageRegistry, PolicyChange, TenantChange,
+    Tenants,
 };
 use futures::future::LocalBoxFuture;
 use futures::FutureExt as _;
@@ -96,6 +97,7 @@ pub struct FakeBackend {
     pub behind: AtomicBool,
     pub access: watch::Sender<Arc<AccessControl>>,
     pub catalog: Mutex<Arc<Catalog>>,
+    pub definitions: Mutex<Definitions>,
     pub tenants: watch::Sender<Arc<Tenants>>,
     pub images: watch::Sender<Arc<ImageRegistry>>,
 }
