@@ -91,11 +91,12 @@ fn render_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>)
 
 /// Formats a table without truncating its cells. `width` defaults to that of the terminal.
 pub fn render_full_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Option<u16>) -> String {
-    rows.iter_mut().flatten().for_each(escape_controls);
+    let mut header: Vec<String> = header.iter().map(|&name| name.to_owned()).collect();
+    rows.iter_mut().flatten().chain(&mut header).for_each(escape_controls);
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_header(header.to_vec());
+    table.set_header(header);
     table.add_rows(rows);
     table.set_width(width.or(table.width()).unwrap_or(WIDTH));
     table.to_string()
@@ -115,15 +116,7 @@ fn escape_controls(cell: &mut String) {
 
 /// Like [`table`], for cells with long text: they are wrapped, not truncated, even without a terminal.
 pub fn wrapped_table(header: &[&str], rows: Vec<Vec<String>>) {
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_content_arrangement(ContentArrangement::Dynamic);
-    if table.width().is_none() {
-        table.set_width(WIDTH);
-    }
-    table.set_header(header.to_vec());
-    table.add_rows(rows);
-    line(&table.to_string());
+    line(&render_full_table(header, rows, None));
 }
 
 /// Status line that is redrawn on a terminal and otherwise printed when it changes.
@@ -199,6 +192,15 @@ impl OutputMode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn control_characters_are_escaped() {
+        for render in [render_table, render_full_table] {
+            let text = render(&["a\u{7}"], vec![vec!["\u{1b}[2J\r\u{9b}\nnext".into()]], Some(WIDTH));
+            let lines: Vec<&str> = text.lines().map(str::trim).collect();
+            assert_eq!(lines, [r"a\u{7}", r"\u{1b}[2J\r\u{9b}", "next"]);
+        }
+    }
 
     #[test]
     fn table_width_is_limited() {
