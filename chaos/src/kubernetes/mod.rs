@@ -11,13 +11,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use node_command::failure::{CliError, Exit};
 use serde::{Deserialize, Serialize};
+
+use kubectl::Kubectl;
+use objects::{PodObject, StatefulSetObject};
 
 pub(crate) use faults::{inject, plan_cleanup, recovery_conflict, to_pod_step};
 pub use faults::{PodCleanup, PodFault};
 pub(crate) use isolation::is_reported_down;
-use kubectl::Kubectl;
-use objects::{PodObject, StatefulSetObject};
 
 #[derive(Debug, thiserror::Error)]
 pub enum KubernetesError {
@@ -113,6 +115,22 @@ impl KubernetesTarget {
                 self.set
             ))),
         }
+    }
+}
+
+impl From<KubernetesError> for CliError {
+    fn from(error: KubernetesError) -> Self {
+        let (exit, advice) = match error {
+            KubernetesError::NotStarted(_) => (Exit::Unavailable, "install kubectl in PATH"),
+            KubernetesError::Unknown(_) => (Exit::Unavailable, "check KUBECONFIG and its current context"),
+            KubernetesError::NotFound(_) | KubernetesError::Rejected(_) => (
+                Exit::BadInput,
+                "check --kubernetes, the current context and the Role; see docs/testing-kubernetes.md",
+            ),
+        };
+        Self::new(exit, "failed to use the Kubernetes target")
+            .because(error)
+            .advise(advice)
     }
 }
 

@@ -15,7 +15,6 @@ mod ca;
 mod cert;
 mod chaos;
 mod check;
-mod client_error;
 pub mod cluster;
 mod compliance;
 mod configuration;
@@ -33,7 +32,6 @@ mod edge;
 mod enrollment;
 pub mod environment;
 mod erase;
-pub mod failure;
 mod feed;
 mod free_ports;
 mod group;
@@ -88,6 +86,7 @@ use output::{Format, OutputMode};
 
 pub use check::bad_config;
 pub use edge::uplink_route;
+pub use node_command::failure;
 pub use start::{DevArgs, NodeArgs, NodeEntryPoints};
 
 const EXAMPLES: &str = "Examples:\n  holdfast demo                                   three nodes, a kill -9, a \
@@ -345,6 +344,7 @@ enum CliCommand {
 
 /// Runs the CLI and returns its exit code (see [`Exit`]).
 pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoints) -> ExitCode {
+    node_command::progress::install(output::PROGRESS);
     let parsed = command().try_get_matches_from(arguments);
     let cli = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use comfy_table::{ContentArrangement, Table};
 use indicatif::{ProgressBar, ProgressStyle};
+pub use node_command::progress::ProgressLine;
+use node_command::progress::{ProgressOutput, StatusDisplay};
 
 use super::failure::{CliError, Exit};
 
@@ -119,59 +121,48 @@ pub fn wrapped_table(header: &[&str], rows: Vec<Vec<String>>) {
     line(&render_full_table(header, rows, None));
 }
 
-/// Status line that is redrawn on a terminal and otherwise printed when it changes.
-pub struct ProgressLine {
+/// Shows the progress of workflows on stderr.
+pub(crate) const PROGRESS: ProgressOutput = ProgressOutput {
+    warn,
+    open_status: || Box::new(Spinner::new("{spinner} {msg} [{elapsed}]", true)),
+};
+
+/// Status line that is redrawn on a terminal and otherwise printed.
+pub(crate) struct Spinner {
     bar: Option<ProgressBar>,
-    last: String,
 }
 
-impl ProgressLine {
-    pub fn new() -> Self {
-        let bar = std::io::stderr().is_terminal().then(|| {
+impl Spinner {
+    pub fn new(template: &str, may_redraw: bool) -> Self {
+        let bar = (may_redraw && std::io::stderr().is_terminal()).then(|| {
             let bar = ProgressBar::new_spinner();
-            if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} [{elapsed}]") {
+            if let Ok(style) = ProgressStyle::with_template(template) {
                 bar.set_style(style);
             }
             bar.enable_steady_tick(Duration::from_millis(120));
             bar
         });
-        Self {
-            bar,
-            last: String::new(),
-        }
+        Self { bar }
     }
+}
 
-    pub fn set_status(&mut self, text: &str) {
-        if self.last == text {
-            return;
-        }
-        self.last = text.to_owned();
+impl StatusDisplay for Spinner {
+    fn set_status(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.set_message(text.to_owned()),
-            None => {
-                let _ = writeln!(std::io::stderr(), "{text}");
-            }
+            None => warn(text),
         }
     }
 
-    /// Prints a line that stays on the screen.
-    pub fn note(&self, text: &str) {
+    fn note(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
-            None => {
-                let _ = writeln!(std::io::stderr(), "{text}");
-            }
+            None => warn(text),
         }
     }
 }
 
-impl Default for ProgressLine {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl Drop for ProgressLine {
+impl Drop for Spinner {
     fn drop(&mut self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();

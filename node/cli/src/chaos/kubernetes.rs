@@ -1,7 +1,7 @@
 //! `--kubernetes`: adds the pods of a StatefulSet to the target, and finds the isolations that drills have left.
 
 use chaos::drill::PlannedFault;
-use chaos::kubernetes::{KubernetesError, KubernetesTarget};
+use chaos::kubernetes::KubernetesTarget;
 use chaos::site::TargetCluster;
 
 use super::DrillTargetArgs;
@@ -40,20 +40,4 @@ pub fn heal(args: &DrillTargetArgs, healed: &mut Vec<String>) -> Result<(), CliE
         healed.push(format!("NetworkPolicy {name}"));
     }
     Ok(())
-}
-
-impl From<KubernetesError> for CliError {
-    fn from(error: KubernetesError) -> Self {
-        let (exit, advice) = match error {
-            KubernetesError::NotStarted(_) => (Exit::Unavailable, "install kubectl in PATH"),
-            KubernetesError::Unknown(_) => (Exit::Unavailable, "check KUBECONFIG and its current context"),
-            KubernetesError::NotFound(_) | KubernetesError::Rejected(_) => (
-                Exit::BadInput,
-                "check --kubernetes, the current context and the Role; see docs/testing-kubernetes.md",
-            ),
-        };
-        Self::new(exit, "failed to use the Kubernetes target")
-            .because(error)
-            .advise(advice)
-    }
 }

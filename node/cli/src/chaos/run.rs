@@ -1,7 +1,5 @@
 //! `chaos run`: runs a drill and prints its verdict.
 
-use super::scripted;
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -13,14 +11,14 @@ use chaos::run::{
 };
 use chaos::site::TargetCluster;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 use node_api::drills::RunKind;
+use node_command::progress::StatusDisplay as _;
 use node_runs::DrillRunStore;
 use simulator::drive::clock::unix_us;
 
-use super::{agents, environment, network, permissions, plan, verdict, DrillTargetArgs};
+use super::{agents, environment, network, permissions, plan, scripted, verdict, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode};
+use crate::output::{self, OutputMode, Spinner};
 use crate::sim::screen::Signals;
 use crate::value_parsers;
 
@@ -144,7 +142,10 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     };
     let soak = args.soak.options(site.is_none())?;
     let out = out(args, &loaded.drill.name)?;
-    let screen = DrillProgressDisplay::new(Signals::install()?, output);
+    let screen = DrillProgressDisplay {
+        signals: Signals::install()?,
+        spinner: Spinner::new("{spinner} {msg}", output == OutputMode::Table),
+    };
     let log = out.join("warden.log");
     let mut environment = match site {
         Some(site) => environment::existing(site, &log, &owner)?,
@@ -165,7 +166,7 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         .and_then(|cluster| DrillRunStore::register(cluster, RunKind::Drill, &loaded.drill.name, &out));
     let outcome = drill(args, &loaded, seed, &out, soak, &mut environment, &screen);
 
-    screen.clear();
+    drop(screen.spinner);
     environment::tear_down(environment);
     let result = match outcome? {
         ChaosRunOutcome::Drill(result) => *result,
@@ -355,45 +356,18 @@ fn out(args: &ChaosRunArgs, name: &str) -> Result<PathBuf, CliError> {
 }
 
 /// Shows drill progress as a spinner on a terminal and as plain lines otherwise.
-pub struct DrillProgressDisplay {
+struct DrillProgressDisplay {
     signals: Signals,
-    bar: Option<ProgressBar>,
-}
-
-impl DrillProgressDisplay {
-    pub fn new(signals: Signals, output: OutputMode) -> Self {
-        let terminal = std::io::stderr().is_terminal() && output == OutputMode::Table;
-        let bar = terminal.then(|| {
-            let bar = ProgressBar::new_spinner();
-            bar.set_style(
-                ProgressStyle::with_template("{spinner} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner()),
-            );
-            bar.enable_steady_tick(std::time::Duration::from_millis(120));
-            bar
-        });
-        Self { signals, bar }
-    }
-
-    fn clear(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
+    spinner: Spinner,
 }
 
 impl DrillReporter for DrillProgressDisplay {
     fn event(&self, text: &str) {
-        match &self.bar {
-            Some(bar) => bar.println(text),
-            None => output::warn(text),
-        }
+        self.spinner.note(text);
     }
 
     fn progress(&self, text: &str) {
-        match &self.bar {
-            Some(bar) => bar.set_message(text.to_owned()),
-            None => output::warn(text),
-        }
+        self.spinner.set_status(text);
     }
 
     fn is_interrupted(&self) -> bool {
