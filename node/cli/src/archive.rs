@@ -53,7 +53,7 @@ pub enum ArchiveCommand {
 }
 
 pub async fn run(command: ArchiveCommand, output: OutputMode) -> Result<(), CliError> {
-    let waiting = |target| client(&target).map(|client| client.with_deadline(LONG_OPERATION_TIMEOUT));
+    let waiting = |target: ClusterTarget| client(&target).map(|client| client.with_deadline(LONG_OPERATION_TIMEOUT));
     match command {
         ArchiveCommand::Status(target) => {
             let client = client(&target)?.with_deadline(STATUS_TIMEOUT);

@@ -10,6 +10,7 @@ use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 use super::value_parsers;
+use crate::device::ClusterAccess;
 
 /// How long the node waits for the receiver of a test notification.
 const TEST_TIMEOUT: Duration = Duration::from_secs(12);
@@ -80,7 +81,7 @@ fn row(destination: DestinationView) -> Vec<String> {
 }
 
 /// One warning per failure. Also returns an empty list if no node responds or the nodes run an older version.
-pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
+pub async fn warnings(target: &ClusterAccess) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
     let client = client.with_deadline(FAILURES_DEADLINE);
     let response = client.list_destination_failures(FAILURES_TIMEOUT).await;

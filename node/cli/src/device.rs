@@ -10,7 +10,7 @@ mod target;
 mod watch;
 
 pub(super) use keys::DeviceKeySlot;
-pub use target::{client, ClusterTarget};
+pub use target::{client, ClusterAccess, ClusterTarget};
 pub use watch::format_event;
 
 use actors::device::RegistrationStatus;

@@ -41,7 +41,7 @@ pub async fn login(args: LoginArgs, output: OutputMode) -> Result<(), CliError> 
         .transpose()?;
     // These endpoints ignore the token.
     let client = crate::http_client::api_client(vec![url.clone()], "anonymous", args.target.ca.as_deref())?;
-    let mut view = sign_in(&client, args.target.tenant).await?;
+    let mut view = sign_in(&client, args.target.0.tenant).await?;
     if let Some(file) = file {
         let created = fs::DirBuilder::new()
             .recursive(true)

@@ -134,10 +134,7 @@ impl TenantUpdateArgs {
 /// Returns a client that selects no tenant. Tenant commands are cluster-wide, and the selected tenant may not exist
 /// yet.
 pub fn cluster_client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
-    client(&ClusterTarget {
-        tenant: None,
-        ..target.clone()
-    })
+    Ok(client(target)?.for_tenant(None))
 }
 
 pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliError> {

@@ -1,6 +1,7 @@
 //! `holdfast backup create`: requests a full backup of every shard and waits until the time of the request is
 //! restorable.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use actors::time::Timestamp;
@@ -13,8 +14,8 @@ use node_objectstore::{BlobStore, BlobStoreSettings};
 use serde_json::json;
 
 use super::remote;
-use super::store::BackupStoreArgs;
-use crate::device::{client, ClusterTarget};
+use super::store::{BackupStoreArgs, BackupStoreOptions};
+use crate::device::{client, ClusterAccess, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -37,35 +38,61 @@ pub struct BackupCreateArgs {
 }
 
 pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliError> {
-    let client = client(&args.target)?;
+    let backup = create_backup(
+        &args.target,
+        args.to.as_deref(),
+        &args.access.options(),
+        args.root_key_file.as_deref(),
+    )
+    .await?;
+    print_result(&backup.location, &backup.name, &backup.restorable, output);
+    Ok(())
+}
+
+pub struct CreatedBackup {
+    pub location: String,
+    pub name: String,
+    /// The newest restore point, in RFC 3339 format.
+    pub restorable: String,
+}
+
+/// Writes the backup to `to`, or else to the cluster's own location.
+pub async fn create_backup(
+    target: &ClusterAccess,
+    to: Option<&str>,
+    options: &BackupStoreOptions,
+    root_key_file: Option<&Path>,
+) -> Result<CreatedBackup, CliError> {
+    let client = client(target)?;
     let view = client.backup_status().await.map_err(status_error)?.body;
-    if let Some(to) = args.to.as_deref().filter(|to| view.depot.as_deref() != Some(*to)) {
+    if let Some(to) = to.filter(|to| view.depot.as_deref() != Some(*to)) {
         create_directory(to)?;
-        let store = args.access.open(Some(to), None)?.store;
+        let store = options.open(Some(to), None)?.store;
         let location = store.location().to_owned();
-        let node = args
-            .access
-            .configured(args.target.url.is_none().then_some(&args.target.dir))
+        let node = options
+            .configured(target.url.is_none().then_some(&target.dir))
             .ok()
             .flatten();
-        let (name, restorable) = remote::write(
-            remote::nodes(&args.target).await?,
-            store,
-            (args.root_key_file.as_deref(), node.as_ref()),
-        )
-        .await?;
-        print_result(&location, &name, &rfc3339::text(restorable), output);
-        return Ok(());
+        let (name, restorable) =
+            remote::write(remote::nodes(target).await?, store, (root_key_file, node.as_ref())).await?;
+        return Ok(CreatedBackup {
+            location,
+            name,
+            restorable: rfc3339::text(restorable),
+        });
     }
-    let Some(store) = view.depot else {
+    let Some(location) = view.depot else {
         return Err(CliError::new(Exit::BadInput, "this cluster has no backup location")
             .because("backup.url is not set in the node configuration")
             .advise("set backup.url, or pass --to LOCATION"));
     };
     let since = client.create_backup().await?.body.since;
     let (name, restorable) = wait_until_restorable(&client, &since).await?;
-    print_result(&store, &name, &restorable, output);
-    Ok(())
+    Ok(CreatedBackup {
+        location,
+        name,
+        restorable,
+    })
 }
 
 /// A malformed backup status exits with 69, unlike the malformed responses of other commands.
@@ -107,7 +134,8 @@ fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode
 async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(String, String), CliError> {
     let mut progress = ProgressLine::new();
     let requested_at = rfc3339::parse(since).unwrap_or_default();
-    let (mut last, mut last_progress) = (FullBackupProgressView::default(), Instant::now());
+    let mut last = FullBackupProgressView::default();
+    let mut last_progress = Instant::now();
     loop {
         let view = client.backup_status().await.map_err(status_error)?.body;
         let restorable = view.restorable.unwrap_or_default();

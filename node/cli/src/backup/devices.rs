@@ -9,6 +9,7 @@ use std::sync::Arc;
 use actors::device::{DeviceCredentials, DeviceState, KeyProtection, RootId, SecretKey};
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
+use actors::time::Timestamp;
 use clap::Args;
 use cluster::services::backup::GroupReplay;
 use futures::{stream, StreamExt as _};
@@ -22,8 +23,8 @@ use serde_json::json;
 use super::device_writer::{self, DeviceRestoreOutcome};
 use super::restore_target::root_key;
 use super::scratch::ScratchDir;
-use super::source::{restore_failure, RestoreSourceArgs};
-use crate::device::{client, ClusterTarget};
+use super::source::{restore_failure, RestoreSource};
+use crate::device::{client, ClusterAccess};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
@@ -76,33 +77,55 @@ impl DeviceSelectionArgs {
 
 pub async fn run(
     selection: &DeviceSelectionArgs,
-    (source, root_key_file): (&RestoreSourceArgs, Option<&Path>),
-    target: &ClusterTarget,
+    source: &RestoreSource<'_>,
+    target: &ClusterAccess,
     output: OutputMode,
 ) -> Result<(), CliError> {
-    let (ids, filter) = (selection.ids()?, selection.filter()?);
+    let ids = selection.ids()?;
+    let filter = selection.filter()?;
+    let restored = restore_devices(source, target, ids, filter, selection.allow_unrelated_backup).await?;
+    let is_single = selection.device.len() == 1 && selection.devices.is_none();
+    report(&restored, is_single, output)
+}
+
+pub struct RestoredDevices {
+    pub at: Timestamp,
+    pub results: BTreeMap<DeviceId, DeviceRestoreOutcome>,
+    /// Shards in which the filter could not be evaluated.
+    pub unreadable_shards: Vec<(ShardId, CliError)>,
+}
+
+/// Restores the devices `ids`, or those that matched `filter` at the restore point.
+pub async fn restore_devices(
+    source: &RestoreSource<'_>,
+    target: &ClusterAccess,
+    ids: BTreeSet<DeviceId>,
+    filter: Option<Expr>,
+    allow_unrelated_backup: bool,
+) -> Result<RestoredDevices, CliError> {
     let cluster = client(target)?;
     let tenant_name = tenant_name(&cluster, target.tenant.as_deref()).await?;
     let cluster = cluster.for_tenant(Some(tenant_name.clone()));
     // Check access first, so that an unreachable cluster or an invalid token is reported once instead of per device.
     cluster.list_devices(DeviceListParams::default(), 1).await?;
-    let running = match selection.allow_unrelated_backup {
+    let running = match allow_unrelated_backup {
         true => None,
         false => Some(super::lineage::backup_name(&cluster).await?),
     };
-    let (order, node) = source.resolve_for(target, (1, false), running.as_deref()).await?;
-    if !selection.allow_unrelated_backup {
-        super::lineage::check(&cluster, &order).await?;
+    let (request, node) = source.resolve(false, running.as_deref()).await?;
+    if !allow_unrelated_backup {
+        super::lineage::check(&cluster, &request).await?;
     }
+    let root_key_file = source.root_key_file;
     let work = ScratchDir::create(None, node.as_ref())?;
-    let order = super::keys::prepare(order, (root_key_file, node.as_ref())).await?;
+    let request = super::keys::prepare(request, (root_key_file, node.as_ref())).await?;
     // An unencrypted key file is read again for each set of root keys, which gives a more precise error.
-    let keyring = order
+    let keyring = request
         .store
         .root_keys()
         .filter(|keys| root_key_file.is_none() || keys.kms_wrapped_count() > 0)
         .cloned();
-    let reader = order.shard_reader(work.path()).await.map_err(restore_failure)?;
+    let reader = request.shard_reader(work.path()).await.map_err(restore_failure)?;
     let tenant = tenant_in_backup(&reader, &tenant_name).await?;
     let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
     if filter.is_some() {
@@ -119,7 +142,7 @@ pub async fn run(
     let mut restore = DeviceRestore {
         cluster,
         tenant,
-        order: &order,
+        request: &request,
         reader: &reader,
         root_key_file,
         configured: keyring,
@@ -127,7 +150,8 @@ pub async fn run(
         results: BTreeMap::new(),
         unreadable_shards: Vec::new(),
     };
-    let (mut progress, shards) = (ProgressLine::new(), by_shard.len());
+    let mut progress = ProgressLine::new();
+    let shards = by_shard.len();
     for (number, (shard, ids)) in by_shard.into_iter().enumerate() {
         progress.set_status(&format!("restoring the devices of shard {} of {shards}", number + 1));
         restore.shard(shard, ids, filter.as_ref()).await;
@@ -136,14 +160,17 @@ pub async fn run(
     for warning in reader.warnings().await {
         output::warn(&format!("warning: {warning}"));
     }
-    let is_single = selection.device.len() == 1 && selection.devices.is_none();
-    restore.report(is_single, output)
+    Ok(RestoredDevices {
+        at: reader.at(),
+        results: restore.results,
+        unreadable_shards: restore.unreadable_shards,
+    })
 }
 
 struct DeviceRestore<'a> {
     cluster: ApiClient,
     tenant: TenantId,
-    order: &'a BackupRestoreRequest,
+    request: &'a BackupRestoreRequest,
     reader: &'a ShardReader,
     root_key_file: Option<&'a Path>,
     /// The root keys of `--config`.
@@ -216,7 +243,7 @@ impl DeviceRestore<'_> {
         let keyring = match &self.configured {
             Some(keyring) => Ok(Some(keyring.clone())),
             None => {
-                let text = root_key(&roots, self.root_key_file, self.order).await;
+                let text = root_key(&roots, self.root_key_file, self.request).await;
                 text.map(|text| text.and_then(|text| Keyring::parse(&text).ok()).map(Arc::new))
             }
         };
@@ -226,59 +253,67 @@ impl DeviceRestore<'_> {
         self.keys.insert(roots, keys.clone());
         keys
     }
+}
 
-    /// Prints the results; fails with the exit code of the first failure.
-    fn report(&self, is_single: bool, output: OutputMode) -> Result<(), CliError> {
-        let at = rfc3339::text(self.reader.at());
-        if let Some((id, outcome)) = self.results.first_key_value().filter(|_| is_single) {
-            return report_single(id, outcome, &at, output);
+/// Prints the results; fails with the exit code of the first failure.
+fn report(restored: &RestoredDevices, is_single: bool, output: OutputMode) -> Result<(), CliError> {
+    let at = rfc3339::text(restored.at);
+    if let Some((id, outcome)) = restored.results.first_key_value().filter(|_| is_single) {
+        return report_single(id, outcome, &at, output);
+    }
+    let failures: Vec<&CliError> = restored
+        .results
+        .values()
+        .filter_map(|one| one.failure.as_ref())
+        .collect();
+    let total = restored.results.len();
+    let failed = failures.len();
+    match output {
+        OutputMode::Json => {
+            let devices = restored.results.iter().map(|(id, outcome)| {
+                json!({
+                    "device": id.as_str(), "restored": outcome.restored, "kept_by_configuration": outcome.managed_paths,
+                    "error": outcome.failure.as_ref().map(summary),
+                })
+            });
+            let unreadable_shards = restored.unreadable_shards.iter();
+            let unreadable_shards =
+                unreadable_shards.map(|(shard, failure)| json!({ "shard": shard.0, "error": summary(failure) }));
+            output::json(&json!({
+                "restored_to": at, "succeeded": total - failed, "failed": failed,
+                "devices": devices.collect::<Vec<_>>(), "unreadable_shards": unreadable_shards.collect::<Vec<_>>(),
+            }));
         }
-        let failures: Vec<&CliError> = self.results.values().filter_map(|one| one.failure.as_ref()).collect();
-        let (total, failed) = (self.results.len(), failures.len());
-        match output {
-            OutputMode::Json => {
-                let devices = self.results.iter().map(|(id, outcome)| {
-                    json!({
-                        "device": id.as_str(), "restored": outcome.restored, "kept_by_configuration": outcome.managed_paths,
-                        "error": outcome.failure.as_ref().map(summary),
-                    })
-                });
-                let unreadable_shards = self.unreadable_shards.iter();
-                let unreadable_shards =
-                    unreadable_shards.map(|(shard, failure)| json!({ "shard": shard.0, "error": summary(failure) }));
-                output::json(&json!({
-                    "restored_to": at, "succeeded": total - failed, "failed": failed,
-                    "devices": devices.collect::<Vec<_>>(), "unreadable_shards": unreadable_shards.collect::<Vec<_>>(),
-                }));
-            }
-            OutputMode::Table => {
-                let rows = self.results.iter().map(|(id, outcome)| {
-                    let (result, remark) = match &outcome.failure {
-                        Some(failure) => ("failed", summary(failure)),
-                        None => ("restored", outcome.managed_remark().unwrap_or_default()),
-                    };
-                    vec![id.to_string(), result.to_owned(), outcome.restored.join(", "), remark]
-                });
-                output::table(&["DEVICE", "RESULT", "WRITTEN", "REMARK"], rows.collect());
-                output::line(&format!("restored {} of {total} devices to {at}", total - failed));
-            }
+        OutputMode::Table => {
+            let rows = restored.results.iter().map(|(id, outcome)| {
+                let (result, remark) = match &outcome.failure {
+                    Some(failure) => ("failed", summary(failure)),
+                    None => ("restored", outcome.managed_remark().unwrap_or_default()),
+                };
+                vec![id.to_string(), result.to_owned(), outcome.restored.join(", "), remark]
+            });
+            output::table(&["DEVICE", "RESULT", "WRITTEN", "REMARK"], rows.collect());
+            output::line(&format!("restored {} of {total} devices to {at}", total - failed));
         }
-        let repeat = "fix the cause and run the command again; repeating it is safe";
-        match (self.unreadable_shards.first(), failures.first()) {
-            (Some((shard, first)), _) => {
-                let message = format!("failed to search {} shards of the backup", self.unreadable_shards.len());
-                let reason = format!("shard {shard}: {}", summary(first));
-                Err(CliError::new(first.exit, message).because(reason).advise(repeat))
-            }
-            (None, Some(first)) => {
-                let message = format!("{failed} of {total} devices failed");
-                Err(CliError::new(first.exit, message)
-                    .because(summary(first))
-                    .advise(repeat))
-            }
-            (None, None) if total == 0 => Err(CliError::new(Exit::BadInput, format!("no device matched at {at}"))),
-            (None, None) => Ok(()),
+    }
+    let repeat = "fix the cause and run the command again; repeating it is safe";
+    match (restored.unreadable_shards.first(), failures.first()) {
+        (Some((shard, first)), _) => {
+            let message = format!(
+                "failed to search {} shards of the backup",
+                restored.unreadable_shards.len()
+            );
+            let reason = format!("shard {shard}: {}", summary(first));
+            Err(CliError::new(first.exit, message).because(reason).advise(repeat))
         }
+        (None, Some(first)) => {
+            let message = format!("{failed} of {total} devices failed");
+            Err(CliError::new(first.exit, message)
+                .because(summary(first))
+                .advise(repeat))
+        }
+        (None, None) if total == 0 => Err(CliError::new(Exit::BadInput, format!("no device matched at {at}"))),
+        (None, None) => Ok(()),
     }
 }
 

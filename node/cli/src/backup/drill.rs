@@ -16,7 +16,7 @@ use super::mib;
 use super::ownership::FileOwner;
 use super::restore_target::{root_key, root_key_file, RestoreTarget};
 use super::scratch::{ScratchDir, ScratchNode};
-use super::source::{with_progress, RestoreSourceArgs};
+use super::source::{with_progress, RestoreSource, RestoreSourceArgs};
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::free_ports::scratch_base_port;
@@ -45,24 +45,43 @@ pub struct BackupDrillArgs {
 }
 
 pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliError> {
+    let source = args.source.parse(&args.target, args.root_key_file.as_deref())?;
+    let outcome = test_restore(&source, args.scratch.as_deref()).await?;
+    let report = &outcome.report;
+    print_report(&outcome, output);
+    match report.passed {
+        true => Ok(()),
+        false => Err(CliError::new(Exit::Violation, "the restore drill failed").because(report.problems.join("; "))),
+    }
+}
+
+pub struct RestoreDrillOutcome {
+    pub report: DrillReport,
+    pub compared: Vec<DigestComparison>,
+    pub backup: String,
+    /// The report is stored in the backup or on the local node.
+    pub recorded: bool,
+}
+
+pub async fn test_restore(source: &RestoreSource<'_>, scratch: Option<&Path>) -> Result<RestoreDrillOutcome, CliError> {
     let mut report = DrillReport {
         at: clock::now(),
         ..DrillReport::default()
     };
-    let (order, node) = match args.source.resolve(&args.target, (1, true)).await {
+    let (request, node) = match source.resolve(true, None).await {
         Ok(resolved) => resolved,
         Err(failure) if failure.exit == Exit::Usage => return Err(failure),
         Err(failure) => {
             report.problems.push(format!("{}: {}", failure.message, failure.cause));
-            if !record_on_node(&args, None, &report) {
+            if !record_on_node(source, None, &report) {
                 output::warn("warning: the failure was not recorded, so `holdfast status` does not show it");
             }
             return Err(failure);
         }
     };
     let mut progress = ProgressLine::new();
-    let key = root_key_file(args.root_key_file.as_deref(), node.as_ref());
-    let result = match ScratchDir::create(args.scratch.as_deref(), node.as_ref()) {
+    let key = root_key_file(source.root_key_file, node.as_ref());
+    let result = match ScratchDir::create(scratch, node.as_ref()) {
         Ok(scratch) => {
             let dir = scratch.path().join("cluster");
             tokio::select! {
@@ -70,7 +89,7 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
                 () = stop_requested() => {
                     return Err(CliError::new(Exit::Unavailable, "the drill was interrupted").advise("run it again"));
                 }
-                result = run_drill(&order, (&dir, key, node.as_ref()), &mut report, &mut progress) => result,
+                result = run_drill(&request, (&dir, key, node.as_ref()), &mut report, &mut progress) => result,
             }
         }
         Err(failure) => Err(failure),
@@ -81,19 +100,20 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
         Vec::new()
     });
     report.passed = report.problems.is_empty();
-    let recorded = record(&args, &order, &report).await;
-    print_report(&report, &compared, (&order.history.folder, recorded), output);
-    match report.passed {
-        true => Ok(()),
-        false => Err(CliError::new(Exit::Violation, "the restore drill failed").because(report.problems.join("; "))),
-    }
+    let recorded = record(source, &request, &report).await;
+    Ok(RestoreDrillOutcome {
+        report,
+        compared,
+        backup: request.history.folder,
+        recorded,
+    })
 }
 
 /// Stores the report in the backup, falling back to the node, and returns whether that succeeded. The verdict is
 /// unaffected.
-async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &DrillReport) -> bool {
-    if let Err(error) = drills::write(&order.store, &order.history, report).await {
-        if record_on_node(args, Some(&order.history.folder), report) {
+async fn record(source: &RestoreSource<'_>, request: &BackupRestoreRequest, report: &DrillReport) -> bool {
+    if let Err(error) = drills::write(&request.store, &request.history, report).await {
+        if record_on_node(source, Some(&request.history.folder), report) {
             output::warn(&format!("warning: failed to record the result in the backup: {error}"));
             return true;
         }
@@ -103,7 +123,7 @@ async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &D
         return false;
     }
     // The node must still be able to read and add reports in a directory after root has run a drill.
-    let reports = Path::new(order.store.location()).join(order.history.drills());
+    let reports = Path::new(request.store.location()).join(request.history.drills());
     let owner = FileOwner::of(&reports).filter(|_| reports.is_absolute());
     if let Some(Err(error)) = owner.map(|owner| owner.assign_all(&reports)) {
         output::warn(&format!(
@@ -115,8 +135,8 @@ async fn record(args: &BackupDrillArgs, order: &BackupRestoreRequest, report: &D
 }
 
 /// Stores the report for the local node, if the drill tested its backup. Returns whether it was stored.
-fn record_on_node(args: &BackupDrillArgs, selected: Option<&str>, report: &DrillReport) -> bool {
-    let own = args.source.own_backup(&args.target);
+fn record_on_node(source: &RestoreSource<'_>, selected: Option<&str>, report: &DrillReport) -> bool {
+    let own = source.own_backup();
     let Some((data_dir, backup)) = own.filter(|(_, own)| selected.is_none_or(|selected| selected == own.as_str()))
     else {
         return false;
@@ -142,19 +162,19 @@ fn write_pending(data_dir: &Path, pending: &PendingDrill) -> std::io::Result<()>
 }
 
 async fn run_drill(
-    order: &BackupRestoreRequest,
+    request: &BackupRestoreRequest,
     (dir, key, config): (&Path, Option<&Path>, Option<&node_config::NodeConfig>),
     report: &mut DrillReport,
     progress: &mut ProgressLine,
 ) -> Result<Vec<DigestComparison>, CliError> {
     let start = Instant::now();
-    let order = &super::keys::prepare(order.clone(), (key, config)).await?;
+    let request = &super::keys::prepare(request.clone(), (key, config)).await?;
     let kms = config.and_then(|config| config.security.kms.clone());
     let restore_target = RestoreTarget::prepare(dir)?;
     let read = std::sync::Arc::default();
-    let restored = with_progress(order.restore(&restore_target.work_dir(), &read), &read, progress).await?;
+    let restored = with_progress(request.restore(&restore_target.work_dir(), &read), &read, progress).await?;
     (report.moment, report.bytes) = (Some(restored.at), restored.rows_bytes);
-    let key = match root_key(&restored.roots, key, order).await {
+    let key = match root_key(&restored.roots, key, request).await {
         Ok(key) => key,
         Err(failure) => {
             report.problems.push(failure.message);
@@ -168,7 +188,8 @@ async fn run_drill(
             compared.shard, compared.index
         ));
     }
-    let (compared, receipts) = (restored.compared.clone(), restored.receipts.clone());
+    let compared = restored.compared.clone();
+    let receipts = restored.receipts.clone();
     let port = scratch_base_port(std::process::id()).map_err(|error| {
         CliError::new(Exit::Unavailable, "failed to find free ports for the scratch cluster").because(error)
     })?;
@@ -204,12 +225,13 @@ async fn check_receipts(client: &ApiClient, receipts: &[AcknowledgedMessage], re
     }
 }
 
-fn print_report(
-    report: &DrillReport,
-    compared: &[DigestComparison],
-    (name, recorded): (&str, bool),
-    output: OutputMode,
-) {
+fn print_report(outcome: &RestoreDrillOutcome, output: OutputMode) {
+    let RestoreDrillOutcome {
+        report,
+        compared,
+        backup: name,
+        recorded,
+    } = outcome;
     let replayed = compared.iter().filter(|compared| compared.replayed).count();
     let restore_point = report.moment.map(rfc3339::text);
     match output {

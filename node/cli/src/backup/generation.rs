@@ -38,10 +38,10 @@ impl RestoreGeneration {
     /// The store cannot be read, or the other machines would reject the node (65, 69).
     pub async fn determine(
         config: &NodeConfig,
-        order: &BackupRestoreRequest,
+        request: &BackupRestoreRequest,
         groups: &[RestoredGroup],
     ) -> Result<Self, CliError> {
-        let backups = histories(&order.store, Some(&config.cluster.id))
+        let backups = histories(&request.store, Some(&config.cluster.id))
             .await
             .map_err(store_failure)?;
         let new = Self {
@@ -58,7 +58,7 @@ impl RestoreGeneration {
         };
         let peer = running_peer(config).await;
         if let Some(started) = started_from(&backups, (&config.cluster.id, first), groups) {
-            let own_progress = progress_file::read_for_nodes(&order.store, started, &[me])
+            let own_progress = progress_file::read_for_nodes(&request.store, started, &[me])
                 .await
                 .map_err(store_failure)?;
             match (own_progress.is_empty(), peer) {
@@ -74,8 +74,8 @@ impl RestoreGeneration {
         }
         let Some(peer) = peer else { return Ok(new) };
         let active_since = before_now(config.backup.interval * ACTIVE_INTERVALS);
-        for backup in backups.iter().filter(|backup| **backup != order.history) {
-            if written_at(&order.store, backup).await? > Some(active_since) {
+        for backup in backups.iter().filter(|backup| **backup != request.history) {
+            if written_at(&request.store, backup).await? > Some(active_since) {
                 return Err(would_be_rejected(peer, backup));
             }
         }

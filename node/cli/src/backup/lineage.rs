@@ -15,22 +15,23 @@ const OVERRIDE_ADVICE: &str = "to copy devices from another cluster on purpose, 
 ///
 /// # Errors
 /// The backup is unrelated (65), or the cluster's lineage cannot be read.
-pub async fn check(cluster: &ApiClient, order: &BackupRestoreRequest) -> Result<(), CliError> {
+pub async fn check(cluster: &ApiClient, request: &BackupRestoreRequest) -> Result<(), CliError> {
     let LineageView { name, mut ancestors } = cluster_lineage(cluster).await?;
-    let (own, backup) = (BackupHistory::named(&name), &order.history);
+    let own = BackupHistory::named(&name);
+    let backup = &request.history;
     if own == *backup {
         return Ok(());
     }
     // Earlier versions recorded no ancestors, so read them from the store, which may not contain the cluster's own
     // backup.
     if ancestors.is_empty() {
-        ancestors = Lineage::read(&order.store, &own).await.unwrap_or_default().ancestors;
+        ancestors = Lineage::read(&request.store, &own).await.unwrap_or_default().ancestors;
     }
     let own_lineage = Lineage {
         ancestors,
         ..Lineage::default()
     };
-    let backup_lineage = Lineage::read(&order.store, backup).await.map_err(store_failure)?;
+    let backup_lineage = Lineage::read(&request.store, backup).await.map_err(store_failure)?;
     if are_related((&own, &own_lineage), (backup, &backup_lineage)) {
         return Ok(());
     }

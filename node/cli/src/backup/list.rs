@@ -27,7 +27,10 @@ pub struct BackupListArgs {
 }
 
 pub async fn run(args: BackupListArgs, output: OutputMode) -> Result<(), CliError> {
-    let opened = args.access.open(args.from.as_deref(), Some(&args.target.dir))?;
+    let opened = args
+        .access
+        .options()
+        .open(args.from.as_deref(), Some(&args.target.dir))?;
     let mut progress = ProgressLine::new();
     let mut found = Vec::new();
     let mut parents = BTreeMap::new();

@@ -78,6 +78,6 @@ pub async fn run(command: BackupCommand, output: OutputMode) -> Result<(), CliEr
     }
 }
 
-fn mib(bytes: u64) -> String {
+pub fn mib(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

@@ -24,7 +24,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::runtime::Handle;
 
 use super::store::store_failure;
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess};
 use crate::failure::{CliError, Exit};
 use crate::output::ProgressLine;
 
@@ -48,7 +48,7 @@ struct RemoteGroups {
 }
 
 /// Returns a client for all nodes, because each shard is read from its leader.
-pub async fn nodes(target: &ClusterTarget) -> Result<ApiClient, CliError> {
+pub async fn nodes(target: &ClusterAccess) -> Result<ApiClient, CliError> {
     let client = client(target)?;
     let (Some(url), Some(token)) = (&target.url, &target.token) else {
         return Ok(client);
@@ -83,7 +83,8 @@ pub async fn write(
         None => None,
     };
     let store = store.with_root_keys(keyring.clone());
-    let (since, history) = (origin_info.now, BackupHistory::named(&origin_info.history));
+    let since = origin_info.now;
+    let history = BackupHistory::named(&origin_info.history);
     let spool =
         tempfile::tempdir().map_err(|error| CliError::disk("failed to create a temporary directory", &error))?;
     let remote = RemoteGroups {
@@ -138,7 +139,8 @@ async fn wait_until_restorable(
     (since, shards): (Timestamp, u16),
 ) -> Result<Timestamp, CliError> {
     let mut progress = ProgressLine::new();
-    let (mut last, mut last_progress) = ((0, 0), Instant::now());
+    let mut last = (0, 0);
+    let mut last_progress = Instant::now();
     loop {
         let state = writer.state();
         // Strictly after: writes acknowledged in the restore point's last millisecond may be missing.

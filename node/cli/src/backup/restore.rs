@@ -1,7 +1,7 @@
 //! `holdfast backup restore`: restores a backup to a new cluster or node, or restores devices in a running cluster.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::generation::RestoreGeneration;
 use super::restore_target::{root_key, root_key_file, RestoreTarget};
-use super::source::{restore_failure, with_progress, RestoreSourceArgs};
+use super::source::{restore_failure, with_progress, RestoreSource, RestoreSourceArgs};
 use super::this_node::{self, NodeRestore};
 use super::{devices, mib, pause};
 use crate::cluster::DEFAULT_BASE_PORT;
@@ -60,9 +60,9 @@ pub struct RestoreArgs {
 }
 
 pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> {
+    let source = args.source.parse(&args.target, args.root_key_file.as_deref())?;
     if !args.devices.is_empty() {
-        let source = (&args.source, args.root_key_file.as_deref());
-        return devices::run(&args.devices, source, &args.target, output).await;
+        return devices::run(&args.devices, &source, &args.target, output).await;
     }
     if args.devices.allow_unrelated_backup {
         return Err(
@@ -75,57 +75,107 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
             .because("a restore creates a new cluster")
             .advise("pass its directory with --dir, or select a device to restore with --device"));
     }
+    let options = RestoreOptions {
+        nodes: args.nodes,
+        base_port: args.base_port,
+        shards: args.shards,
+        without_root_key: args.without_root_key,
+    };
     if args.this_node {
-        return restore_this_node(&args, output).await;
+        let summary = restore_this_node(&source, &options).await?;
+        let next = if summary.joins {
+            "start the node: it joins the nodes that are running"
+        } else {
+            "start the node; the cluster serves once a majority is restored and running"
+        };
+        let next = format!(
+            "restored backup {} into {}\n{next}",
+            summary.backup,
+            summary.dir.display()
+        );
+        print_summary(&summary, &next, output);
+    } else {
+        let summary = restore_cluster(&source, &options).await?;
+        let dir = summary.dir.display();
+        let next = format!("start the new cluster with `holdfast cluster up --dir {dir}`");
+        print_summary(&summary, &next, output);
+        output::warn(DEVELOPMENT_DEFAULTS);
     }
+    Ok(())
+}
+
+fn print_summary(summary: &RestoreSummary, next: &str, output: OutputMode) {
+    let at = rfc3339::text(summary.at);
+    let secs = summary.start.elapsed().as_secs_f64();
+    match output {
+        OutputMode::Json => output::json(&json!({
+            "dir": summary.dir, "restored_to": at, "devices": summary.devices, "rows_bytes": summary.rows,
+            "seconds": secs, "paused": true,
+            "access": pause::access_json(&summary.access), "warnings": summary.warnings,
+        })),
+        OutputMode::Table => output::line(&format!(
+            "{} devices restored as of {at}, {} of data in {secs:.0} s\n{}\n{next}",
+            summary.devices,
+            mib(summary.rows),
+            pause::post_restore_message(&summary.access)
+        )),
+    }
+}
+
+pub struct RestoreOptions {
+    /// Applies only to a new local cluster, like `base_port`.
+    pub nodes: u16,
+    pub base_port: u16,
+    /// `None` keeps the number of shards in the backup.
+    pub shards: Option<u16>,
+    pub without_root_key: bool,
+}
+
+/// Restores a backup to a new local cluster in `source.dir`.
+pub async fn restore_cluster(source: &RestoreSource<'_>, options: &RestoreOptions) -> Result<RestoreSummary, CliError> {
     let start = Instant::now();
-    let dir = &args.target.dir;
-    let (request, node) = args.source.resolve(&args.target, (args.nodes, false)).await?;
-    check_shards(args.shards, &request).await?;
-    let file = root_key_file(args.root_key_file.as_deref(), node.as_ref());
-    let request = super::keys::prepare(request, (args.root_key_file.as_deref(), node.as_ref())).await?;
-    if args.without_root_key && request.encryption.root().is_some() {
+    let (mut request, node) = source.resolve(false, None).await?;
+    request.nodes = options.nodes;
+    check_shards(options.shards, &request).await?;
+    let file = root_key_file(source.root_key_file, node.as_ref());
+    let request = super::keys::prepare(request, (source.root_key_file, node.as_ref())).await?;
+    if options.without_root_key && request.encryption.root().is_some() {
         return Err(CliError::new(
             Exit::Usage,
             "the backup is encrypted, so the new cluster needs its root key",
         )
         .advise("omit --without-root-key"));
     }
-    if !args.without_root_key {
+    if !options.without_root_key {
         // Fail before reading the backup if the root key is missing.
         root_key(&request.root().await.map_err(restore_failure)?, file, &request).await?;
     }
-    let restore_target = RestoreTarget::prepare(dir)?;
+    let restore_target = RestoreTarget::prepare(source.dir)?;
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&restore_target.work_dir(), &read), &read, &mut progress).await?;
-    let restored = reshard(restored, args.shards, &mut progress).await?;
-    let key = match args.without_root_key {
+    let restored = reshard(restored, options.shards, &mut progress).await?;
+    let key = match options.without_root_key {
         true => None,
         false => root_key(&restored.roots, file, &request).await?,
     };
     progress.set_status("writing the new nodes' data");
-    let summary = RestoreSummary::new(&restored, start);
-    let nodes = (args.nodes, args.base_port);
+    let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);
+    let nodes = (options.nodes, options.base_port);
     let kms = node.and_then(|config| config.security.kms);
     let directory = blocking(move || restore_target.finish(restored, nodes, (key, kms, clock::now()))).await?;
-    drop(progress);
-    summary.print(
-        output,
-        &directory.path,
-        &format!(
-            "start the new cluster with `holdfast cluster up --dir {}`",
-            directory.path.display()
-        ),
-    );
-    output::warn(DEVELOPMENT_DEFAULTS);
-    Ok(())
+    summary.dir = directory.path;
+    Ok(summary)
 }
 
-async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(), CliError> {
+/// Restores a backup to the data directory of the configured node.
+pub async fn restore_this_node(
+    source: &RestoreSource<'_>,
+    options: &RestoreOptions,
+) -> Result<RestoreSummary, CliError> {
     let start = Instant::now();
-    let config = this_node::config(args.source.config())?;
-    let (request, _) = args.source.resolve(&args.target, (1, false)).await?;
+    let config = this_node::config(source.store.config.as_deref())?;
+    let (request, _) = source.resolve(false, None).await?;
     let mut request = super::keys::prepare(request, (None, Some(&config))).await?;
     let keyring = config.security.keyring.clone();
     let encrypts = match config.storage_encryption() {
@@ -141,7 +191,7 @@ async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(),
     let has = |roots: &BTreeSet<RootId>| {
         let has = |root: &RootId| keyring.as_ref().is_some_and(|keyring| keyring.has(*root));
         match roots.iter().find(|root| !has(root)) {
-            Some(missing) if !args.without_root_key => Err(CliError::new(
+            Some(missing) if !options.without_root_key => Err(CliError::new(
                 Exit::BadInput,
                 format!("this node does not have the root key {missing}"),
             )
@@ -151,33 +201,23 @@ async fn restore_this_node(args: &RestoreArgs, output: OutputMode) -> Result<(),
         }
     };
     has(&request.root().await.map_err(restore_failure)?)?;
-    if let Some(shards) = args.shards.filter(|shards| *shards != config.cluster.shards) {
+    if let Some(shards) = options.shards.filter(|shards| *shards != config.cluster.shards) {
         let summary = format!("--shards is {shards}, but cluster.shards is {}", config.cluster.shards);
         return Err(CliError::new(Exit::BadInput, summary).advise("use the same number in both, on every node"));
     }
-    check_shards(args.shards, &request).await?;
-    let node = NodeRestore::prepare(config, &request, args.source.is_relative())?;
+    check_shards(options.shards, &request).await?;
+    let node = NodeRestore::prepare(config, &request, source.to.is_some_and(|time| time.is_relative))?;
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&node.work_dir(), &read), &read, &mut progress).await?;
-    let restored = reshard(restored, args.shards, &mut progress).await?;
+    let restored = reshard(restored, options.shards, &mut progress).await?;
     let keeps_root = has(&restored.roots)?;
     let generation = RestoreGeneration::determine(node.config(), &request, &restored.groups).await?;
-    let next = match generation.joins {
-        true => "start the node: it joins the nodes that are running",
-        false => "start the node; the cluster serves once a majority is restored and running",
-    };
     progress.set_status("writing the node's data");
-    let summary = RestoreSummary::new(&restored, start);
-    let dir = blocking(move || node.finish(restored, generation, (keeps_root, clock::now()))).await?;
-    drop(progress);
-    let next = format!(
-        "restored backup {} into {}\n{next}",
-        request.history.folder,
-        dir.display()
-    );
-    summary.print(output, &dir, &next);
-    Ok(())
+    let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);
+    summary.joins = generation.joins;
+    summary.dir = blocking(move || node.finish(restored, generation, (keeps_root, clock::now()))).await?;
+    Ok(summary)
 }
 
 async fn check_shards(
@@ -219,43 +259,34 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Summary of a completed restore.
-struct RestoreSummary {
-    at: Timestamp,
-    devices: u64,
-    rows: u64,
-    start: Instant,
-    access: node_backup::restore::AccessReport,
-    warnings: Vec<String>,
+pub struct RestoreSummary {
+    pub backup: String,
+    pub dir: PathBuf,
+    /// The restored node joins machines that are already running.
+    pub joins: bool,
+    pub at: Timestamp,
+    pub devices: u64,
+    pub rows: u64,
+    pub start: Instant,
+    pub access: node_backup::restore::AccessReport,
+    pub warnings: Vec<String>,
 }
 
 impl RestoreSummary {
-    fn new(restored: &RestoredBackupState, start: Instant) -> Self {
+    fn new(restored: &RestoredBackupState, backup: &str, start: Instant) -> Self {
         for warning in &restored.warnings {
             output::warn(&format!("warning: {warning}"));
         }
         Self {
+            backup: backup.to_owned(),
+            dir: PathBuf::new(),
+            joins: false,
             at: restored.at,
             devices: restored.groups.iter().map(|group| group.devices).sum(),
             rows: restored.rows_bytes,
             start,
             access: restored.access.clone(),
             warnings: restored.warnings.clone(),
-        }
-    }
-
-    fn print(&self, output: OutputMode, dir: &Path, next: &str) {
-        let (at, secs) = (rfc3339::text(self.at), self.start.elapsed().as_secs_f64());
-        match output {
-            OutputMode::Json => output::json(&json!({
-                "dir": dir, "restored_to": at, "devices": self.devices, "rows_bytes": self.rows, "seconds": secs,
-                "paused": true, "access": pause::access_json(&self.access), "warnings": self.warnings,
-            })),
-            OutputMode::Table => output::line(&format!(
-                "{} devices restored as of {at}, {} of data in {secs:.0} s\n{}\n{next}",
-                self.devices,
-                mib(self.rows),
-                pause::post_restore_message(&self.access)
-            )),
         }
     }
 }

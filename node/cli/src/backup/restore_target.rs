@@ -1,9 +1,8 @@
 //! Creates the directory of a new local cluster from restored state, and locates the root keys that the backup needs.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use actors::device::RootId;
 use actors::id::NodeId;
@@ -182,7 +181,7 @@ pub fn root_key_file<'a>(named: Option<&'a Path>, node: Option<&'a NodeConfig>) 
 pub async fn root_key(
     roots: &BTreeSet<RootId>,
     named: Option<&Path>,
-    order: &BackupRestoreRequest,
+    request: &BackupRestoreRequest,
 ) -> Result<Option<String>, CliError> {
     let if_complete = |text: String| {
         let keyring = Keyring::parse(&text).ok()?;
@@ -198,7 +197,7 @@ pub async fn root_key(
     if let Some(text) = std::env::var("HOLDFAST_SECURITY_ROOT_KEY").ok().and_then(if_complete) {
         return Ok(Some(text));
     }
-    let key_files: Vec<RootKeyFileInfo> = roots::read_key_files(&order.store, &order.history)
+    let key_files: Vec<RootKeyFileInfo> = roots::read_key_files(&request.store, &request.history)
         .await
         .map_err(store_failure)?;
     if let Some(text) = key_files.iter().find_map(|key_files| read(Path::new(&key_files.file))) {

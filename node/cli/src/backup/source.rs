@@ -13,8 +13,8 @@ use node_config::NodeConfig;
 use super::mib;
 use super::point_in_time::PointInTime;
 use super::selection::BackupSelector;
-use super::store::{store_failure, BackupStoreArgs};
-use crate::device::ClusterTarget;
+use super::store::{store_failure, BackupStoreArgs, BackupStoreOptions};
+use crate::device::ClusterAccess;
 use crate::failure::{CliError, Exit};
 use crate::output::ProgressLine;
 use crate::value_parsers;
@@ -55,30 +55,16 @@ fn to(text: &str) -> Result<ToArgument, String> {
 }
 
 impl RestoreSourceArgs {
-    /// Resolves the arguments to a restore request and the node configuration, if any.
-    ///
-    /// # Errors
-    /// The store cannot be read, or the backup is ambiguous.
-    pub async fn resolve(
-        &self,
-        target: &ClusterTarget,
-        (nodes, check): (u16, bool),
-    ) -> Result<(BackupRestoreRequest, Option<NodeConfig>), CliError> {
-        self.resolve_for(target, (nodes, check), None).await
-    }
-
-    /// Like [`Self::resolve`]; `running` names the backup of the cluster into which devices are restored.
-    pub async fn resolve_for(
-        &self,
-        target: &ClusterTarget,
-        (nodes, check): (u16, bool),
-        running: Option<&str>,
-    ) -> Result<(BackupRestoreRequest, Option<NodeConfig>), CliError> {
+    pub fn parse<'a>(
+        &'a self,
+        target: &'a ClusterAccess,
+        root_key_file: Option<&'a Path>,
+    ) -> Result<RestoreSource<'a>, CliError> {
         let mut store_url = self.from.as_deref();
         let mut restore_point = None;
         for to in &self.to {
             let is_duplicate = match to {
-                ToArgument::Time(time) => restore_point.replace(time.at).is_some(),
+                ToArgument::Time(time) => restore_point.replace(*time).is_some(),
                 ToArgument::Location(location) => store_url.replace(location).is_some(),
             };
             if is_duplicate {
@@ -86,14 +72,48 @@ impl RestoreSourceArgs {
                     .advise("pass --from LOCATION and --to TIME once each"));
             }
         }
-        let opened = self.access.open(store_url, Some(&target.dir))?;
-        let selection = BackupSelector {
+        Ok(RestoreSource {
+            location: store_url,
+            to: restore_point,
             name: self.name.as_deref(),
+            store: self.access.options(),
+            dir: &target.dir,
+            root_key_file,
+        })
+    }
+}
+
+/// What the user has specified about the backup to restore.
+pub struct RestoreSource<'a> {
+    pub location: Option<&'a str>,
+    pub to: Option<PointInTime>,
+    pub name: Option<&'a str>,
+    pub store: BackupStoreOptions,
+    /// A local cluster in this directory supplies the default location.
+    pub dir: &'a Path,
+    pub root_key_file: Option<&'a Path>,
+}
+
+impl RestoreSource<'_> {
+    /// Returns the request for a restore to one node, and the node configuration, if any. `running` names the backup of
+    /// the cluster into which devices are restored.
+    ///
+    /// # Errors
+    /// The store cannot be read, or the backup is ambiguous.
+    pub async fn resolve(
+        &self,
+        is_drill: bool,
+        running: Option<&str>,
+    ) -> Result<(BackupRestoreRequest, Option<NodeConfig>), CliError> {
+        let restore_point = self.to.map(|time| time.at);
+        let opened = self.store.open(self.location, Some(self.dir))?;
+        let selection = BackupSelector {
+            name: self.name,
             to: restore_point,
             node: opened.node.as_ref(),
             running,
-            is_configured: store_url.is_none(),
-            is_drill: check,
+            is_configured: self.location.is_none(),
+            is_drill,
         };
         let history = selection.select(&opened.store).await?;
         let request = BackupRestoreRequest {
@@ -101,36 +121,19 @@ impl RestoreSourceArgs {
             store: opened.store,
             history,
             to: restore_point,
-            check,
-            nodes,
+            check: is_drill,
+            nodes: 1,
         };
         Ok((request, opened.node))
     }
 
     /// The local node's data directory and backup name, if the command refers to that backup. Does not access the
     /// store.
-    pub fn own_backup(&self, target: &ClusterTarget) -> Option<(PathBuf, String)> {
-        let location = self.to.iter().find_map(|to| match to {
-            ToArgument::Location(location) => Some(location.as_str()),
-            ToArgument::Time(_) => None,
-        });
-        let config = self
-            .access
-            .unchanged_config(self.from.as_deref().or(location), &target.dir)?;
+    pub fn own_backup(&self) -> Option<(PathBuf, String)> {
+        let config = self.store.unchanged_config(self.location, self.dir)?;
         let name = current_name::read(&config.node.data_dir)?;
-        let is_own = self.name.as_ref().is_none_or(|selected| *selected == name);
+        let is_own = self.name.is_none_or(|selected| selected == name);
         is_own.then_some((config.node.data_dir, name))
-    }
-
-    pub fn config(&self) -> Option<&Path> {
-        self.access.config.as_deref()
-    }
-
-    /// Whether `--to` is relative to now.
-    pub fn is_relative(&self) -> bool {
-        self.to
-            .iter()
-            .any(|to| matches!(to, ToArgument::Time(time) if time.is_relative))
     }
 }
 

@@ -42,6 +42,25 @@ pub struct OpenedBackupStore {
 }
 
 impl BackupStoreArgs {
+    pub fn options(&self) -> BackupStoreOptions {
+        BackupStoreOptions {
+            config: self.config.clone(),
+            endpoint: self.endpoint.clone(),
+            region: self.region.clone(),
+            store_ca: self.store_ca.clone(),
+        }
+    }
+}
+
+/// A node's configuration file, and the settings that override its `[backup]` section.
+pub struct BackupStoreOptions {
+    pub config: Option<PathBuf>,
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    pub store_ca: Option<PathBuf>,
+}
+
+impl BackupStoreOptions {
     /// Opens the store at `location`, falling back to that of `--config` and then that of the local cluster in `dir`.
     ///
     /// # Errors

@@ -1,7 +1,7 @@
 //! `holdfast backup verify`: reads all data in a backup store and reports corrupt or missing objects, missing root
 //! keys, and the data that backups never include.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
@@ -12,7 +12,7 @@ use node_base::rfc3339;
 use serde_json::{json, Value};
 
 use super::mib;
-use super::store::{store_failure, BackupStoreArgs};
+use super::store::{store_failure, BackupStoreArgs, OpenedBackupStore};
 use crate::device::ClusterTarget;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -46,63 +46,26 @@ pub struct BackupVerifyArgs {
 }
 
 /// Verification result of one backup.
-struct BackupVerifyResult {
-    name: String,
-    checked: BackupVerification,
-    problems: Vec<String>,
+pub struct BackupVerifyResult {
+    pub name: String,
+    pub checked: BackupVerification,
+    pub problems: Vec<String>,
 }
 
 pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliError> {
-    let opened = args.access.open(args.from.as_deref(), Some(&args.target.dir))?;
-    let keyring = match &args.root_key_file {
-        Some(file) => Some(Arc::new(read_keyring(file)?)),
-        None => opened.keyring.clone(),
-    };
-    if let Some(keyring) = &keyring {
-        unlock(keyring, opened.node.as_ref()).await?;
-    }
-    let store = opened.store.clone().with_root_keys(keyring.clone());
-    let all = histories(&opened.store, None).await.map_err(store_failure)?;
-    let chosen: Vec<BackupHistory> = all
-        .into_iter()
-        .filter(|history| args.name.as_ref().is_none_or(|name| *name == history.folder))
-        .collect();
-    if chosen.is_empty() {
-        let summary = match &args.name {
-            Some(name) => format!("{} contains no backup {name}", opened.store.location()),
-            None => format!("{} contains no backup", opened.store.location()),
-        };
-        return Err(
-            CliError::new(Exit::Violation, summary).advise("check the location, and see `holdfast backup list`")
-        );
-    }
-    let mut progress = ProgressLine::new();
-    let mut verified = Vec::new();
-    for history in chosen {
-        let mut on_progress = |read: node_backup::inventory::BackupVerifyProgress| {
-            // Steps of 10 % limit the number of lines when the output is logged.
-            let percent = read.bytes * 10 / read.bytes_total.max(1) * 10;
-            progress.set_status(&format!("{}: {percent} % of {}", history.folder, mib(read.bytes_total)));
-        };
-        let checked = verify(&store, &history, &mut on_progress)
-            .await
-            .map_err(store_failure)?;
-        let mut problems = problems(&checked, keyring.as_deref());
-        problems.extend(checked.undecrypted.iter().map(|(root, objects)| format!("{objects} objects are encrypted with the root key {root}, which is missing: pass it with --root-key-file")));
-        verified.push(BackupVerifyResult {
-            name: history.folder,
-            checked,
-            problems,
-        });
-    }
-    drop(progress);
+    let opened = args
+        .access
+        .options()
+        .open(args.from.as_deref(), Some(&args.target.dir))?;
+    let has_keyring = args.root_key_file.is_some() || opened.keyring.is_some();
+    let verified = verify_backups(&opened, args.name.as_deref(), args.root_key_file.as_deref()).await?;
     match output {
         OutputMode::Json => output::json(&json!({
             "depot": opened.store.location(),
             "backups": verified.iter().map(document).collect::<Vec<_>>(),
             "not_in_it": NOT_INCLUDED,
         })),
-        OutputMode::Table => verified.iter().for_each(|verified| show(verified, keyring.is_some())),
+        OutputMode::Table => verified.iter().for_each(|verified| show(verified, has_keyring)),
     }
     let failing: Vec<&str> = verified
         .iter()
@@ -129,10 +92,61 @@ pub async fn run(args: BackupVerifyArgs, output: OutputMode) -> Result<(), CliEr
     .advise("create a new backup with `holdfast backup create`, and keep this one until that completes"))
 }
 
+/// Verifies the backup `name`, or all backups in the store.
+pub async fn verify_backups(
+    opened: &OpenedBackupStore,
+    name: Option<&str>,
+    root_key_file: Option<&Path>,
+) -> Result<Vec<BackupVerifyResult>, CliError> {
+    let keyring = match root_key_file {
+        Some(file) => Some(Arc::new(read_keyring(file)?)),
+        None => opened.keyring.clone(),
+    };
+    if let Some(keyring) = &keyring {
+        unlock(keyring, opened.node.as_ref()).await?;
+    }
+    let store = opened.store.clone().with_root_keys(keyring.clone());
+    let all = histories(&opened.store, None).await.map_err(store_failure)?;
+    let chosen: Vec<BackupHistory> = all
+        .into_iter()
+        .filter(|history| name.is_none_or(|name| name == history.folder))
+        .collect();
+    if chosen.is_empty() {
+        let summary = match name {
+            Some(name) => format!("{} contains no backup {name}", opened.store.location()),
+            None => format!("{} contains no backup", opened.store.location()),
+        };
+        return Err(
+            CliError::new(Exit::Violation, summary).advise("check the location, and see `holdfast backup list`")
+        );
+    }
+    let mut progress = ProgressLine::new();
+    let mut verified = Vec::new();
+    for history in chosen {
+        let mut on_progress = |read: node_backup::inventory::BackupVerifyProgress| {
+            // Steps of 10 % limit the number of lines when the output is logged.
+            let percent = read.bytes * 10 / read.bytes_total.max(1) * 10;
+            progress.set_status(&format!("{}: {percent} % of {}", history.folder, mib(read.bytes_total)));
+        };
+        let checked = verify(&store, &history, &mut on_progress)
+            .await
+            .map_err(store_failure)?;
+        let mut problems = problems(&checked, keyring.as_deref());
+        problems.extend(checked.undecrypted.iter().map(|(root, objects)| format!("{objects} objects are encrypted with the root key {root}, which is missing: pass it with --root-key-file")));
+        verified.push(BackupVerifyResult {
+            name: history.folder,
+            checked,
+            problems,
+        });
+    }
+    Ok(verified)
+}
+
 fn problems(checked: &BackupVerification, keyring: Option<&Keyring>) -> Vec<String> {
     let mut problems: Vec<String> = checked.damaged.iter().map(ToString::to_string).collect();
     problems.extend(checked.holes.iter().map(|hole| {
-        let (first, last) = (hole.first, hole.last);
+        let first = hole.first;
+        let last = hole.last;
         format!(
             "shard {}: entries {first} to {last} are missing (found in no object)",
             hole.shard
@@ -188,7 +202,8 @@ fn show(verified: &BackupVerifyResult, has_keyring: bool) {
         checked.entries
     ));
     for window in checked.windows.iter().filter(|_| checked.undecrypted.is_empty()) {
-        let (from, to) = (rfc3339::text(window.from), rfc3339::text(window.to));
+        let from = rfc3339::text(window.from);
+        let to = rfc3339::text(window.to);
         output::line(&format!("  any point in time from {from} to {to} can be restored"));
     }
     for problem in problems {

@@ -1,6 +1,7 @@
 //! `cluster add`: creates and starts new nodes of a local cluster, then rebalances replicas. Every step can be
 //! repeated: an added node that is not running joins when `cluster start` or `cluster up` starts it.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -35,18 +36,31 @@ pub struct ClusterAddArgs {
 }
 
 pub async fn add(args: ClusterAddArgs, output: OutputMode) -> Result<(), CliError> {
+    let added = add_nodes(&args.dir.dir, args.nodes, args.zone.as_deref(), !args.no_rebalance).await?;
+    print_result(&added, !args.no_rebalance, output);
+    Ok(())
+}
+
+pub struct AddedNodes {
+    pub nodes: Vec<NodeEntry>,
+    pub replication: u8,
+    /// The rebalance has completed.
+    pub settled: bool,
+}
+
+pub async fn add_nodes(dir: &Path, count: u16, zone: Option<&str>, rebalances: bool) -> Result<AddedNodes, CliError> {
     let mut added = Vec::new();
     {
-        let _lock = ClusterDirectory::lock(&args.dir.dir)?;
-        let mut directory = ClusterDirectory::open(&args.dir.dir)?;
-        for _ in 0..args.nodes {
-            added.push(add_one(&mut directory, args.zone.as_deref(), None).await?);
+        let _lock = ClusterDirectory::lock(dir)?;
+        let mut directory = ClusterDirectory::open(dir)?;
+        for _ in 0..count {
+            added.push(add_one(&mut directory, zone, None).await?);
         }
     }
-    let mut directory = ClusterDirectory::open(&args.dir.dir)?;
+    let mut directory = ClusterDirectory::open(dir)?;
     let client = any_node(&directory)?;
     let mut settled = false;
-    if !args.no_rebalance {
+    if rebalances {
         client.rebalance(None).await?;
         settled = matches!(
             rebalance::follow(&client, |_| true).await?,
@@ -54,37 +68,36 @@ pub async fn add(args: ClusterAddArgs, output: OutputMode) -> Result<(), CliErro
         );
     }
     if let Ok(view) = rebalance::fetch_view(&client).await {
-        let _lock = ClusterDirectory::lock(&args.dir.dir)?;
-        directory = ClusterDirectory::open(&args.dir.dir)?;
+        let _lock = ClusterDirectory::lock(dir)?;
+        directory = ClusterDirectory::open(dir)?;
         directory.file.replication = view.replication.max(1);
         directory.save()?;
     }
-    print_result(&directory, &added, (!args.no_rebalance, settled), output);
-    Ok(())
+    directory.file.nodes.retain(|node| added.contains(&node.id));
+    Ok(AddedNodes {
+        nodes: directory.file.nodes,
+        replication: directory.file.replication,
+        settled,
+    })
 }
 
-fn print_result(directory: &ClusterDirectory, added: &[u64], (rebalanced, settled): (bool, bool), output: OutputMode) {
+fn print_result(added: &AddedNodes, rebalanced: bool, output: OutputMode) {
     if output == OutputMode::Json {
-        let nodes: Vec<&NodeEntry> = directory
-            .file
-            .nodes
-            .iter()
-            .filter(|node| added.contains(&node.id))
-            .collect();
+        let ids: Vec<u64> = added.nodes.iter().map(|node| node.id).collect();
         return output::json(&json!({
-            "added": added, "nodes": nodes, "replication": directory.file.replication, "settled": settled,
+            "added": ids, "nodes": added.nodes, "replication": added.replication, "settled": added.settled,
         }));
     }
-    for node in directory.file.nodes.iter().filter(|node| added.contains(&node.id)) {
+    for node in &added.nodes {
         output::line(&format!(
             "node {} joined: mqtt {}, http://{}",
             node.id, node.mqtt, node.http
         ));
     }
-    output::line(&match (rebalanced, settled) {
+    output::line(&match (rebalanced, added.settled) {
         (false, _) => "no replica was moved; run `holdfast cluster rebalance` to distribute them".to_owned(),
         (true, false) => CONTINUES_HINT.to_owned(),
-        (true, true) => format!("replicas are balanced; each shard has {}", directory.file.replication),
+        (true, true) => format!("replicas are balanced; each shard has {}", added.replication),
     });
 }
 

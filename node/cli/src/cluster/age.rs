@@ -13,7 +13,7 @@ use node_api::query::{DeviceListItems, DeviceListParams};
 use node_config::NodeBootstrapInfo;
 use serde_json::json;
 
-use super::directory::{ClusterDirectory, NodeEntry};
+use super::directory::{ClusterDirectory, LocalClusterPlan, NodeEntry};
 use super::{add, process, stop, up, DirArg};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -35,7 +35,18 @@ pub struct AgeArgs {
 }
 
 pub async fn run(args: AgeArgs, output: OutputMode) -> Result<(), CliError> {
-    let (mut directory, mut progress) = (ClusterDirectory::open(&args.dir.dir)?, ProgressLine::new());
+    let history = age(&args.dir.dir, args.bytes).await?;
+    match output {
+        OutputMode::Table => output::line("the aged cluster is running"),
+        OutputMode::Json => output::json(&json!({ "devices": history.devices, "messages": history.messages() })),
+    }
+    Ok(())
+}
+
+/// Adds `bytes` of history per node to a running cluster without devices.
+pub async fn age(dir: &Path, bytes: u64) -> Result<SyntheticHistory, CliError> {
+    let mut directory = ClusterDirectory::open(dir)?;
+    let mut progress = ProgressLine::new();
     let programs = directory
         .file
         .nodes
@@ -48,20 +59,20 @@ pub async fn run(args: AgeArgs, output: OutputMode) -> Result<(), CliError> {
     if !matches!(devices.body.items, DeviceListItems::Devices(items) if items.is_empty()) {
         return Err(cli_error(AgingError::HasDevices));
     }
-    check_space(&directory.path, directory.file.nodes.len() as u64, args.bytes)?;
-    let history = stop_and_age(&mut directory, &programs, args.bytes, &mut progress).await?;
+    check_space(&directory.path, directory.file.nodes.len() as u64, bytes)?;
+    let history = stop_and_age(&mut directory, &programs, bytes, &mut progress).await?;
     up::start_all(&mut directory, &programs, &mut progress).await?;
-    drop(progress);
-    match output {
-        OutputMode::Table => output::line("the aged cluster is running"),
-        OutputMode::Json => output::json(&json!({ "devices": history.devices, "messages": history.messages() })),
-    }
-    Ok(())
+    Ok(history)
 }
 
 /// Creates an aged cluster and leaves it stopped.
-pub(super) async fn create(args: &up::UpArgs, bytes: u64) -> Result<(), CliError> {
-    let (path, plan, mut progress) = (&args.dir.dir, up::plan(args)?, ProgressLine::new());
+pub(super) async fn create(
+    path: &Path,
+    plan: LocalClusterPlan,
+    wants_archive: bool,
+    bytes: u64,
+) -> Result<(), CliError> {
+    let mut progress = ProgressLine::new();
     if ClusterDirectory::find(path)?.is_some() {
         return Err(
             CliError::new(Exit::BadInput, format!("{} already contains a cluster", path.display()))
@@ -70,7 +81,7 @@ pub(super) async fn create(args: &up::UpArgs, bytes: u64) -> Result<(), CliError
     }
     check_space(path, plan.nodes.into(), bytes)?;
     let lock = ClusterDirectory::lock(path)?;
-    let mut directory = ClusterDirectory::plan_new(path, plan)?.with_sql(!args.no_archive);
+    let mut directory = ClusterDirectory::plan_new(path, plan)?.with_sql(wants_archive);
     drop(lock);
     up::start_all(&mut directory, &[], &mut progress).await?;
     stop_and_age(&mut directory, &[], bytes, &mut progress).await.map(drop)
@@ -126,7 +137,8 @@ async fn stop_and_age(
     bytes: u64,
     progress: &mut ProgressLine,
 ) -> Result<SyntheticHistory, CliError> {
-    let (shards, mut stops) = (directory.file.shards, 0);
+    let shards = directory.file.shards;
+    let mut stops = 0;
     let nodes = directory
         .file
         .nodes
@@ -169,7 +181,8 @@ fn write(
     history: &SyntheticHistory,
     progress: &mut ProgressLine,
 ) -> Result<(), AgingError> {
-    let (marker, started) = (path.join(UNFINISHED_FILE), Instant::now());
+    let marker = path.join(UNFINISHED_FILE);
+    let started = Instant::now();
     write_history(nodes, history, &mut |devices| {
         progress.set_status(&format!("writing history: {} %", devices * 10 / history.devices * 10));
         match devices {
@@ -177,7 +190,9 @@ fn write(
             _ => Ok(()),
         }
     })?;
-    let (messages, devices, secs) = (history.messages(), history.devices, started.elapsed().as_secs());
+    let messages = history.messages();
+    let devices = history.devices;
+    let secs = started.elapsed().as_secs();
     progress.note(&format!("wrote {messages} messages of {devices} devices in {secs} s"));
     progress.note(&format!(
         "they span the retention period of {}",

@@ -6,7 +6,7 @@ use node_api::backups::{BackupView, RestoreDrillView};
 use node_api::health::HealthIssue;
 use serde_json::{json, Value};
 
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess};
 
 /// Timeout for the backup status, which depends on the backup store.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(6);
@@ -14,7 +14,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(6);
 const AGE_THRESHOLD_SECS: f64 = 300.0;
 
 /// Fetches the backup status. Returns `None` if no node responds or the token lacks permission.
-pub async fn fetch_status(target: &ClusterTarget) -> Option<BackupView> {
+pub async fn fetch_status(target: &ClusterAccess) -> Option<BackupView> {
     let client = client(target).ok()?.with_deadline(STATUS_TIMEOUT);
     Some(client.backup_status().await.ok()?.body)
 }

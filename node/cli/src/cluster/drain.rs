@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::directory::ClusterDirectory;
 use super::{stop_check, view};
-use crate::device::{self, ClusterTarget};
+use crate::device::{self, ClusterAccess, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -45,11 +45,28 @@ enum DrainAction {
 }
 
 impl DrainArgs {
-    fn for_node(target: &ClusterTarget, id: u64) -> Self {
+    fn request(&self) -> DrainRequest<'_> {
+        DrainRequest {
+            id: self.id,
+            target: &self.target,
+            wait: self.wait.unwrap_or_default(),
+        }
+    }
+}
+
+pub struct DrainRequest<'a> {
+    pub id: u64,
+    pub target: &'a ClusterAccess,
+    /// How long to retry while the cluster is unavailable or not in sync.
+    pub wait: Duration,
+}
+
+impl<'a> DrainRequest<'a> {
+    pub fn for_node(target: &'a ClusterAccess, id: u64) -> Self {
         Self {
             id,
-            target: target.clone(),
-            wait: Some(DRAIN_DEADLINE),
+            target,
+            wait: DRAIN_DEADLINE,
         }
     }
 
@@ -64,7 +81,7 @@ impl DrainArgs {
     /// One client per node, to query each node's own view; with --url only that node.
     fn clients(&self) -> Result<Vec<ApiClient>, CliError> {
         if self.target.url.is_some() {
-            return Ok(vec![device::client(&self.target)?]);
+            return Ok(vec![device::client(self.target)?]);
         }
         let directory = ClusterDirectory::open(&self.target.dir)?;
         self.check_node_exists(&directory)?;
@@ -76,41 +93,15 @@ impl DrainArgs {
     }
 }
 
-/// Drains the node, printing only progress.
-///
-/// # Errors
-/// As `cluster drain`.
-pub(super) async fn drain_node(target: &ClusterTarget, id: u64) -> Result<(), CliError> {
-    wait_drained(&DrainArgs::for_node(target, id)).await
-}
-
-/// Undrains the node without output.
-///
-/// # Errors
-/// As `cluster undrain`.
-pub(super) async fn undrain_node(target: &ClusterTarget, id: u64) -> Result<(), CliError> {
-    send_with_retry(&DrainArgs::for_node(target, id), DrainAction::Undrain).await
+pub async fn undrain_node(request: &DrainRequest<'_>) -> Result<(), CliError> {
+    send_with_retry(request, DrainAction::Undrain).await
 }
 
 pub async fn drain(
     CheckedDrainArgs { node: args, force }: CheckedDrainArgs,
     output: OutputMode,
 ) -> Result<(), CliError> {
-    if args.target.url.is_none() {
-        args.check_node_exists(&ClusterDirectory::open(&args.target.dir)?)?;
-    }
-    let deadline = Instant::now() + args.wait.unwrap_or_default();
-    if !force {
-        stop_check::wait_until_safe(&args.target, args.id, args.wait.unwrap_or_default()).await?;
-    }
-    wait_drained(&args).await?;
-    if !force {
-        let wait = deadline.saturating_duration_since(Instant::now());
-        if let Err(failure) = stop_check::confirm_after_drain(&args.target, args.id, wait).await {
-            let cause = format!("{}; node {} stays drained", failure.cause, args.id);
-            return Err(failure.because(cause));
-        }
-    }
+    drain_checked(&args.request(), force).await?;
     print_result(
         output,
         args.id,
@@ -120,24 +111,44 @@ pub async fn drain(
     Ok(())
 }
 
-async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
-    let clients = args.clients()?;
-    send_with_retry(args, DrainAction::Drain).await?;
+/// Drains the node. Unless `force` is set, every shard must keep an in-sync majority without it.
+pub async fn drain_checked(request: &DrainRequest<'_>, force: bool) -> Result<(), CliError> {
+    if request.target.url.is_none() {
+        request.check_node_exists(&ClusterDirectory::open(&request.target.dir)?)?;
+    }
+    let deadline = Instant::now() + request.wait;
+    if !force {
+        stop_check::wait_until_safe(request.target, request.id, request.wait).await?;
+    }
+    drain_node(request).await?;
+    if !force {
+        let wait = deadline.saturating_duration_since(Instant::now());
+        if let Err(failure) = stop_check::confirm_after_drain(request.target, request.id, wait).await {
+            let cause = format!("{}; node {} stays drained", failure.cause, request.id);
+            return Err(failure.because(cause));
+        }
+    }
+    Ok(())
+}
+
+pub async fn drain_node(request: &DrainRequest<'_>) -> Result<(), CliError> {
+    let clients = request.clients()?;
+    send_with_retry(request, DrainAction::Drain).await?;
     let mut progress = ProgressLine::new();
     let deadline = Instant::now() + DRAIN_DEADLINE;
     loop {
-        let leads = leads(&clients, args.id).await;
+        let leads = leads(&clients, request.id).await;
         if leads == Some(0) {
             return Ok(());
         }
         progress.set_status(&match leads {
-            Some(leads) => format!("draining node {}: it still leads {leads} shards", args.id),
+            Some(leads) => format!("draining node {}: it still leads {leads} shards", request.id),
             None => "no node is reachable; retrying".to_owned(),
         });
         if Instant::now() >= deadline {
             let summary = format!(
                 "node {} still leads shards after {} s",
-                args.id,
+                request.id,
                 DRAIN_DEADLINE.as_secs()
             );
             return Err(CliError::new(Exit::Unavailable, summary)
@@ -149,7 +160,7 @@ async fn wait_drained(args: &DrainArgs) -> Result<(), CliError> {
 }
 
 pub async fn undrain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
-    send_with_retry(&args, DrainAction::Undrain).await?;
+    undrain_node(&args.request()).await?;
     print_result(
         output,
         args.id,
@@ -167,10 +178,10 @@ fn print_result(output: OutputMode, id: u64, state: &str, text: &str) {
 }
 
 /// Sends the request with retries; drain and undrain are idempotent.
-async fn send_with_retry(args: &DrainArgs, action: DrainAction) -> Result<(), CliError> {
-    let until = Instant::now() + args.wait.unwrap_or_default();
+async fn send_with_retry(request: &DrainRequest<'_>, action: DrainAction) -> Result<(), CliError> {
+    let until = Instant::now() + request.wait;
     loop {
-        match send_request(args, action).await {
+        match send_request(request, action).await {
             Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < until => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -180,14 +191,14 @@ async fn send_with_retry(args: &DrainArgs, action: DrainAction) -> Result<(), Cl
 }
 
 /// Sends the request to any node.
-async fn send_request(args: &DrainArgs, action: DrainAction) -> Result<(), CliError> {
-    if args.target.url.is_none() {
-        args.check_node_exists(&ClusterDirectory::open(&args.target.dir)?)?;
+async fn send_request(request: &DrainRequest<'_>, action: DrainAction) -> Result<(), CliError> {
+    if request.target.url.is_none() {
+        request.check_node_exists(&ClusterDirectory::open(&request.target.dir)?)?;
     }
-    let client = device::client(&args.target)?;
+    let client = device::client(request.target)?;
     match action {
-        DrainAction::Drain => client.drain_node(args.id).await?,
-        DrainAction::Undrain => client.undrain_node(args.id).await?,
+        DrainAction::Drain => client.drain_node(request.id).await?,
+        DrainAction::Undrain => client.undrain_node(request.id).await?,
     };
     Ok(())
 }

@@ -6,10 +6,9 @@ use clap::Args;
 use node_api::client::ApiClient;
 use node_api::security::NodeSecurityView;
 
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess, ClusterTarget};
 use crate::failure::{CliError, Exit};
-use crate::output::ProgressLine;
-use crate::output::{self, OutputMode};
+use crate::output::{self, OutputMode, ProgressLine};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
@@ -26,7 +25,7 @@ pub struct ReencryptArgs {
     target: ClusterTarget,
 }
 
-pub async fn status(target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
+pub async fn status(target: &ClusterAccess, output: OutputMode) -> Result<(), CliError> {
     let response = client(target)?.cluster_security().await?;
     if output == OutputMode::Json {
         output::json(&response.raw);
@@ -76,9 +75,15 @@ pub async fn status(target: &ClusterTarget, output: OutputMode) -> Result<(), Cl
 }
 
 pub async fn reencrypt(args: ReencryptArgs, output: OutputMode) -> Result<(), CliError> {
-    let client = client(&args.target)?;
+    reencrypt_nodes(&args.target, args.node, args.decrypt).await?;
+    status(&args.target, output).await
+}
+
+/// Rewrites the data of `selected`, or of every node in turn.
+pub async fn reencrypt_nodes(target: &ClusterAccess, selected: Option<u64>, may_decrypt: bool) -> Result<(), CliError> {
+    let client = client(target)?;
     let view = client.cluster_security().await?.body;
-    let is_selected = |node: u64| args.node.is_none_or(|only| only == node);
+    let is_selected = |node: u64| selected.is_none_or(|only| only == node);
     if let Some(node) = view.unavailable.into_iter().find(|node| is_selected(*node)) {
         return Err(CliError::new(Exit::Unavailable, format!("node {node} is unavailable"))
             .advise("start it, or select another with --node"));
@@ -86,7 +91,7 @@ pub async fn reencrypt(args: ReencryptArgs, output: OutputMode) -> Result<(), Cl
     if let Some(off) = view
         .nodes
         .iter()
-        .find(|it| is_selected(it.node) && !it.storage.enabled && !args.decrypt)
+        .find(|it| is_selected(it.node) && !it.storage.enabled && !may_decrypt)
     {
         return Err(
             CliError::new(Exit::BadInput, format!("encryption is off on node {}", off.node))
@@ -94,10 +99,7 @@ pub async fn reencrypt(args: ReencryptArgs, output: OutputMode) -> Result<(), Cl
         );
     }
     let mut progress = ProgressLine::new();
-    for node in args
-        .node
-        .map_or_else(|| view.nodes.iter().map(|it| it.node).collect(), |only| vec![only])
-    {
+    for node in selected.map_or_else(|| view.nodes.iter().map(|it| it.node).collect(), |only| vec![only]) {
         client.reencrypt_node(node).await?;
         wait(&client, node, &mut progress).await.map_err(|reason| {
             CliError::new(Exit::Unavailable, format!("the re-encryption of node {node} failed"))
@@ -109,7 +111,7 @@ pub async fn reencrypt(args: ReencryptArgs, output: OutputMode) -> Result<(), Cl
     if view.nodes.iter().any(|it| it.settings.backup_encryption.is_some()) {
         output::warn("note: existing backups are not rewritten; take a new full backup with `holdfast backup create`");
     }
-    status(&args.target, output).await
+    Ok(())
 }
 
 async fn wait(client: &ApiClient, node: u64, progress: &mut ProgressLine) -> Result<(), String> {

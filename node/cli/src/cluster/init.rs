@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use super::directory::{ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT};
+use super::directory::{replication, ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT};
 use super::{production, DirArg};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -65,7 +65,7 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
             },
             for_restore: args.for_restore,
         };
-        return production::init(&plan, output);
+        return init_production(&plan, output);
     }
     let _lock = ClusterDirectory::lock(path)?;
     if let Some(found) = ClusterDirectory::find(path)? {
@@ -88,7 +88,8 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
     directory.save()?;
     directory.allow_bootstrap_once()?;
     directory.write_node_files()?;
-    let (file, node) = (&directory.file, &directory.file.nodes[0]);
+    let file = &directory.file;
+    let node = &directory.file.nodes[0];
     if output == OutputMode::Json {
         output::json(&json!({
             "cluster_id": file.cluster_id, "token": file.token, "config": node.config, "http": node.http,
@@ -110,5 +111,45 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
         file.shards,
         directory.path.display()
     ));
+    Ok(())
+}
+
+fn init_production(plan: &production::ProductionPlan<'_>, output: OutputMode) -> Result<(), CliError> {
+    let generated = production::generate(plan)?;
+    let dir = std::path::absolute(plan.dir).unwrap_or_else(|_| plan.dir.to_owned());
+    if output == OutputMode::Json {
+        let nodes = generated.nodes.iter().zip(1..).map(|(node, id)| {
+            json!({ "id": id, "host": node.host, "dir": node.dir, "config": node.dir.join("node.toml"),
+                "url": format!("https://{}", node.https) })
+        });
+        output::json(&json!({
+            "cluster_id": generated.cluster, "shards": plan.shards, "replication": replication(plan.hosts.len() as u16),
+            "nodes": nodes.collect::<Vec<_>>(), "ca": dir.join("ca/ca.pem"), "token_file": dir.join("token"),
+        }));
+        return Ok(());
+    }
+    output::line(&format!(
+        "cluster {} generated; no node is running yet",
+        generated.cluster
+    ));
+    for node in &generated.nodes {
+        output::line(&format!("  copy        {} to {}", node.dir.display(), node.host));
+    }
+    output::line(&format!(
+        "{restore}\x20 start it    holdfast node --config node.toml      on each host, in that directory\n\
+         \x20 check       holdfast status --url https://{} --ca {dir}/ca/ca.pem --token \"$(cat {dir}/token)\"\n\
+         \x20 keep        {dir}/ca and {dir}/token secret: they grant full control of the cluster; nodes do not need \
+         the CA directory\n\x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and \
+         backups do not include them\n\x20 step-by-step guide, including a trial on one machine: docs/production.md",
+        generated.nodes[0].https,
+        dir = dir.display(),
+        restore = match plan.for_restore {
+            true => "  restore it  on each machine, as docs/backup.md describes\n",
+            false => "",
+        },
+    ));
+    if generated.nodes.len() < 3 {
+        output::warn("with fewer than three nodes, a single node failure stops the cluster");
+    }
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use node_api::client::ApiClient;
+use node_api::client::{ApiClient, ApiResponse};
+use node_api::membership::{JoinTokenBody, JoinTokenView};
 use node_config::SeedNode;
 use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
@@ -16,7 +17,8 @@ use super::directory::{
     amqps, create_private_dir, is_production, issue_certificate, stem, write_private, ClusterDirectory, NodeEntry,
     INVITED_PREFIX,
 };
-use super::{invite_production, rebalance, rejoin, token, DirArg};
+use super::invite_production::{self, InvitedHost};
+use super::{rebalance, rejoin, DirArg};
 use crate::check::bad_config;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -62,29 +64,37 @@ pub struct InviteArgs {
 pub async fn run(args: &InviteArgs, output: OutputMode) -> Result<(), CliError> {
     let dir = &args.dir.dir;
     match (is_production(dir), &args.host) {
-        (true, Some(host)) => invite_production::invite(dir, host, args.token.as_deref(), output).await,
+        (true, Some(host)) => {
+            let invited = invite_production::invite(dir, host, args.token.as_deref()).await?;
+            print_host(&invited, host, output);
+            Ok(())
+        }
         (true, None) => Err(CliError::new(Exit::Usage, "no host was given for the new machine")
             .because(format!("{} contains the files of a production cluster", dir.display()))
             .advise("add --node HOST (docs/grow.md)")),
         (false, Some(_)) => Err(CliError::new(Exit::Usage, "--node needs a production cluster")
             .because(format!("`cluster init --production` did not write {}", dir.display()))
             .advise("pass that directory with --dir, or omit --node")),
-        (false, None) => invite(dir, output).await,
+        (false, None) => {
+            let directory = ClusterDirectory::open(dir)?;
+            let (node, until) = invite(&directory).await?;
+            print_result(&directory, &node, &until, output);
+            Ok(())
+        }
     }
 }
 
-async fn invite(dir: &Path, output: OutputMode) -> Result<(), CliError> {
-    let directory = ClusterDirectory::open(dir)?;
-    let client = any_node(&directory)?;
+/// Returns the new node and the time at which its join token expires.
+pub async fn invite(directory: &ClusterDirectory) -> Result<(NodeEntry, String), CliError> {
+    let client = any_node(directory)?;
     // Create the token first: a node that can create it also knows the next node id.
-    let token = token::create_token(&client, TOKEN_TTL).await?.body;
-    let invited = invite_next(&directory, &client, token.token.as_deref().unwrap_or_default()).await;
+    let token = create_token(&client, TOKEN_TTL).await?.body;
+    let invited = invite_next(directory, &client, token.token.as_deref().unwrap_or_default()).await;
     if invited.is_err() {
         // Revoke the unused token.
         let _ = client.revoke_join_token(&token.id).await;
     }
-    print_result(&directory, &invited?, &token.expires_at, output);
-    Ok(())
+    Ok((invited?, token.expires_at))
 }
 
 async fn invite_next(directory: &ClusterDirectory, client: &ApiClient, token: &str) -> Result<NodeEntry, CliError> {
@@ -217,6 +227,28 @@ fn node_settings(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> 
 
 fn unreadable(file: &Path) -> impl FnOnce(std::io::Error) -> CliError + '_ {
     move |error| CliError::disk(format!("cannot read {}", file.display()), &error)
+}
+
+pub(super) async fn create_token(
+    client: &ApiClient,
+    lifetime: Duration,
+) -> Result<ApiResponse<JoinTokenView>, CliError> {
+    let ttl_secs = Some(lifetime.as_secs());
+    Ok(client.create_join_token(&JoinTokenBody { ttl_secs }).await?)
+}
+
+fn print_host(InvitedHost { id, node_dir, until }: &InvitedHost, host: &str, output: OutputMode) {
+    match output {
+        OutputMode::Json => output::json(&json!({
+            "node": id, "host": host, "dir": node_dir, "config": node_dir.join("node.toml"), "expires_at": until,
+        })),
+        OutputMode::Table => output::line(&format!(
+            "node {id} may join until {until}\n\
+             \x20 copy        {} to {host}, and start the node there (docs/production.md)\n\
+             \x20 then        holdfast cluster rebalance",
+            node_dir.display()
+        )),
+    }
 }
 
 #[cfg(test)]

@@ -10,17 +10,15 @@ use std::path::{Path, PathBuf};
 use cluster::NodeAddress;
 use node_auth::tls::{certificates, CertificateInfo};
 use node_config::{NodeConfig, SeedNode};
-use serde_json::json;
 use toml_edit::{value, DocumentMut, Item};
 
 use super::directory::{create_private_dir, write_private};
-use super::invite::TOKEN_TTL;
-use super::{production, rebalance, rejoin, token};
+use super::invite::{create_token, TOKEN_TTL};
+use super::{production, rebalance, rejoin};
 use crate::cert::CaDirectory;
 use crate::check::bad_config;
 use crate::environment;
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode};
 
 /// The initial member whose files are copied.
 struct NodeFilesTemplate {
@@ -30,7 +28,14 @@ struct NodeFilesTemplate {
     stem: String,
 }
 
-pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: OutputMode) -> Result<(), CliError> {
+pub struct InvitedHost {
+    pub id: u64,
+    pub node_dir: PathBuf,
+    /// When the join token expires.
+    pub until: String,
+}
+
+pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>) -> Result<InvitedHost, CliError> {
     production::validate_hosts(&[host.to_owned()])?;
     let authority = CaDirectory::open(&dir.join("ca"))?;
     let template = NodeFilesTemplate::find(dir)?;
@@ -57,7 +62,7 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Out
             )),
         );
     }
-    let join_token = token::create_token(&client, TOKEN_TTL).await?.body;
+    let join_token = create_token(&client, TOKEN_TTL).await?.body;
     let secret = join_token.token.as_deref().unwrap_or_default();
     if let Err(failure) = template.write(&authority, (id, host), &node_dir, (&seeds, secret)) {
         // The first failure is the one to report.
@@ -65,19 +70,11 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>, output: Out
         let _ = fs::remove_dir_all(&node_dir);
         return Err(failure);
     }
-    let until = &join_token.expires_at;
-    match output {
-        OutputMode::Json => output::json(&json!({
-            "node": id, "host": host, "dir": node_dir, "config": node_dir.join("node.toml"), "expires_at": until,
-        })),
-        OutputMode::Table => output::line(&format!(
-            "node {id} may join until {until}\n\
-             \x20 copy        {} to {host}, and start the node there (docs/production.md)\n\
-             \x20 then        holdfast cluster rebalance",
-            node_dir.display()
-        )),
-    }
-    Ok(())
+    Ok(InvitedHost {
+        id,
+        node_dir,
+        until: join_token.expires_at,
+    })
 }
 
 impl NodeFilesTemplate {

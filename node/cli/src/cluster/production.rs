@@ -11,14 +11,12 @@ use cluster::address::is_host;
 use cluster::NodeAddress;
 use node_auth::keys::Keyring;
 use node_auth::tls::ca::CertificateSubject;
-use serde_json::json;
 
 use super::directory::{create_private_dir, random_base64, random_hex, replication, write_private};
 use crate::cert::{CaDirectory, NODE_DAYS, ROOT_DAYS};
 use crate::check::bad_config;
-use crate::environment;
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode};
+use crate::{environment, output};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -76,60 +74,20 @@ impl Ports {
     }
 }
 
-struct GeneratedCluster {
-    cluster: String,
-    nodes: Vec<GeneratedNode>,
+pub struct GeneratedCluster {
+    pub cluster: String,
+    pub nodes: Vec<GeneratedNode>,
 }
 
-struct GeneratedNode {
-    host: String,
-    dir: PathBuf,
-    https: NodeAddress,
+pub struct GeneratedNode {
+    pub host: String,
+    pub dir: PathBuf,
+    pub https: NodeAddress,
 }
 
 /// # Errors
 /// Fails if a host is invalid or duplicated, the directory is not empty (65), or a write fails (74).
-pub fn init(plan: &ProductionPlan<'_>, output: OutputMode) -> Result<(), CliError> {
-    let generated = generate(plan)?;
-    let dir = std::path::absolute(plan.dir).unwrap_or_else(|_| plan.dir.to_owned());
-    if output == OutputMode::Json {
-        let nodes = generated.nodes.iter().zip(1..).map(|(node, id)| {
-            json!({ "id": id, "host": node.host, "dir": node.dir, "config": node.dir.join("node.toml"),
-                "url": format!("https://{}", node.https) })
-        });
-        output::json(&json!({
-            "cluster_id": generated.cluster, "shards": plan.shards, "replication": replication(plan.hosts.len() as u16),
-            "nodes": nodes.collect::<Vec<_>>(), "ca": dir.join("ca/ca.pem"), "token_file": dir.join("token"),
-        }));
-        return Ok(());
-    }
-    output::line(&format!(
-        "cluster {} generated; no node is running yet",
-        generated.cluster
-    ));
-    for node in &generated.nodes {
-        output::line(&format!("  copy        {} to {}", node.dir.display(), node.host));
-    }
-    output::line(&format!(
-        "{restore}\x20 start it    holdfast node --config node.toml      on each host, in that directory\n\
-         \x20 check       holdfast status --url https://{} --ca {dir}/ca/ca.pem --token \"$(cat {dir}/token)\"\n\
-         \x20 keep        {dir}/ca and {dir}/token secret: they grant full control of the cluster; nodes do not need \
-         the CA directory\n\x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and \
-         backups do not include them\n\x20 step-by-step guide, including a trial on one machine: docs/production.md",
-        generated.nodes[0].https,
-        dir = dir.display(),
-        restore = match plan.for_restore {
-            true => "  restore it  on each machine, as docs/backup.md describes\n",
-            false => "",
-        },
-    ));
-    if generated.nodes.len() < 3 {
-        output::warn("with fewer than three nodes, a single node failure stops the cluster");
-    }
-    Ok(())
-}
-
-fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
+pub fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
     validate_hosts(plan.hosts)?;
     let saved_ca = plan.saved.ca.map(CaDirectory::open).transpose()?;
     let root_key = plan.saved.root_key.map_or_else(|| random_base64(32), read_root_key)?;
@@ -310,13 +268,13 @@ mod tests {
     #[test]
     fn restore_reuses_saved_files_and_forbids_empty_start() {
         let temp_dir = tempfile::tempdir().expect("a directory");
-        let (old, new, hosts) = (
-            temp_dir.path().join("old"),
-            temp_dir.path().join("new"),
-            ["a".to_owned()],
-        );
+        let old = temp_dir.path().join("old");
+        let new = temp_dir.path().join("new");
+        let hosts = ["a".to_owned()];
         let former = generate(&plan(&old, &hosts)).expect("written");
-        let (ca, root_key, token) = (old.join("ca"), old.join("node-1/root_key"), old.join("token"));
+        let ca = old.join("ca");
+        let root_key = old.join("node-1/root_key");
+        let token = old.join("token");
         let again = ProductionPlan {
             saved: SavedFiles {
                 ca: Some(&ca),
@@ -351,7 +309,8 @@ mod tests {
             ("one-machine", ["127.0.0.1", "127.0.0.2", "127.0.0.3"]),
             ("six", ["fd00::1", "fd00::2", "fd00::3"]),
         ] {
-            let (dir, hosts) = (temp_dir.path().join(name), hosts.map(str::to_owned));
+            let dir = temp_dir.path().join(name);
+            let hosts = hosts.map(str::to_owned);
             let generated = generate(&plan(&dir, &hosts)).expect(name);
             assert_eq!(generated.nodes.len(), 3);
             let there = temp_dir.path().join(format!("{name}-there"));

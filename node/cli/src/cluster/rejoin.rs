@@ -46,32 +46,14 @@ pub struct RejoinArgs {
 }
 
 pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
-    let before = systemd::load_config(&args.config).map_err(bad_config)?;
-    let data_dir = before.node.data_dir.clone();
-    if let Some(pid) = lock::holder(&data_dir) {
-        let message = format!("process {pid} is using {}; nothing was changed", data_dir.display());
-        return Err(CliError::new(Exit::Unavailable, message).advise("stop the node first: `systemctl stop holdfast`"));
-    }
-    let join = addresses(args, &before)?;
-    let ownership = FileOwnership::read(&args.config)?;
-    let text = node_config::read_text(&args.config).map_err(bad_config)?;
-    let text = to_join_config(&text, &join, args.join_token.is_some())?.to_string();
-    if let Some(token) = &args.join_token {
-        let file = sibling_path(&args.config, TOKEN_FILE);
-        write_private(&file, token.trim().as_bytes())?;
-        ownership.apply_to_secret(&file, &data_dir)?;
-    }
-    let copy = save_copy(&args.config)?;
-    write_private(&args.config, text.as_bytes())?;
-    ownership.apply_ownership(&args.config)?;
-    if let Err(error) = systemd::load_config(&args.config) {
-        // Restore the original: the file has a setting that is invalid for a joining node.
-        let _ = fs::copy(&copy, &args.config);
-        return Err(bad_config(error));
-    }
-    let aside = move_aside(&data_dir)?;
-    print_result(args, aside.as_deref(), &copy, output);
-    if before.tls.peers.is_some() {
+    let prepared = prepare_rejoin(&args.config, &args.join, args.join_token.as_deref())?;
+    print_result(
+        args,
+        prepared.previous_data.as_deref(),
+        &prepared.previous_config,
+        output,
+    );
+    if prepared.needs_certificate {
         output::warn(
             "the node's certificate contains its old id: the first start prints the new id and exits with code 65. \
              Then run `holdfast cert issue --node ID …`, install the certificate and start the node again \
@@ -79,6 +61,47 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
         );
     }
     Ok(())
+}
+
+#[derive(Debug)]
+pub struct PreparedRejoin {
+    /// Where the previous data is now, if there was any.
+    pub previous_data: Option<PathBuf>,
+    pub previous_config: PathBuf,
+    /// The node's certificate contains its previous id.
+    pub needs_certificate: bool,
+}
+
+/// If `seeds` is empty, the node joins through the other nodes in its configuration.
+pub fn prepare_rejoin(config: &Path, seeds: &[SeedNode], token: Option<&str>) -> Result<PreparedRejoin, CliError> {
+    let before = systemd::load_config(config).map_err(bad_config)?;
+    let data_dir = before.node.data_dir.clone();
+    if let Some(pid) = lock::holder(&data_dir) {
+        let message = format!("process {pid} is using {}; nothing was changed", data_dir.display());
+        return Err(CliError::new(Exit::Unavailable, message).advise("stop the node first: `systemctl stop holdfast`"));
+    }
+    let join = addresses(seeds, &before)?;
+    let ownership = FileOwnership::read(config)?;
+    let text = node_config::read_text(config).map_err(bad_config)?;
+    let text = to_join_config(&text, &join, token.is_some())?.to_string();
+    if let Some(token) = token {
+        let file = config.with_file_name(TOKEN_FILE);
+        write_private(&file, token.trim().as_bytes())?;
+        ownership.apply_to_secret(&file, &data_dir)?;
+    }
+    let copy = save_copy(config)?;
+    write_private(config, text.as_bytes())?;
+    ownership.apply_ownership(config)?;
+    if let Err(error) = systemd::load_config(config) {
+        // Restore the original: the file has a setting that is invalid for a joining node.
+        let _ = fs::copy(&copy, config);
+        return Err(bad_config(error));
+    }
+    Ok(PreparedRejoin {
+        previous_data: move_aside(&data_dir)?,
+        previous_config: copy,
+        needs_certificate: before.tls.peers.is_some(),
+    })
 }
 
 fn print_result(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: OutputMode) {
@@ -96,8 +119,8 @@ fn print_result(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: Ou
     ));
 }
 
-fn addresses(args: &RejoinArgs, config: &node_config::NodeConfig) -> Result<Vec<SeedNode>, CliError> {
-    let mut join = args.join.clone();
+fn addresses(seeds: &[SeedNode], config: &node_config::NodeConfig) -> Result<Vec<SeedNode>, CliError> {
+    let mut join = seeds.to_vec();
     if join.is_empty() {
         join.clone_from(&config.cluster.join);
     }
@@ -179,10 +202,6 @@ fn apply_ownership(file: &Path, to: &fs::Metadata, permissions: fs::Permissions)
             &e,
         )
     })
-}
-
-fn sibling_path(file: &Path, name: &str) -> PathBuf {
-    file.with_file_name(name)
 }
 
 /// Saves a copy of the file without overwriting earlier copies.
@@ -269,12 +288,8 @@ operator_token = "a-token-of-some-length"
         fs::write(dir.path().join("secret"), "a secret that is long enough").expect("written");
         fs::create_dir(dir.path().join("data")).expect("made");
         fs::write(dir.path().join("data/identity"), "who").expect("written");
-        let args = RejoinArgs {
-            config: file.clone(),
-            join: Vec::new(),
-            join_token: Some("hfj-1-2-0123456789abcdef".to_owned()),
-        };
-        rejoin(&args, OutputMode::Json).expect("prepared");
+        let rejoin = || prepare_rejoin(&file, &[], Some("hfj-1-2-0123456789abcdef"));
+        rejoin().expect("prepared");
         // The configuration is world-readable, but production mode rejects a world-readable token.
         let is_secret = || check_private(&dir.path().join(TOKEN_FILE), 0o037);
         is_secret().expect("readable only by its owner");
@@ -293,7 +308,7 @@ operator_token = "a-token-of-some-length"
         );
         assert!(dir.path().join("data.damaged-1/identity").exists());
         // A second run before the node starts loses nothing.
-        rejoin(&args, OutputMode::Json).expect("prepared");
+        rejoin().expect("prepared");
         assert!(!dir.path().join("data.damaged-2").exists());
         is_secret().expect("also without data");
     }
@@ -305,21 +320,11 @@ operator_token = "a-token-of-some-length"
         fs::write(dir.path().join("secret"), "a secret that is long enough").expect("written");
         let alone = INITIAL_MEMBER_CONFIG.replace("  { id = 1,", "# { id = 1,");
         fs::write(&file, &alone).expect("written");
-        let args = RejoinArgs {
-            config: file.clone(),
-            join: Vec::new(),
-            join_token: None,
-        };
-        assert_eq!(
-            rejoin(&args, OutputMode::Json).expect_err("no other node").exit,
-            Exit::Usage
-        );
+        let rejoin = || prepare_rejoin(&file, &[], None);
+        assert_eq!(rejoin().expect_err("no other node").exit, Exit::Usage);
         fs::create_dir(dir.path().join("data")).expect("made");
         let lock = lock::acquire(&dir.path().join("data")).expect("free");
-        assert_eq!(
-            rejoin(&args, OutputMode::Json).expect_err("the node is running").exit,
-            Exit::Unavailable
-        );
+        assert_eq!(rejoin().expect_err("the node is running").exit, Exit::Unavailable);
         drop(lock);
         assert_eq!(fs::read_to_string(&file).expect("read"), alone);
     }

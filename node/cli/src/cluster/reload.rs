@@ -1,10 +1,8 @@
 //! `cluster reload`: makes every running node reload its configuration, as on SIGHUP, and prints the changes.
 
-use std::path::Path;
-
 use node_api::node::ConfigChangeView;
 
-use super::{view, ClusterDirectory};
+use super::up::finish_token_rotation;
 use crate::failure::CliError;
 use crate::nodes::{self, NodeSelection};
 use crate::output::OutputMode;
@@ -19,22 +17,6 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
     nodes::report(responses, output, &["node", "changed", "needs a restart"], |view| {
         vec![format_changes(&view.changed), format_changes(&view.needs_restart)]
     })
-}
-
-/// Removes the previous operator token from `cluster.json` once all nodes accept the new one.
-pub(super) async fn finish_token_rotation(dir: &Path) -> Result<(), CliError> {
-    let mut directory = ClusterDirectory::open(dir)?;
-    if directory.previous_token.take().is_none() {
-        return Ok(());
-    }
-    let views = view::fetch_all(&directory).await?;
-    if views.iter().any(Option::is_none) {
-        return Ok(());
-    }
-    let _lock = ClusterDirectory::lock(dir)?;
-    let mut directory = ClusterDirectory::open(dir)?;
-    directory.previous_token = None;
-    directory.save()
 }
 
 fn format_changes(changes: &[ConfigChangeView]) -> String {

@@ -10,7 +10,7 @@ use serde_json::json;
 use super::directory::ClusterDirectory;
 use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
 use super::{listener_check, process, stop};
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess, ClusterTarget};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -30,19 +30,7 @@ pub struct RemoveArgs {
 }
 
 pub async fn remove(args: RemoveArgs, output: OutputMode) -> Result<(), CliError> {
-    let client = remaining_nodes_client(&args)?;
-    let mut removed = match client.remove_node(args.id, &RemoveBody { dead: args.dead }).await {
-        Ok(_) => false,
-        Err(error) if error.is_problem("node-not-found") && is_listed(&args) => true,
-        Err(error) => return Err(error.into()),
-    };
-    if !removed && !args.no_wait {
-        let gone = |view: &ClusterView| view.nodes.iter().all(|node| node.id != args.id);
-        removed = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
-    }
-    if removed && args.target.url.is_none() {
-        stop_and_unlist(&args).await?;
-    }
+    let removed = remove_node(&args.target, args.id, RemoveBody { dead: args.dead }, !args.no_wait).await?;
     match output {
         OutputMode::Json => output::json(&json!({ "node": args.id, "removed": removed })),
         OutputMode::Table if removed => {
@@ -53,20 +41,38 @@ pub async fn remove(args: RemoveArgs, output: OutputMode) -> Result<(), CliError
     Ok(())
 }
 
+/// Returns whether the removal has completed.
+pub async fn remove_node(target: &ClusterAccess, id: u64, body: RemoveBody, waits: bool) -> Result<bool, CliError> {
+    let client = remaining_nodes_client(target, id)?;
+    let mut removed = match client.remove_node(id, &body).await {
+        Ok(_) => false,
+        Err(error) if error.is_problem("node-not-found") && is_listed(target, id) => true,
+        Err(error) => return Err(error.into()),
+    };
+    if !removed && waits {
+        let gone = |view: &ClusterView| view.nodes.iter().all(|node| node.id != id);
+        removed = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
+    }
+    if removed && target.url.is_none() {
+        stop_and_unlist(target, id).await?;
+    }
+    Ok(removed)
+}
+
 /// Whether a local cluster's file lists the node. If the cluster no longer knows a listed node, an earlier removal
 /// completed without being awaited.
-fn is_listed(args: &RemoveArgs) -> bool {
-    let listed = || ClusterDirectory::open(&args.target.dir).is_ok_and(|directory| directory.node(args.id).is_ok());
-    args.target.url.is_none() && listed()
+fn is_listed(target: &ClusterAccess, id: u64) -> bool {
+    let listed = || ClusterDirectory::open(&target.dir).is_ok_and(|directory| directory.node(id).is_ok());
+    target.url.is_none() && listed()
 }
 
 /// Client for the remaining nodes, because a removed node has a stale view.
-fn remaining_nodes_client(args: &RemoveArgs) -> Result<ApiClient, CliError> {
-    if args.target.url.is_some() {
-        return client(&args.target);
+fn remaining_nodes_client(target: &ClusterAccess, id: u64) -> Result<ApiClient, CliError> {
+    if target.url.is_some() {
+        return client(target);
     }
-    let directory = ClusterDirectory::open(&args.target.dir)?;
-    let mut nodes = directory.reachable(Some(args.id));
+    let directory = ClusterDirectory::open(&target.dir)?;
+    let mut nodes = directory.reachable(Some(id));
     if nodes.is_empty() {
         // The only node rejects its own removal with a suitable error.
         nodes = directory.reachable(None);
@@ -75,16 +81,16 @@ fn remaining_nodes_client(args: &RemoveArgs) -> Result<ApiClient, CliError> {
 }
 
 /// Stops the node's process and removes it from `cluster.json`. Its directory is not deleted.
-async fn stop_and_unlist(args: &RemoveArgs) -> Result<(), CliError> {
-    let _lock = ClusterDirectory::lock(&args.target.dir)?;
-    let mut directory = ClusterDirectory::open(&args.target.dir)?;
-    let Ok(node) = directory.node(args.id).cloned() else {
+async fn stop_and_unlist(target: &ClusterAccess, id: u64) -> Result<(), CliError> {
+    let _lock = ClusterDirectory::lock(&target.dir)?;
+    let mut directory = ClusterDirectory::open(&target.dir)?;
+    let Ok(node) = directory.node(id).cloned() else {
         return Ok(());
     };
     if let Some(running) = process::running(&node) {
         stop::stop_process(&node, running, &ProgressLine::new()).await?;
     }
-    directory.file.nodes.retain(|other| other.id != args.id);
+    directory.file.nodes.retain(|other| other.id != id);
     directory.save()
 }
 
@@ -101,7 +107,7 @@ pub(super) mod tests {
     pub fn not_found(kind: &str) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
-        let body = json!({ "type": kind, "title": "not found" }).to_string();
+        let body = serde_json::json!({ "type": kind, "title": "not found" }).to_string();
         std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().expect("a connection");
             let mut request = Vec::new();
@@ -135,20 +141,13 @@ pub(super) mod tests {
         let mut directory = two_nodes(dir.path());
         directory.file.nodes[0].http = not_found(kind);
         directory.save().expect("saved");
-        let args = RemoveArgs {
-            id: 2,
-            dead: false,
-            no_wait: false,
-            target: ClusterTarget {
-                dir: dir.path().to_owned(),
-                url: None,
-                token: None,
-                ca: None,
-                tenant: None,
-                is_ambiguous: false,
-            },
+        let target = ClusterAccess {
+            dir: dir.path().to_owned(),
+            ..ClusterAccess::default()
         };
-        let removed = remove(args, OutputMode::Json).await;
+        let removed = remove_node(&target, 2, RemoveBody { dead: false }, true)
+            .await
+            .map(drop);
         let nodes = ClusterDirectory::open(dir.path()).expect("a cluster").file.nodes;
         (removed, nodes.iter().map(|node| node.id).collect())
     }

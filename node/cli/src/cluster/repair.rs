@@ -14,8 +14,9 @@ use serde_json::json;
 use super::add::{add_one, any_node};
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::rebalance::{self, RebalanceOutcome, CONTINUES_HINT};
-use super::{process, repair_remote, stop, up, view};
-use crate::device::ClusterTarget;
+use super::repair_remote::{self, JoinInstructions};
+use super::{process, stop, up, view};
+use crate::device::{ClusterAccess, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -31,15 +32,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 pub struct RepairArgs {
     /// Node id, starting at 1
     #[arg(value_name = "ID")]
-    pub(super) id: u64,
+    id: u64,
     /// Replace the node regardless of its state, even if it is not running
     #[arg(long)]
-    pub(super) replace: bool,
+    replace: bool,
     /// With --url: do not wait; print the remaining steps
     #[arg(long)]
-    pub(super) no_wait: bool,
+    no_wait: bool,
     #[command(flatten)]
-    pub(super) target: ClusterTarget,
+    target: ClusterTarget,
 }
 
 /// The node's condition as reported by the cluster.
@@ -51,43 +52,109 @@ enum RepairDiagnosis {
 }
 
 pub async fn repair(args: RepairArgs, output: OutputMode) -> Result<(), CliError> {
-    if args.target.url.is_some() {
-        return repair_remote::repair(&args, output).await;
+    let id = args.id;
+    let request = RepairRequest {
+        id,
+        replace: args.replace,
+        no_wait: args.no_wait,
+        target: &args.target,
+    };
+    let (new, text) = match repair_node(&request).await? {
+        RepairOutcome::AwaitsReplacement(instructions) => {
+            print_join_instructions(id, &instructions, output);
+            return Ok(());
+        }
+        RepairOutcome::Healthy => (None, "is healthy; there is nothing to repair".to_owned()),
+        RepairOutcome::Rebuilt => (None, "was rebuilt from the other nodes and is healthy".to_owned()),
+        RepairOutcome::Removing => (None, format!("is being removed: {CONTINUES_HINT}")),
+        RepairOutcome::Replaced { new, settled } => (new, outcome_text(new, settled)),
+        RepairOutcome::ReplacedLocally { new, settled, aside } => {
+            let text = if settled {
+                format!(
+                    "was replaced by node {new}; its previous data is in {}",
+                    aside.display()
+                )
+            } else {
+                format!("is being replaced by node {new}: {CONTINUES_HINT}")
+            };
+            (Some(new), text)
+        }
+    };
+    let document = json!({ "node": id, "replaced_by": new, "healthy": true });
+    output.print(&document, || output::line(&format!("node {id} {text}")));
+    Ok(())
+}
+
+fn outcome_text(new: Option<u64>, settled: bool) -> String {
+    match (new, settled) {
+        (_, false) => format!("is being replaced: {CONTINUES_HINT}"),
+        (Some(new), true) => format!("was replaced by node {new}; every replica is a full voter again"),
+        (None, true) => {
+            "was permanently removed; the other nodes hold its replicas. To restore the node count, run `holdfast \
+             cluster token create`, then `holdfast cluster rejoin` on the new node's host"
+                .to_owned()
+        }
     }
-    if args.no_wait {
+}
+
+fn print_join_instructions(id: u64, instructions: &JoinInstructions, output: OutputMode) {
+    match output {
+        OutputMode::Table => output::line(&instructions.text(id)),
+        OutputMode::Json => output::json(&json!({
+            "node": id, "replaced_by": null, "healthy": false, "token": instructions.token,
+            "expires_at": instructions.until, "join": instructions.join, "commands": instructions.commands(),
+        })),
+    }
+}
+
+pub struct RepairRequest<'a> {
+    pub id: u64,
+    /// Replace the node regardless of its state.
+    pub replace: bool,
+    pub no_wait: bool,
+    pub target: &'a ClusterAccess,
+}
+
+/// `new` is the replacement's id, `settled` whether all replicas have moved, and `aside` the old node's directory.
+pub enum RepairOutcome {
+    Healthy,
+    Rebuilt,
+    AwaitsReplacement(JoinInstructions),
+    Removing,
+    Replaced { new: Option<u64>, settled: bool },
+    ReplacedLocally { new: u64, settled: bool, aside: PathBuf },
+}
+
+pub async fn repair_node(request: &RepairRequest<'_>) -> Result<RepairOutcome, CliError> {
+    if request.target.url.is_some() {
+        return repair_remote::repair(request).await;
+    }
+    if request.no_wait {
         return Err(CliError::new(Exit::Usage, "--no-wait needs --url")
             .because("a local repair has no manual steps to wait for")
             .advise("omit --no-wait"));
     }
-    let directory = ClusterDirectory::open(&args.target.dir)?;
-    let node = directory.node(args.id)?.clone();
+    let directory = ClusterDirectory::open(&request.target.dir)?;
+    let node = directory.node(request.id)?.clone();
     let mut progress = ProgressLine::new();
-    let diagnosis = if args.replace {
+    let diagnosis = if request.replace {
         RepairDiagnosis::Damaged("replacement requested with --replace".to_owned())
     } else if let Some(reason) = restart_blocker(&directory, &node) {
         RepairDiagnosis::Damaged(reason.to_owned())
     } else {
-        ensure_started(&args, &node).await?;
+        ensure_started(request, &node).await?;
         condition(&directory, &node, &mut progress).await?
     };
     match diagnosis {
-        RepairDiagnosis::Healthy => print_result(output, &node, None, "is healthy; there is nothing to repair"),
+        RepairDiagnosis::Healthy => Ok(RepairOutcome::Healthy),
         RepairDiagnosis::Rebuilding => {
             wait_until_rebuilt(&directory, &node, &mut progress).await?;
-            print_result(output, &node, None, "was rebuilt from the other nodes and is healthy");
+            Ok(RepairOutcome::Rebuilt)
         }
         RepairDiagnosis::Damaged(reason) => {
             progress.note(&format!("node {}: {reason}", node.id));
-            replace(&args, &node, &mut progress, output).await?;
+            replace(request, &node, &mut progress).await
         }
-    }
-    Ok(())
-}
-
-fn print_result(output: OutputMode, node: &NodeEntry, new: Option<u64>, text: &str) {
-    match output {
-        OutputMode::Table => output::line(&format!("node {} {text}", node.id)),
-        OutputMode::Json => output::json(&json!({ "node": node.id, "replaced_by": new, "healthy": true })),
     }
 }
 
@@ -113,16 +180,16 @@ fn has_lost_its_data(node: &NodeEntry) -> bool {
 }
 
 /// Starts the node if necessary so that it can report its state.
-async fn ensure_started(args: &RepairArgs, node: &NodeEntry) -> Result<(), CliError> {
+async fn ensure_started(request: &RepairRequest<'_>, node: &NodeEntry) -> Result<(), CliError> {
     if process::running(node).is_some() {
         return Ok(());
     }
-    let started = up::start_quietly(&args.target.dir, node.id, None).await;
+    let started = up::start_quietly(&request.target.dir, node.id, None).await;
     started.map_err(|failure| {
         failure.advise(format!(
             "fix the reported problem, or replace the node anyway: `holdfast cluster repair {} --replace --dir {}`",
             node.id,
-            args.target.dir.display()
+            request.target.dir.display()
         ))
     })
 }
@@ -146,7 +213,8 @@ async fn condition(
 ) -> Result<RepairDiagnosis, CliError> {
     let deadline = Instant::now() + STATE_DEADLINE;
     // Peers may reject a newly started node only after a short delay.
-    let (mut healthy_polls, mut last) = (0, "down".to_owned());
+    let mut healthy_polls = 0;
+    let mut last = "down".to_owned();
     loop {
         if let Some(reported) = reported_state(directory, node).await {
             check_not_halted(&reported)?;
@@ -216,35 +284,26 @@ async fn wait_until_rebuilt(
 }
 
 async fn replace(
-    args: &RepairArgs,
+    request: &RepairRequest<'_>,
     node: &NodeEntry,
     progress: &mut ProgressLine,
-    output: OutputMode,
-) -> Result<(), CliError> {
-    let client = others(&ClusterDirectory::open(&args.target.dir)?, node.id)?;
+) -> Result<RepairOutcome, CliError> {
+    let client = others(&ClusterDirectory::open(&request.target.dir)?, node.id)?;
     {
-        let _lock = ClusterDirectory::lock(&args.target.dir)?;
-        let mut directory = ClusterDirectory::open(&args.target.dir)?;
+        let _lock = ClusterDirectory::lock(&request.target.dir)?;
+        let mut directory = ClusterDirectory::open(&request.target.dir)?;
         if let Some(running) = process::running(node) {
             progress.set_status(&format!("stopping node {}", node.id));
             stop::stop_process(node, running, progress).await?;
         }
         directory.record_process(node.id, None)?;
     }
-    let new = ensure_replacement(&args.target.dir, node, progress).await?;
+    let new = ensure_replacement(&request.target.dir, node, progress).await?;
     remove_dead(&client, node.id).await?;
     let gone = |view: &ClusterView| view.nodes.iter().all(|reported| reported.id != node.id);
     let settled = matches!(rebalance::follow(&client, gone).await?, RebalanceOutcome::Settled(_));
-    let aside = unlist_node(&args.target.dir, node)?;
-    let text = match settled {
-        true => format!(
-            "was replaced by node {new}; its previous data is in {}",
-            aside.display()
-        ),
-        false => format!("is being replaced by node {new}: {CONTINUES_HINT}"),
-    };
-    print_result(output, node, Some(new), &text);
-    Ok(())
+    let aside = unlist_node(&request.target.dir, node)?;
+    Ok(RepairOutcome::ReplacedLocally { new, settled, aside })
 }
 
 /// Returns the replacement node: the one added by an earlier attempt, or a new one.

@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 
 use node_api::client::ApiClient;
 use node_api::cluster::{ClusterNodeView, ClusterView};
-use serde_json::json;
 
-use super::rebalance::{self, fetch_view, RebalanceOutcome, CONTINUES_HINT};
-use super::repair::{check_not_halted, remove_dead, RepairArgs};
-use super::token;
+use super::invite::create_token;
+use super::rebalance::{self, fetch_view, RebalanceOutcome};
+use super::repair::{check_not_halted, remove_dead, RepairOutcome, RepairRequest};
 use crate::device::client;
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode, ProgressLine};
+use crate::output::ProgressLine;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time allowed for the operator to start the replacement. Also the lifetime of the join token.
@@ -29,40 +28,33 @@ enum RepairAction {
     },
 }
 
-pub async fn repair(args: &RepairArgs, output: OutputMode) -> Result<(), CliError> {
-    let client = client(&args.target)?;
+pub async fn repair(request: &RepairRequest<'_>) -> Result<RepairOutcome, CliError> {
+    let client = client(request.target)?;
     let view = fetch_view(&client).await?;
     let mut progress = ProgressLine::new();
-    match plan(args, &view)? {
-        RepairAction::Nothing => print_result(args.id, output, None, "is healthy; there is nothing to repair"),
+    match plan(request, &view)? {
+        RepairAction::Nothing => Ok(RepairOutcome::Healthy),
         RepairAction::Watch => {
-            let is_up = |view: &ClusterView| view.nodes.iter().any(|node| node.id == args.id && node.state == "up");
-            match wait_for(&client, &mut progress, JOIN_DEADLINE, is_up, |_| {
-                format!("node {} is being rebuilt from the other nodes", args.id)
-            })
-            .await?
-            {
-                true => print_result(args.id, output, None, "was rebuilt from the other nodes and is healthy"),
-                false => return Err(incomplete_error(args)),
+            let is_up = |view: &ClusterView| {
+                view.nodes
+                    .iter()
+                    .any(|node| node.id == request.id && node.state == "up")
+            };
+            let status = |_| format!("node {} is being rebuilt from the other nodes", request.id);
+            if !wait_for(&client, &mut progress, JOIN_DEADLINE, is_up, status).await? {
+                return Err(incomplete_error(request));
             }
+            Ok(RepairOutcome::Rebuilt)
         }
         RepairAction::Replace { reason } => {
-            progress.note(&format!("node {}: {reason}", args.id));
-            replace(args, &client, view, &mut progress, output).await?;
+            progress.note(&format!("node {}: {reason}", request.id));
+            replace(request, &client, view, &mut progress).await
         }
     }
-    Ok(())
 }
 
-fn print_result(id: u64, output: OutputMode, new: Option<u64>, text: &str) {
-    match output {
-        OutputMode::Table => output::line(&format!("node {id} {text}")),
-        OutputMode::Json => output::json(&json!({ "node": id, "replaced_by": new, "healthy": true })),
-    }
-}
-
-fn plan(args: &RepairArgs, view: &ClusterView) -> Result<RepairAction, CliError> {
-    let id = args.id;
+fn plan(request: &RepairRequest<'_>, view: &ClusterView) -> Result<RepairAction, CliError> {
+    let id = request.id;
     // A corrupt node has no catalog and cannot report on the other nodes.
     let is_responder = |node: &&ClusterNodeView| view.answered_by == node.id;
     if let Some(damaged) = view
@@ -87,7 +79,7 @@ fn plan(args: &RepairArgs, view: &ClusterView) -> Result<RepairAction, CliError>
         CliError::new(Exit::BadInput, format!("node {id} is {}; {message}", node.state))
             .advise(format!("stop its process first, or run `holdfast cluster remove {id}`"))
     };
-    match (node.state.as_str(), args.replace) {
+    match (node.state.as_str(), request.replace) {
         ("damaged", _) => Ok(RepairAction::Replace {
             reason: node.fault.clone().unwrap_or_else(|| "damaged".to_owned()),
         }),
@@ -110,19 +102,17 @@ fn plan(args: &RepairArgs, view: &ClusterView) -> Result<RepairAction, CliError>
 }
 
 async fn replace(
-    args: &RepairArgs,
+    request: &RepairRequest<'_>,
     client: &ApiClient,
     view: ClusterView,
     progress: &mut ProgressLine,
-    output: OutputMode,
-) -> Result<(), CliError> {
-    let id = args.id;
+) -> Result<RepairOutcome, CliError> {
+    let id = request.id;
     let mut new = None;
     if needs_replacement(id, &view) {
-        let instructions = create_join_instructions(args, client, &view).await?;
-        if args.no_wait {
-            print_join_instructions(id, &instructions, output);
-            return Ok(());
+        let instructions = create_join_instructions(request, client, &view).await?;
+        if request.no_wait {
+            return Ok(RepairOutcome::AwaitsReplacement(instructions));
         }
         progress.note(&instructions.text(id));
         let joined = |view: &ClusterView| !needs_replacement(id, view);
@@ -134,7 +124,7 @@ async fn replace(
         // The token is no longer needed.
         let _ = client.revoke_join_token(&instructions.token_id).await;
         if !has_joined {
-            return Err(incomplete_error(args));
+            return Err(incomplete_error(request));
         }
         let known: Vec<u64> = view.nodes.iter().map(|node| node.id).collect();
         let now = fetch_view(client).await?;
@@ -144,26 +134,12 @@ async fn replace(
         }
     }
     remove_dead(client, id).await?;
-    if args.no_wait {
-        print_result(id, output, new, &format!("is being removed: {CONTINUES_HINT}"));
-        return Ok(());
+    if request.no_wait {
+        return Ok(RepairOutcome::Removing);
     }
     let gone = |view: &ClusterView| view.nodes.iter().all(|node| node.id != id);
     let settled = matches!(rebalance::follow(client, gone).await?, RebalanceOutcome::Settled(_));
-    print_result(id, output, new, &outcome_text(new, settled));
-    Ok(())
-}
-
-fn outcome_text(new: Option<u64>, settled: bool) -> String {
-    match (new, settled) {
-        (_, false) => format!("is being replaced: {CONTINUES_HINT}"),
-        (Some(new), true) => format!("was replaced by node {new}; every replica is a full voter again"),
-        (None, true) => {
-            "was permanently removed; the other nodes hold its replicas. To restore the node count, run `holdfast \
-             cluster token create`, then `holdfast cluster rejoin` on the new node's host"
-                .to_owned()
-        }
-    }
+    Ok(RepairOutcome::Replaced { new, settled })
 }
 
 /// Whether removing the node would leave fewer nodes than the replication factor.
@@ -173,15 +149,15 @@ fn needs_replacement(id: u64, view: &ClusterView) -> bool {
 }
 
 /// Token and addresses that a new node needs to join.
-struct JoinInstructions {
+pub struct JoinInstructions {
     token_id: String,
-    token: String,
-    until: String,
-    join: Vec<String>,
+    pub token: String,
+    pub until: String,
+    pub join: Vec<String>,
 }
 
 impl JoinInstructions {
-    fn commands(&self) -> [String; 2] {
+    pub fn commands(&self) -> [String; 2] {
         [
             format!(
                 "holdfast cluster rejoin --config /etc/holdfast/node.toml --join {} --join-token {}",
@@ -192,7 +168,7 @@ impl JoinInstructions {
         ]
     }
 
-    fn text(&self, id: u64) -> String {
+    pub fn text(&self, id: u64) -> String {
         let [rejoin, start] = self.commands();
         format!(
             "a replacement node must join. On the host of node {id}, stop its process (`systemctl stop holdfast`), \
@@ -206,18 +182,18 @@ impl JoinInstructions {
 }
 
 async fn create_join_instructions(
-    args: &RepairArgs,
+    request: &RepairRequest<'_>,
     client: &ApiClient,
     view: &ClusterView,
 ) -> Result<JoinInstructions, CliError> {
-    let created = token::create_token(client, JOIN_DEADLINE).await?.body;
+    let created = create_token(client, JOIN_DEADLINE).await?.body;
     Ok(JoinInstructions {
         token_id: created.id,
         token: created.token.unwrap_or_default(),
         until: created.expires_at,
-        join: match args.target.url.as_deref().and_then(https_join_address) {
+        join: match request.target.url.as_deref().and_then(https_join_address) {
             Some(address) => vec![address],
-            None => plaintext_join_addresses(args.id, view),
+            None => plaintext_join_addresses(request.id, view),
         },
     })
 }
@@ -236,18 +212,8 @@ fn plaintext_join_addresses(id: u64, view: &ClusterView) -> Vec<String> {
     answering.map(|node| node.http.clone()).collect()
 }
 
-fn print_join_instructions(id: u64, instructions: &JoinInstructions, output: OutputMode) {
-    match output {
-        OutputMode::Table => output::line(&instructions.text(id)),
-        OutputMode::Json => output::json(&json!({
-            "node": id, "replaced_by": null, "healthy": false, "token": instructions.token,
-            "expires_at": instructions.until, "join": instructions.join, "commands": instructions.commands(),
-        })),
-    }
-}
-
-fn incomplete_error(args: &RepairArgs) -> CliError {
-    CliError::new(Exit::Unavailable, format!("node {} is not repaired yet", args.id))
+fn incomplete_error(request: &RepairRequest<'_>) -> CliError {
+    CliError::new(Exit::Unavailable, format!("node {} is not repaired yet", request.id))
         .because("the wait was interrupted or timed out")
         .advise(
             "run the command again to resume; add --replace if the old process is stopped, because its state is then \
@@ -283,6 +249,8 @@ async fn wait_for(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::cluster::view::fixture;
 
@@ -325,21 +293,14 @@ mod tests {
     #[test]
     fn only_damaged_or_down_nodes_are_replaced() {
         let decide = |state: &str, replace: bool| {
-            let target = crate::device::ClusterTarget {
-                dir: "/nowhere".into(),
-                url: Some("http://127.0.0.1:1".to_owned()),
-                token: Some("t".to_owned()),
-                ca: None,
-                tenant: None,
-                is_ambiguous: false,
-            };
-            let args = RepairArgs {
+            let target = &crate::device::ClusterAccess::default();
+            let request = RepairRequest {
                 id: 2,
                 replace,
                 no_wait: false,
                 target,
             };
-            match plan(&args, &view(&[(1, "up"), (2, state), (3, "up")], 3)) {
+            match plan(&request, &view(&[(1, "up"), (2, state), (3, "up")], 3)) {
                 Ok(RepairAction::Nothing) => "nothing",
                 Ok(RepairAction::Watch) => "watch",
                 Ok(RepairAction::Replace { .. }) => "replace",

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use node_api::health::HealthIssue;
 
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Also returns an empty list if no node responds, the nodes run an older version, or the token lacks `backup:read`.
-pub async fn warnings(target: &ClusterTarget) -> Vec<HealthIssue> {
+pub async fn warnings(target: &ClusterAccess) -> Vec<HealthIssue> {
     let Ok(client) = client(target) else { return Vec::new() };
     let response = client.with_deadline(DEADLINE).restore_status().await;
     response.map(|response| response.body.health_issues).unwrap_or_default()

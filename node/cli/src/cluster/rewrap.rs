@@ -5,7 +5,7 @@ use node_api::client::ApiClient;
 use node_base::{clock, rfc3339};
 use serde_json::json;
 
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -19,28 +19,17 @@ pub struct RewrapArgs {
 }
 
 #[derive(Default)]
-struct RewrapTotals {
-    root: String,
-    checked: usize,
-    wrapped: usize,
-    undecryptable: Vec<String>,
+pub struct RewrapTotals {
+    pub root: String,
+    pub checked: usize,
+    pub wrapped: usize,
+    pub undecryptable: Vec<String>,
 }
 
 /// # Errors
 /// Fails if a request fails, or with `Violation` if some keys cannot be unwrapped by any root key.
 pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError> {
-    let tenants = match &args.target.tenant {
-        Some(name) => vec![name.clone()],
-        None => all_tenants(&args.target).await?,
-    };
-    let (mut totals, mut progress) = (RewrapTotals::default(), ProgressLine::new());
-    for tenant in tenants {
-        let client = client(&args.target)?.for_tenant(Some(tenant.clone()));
-        rewrap_tenant(&client, &tenant, &mut totals, &mut progress).await?;
-    }
-    drop(progress);
-    let has_encrypted_backups = check_nodes(&args.target, &totals.root).await?;
-    let backup = renew_backup(&args.target, totals.wrapped > 0 || has_encrypted_backups).await;
+    let (totals, backup) = rewrap_keys(&args.target).await?;
     let RewrapTotals {
         root,
         checked,
@@ -72,8 +61,26 @@ pub async fn rewrap(args: RewrapArgs, output: OutputMode) -> Result<(), CliError
     .advise("add that root key back to security.root_key_file on every node, or assign new keys to the listed entries"))
 }
 
+/// Also returns a note on how long backups need the old root key.
+pub async fn rewrap_keys(target: &ClusterAccess) -> Result<(RewrapTotals, Option<String>), CliError> {
+    let tenants = match &target.tenant {
+        Some(name) => vec![name.clone()],
+        None => all_tenants(target).await?,
+    };
+    let mut totals = RewrapTotals::default();
+    let mut progress = ProgressLine::new();
+    for tenant in tenants {
+        let client = client(target)?.for_tenant(Some(tenant.clone()));
+        rewrap_tenant(&client, &tenant, &mut totals, &mut progress).await?;
+    }
+    drop(progress);
+    let has_encrypted_backups = check_nodes(target, &totals.root).await?;
+    let backup = renew_backup(target, totals.wrapped > 0 || has_encrypted_backups).await;
+    Ok((totals, backup))
+}
+
 /// Checks that no node needs another root key for its data keys, and returns whether backups are encrypted.
-async fn check_nodes(target: &ClusterTarget, root: &str) -> Result<bool, CliError> {
+async fn check_nodes(target: &ClusterAccess, root: &str) -> Result<bool, CliError> {
     let view = match client(target)?.for_tenant(None).cluster_security().await {
         // A tenant's token, or a cluster of an earlier version.
         Err(error) if matches!(error.status(), Some(403 | 404 | 409)) => return Ok(false),
@@ -102,7 +109,7 @@ async fn check_nodes(target: &ClusterTarget, root: &str) -> Result<bool, CliErro
 
 /// Requests a new full backup if keys have changed, and returns a note on how long the old root key is needed. Returns
 /// `None` if backups are not configured.
-async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<String> {
+async fn renew_backup(target: &ClusterAccess, keys_changed: bool) -> Option<String> {
     const ADVICE: &str = "existing backups need the old root key: keep it";
     let client = client(target).ok()?;
     let Ok(response) = client.backup_status().await else {
@@ -126,7 +133,7 @@ async fn renew_backup(target: &ClusterTarget, keys_changed: bool) -> Option<Stri
     Some(note)
 }
 
-async fn all_tenants(target: &ClusterTarget) -> Result<Vec<String>, CliError> {
+async fn all_tenants(target: &ClusterAccess) -> Result<Vec<String>, CliError> {
     let tenants = client(target)?.list_tenants().await?.body;
     Ok(tenants.items.into_iter().map(|tenant| tenant.name).collect())
 }

@@ -1,5 +1,6 @@
 //! `cluster scrub`: makes nodes read and verify all stored data. `status` reports any corruption found.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -8,6 +9,7 @@ use serde_json::json;
 
 use super::directory::ClusterDirectory;
 use super::{process, view, DirArg};
+use crate::backup::mib;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 
@@ -27,8 +29,22 @@ pub struct ScrubArgs {
 }
 
 pub async fn scrub(args: ScrubArgs, output: OutputMode) -> Result<(), CliError> {
-    let directory = ClusterDirectory::open(&args.dir.dir)?;
-    let ids: Vec<u64> = match args.id {
+    let done = scrub_nodes(&args.dir.dir, args.id).await?;
+    match output {
+        OutputMode::Table => done.iter().for_each(|(id, bytes)| {
+            output::line(&format!("node {id}: {} read, no corruption found", mib(*bytes)));
+        }),
+        OutputMode::Json => output::json(&json!({
+            "nodes": done.iter().map(|(id, bytes)| json!({"id": id, "bytes": bytes, "whole": true})).collect::<Vec<_>>(),
+        })),
+    }
+    Ok(())
+}
+
+/// Scrubs `selected`, or all nodes. Returns the id of each node and the bytes that it has read.
+pub async fn scrub_nodes(dir: &Path, selected: Option<u64>) -> Result<Vec<(u64, u64)>, CliError> {
+    let directory = ClusterDirectory::open(dir)?;
+    let ids: Vec<u64> = match selected {
         Some(id) => vec![directory.node(id)?.id],
         None => directory.file.nodes.iter().map(|node| node.id).collect(),
     };
@@ -45,16 +61,7 @@ pub async fn scrub(args: ScrubArgs, output: OutputMode) -> Result<(), CliError> 
             wait_for_pass(&directory, (id, passes), deadline, &mut progress).await?,
         ));
     }
-    drop(progress);
-    match output {
-        OutputMode::Table => done.iter().for_each(|(id, bytes)| {
-            output::line(&format!("node {id}: {} read, no corruption found", mib(*bytes)));
-        }),
-        OutputMode::Json => output::json(&json!({
-            "nodes": done.iter().map(|(id, bytes)| json!({"id": id, "bytes": bytes, "whole": true})).collect::<Vec<_>>(),
-        })),
-    }
-    Ok(())
+    Ok(done)
 }
 
 /// Starts a scrub and returns the number of passes completed before it.
@@ -129,8 +136,4 @@ fn corruption_error(directory: &ClusterDirectory, id: u64) -> CliError {
             "`holdfast status --dir {}` shows what is repaired automatically and what needs action",
             directory.path.display()
         ))
-}
-
-fn mib(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

@@ -5,16 +5,16 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use crate::device::ClusterTarget;
+use crate::device::{ClusterAccess, ClusterTarget};
 
 #[derive(Clone, Debug)]
 pub struct StatusArgs {
-    pub target: ClusterTarget,
+    pub target: ClusterAccess,
 }
 
 impl FromArgMatches for StatusArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut target = ClusterTarget::from_arg_matches(matches)?;
+        let ClusterTarget(mut target) = ClusterTarget::from_arg_matches(matches)?;
         let in_environment = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
         if in_environment("dir") && in_environment("url") {
             target.url = None;

@@ -30,7 +30,7 @@ pub struct StopArgs {
 
 pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
     let StopArgs { node: args, force } = args;
-    let mut directory = ClusterDirectory::open(&args.dir.dir)?;
+    let directory = ClusterDirectory::open(&args.dir.dir)?;
     let node = directory.node(args.id)?.clone();
     let Some(running) = process::running(&node) else {
         print_result(output, &format!("node {} is not running", node.id), &[]);
@@ -45,6 +45,13 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
             .max();
         confirm(node.id, lost.unwrap_or(0))?;
     }
+    stop_node(&args.dir.dir, &node, running).await?;
+    print_result(output, &format!("node {} stopped", node.id), &[node.id]);
+    Ok(())
+}
+
+/// Stops one node gracefully, and never kills it.
+pub async fn stop_node(dir: &Path, node: &NodeEntry, running: RunningNodeProcess) -> Result<(), CliError> {
     process::terminate(running);
     if !process::wait_for_exit(running, STOP_DEADLINE).await {
         let message = format!(
@@ -60,11 +67,8 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
                 running.pid
             )));
     }
-    let _lock = ClusterDirectory::lock(&args.dir.dir)?;
-    directory = ClusterDirectory::open(&args.dir.dir)?;
-    directory.record_process(node.id, None)?;
-    print_result(output, &format!("node {} stopped", node.id), &[node.id]);
-    Ok(())
+    let _lock = ClusterDirectory::lock(dir)?;
+    ClusterDirectory::open(dir)?.record_process(node.id, None)
 }
 
 /// Counts the shards that have quorum and would lose it without this node.

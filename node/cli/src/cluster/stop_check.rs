@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::survey::ClusterSurvey;
-use crate::device::ClusterTarget;
+use crate::device::ClusterAccess;
 use crate::failure::{CliError, Exit};
 use crate::output::ProgressLine;
 
@@ -22,7 +22,7 @@ pub(super) const EARLIER_LEADER_ADVICE: &str = "a leader of the previous version
 
 /// # Errors
 /// Fails if a shard still depends on the node after `wait`.
-pub(super) async fn wait_until_safe(target: &ClusterTarget, id: u64, wait: Duration) -> Result<(), CliError> {
+pub(super) async fn wait_until_safe(target: &ClusterAccess, id: u64, wait: Duration) -> Result<(), CliError> {
     let warnings = poll(target, id, wait).await?;
     let progress = ProgressLine::new();
     warnings.iter().for_each(|warning| progress.note(warning));
@@ -30,12 +30,13 @@ pub(super) async fn wait_until_safe(target: &ClusterTarget, id: u64, wait: Durat
 }
 
 /// Repeats the check without its warnings, because another node may have failed during the drain.
-pub(super) async fn confirm_after_drain(target: &ClusterTarget, id: u64, wait: Duration) -> Result<(), CliError> {
+pub(super) async fn confirm_after_drain(target: &ClusterAccess, id: u64, wait: Duration) -> Result<(), CliError> {
     poll(target, id, wait.max(WAIT_AFTER_DRAIN)).await.map(drop)
 }
 
-async fn poll(target: &ClusterTarget, id: u64, wait: Duration) -> Result<Vec<String>, CliError> {
-    let (start, mut progress) = (Instant::now(), ProgressLine::new());
+async fn poll(target: &ClusterAccess, id: u64, wait: Duration) -> Result<Vec<String>, CliError> {
+    let start = Instant::now();
+    let mut progress = ProgressLine::new();
     loop {
         let failure = match ClusterSurvey::collect(target).await {
             Ok(survey) => match check(&survey, id) {

@@ -9,7 +9,7 @@ use node_api::health::{HealthInput, HealthIssue, NodeRow, ShardRow};
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::{process, rebalance, view};
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, ClusterAccess};
 use crate::failure::CliError;
 use crate::http_client::is_https;
 
@@ -35,7 +35,7 @@ impl ClusterSurvey {
     ///
     /// # Errors
     /// Fails if the directory has no cluster or the URL does not respond.
-    pub async fn collect(target: &ClusterTarget) -> Result<Self, CliError> {
+    pub async fn collect(target: &ClusterAccess) -> Result<Self, CliError> {
         if let Some(url) = &target.url {
             let view = rebalance::fetch_view(&client(target)?).await?;
             return Ok(Self::by_address(url, target.ca.as_deref(), view));

@@ -1,12 +1,9 @@
 //! `cluster token`: manages the time-limited tokens that allow new nodes to join.
 
-use std::time::Duration;
-
 use actors::wire::duration;
 use clap::{Args, Subcommand};
-use node_api::client::{ApiClient, ApiResponse};
-use node_api::membership::{JoinTokenBody, JoinTokenView};
 
+use super::invite::create_token;
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -51,14 +48,6 @@ pub async fn run(command: JoinTokenCommand, output: OutputMode) -> Result<(), Cl
         JoinTokenCommand::List(args) => list(&args, output).await,
         JoinTokenCommand::Revoke(args) => args.revoke(RevokedTokenKind::Join, output).await,
     }
-}
-
-pub(super) async fn create_token(
-    client: &ApiClient,
-    lifetime: Duration,
-) -> Result<ApiResponse<JoinTokenView>, CliError> {
-    let ttl_secs = Some(lifetime.as_secs());
-    Ok(client.create_join_token(&JoinTokenBody { ttl_secs }).await?)
 }
 
 async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), CliError> {

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::directory::{
     ClusterDirectory, DirectoryLock, LocalClusterPlan, NodeEntry, DEFAULT_BASE_PORT, NODES_MAX, PORTS_PER_NODE,
 };
-use super::{process, reload, stop, view, DirArg, NodeArg};
+use super::{process, stop, view, DirArg, NodeArg};
 use crate::console;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
@@ -70,7 +70,7 @@ pub(super) struct StartedNode {
 pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     let path = &args.dir.dir;
     if let Some(bytes) = args.aged {
-        super::age::create(&args, bytes).await?;
+        super::age::create(path, plan(&args)?, !args.no_archive, bytes).await?;
     }
     // Check before locking, so that no lock file is created in a rejected directory.
     ClusterDirectory::find(path)?;
@@ -85,15 +85,44 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
             ClusterDirectory::plan_new(path, plan)?.with_sql(!args.no_archive)
         }
     };
-    wait_for_killed_processes(&directory.file.nodes).await;
-    let drills_newly_allowed = args.allow_drills && !directory.file.allow_drills;
-    directory.file.allow_drills |= args.allow_drills;
-    // Install the handler before starting nodes: Ctrl-C reaches only this process and would leave them running.
     let mut interrupted = std::pin::pin!(stop_signal(args.detach));
+    let options = ClusterStartOptions {
+        allow_drills: args.allow_drills,
+        detach: args.detach,
+    };
+    let Some((started, progress)) = start_cluster(&mut directory, lock, options, interrupted.as_mut()).await? else {
+        return Ok(());
+    };
+    if args.detach {
+        drop(progress);
+        report(&directory, started.len(), output).await;
+        return Ok(());
+    }
+    report(&directory, started.len(), OutputMode::Table).await;
+    foreground(&mut directory, started, progress, interrupted).await
+}
+
+pub struct ClusterStartOptions {
+    pub allow_drills: bool,
+    /// Leave the nodes running if the cluster does not become ready.
+    pub detach: bool,
+}
+
+/// Starts the stopped nodes and waits until the cluster is ready. Returns `None` if it was interrupted.
+pub async fn start_cluster(
+    directory: &mut ClusterDirectory,
+    lock: DirectoryLock,
+    options: ClusterStartOptions,
+    mut interrupted: impl Future<Output = ()> + Unpin,
+) -> Result<Option<(Vec<StartedNode>, ProgressLine)>, CliError> {
+    wait_for_killed_processes(&directory.file.nodes).await;
+    let drills_newly_allowed = options.allow_drills && !directory.file.allow_drills;
+    directory.file.allow_drills |= options.allow_drills;
+    // The first poll installs the handler. Without it, Ctrl-C would end only this process and not the nodes.
     let mut started = tokio::select! {
         biased;
-        () = &mut interrupted => return Ok(()),
-        started = start_missing(&mut directory, None) => started?,
+        () = &mut interrupted => return Ok(None),
+        started = start_missing(directory, None) => started?,
     };
     drop(lock);
     let mut progress = ProgressLine::new();
@@ -103,22 +132,17 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
     let ready = tokio::select! {
         biased;
         () = &mut interrupted => None,
-        ready = wait_ready(&directory, &mut started, &mut progress) => Some(ready),
+        ready = wait_ready(directory, &mut started, &mut progress) => Some(ready),
     };
-    if !matches!(ready, Some(Ok(()))) && !args.detach {
-        stop::stop_all(&mut directory, &mut progress).await?;
+    if !matches!(ready, Some(Ok(()))) && !options.detach {
+        stop::stop_all(directory, &mut progress).await?;
     }
     match ready {
-        None => return Ok(()),
+        None => return Ok(None),
         Some(ready) => ready?,
     }
-    reload::finish_token_rotation(path).await?;
-    if args.detach {
-        drop(progress);
-        report(&directory, started.len(), output).await;
-        return Ok(());
-    }
-    foreground(&mut directory, started, progress, interrupted).await
+    finish_token_rotation(&directory.path).await?;
+    Ok(Some((started, progress)))
 }
 
 /// Resolves on a stop signal. Never resolves for detached nodes.
@@ -130,25 +154,38 @@ async fn stop_signal(detached: bool) {
 }
 
 pub async fn start(args: NodeArg, output: OutputMode) -> Result<(), CliError> {
-    let (lock, mut directory) = lock_and_open(&args.dir.dir, args.id)?;
-    let node = directory.node(args.id)?.clone();
+    match start_node(&args.dir.dir, args.id).await? {
+        (directory, NodeStart::AlreadyRunning { pid }) => {
+            let text = format!("node {} is already running (pid {pid})", args.id);
+            print_node_state(output, &text, directory.node(args.id)?, None);
+        }
+        (directory, NodeStart::Started(state)) => {
+            let text = state.text(args.id, &directory.path);
+            print_node_state(output, &text, directory.node(args.id)?, Some(&state));
+        }
+    }
+    Ok(())
+}
+
+pub enum NodeStart {
+    AlreadyRunning { pid: u32 },
+    Started(StartupState),
+}
+
+/// Starts one node, and waits until it reports its state.
+pub async fn start_node(dir: &Path, id: u64) -> Result<(ClusterDirectory, NodeStart), CliError> {
+    let (lock, mut directory) = lock_and_open(dir, id)?;
+    let node = directory.node(id)?.clone();
     wait_for_killed_processes(std::slice::from_ref(&node)).await;
     if let Some(running) = process::running(&node) {
-        print_node(
-            output,
-            &format!("node {} is already running (pid {})", node.id, running.pid),
-            &node,
-        );
-        return Ok(());
+        return Ok((directory, NodeStart::AlreadyRunning { pid: running.pid }));
     }
-    let mut started = start_missing(&mut directory, Some(args.id)).await?;
+    let mut started = start_missing(&mut directory, Some(id)).await?;
     drop(lock);
     wait_serving(&directory, &node, &mut started).await?;
-    reload::finish_token_rotation(&args.dir.dir).await?;
+    finish_token_rotation(dir).await?;
     let startup_state = wait_for_startup_state(&directory, &node, &mut started).await?;
-    let text = startup_state.text(node.id, &directory.path);
-    print_node_state(output, &text, directory.node(args.id)?, Some(&startup_state));
-    Ok(())
+    Ok((directory, NodeStart::Started(startup_state)))
 }
 
 /// Starts the stopped nodes, each with its entry in `programs` if it has one, and waits until every shard has a leader.
@@ -157,7 +194,8 @@ pub(super) async fn start_all(
     programs: &[PathBuf],
     progress: &mut ProgressLine,
 ) -> Result<(), CliError> {
-    let (lock, mut started) = (ClusterDirectory::lock(&directory.path)?, Vec::new());
+    let lock = ClusterDirectory::lock(&directory.path)?;
+    let mut started = Vec::new();
     for (node, program) in directory.file.nodes.clone().iter().zip(programs) {
         directory.binary = Some(program.clone());
         started.extend(start_missing(directory, Some(node.id)).await?);
@@ -191,7 +229,7 @@ fn lock_and_open(path: &Path, id: u64) -> Result<(DirectoryLock, ClusterDirector
 }
 
 /// State that a newly started node reports.
-enum StartupState {
+pub enum StartupState {
     Ready,
     Drained,
     Rebuilding,
@@ -201,7 +239,7 @@ enum StartupState {
 }
 
 impl StartupState {
-    fn state(&self) -> &'static str {
+    pub fn state(&self) -> &'static str {
         match self {
             Self::Ready => "up",
             Self::Drained => "draining",
@@ -211,7 +249,7 @@ impl StartupState {
         }
     }
 
-    fn text(&self, id: u64, dir: &Path) -> String {
+    pub fn text(&self, id: u64, dir: &Path) -> String {
         let dir = dir.display();
         match self {
             Self::Ready => format!("node {id} is ready"),
@@ -288,10 +326,6 @@ const EXIT_GRACE: Duration = Duration::from_millis(400);
 /// Time allowed for a responding node to become ready before it is reported as not ready.
 const STARTUP_STATE_DEADLINE: Duration = Duration::from_secs(8);
 
-fn print_node(output: OutputMode, text: &str, node: &NodeEntry) {
-    print_node_state(output, text, node, None);
-}
-
 fn print_node_state(output: OutputMode, text: &str, node: &NodeEntry, startup_state: Option<&StartupState>) {
     match output {
         OutputMode::Table => output::line(text),
@@ -305,7 +339,7 @@ fn print_node_state(output: OutputMode, text: &str, node: &NodeEntry, startup_st
     }
 }
 
-pub(super) fn plan(args: &UpArgs) -> Result<LocalClusterPlan, CliError> {
+fn plan(args: &UpArgs) -> Result<LocalClusterPlan, CliError> {
     let plan = LocalClusterPlan {
         nodes: args.nodes.unwrap_or(NODES_DEFAULT),
         base_port: args.base_port.unwrap_or(DEFAULT_BASE_PORT),
@@ -410,11 +444,9 @@ async fn wait_ready(
             .map(|v| v.as_ref().map_or(0, view::shards_with_leader))
             .min()
             .unwrap_or(0);
-        let (responding, nodes, shards) = (
-            views.len() - unresponsive.len(),
-            views.len(),
-            usize::from(directory.file.shards),
-        );
+        let responding = views.len() - unresponsive.len();
+        let nodes = views.len();
+        let shards = usize::from(directory.file.shards);
         if unresponsive.is_empty() && views.iter().flatten().all(|v| view::all_have_leaders(v, shards)) {
             let mut issues = views
                 .iter()
@@ -499,7 +531,8 @@ pub(super) fn fail_if_exited(directory: &ClusterDirectory, started: &mut [Starte
             Some(74) => Exit::Disk,
             _ => Exit::Unavailable,
         };
-        let (log, dir) = (&directory.node(node.id)?.log, directory.path.display());
+        let log = &directory.node(node.id)?.log;
+        let dir = directory.path.display();
         let tail = process::log_tail(log);
         let advice = match tail.contains(REMOVED_MARKER) {
             true => format!(
@@ -568,7 +601,6 @@ async fn foreground(
     mut progress: ProgressLine,
     interrupted: impl Future<Output = ()>,
 ) -> Result<(), CliError> {
-    report(directory, started.len(), OutputMode::Table).await;
     progress.note("Ctrl-C stops the nodes");
     let mut interrupted = std::pin::pin!(interrupted);
     loop {
@@ -600,4 +632,20 @@ fn reap_exited(path: &Path, started: &mut Vec<StartedNode>, progress: &ProgressL
         }
         _ => true,
     });
+}
+
+/// Removes the previous operator token from `cluster.json` once all nodes accept the new one.
+pub(super) async fn finish_token_rotation(dir: &Path) -> Result<(), CliError> {
+    let mut directory = ClusterDirectory::open(dir)?;
+    if directory.previous_token.take().is_none() {
+        return Ok(());
+    }
+    let views = view::fetch_all(&directory).await?;
+    if views.iter().any(Option::is_none) {
+        return Ok(());
+    }
+    let _lock = ClusterDirectory::lock(dir)?;
+    let mut directory = ClusterDirectory::open(dir)?;
+    directory.previous_token = None;
+    directory.save()
 }

@@ -7,14 +7,15 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use node_api::cluster::ShardProgressView;
+use node_api::client::ApiResponse;
+use node_api::cluster::{RaisedLevelView, ShardProgressView};
 use node_api::health::ShardRow;
 use serde_json::json;
 
 use super::directory::{ClusterDirectory, NodeEntry};
 use super::survey::ClusterSurvey;
 use super::{drain, process, stop, stop_check, up, view};
-use crate::device::{self, ClusterTarget};
+use crate::device::{self, ClusterAccess, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, ProgressLine};
 use crate::value_parsers;
@@ -54,54 +55,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         Some(program) => program.clone(),
         None => node_base::program::current_binary(),
     };
-    let version =
-        fs::metadata(&program).map_err(|e| CliError::disk(format!("cannot read {}", program.display()), &e))?;
-    check_runs(&program)?;
-    let directory = ClusterDirectory::open(&args.target.dir)?;
-    let mut progress = ProgressLine::new();
-    let mut upgraded = Vec::new();
-    if let Some(id) = args.node {
-        directory.node(id)?;
-    }
-    let selected_nodes = directory
-        .file
-        .nodes
-        .iter()
-        .filter(|node| args.node.is_none_or(|id| id == node.id));
-    for node in selected_nodes {
-        let Some(running) = process::running(node) else {
-            progress.note(&format!("node {} is not running; skipped", node.id));
-            continue;
-        };
-        let current_exe = fs::metadata(format!("/proc/{}/exe", running.pid));
-        if current_exe.is_ok_and(|current_exe| (current_exe.dev(), current_exe.ino()) == (version.dev(), version.ino()))
-        {
-            continue;
-        }
-        if !args.force {
-            wait_until_healthy(&args.target, &mut progress).await?;
-            stop_check::wait_until_safe(&args.target, node.id, HEALTHY_DEADLINE).await?;
-        }
-        restart_node(&args, node, running, (&program, &mut progress)).await?;
-        upgraded.push(node.id);
-        progress.note(&format!("node {} runs {}", node.id, program.display()));
-    }
-    if !args.force {
-        wait_until_healthy(&args.target, &mut progress).await?;
-    }
-    let survey = ClusterSurvey::collect(&args.target).await?;
-    // A drain that an interrupted upgrade left is indistinguishable from an operator's.
-    for row in survey
-        .node_rows(&survey.shard_rows())
-        .iter()
-        .filter(|row| row.state.starts_with("drain"))
-    {
-        progress.note(&format!(
-            "warning: node {0} is still drained; `holdfast cluster undrain {0} {1}` returns it to service",
-            row.id, survey.target_args
-        ));
-    }
-    drop(progress);
+    let (upgraded, survey) = upgrade_nodes(&args.target, args.node, &program, args.force).await?;
     match output {
         OutputMode::Json => output::json(&json!({ "upgraded": upgraded, "feature_level": survey.level() })),
         OutputMode::Table => {
@@ -119,6 +73,63 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
         }
     }
     Ok(())
+}
+
+/// Restarts `selected`, or all running nodes, with `program`. Returns their ids and the resulting state.
+pub async fn upgrade_nodes(
+    target: &ClusterAccess,
+    selected: Option<u64>,
+    program: &Path,
+    force: bool,
+) -> Result<(Vec<u64>, ClusterSurvey), CliError> {
+    let version =
+        fs::metadata(program).map_err(|e| CliError::disk(format!("cannot read {}", program.display()), &e))?;
+    check_runs(program)?;
+    let directory = ClusterDirectory::open(&target.dir)?;
+    let mut progress = ProgressLine::new();
+    let mut upgraded = Vec::new();
+    if let Some(id) = selected {
+        directory.node(id)?;
+    }
+    let selected_nodes = directory
+        .file
+        .nodes
+        .iter()
+        .filter(|node| selected.is_none_or(|id| id == node.id));
+    for node in selected_nodes {
+        let Some(running) = process::running(node) else {
+            progress.note(&format!("node {} is not running; skipped", node.id));
+            continue;
+        };
+        let current_exe = fs::metadata(format!("/proc/{}/exe", running.pid));
+        if current_exe.is_ok_and(|current_exe| (current_exe.dev(), current_exe.ino()) == (version.dev(), version.ino()))
+        {
+            continue;
+        }
+        if !force {
+            wait_until_healthy(target, &mut progress).await?;
+            stop_check::wait_until_safe(target, node.id, HEALTHY_DEADLINE).await?;
+        }
+        restart_node(target, node, running, program, force, &mut progress).await?;
+        upgraded.push(node.id);
+        progress.note(&format!("node {} runs {}", node.id, program.display()));
+    }
+    if !force {
+        wait_until_healthy(target, &mut progress).await?;
+    }
+    let survey = ClusterSurvey::collect(target).await?;
+    // A drain that an interrupted upgrade left is indistinguishable from an operator's.
+    for row in survey
+        .node_rows(&survey.shard_rows())
+        .iter()
+        .filter(|row| row.state.starts_with("drain"))
+    {
+        progress.note(&format!(
+            "warning: node {0} is still drained; `holdfast cluster undrain {0} {1}` returns it to service",
+            row.id, survey.target_args
+        ));
+    }
+    Ok((upgraded, survey))
 }
 
 /// Otherwise the first node would stay down.
@@ -139,10 +150,12 @@ fn check_runs(program: &Path) -> Result<(), CliError> {
 
 /// Drains and stops the node, starts it with the new binary, and undrains it.
 async fn restart_node(
-    UpgradeArgs { target, force, .. }: &UpgradeArgs,
+    target: &ClusterAccess,
     node: &NodeEntry,
     running: process::RunningNodeProcess,
-    (program, progress): (&Path, &mut ProgressLine),
+    program: &Path,
+    force: bool,
+    progress: &mut ProgressLine,
 ) -> Result<(), CliError> {
     progress.set_status(&format!("node {}: draining", node.id));
     let survey = ClusterSurvey::collect(target).await?;
@@ -152,16 +165,17 @@ async fn restart_node(
     let was_draining = nodes
         .iter()
         .any(|row| row.id == node.id && row.state.starts_with("drain"));
+    let drain = drain::DrainRequest::for_node(target, node.id);
     if !is_alone {
-        match drain::drain_node(target, node.id).await {
-            Err(failure) if *force && failure.exit == Exit::Unavailable => {
+        match drain::drain_node(&drain).await {
+            Err(failure) if force && failure.exit == Exit::Unavailable => {
                 progress.note(&format!("warning: failed to drain node {}: {}", node.id, failure.cause));
             }
             drained => drained?,
         }
         if !force {
             let confirmed = stop_check::confirm_after_drain(target, node.id, HEALTHY_DEADLINE).await;
-            if confirmed.is_err() && !was_draining && drain::undrain_node(target, node.id).await.is_err() {
+            if confirmed.is_err() && !was_draining && drain::undrain_node(&drain).await.is_err() {
                 progress.note(&format!("warning: failed to undrain node {}", node.id));
             }
             confirmed?;
@@ -171,14 +185,16 @@ async fn restart_node(
     stop::stop_process(node, running, progress).await?;
     up::start_quietly(&target.dir, node.id, Some(program)).await?;
     if !is_alone && !was_draining {
-        drain::undrain_node(target, node.id).await?;
+        drain::undrain_node(&drain).await?;
     }
     Ok(())
 }
 
 /// Waits until there is no serious health issue. The deadline starts again whenever a catch-up gets further.
-async fn wait_until_healthy(target: &ClusterTarget, progress: &mut ProgressLine) -> Result<(), CliError> {
-    let (mut furthest, mut peak_lag, mut least_lag) = ((0, 0), 0, u64::MAX);
+async fn wait_until_healthy(target: &ClusterAccess, progress: &mut ProgressLine) -> Result<(), CliError> {
+    let mut furthest = (0, 0);
+    let mut peak_lag = 0;
+    let mut least_lag = u64::MAX;
     let mut deadline = Instant::now() + HEALTHY_DEADLINE;
     loop {
         let survey = ClusterSurvey::collect(target).await?;
@@ -236,7 +252,20 @@ fn lag_out_of_sync(shard: &ShardRow) -> u64 {
         .sum()
 }
 
-async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliError> {
+async fn finish(target: &ClusterAccess, output: OutputMode) -> Result<(), CliError> {
+    let response = finish_upgrade(target).await?;
+    match output {
+        OutputMode::Json => output::json(&response.raw),
+        OutputMode::Table => output::line(&format!(
+            "feature level {} is now active; rollback to the previous version is no longer possible",
+            response.body.level
+        )),
+    }
+    Ok(())
+}
+
+/// Activates the feature level that all nodes support.
+pub async fn finish_upgrade(target: &ClusterAccess) -> Result<ApiResponse<RaisedLevelView>, CliError> {
     let survey = ClusterSurvey::collect(target).await?;
     if let Some(behind) = survey.level().filter(|level| !level.held_down_by.is_empty()) {
         let ids: Vec<String> = behind.held_down_by.iter().map(ToString::to_string).collect();
@@ -255,12 +284,5 @@ async fn finish(target: &ClusterTarget, output: OutputMode) -> Result<(), CliErr
         )
         .advise("see `holdfast status`, upgrade that node, then run --finish again"));
     }
-    match output {
-        OutputMode::Json => output::json(&response.raw),
-        OutputMode::Table => output::line(&format!(
-            "feature level {} is now active; rollback to the previous version is no longer possible",
-            response.body.level
-        )),
-    }
-    Ok(())
+    Ok(response)
 }

@@ -13,8 +13,8 @@ use crate::failure::{CliError, Exit};
 use crate::value_parsers;
 
 /// The cluster to use: by URL if one is set, otherwise by directory.
-#[derive(Clone, Debug)]
-pub struct ClusterTarget {
+#[derive(Clone, Debug, Default)]
+pub struct ClusterAccess {
     pub dir: PathBuf,
     pub url: Option<String>,
     pub token: Option<String>,
@@ -22,6 +22,18 @@ pub struct ClusterTarget {
     pub tenant: Option<String>,
     /// The environment sets both the directory and the URL, which may refer to different clusters.
     pub is_ambiguous: bool,
+}
+
+/// The options that select a cluster.
+#[derive(Clone, Debug)]
+pub struct ClusterTarget(pub ClusterAccess);
+
+impl std::ops::Deref for ClusterTarget {
+    type Target = ClusterAccess;
+
+    fn deref(&self) -> &ClusterAccess {
+        &self.0
+    }
 }
 
 /// Raw values from the command line or the environment.
@@ -69,7 +81,7 @@ impl FromArgMatches for ClusterTarget {
         // A token in the environment belongs to the URL in the environment, if there is one.
         let is_for_url = dir && !token && raw.url.is_some();
         let url = raw.url.filter(|_| !dir);
-        Ok(Self {
+        Ok(Self(ClusterAccess {
             dir: raw.dir,
             token: raw
                 .token
@@ -79,7 +91,7 @@ impl FromArgMatches for ClusterTarget {
             ca: raw.ca,
             tenant: raw.tenant,
             is_ambiguous,
-        })
+        }))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -101,7 +113,7 @@ impl Args for ClusterTarget {
 /// # Errors
 /// Fails if the URL is invalid or has no token (64), the CA certificates cannot be loaded (65), or the directory has no
 /// cluster.
-pub fn client(target: &ClusterTarget) -> Result<ApiClient, CliError> {
+pub fn client(target: &ClusterAccess) -> Result<ApiClient, CliError> {
     if let Some(url) = &target.url {
         if reqwest::Url::parse(url).is_err() {
             return Err(CliError::new(Exit::Usage, format!("{url:?} is not a valid URL"))
@@ -179,7 +191,7 @@ mod tests {
             ("https://holdfast.example", true),
         ] {
             assert_eq!(is_other_cluster(url, dir.path()), other, "{url}");
-            let target = ClusterTarget {
+            let target = ClusterAccess {
                 dir: dir.path().to_owned(),
                 url: Some(url.to_owned()),
                 token: Some("t".to_owned()),
