@@ -13,6 +13,7 @@ pub mod command;
 pub mod corruption;
 pub mod drill;
 pub mod fault_step;
+pub mod free_ports;
 pub mod host_agent;
 pub mod kubernetes;
 pub mod launcher;

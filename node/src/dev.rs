@@ -5,12 +5,12 @@
 use std::path::PathBuf;
 
 use node_base::observe::logs::FILTER_DEFAULT;
-use node_cli::cluster::{
-    check_ports, find_by_pid, running, ClusterDirectory, LocalClusterPlan, ALLOW_DRILLS, DEFAULT_BASE_PORT,
-};
 use node_cli::failure::{CliError, Exit};
 use node_cli::output::{self, OutputMode};
-use node_cli::{bad_config, console, environment, DevArgs};
+use node_cli::{console, DevArgs};
+use node_local::directory::{ClusterDirectory, LocalClusterPlan, ALLOW_DRILLS, DEFAULT_BASE_PORT};
+use node_local::environment::{self, bad_config};
+use node_local::process::{check_ports, find_by_pid, running};
 
 use super::node::to_cli_error;
 use crate::serve;

@@ -4,7 +4,8 @@ use cluster::api::ClusterStartError;
 use cluster::data_keys::DataKeyError;
 use cluster::fatal::{is_resource_exhaustion, FatalKind};
 use node_cli::failure::{CliError, Exit};
-use node_cli::{bad_config, NodeArgs};
+use node_cli::NodeArgs;
+use node_local::environment::bad_config;
 
 use crate::serve::{self, ServeError};
 

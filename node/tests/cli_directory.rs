@@ -7,9 +7,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crate::common::{eventually, holdfast, holdfast_with, run, text};
-use node_cli::cluster::{find_by_pid, running, ClusterDirectory, LocalClusterPlan};
+use node_local::directory::{ClusterDirectory, LocalClusterPlan};
+use node_local::process::{find_by_pid, running};
 use serde_json::Value;
+
+use crate::common::{eventually, holdfast, holdfast_with, run, text};
 
 fn create_cluster(path: &Path, nodes: u16) -> ClusterDirectory {
     let plan = LocalClusterPlan {

@@ -8,10 +8,11 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::common::{eventually, free_base_port, holdfast, run, text, CliRunResult};
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use serde_json::{json, Value};
+
+use crate::common::{eventually, free_base_port, holdfast, run, text, CliRunResult};
 
 struct LifecycleFixture {
     // Declared before the directory, so that the nodes stop before it is removed.
@@ -273,5 +274,5 @@ fn dev_prints_json_before_it_is_ready() {
 }
 
 fn is_running(pid: Pid) -> bool {
-    u32::try_from(pid.as_raw()).is_ok_and(|pid| node_cli::cluster::find_by_pid(pid).is_some())
+    u32::try_from(pid.as_raw()).is_ok_and(|pid| node_local::process::find_by_pid(pid).is_some())
 }

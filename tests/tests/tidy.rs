@@ -384,7 +384,7 @@ fn libraries_are_used_only_where_allowed() {
             path.starts_with("cluster/storage/") || path.starts_with("cluster/rocksdb-")
         }),
         ("chaos", |path| {
-            ["chaos/", "node/bench/", "node/cli/", "tests/"]
+            ["chaos/", "node/bench/", "node/cli/", "node/local/", "tests/"]
                 .iter()
                 .any(|location| path.starts_with(location))
         }),
@@ -394,6 +394,7 @@ fn libraries_are_used_only_where_allowed() {
                 "simulator/",
                 "node/bench/",
                 "node/cli/",
+                "node/local/",
                 "node/runs/",
                 "tests/",
             ]
@@ -502,20 +503,20 @@ fn lookup_rule_recognizes_string_keys() {
 fn cli_reads_responses_as_types() {
     // These files read documents that are not API responses.
     const ALLOWED: [&str; 9] = [
-        "chaos/run.rs",                 // the workload of a drill file
-        "cluster/directory.rs",         // node.toml
-        "cluster/invite_production.rs", // node.toml
-        "cluster/rejoin.rs",            // node.toml
-        "compliance/operations.rs",     // drill results and the SBOM
-        "job/ids.rs",                   // the user's file of device ids
-        "job/run.rs",                   // the user's job document
-        "model/files.rs",               // the user's DTDL documents
-        "slo/mod.rs",                   // the user's SLO document
+        "chaos/run.rs",             // the workload of a drill file
+        "directory.rs",             // node.toml
+        "invite_production.rs",     // node.toml
+        "rejoin.rs",                // node.toml
+        "compliance/operations.rs", // drill results and the SBOM
+        "job/ids.rs",               // the user's file of device ids
+        "job/run.rs",               // the user's job document
+        "model/files.rs",           // the user's DTDL documents
+        "slo/mod.rs",               // the user's SLO document
     ];
-    let src = root().join("node/cli/src");
+    let dirs = ["node/cli/src", "node/local/src"].map(|dir| root().join(dir));
     let (mut wrong, mut unused) = (Vec::new(), BTreeSet::from(ALLOWED));
-    for (path, text) in sources(&src) {
-        let path = path.strip_prefix(&src).unwrap();
+    for (path, text) in dirs.iter().flat_map(|dir| sources(dir)) {
+        let path = dirs.iter().find_map(|dir| path.strip_prefix(dir).ok()).unwrap();
         if is_for_tests(path) {
             continue;
         }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use node_config::settings::{is_reloadable, problem_json};
 use node_config::{ConfigError, ConfigSetting, NodeConfig};
+use node_local::environment::bad_config;
 use serde_json::{json, Value};
 
 use super::failure::{CliError, Exit};
@@ -118,15 +119,4 @@ fn table(settings: &[ConfigSetting]) {
         &["key", "value", "from", "applied on"],
         settings.iter().map(row).collect(),
     );
-}
-
-/// Converts a configuration error into a command failure.
-pub fn bad_config(error: ConfigError) -> CliError {
-    let advice = match &error {
-        ConfigError::Unreadable { .. } => "pass a file that this user can read",
-        ConfigError::Invalid { .. } => "fix the problems above; every key is documented in deploy/config/node.toml",
-    };
-    CliError::new(Exit::BadInput, "the configuration is invalid")
-        .because(error)
-        .advise(advice)
 }

@@ -1,8 +1,9 @@
 //! `holdfast console`: prints a single-use sign-in link for the web console.
 
 use clap::Args;
+use node_local::directory::ClusterDirectory;
+use node_local::view;
 
-use super::cluster::{view, ClusterDirectory};
 use super::device::{client, ClusterTarget};
 use super::failure::CliError;
 use super::output::{self, OutputMode};

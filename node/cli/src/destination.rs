@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Subcommand;
 use node_api::destinations::{DestinationFailureView, DestinationView};
 use node_api::health::HealthIssue;
+use node_local::access::ClusterAccess;
 
 use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
 use super::value_parsers;
-use crate::device::ClusterAccess;
 
 /// How long the node waits for the receiver of a test notification.
 const TEST_TIMEOUT: Duration = Duration::from_secs(12);

@@ -10,7 +10,8 @@ mod target;
 mod watch;
 
 pub(super) use keys::DeviceKeySlot;
-pub use target::{client, ClusterAccess, ClusterTarget};
+pub use node_local::access::client;
+pub use target::ClusterTarget;
 pub use watch::format_event;
 
 use actors::device::RegistrationStatus;

@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
+use chaos::free_ports;
 use node_bench::harness::{ClusterLauncher, HarnessError};
-
-use crate::{environment, free_ports};
+use node_local::environment;
 
 pub struct CurrentBinaryLauncher;
 

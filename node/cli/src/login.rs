@@ -11,9 +11,9 @@ use node_api::client::{ApiClient, ClientError};
 use node_api::oidc::DeviceLoginPollBody;
 use node_api::tokens::ApiTokenView;
 use node_auth::access::permission::AccessRole;
+use node_local::directory::write_private;
 use serde_json::json;
 
-use crate::cluster::write_private;
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -40,7 +40,7 @@ pub async fn login(args: LoginArgs, output: OutputMode) -> Result<(), CliError> 
         .then(|| token_file(&url).ok_or_else(no_home))
         .transpose()?;
     // These endpoints ignore the token.
-    let client = crate::http_client::api_client(vec![url.clone()], "anonymous", args.target.ca.as_deref())?;
+    let client = node_local::http_client::api_client(vec![url.clone()], "anonymous", args.target.ca.as_deref())?;
     let mut view = sign_in(&client, args.target.0.tenant).await?;
     if let Some(file) = file {
         let created = fs::DirBuilder::new()
@@ -105,7 +105,7 @@ pub async fn logout(target: ClusterTarget, output: OutputMode) -> Result<(), Cli
     let url = url(&target)?;
     let saved = token_file(&url).zip(saved_token(&url));
     if let Some((file, token)) = &saved {
-        match crate::http_client::api_client(vec![url.clone()], token, target.ca.as_deref())?
+        match node_local::http_client::api_client(vec![url.clone()], token, target.ca.as_deref())?
             .sign_out()
             .await
         {

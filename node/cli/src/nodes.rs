@@ -4,9 +4,9 @@ use std::future::Future;
 
 use clap::Args;
 use node_api::client::{ApiClient, ApiResponse, ClientError};
+use node_local::directory::ClusterDirectory;
 use serde_json::{json, Value};
 
-use super::cluster::ClusterDirectory;
 use super::device::ClusterTarget;
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
@@ -57,8 +57,8 @@ fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliErr
         Some(id) => vec![directory.node(id)?.clone()],
         None => directory.file.nodes.clone(),
     };
-    let client = |node: super::cluster::NodeEntry| {
-        let client = super::cluster::client(&directory, [&node], target.token.as_deref())?;
+    let client = |node: node_local::directory::NodeEntry| {
+        let client = node_local::listener_check::client(&directory, [&node], target.token.as_deref())?;
         Ok((node.id.to_string(), client))
     };
     chosen.into_iter().map(client).collect()

@@ -46,7 +46,7 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) {
 }
 
 pub fn man(args: &ManArgs, command: Command, output: OutputMode) -> Result<(), CliError> {
-    super::cluster::create_private_dir(&args.dir)?;
+    node_local::directory::create_private_dir(&args.dir)?;
     let mut command = command.disable_help_subcommand(true);
     command.build();
     let mut pages = Vec::new();

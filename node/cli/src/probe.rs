@@ -81,7 +81,7 @@ async fn probe(args: &ProbeArgs, path: &str) -> Result<String, String> {
     let builder = reqwest::Client::builder()
         .no_proxy()
         .timeout(Duration::from_millis(args.timeout_ms));
-    let client = super::http_client::build(builder, std::slice::from_ref(&args.url), args.ca.as_deref());
+    let client = node_local::http_client::build(builder, std::slice::from_ref(&args.url), args.ca.as_deref());
     let client = client.map_err(|failure| format!("{}; {}", failure.cause, failure.advice))?;
     let mut request = client.get(format!("{}{path}", args.url.trim_end_matches('/')));
     if let Some(token) = &args.token {

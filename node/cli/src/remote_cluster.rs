@@ -4,11 +4,11 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use node_local::environment::bad_config;
 use serde::Deserialize;
 use simulator::target::access::TokenError;
 use simulator::target::discovery::{discover, DiscoveredCluster, DiscoveryError};
 
-use crate::check::bad_config;
 use crate::failure::{CliError, Exit};
 use crate::output;
 
@@ -31,7 +31,7 @@ impl RemoteCluster {
         let token = token.filter(|token| !token.is_empty()).ok_or_else(|| {
             CliError::new(Exit::Usage, "--url requires an operator token").advise("pass --token, or set HOLDFAST_TOKEN")
         })?;
-        let ca = match (crate::http_client::is_https(&url), ca) {
+        let ca = match (node_local::http_client::is_https(&url), ca) {
             (true, ca) => Some(ca_file(ca)?),
             (false, None) => None,
             (false, Some(_)) => {

@@ -1,18 +1,20 @@
 //! `holdfast root-key …`: stores the root keys of a node encrypted by a KMS.
 
-use std::io::Write as _;
+use std::fs;
+use std::io::{self, Write as _};
 use std::os::unix::fs::{fchown, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use clap::{Args, Subcommand};
-use node_auth::keys::{Keyring, Kms, KmsError};
-use node_config::NodeConfig;
+use node_auth::keys::{Keyring, Kms};
+use node_local::environment::bad_config;
+use node_local::root_key::{kms_failure, read_keyring, unlock};
+use node_local::systemd;
 use serde_json::json;
 
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-use crate::{bad_config, systemd, value_parsers};
+use crate::value_parsers;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum RootKeyCommand {
@@ -68,34 +70,6 @@ pub async fn run(command: RootKeyCommand, output: OutputMode) -> Result<(), CliE
     replace(file, &text).map_err(|error| CliError::disk(format!("failed to write {}", file.display()), &error))?;
     print(&read_keyring(file)?, kms, true, output);
     Ok(())
-}
-
-/// Decrypts the keys that a KMS has wrapped.
-pub(crate) async fn unlock(keyring: &Keyring, node: Option<&NodeConfig>) -> Result<(), CliError> {
-    match node.and_then(|config| config.security.kms.as_ref()) {
-        Some(kms) => keyring.unlock(kms).await.map_err(kms_failure),
-        None if keyring.kms_wrapped_count() == 0 => Ok(()),
-        None => Err(CliError::new(Exit::BadInput, "the root key is wrapped by a KMS")
-            .advise("pass --config FILE with a node configuration that has [security.kms]")),
-    }
-}
-
-pub(crate) fn read_keyring(file: &Path) -> Result<Keyring, CliError> {
-    let bytes = fs::read(file).map_err(|error| CliError::disk(format!("failed to read {}", file.display()), &error))?;
-    let text = actors::wire::text::decode(&bytes).map_err(|error| error.to_string());
-    text.and_then(|text| Keyring::parse(&text)).map_err(|reason| {
-        CliError::new(Exit::BadInput, format!("{} contains no valid root key", file.display())).because(reason)
-    })
-}
-
-fn kms_failure(error: KmsError) -> CliError {
-    let exit = match error {
-        KmsError::Unavailable(_) => Exit::Unavailable,
-        KmsError::Rejected(_) => Exit::BadInput,
-    };
-    CliError::new(exit, "the KMS request for the root key failed")
-        .because(error)
-        .advise("check [security.kms] and the KMS")
 }
 
 /// Atomic. Keeps the owner and the mode, so that the node can still read a file that root has replaced.

@@ -174,7 +174,7 @@ async fn cluster_response_parses() {
     let view: ClusterView = serde_json::from_value(get(addr, "/api/v1/cluster").await).expect("a view");
     assert!(!view.nodes.is_empty() && view.nodes.iter().all(|node| !node.state.is_empty()));
     assert!(view.feature_level.is_some());
-    assert_eq!(cluster::view::shards_with_leader(&view), usize::from(fake::SHARDS));
+    assert_eq!(node_local::view::shards_with_leader(&view), usize::from(fake::SHARDS));
 }
 
 /// A node must know the CLI's variables; otherwise it would report them as unknown.

@@ -7,9 +7,9 @@ use std::path::Path;
 use cluster::storage::identity::{DirIdentity, RESTORE_IN_PROGRESS};
 use node_backup::configured;
 use node_backup::inventory::histories;
-use node_cli::environment::load_without_data_dir_override;
-use node_cli::systemd;
 use node_config::NodeConfig;
+use node_local::environment::load_without_data_dir_override;
+use node_local::systemd;
 use node_objectstore::BlobStore;
 
 use super::ServeError;

@@ -1,27 +1,13 @@
-//! `holdfast backup create`: requests a full backup of every shard and waits until the time of the request is
-//! restorable.
+//! Arguments and output of `holdfast backup create`.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
-
-use actors::time::Timestamp;
 use clap::Args;
-use node_api::backups::FullBackupProgressView;
-use node_api::client::{ApiClient, ClientError};
-use node_base::rfc3339;
-use node_config::backup_location::BackupLocation;
-use node_objectstore::{BlobStore, BlobStoreSettings};
+use node_local::backup::create::create_backup;
 use serde_json::json;
 
-use super::remote;
-use super::store::{BackupStoreArgs, BackupStoreOptions};
-use crate::device::{client, ClusterAccess, ClusterTarget};
-use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode, ProgressLine};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum time without progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+use super::store::BackupStoreArgs;
+use crate::device::ClusterTarget;
+use crate::failure::CliError;
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupCreateArgs {
@@ -49,76 +35,6 @@ pub async fn run(args: BackupCreateArgs, output: OutputMode) -> Result<(), CliEr
     Ok(())
 }
 
-pub struct CreatedBackup {
-    pub location: String,
-    pub name: String,
-    /// The newest restore point, in RFC 3339 format.
-    pub restorable: String,
-}
-
-/// Writes the backup to `to`, or else to the cluster's own location.
-pub async fn create_backup(
-    target: &ClusterAccess,
-    to: Option<&str>,
-    options: &BackupStoreOptions,
-    root_key_file: Option<&Path>,
-) -> Result<CreatedBackup, CliError> {
-    let client = client(target)?;
-    let view = client.backup_status().await.map_err(status_error)?.body;
-    if let Some(to) = to.filter(|to| view.depot.as_deref() != Some(*to)) {
-        create_directory(to)?;
-        let store = options.open(Some(to), None)?.store;
-        let location = store.location().to_owned();
-        let node = options
-            .configured(target.url.is_none().then_some(&target.dir))
-            .ok()
-            .flatten();
-        let (name, restorable) =
-            remote::write(remote::nodes(target).await?, store, (root_key_file, node.as_ref())).await?;
-        return Ok(CreatedBackup {
-            location,
-            name,
-            restorable: rfc3339::text(restorable),
-        });
-    }
-    let Some(location) = view.depot else {
-        return Err(CliError::new(Exit::BadInput, "this cluster has no backup location")
-            .because("backup.url is not set in the node configuration")
-            .advise("set backup.url, or pass --to LOCATION"));
-    };
-    let since = client.create_backup().await?.body.since;
-    let (name, restorable) = wait_until_restorable(&client, &since).await?;
-    Ok(CreatedBackup {
-        location,
-        name,
-        restorable,
-    })
-}
-
-/// A malformed backup status exits with 69, unlike the malformed responses of other commands.
-fn status_error(error: ClientError) -> CliError {
-    let is_malformed = matches!(error, ClientError::UnexpectedBody { .. });
-    let mut failure = CliError::from(error);
-    if is_malformed {
-        failure.exit = Exit::Unavailable;
-    }
-    failure
-}
-
-/// Creates the backup directory. Only this command does so; the others only read.
-fn create_directory(location: &str) -> Result<(), CliError> {
-    let current_dir =
-        std::env::current_dir().map_err(|error| CliError::disk("failed to determine the current directory", &error))?;
-    if let Ok(location @ BackupLocation::Directory(_)) = BackupLocation::parse(location, &current_dir) {
-        let settings = BlobStoreSettings {
-            location: location.to_string(),
-            ..BlobStoreSettings::default()
-        };
-        BlobStore::create(&settings).map_err(super::store::store_failure)?;
-    }
-    Ok(())
-}
-
 fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode) {
     match output {
         OutputMode::Json => output::json(&json!({ "depot": location, "name": name, "restorable": restorable })),
@@ -126,43 +42,5 @@ fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode
             "{location} contains a backup of all data up to {restorable}\n\
              restore it with `holdfast backup restore --from {location}`"
         )),
-    }
-}
-
-/// Waits until the newest restore point is strictly after `since`, because writes acknowledged in its last millisecond
-/// may be missing. Returns the backup name and that restore point.
-async fn wait_until_restorable(client: &ApiClient, since: &str) -> Result<(String, String), CliError> {
-    let mut progress = ProgressLine::new();
-    let requested_at = rfc3339::parse(since).unwrap_or_default();
-    let mut last = FullBackupProgressView::default();
-    let mut last_progress = Instant::now();
-    loop {
-        let view = client.backup_status().await.map_err(status_error)?.body;
-        let restorable = view.restorable.unwrap_or_default();
-        let full_backups = view.bases.unwrap_or_default();
-        let is_current = rfc3339::parse(&full_backups.since).is_some_and(|at: Timestamp| at >= requested_at);
-        let is_done = is_current && full_backups.done == full_backups.total;
-        if is_done && rfc3339::parse(&restorable).is_some_and(|at| at > requested_at) {
-            return Ok((view.name.unwrap_or_default(), restorable));
-        }
-        let failure = view.trouble.map(|failure| failure.error);
-        progress.set_status(&match (&failure, is_done) {
-            (Some(error), _) => format!("backup failed and will be retried: {error}"),
-            (None, true) => "all shards are written; waiting for the incremental backup".to_owned(),
-            (None, false) => format!(
-                "{} of {} full backups are written (one per shard and one of the catalog)",
-                full_backups.done, full_backups.total
-            ),
-        });
-        if full_backups != last {
-            (last, last_progress) = (full_backups, Instant::now());
-        }
-        if last_progress.elapsed() > STALL_TIMEOUT {
-            let summary = format!("the backup made no progress for {} s", STALL_TIMEOUT.as_secs());
-            return Err(CliError::new(Exit::Unavailable, summary)
-                .because(failure.unwrap_or_else(|| "the nodes report no error".to_owned()))
-                .advise("the nodes keep retrying; check `holdfast status` and their logs"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

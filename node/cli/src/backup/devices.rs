@@ -1,38 +1,21 @@
-//! `holdfast backup restore --device`, `--devices` and `--where`: restores selected devices into the running cluster.
-//!
-//! Reads each shard of the backup once. A failure on one device does not stop the others.
+//! Arguments and output of `holdfast backup restore --device`, `--devices` and `--where`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 
-use actors::device::{DeviceCredentials, DeviceState, KeyProtection, RootId, SecretKey};
 use actors::expr::{Expr, ExprDialect};
-use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
-use actors::time::Timestamp;
+use actors::id::DeviceId;
 use clap::Args;
-use cluster::services::backup::GroupReplay;
-use futures::{stream, StreamExt as _};
-use node_api::client::ApiClient;
-use node_api::query::DeviceListParams;
-use node_auth::keys::Keyring;
-use node_backup::restore::{BackupRestoreRequest, ShardReader};
 use node_base::rfc3339;
+use node_local::access::ClusterAccess;
+use node_local::backup::device_writer::DeviceRestoreOutcome;
+use node_local::backup::devices::{restore_devices, RestoredDevices};
+use node_local::backup::source::RestoreSource;
 use serde_json::json;
 
-use super::device_writer::{self, DeviceRestoreOutcome};
-use super::restore_target::root_key;
-use super::scratch::ScratchDir;
-use super::source::{restore_failure, RestoreSource};
-use crate::device::{client, ClusterAccess};
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode, ProgressLine};
+use crate::output::{self, OutputMode};
 use crate::value_parsers;
-
-/// Number of devices written concurrently.
-const CONCURRENCY: usize = 8;
-/// Number of devices held in memory at a time.
-const BATCH: usize = 256;
 
 #[derive(Args, Clone, Debug)]
 pub struct DeviceSelectionArgs {
@@ -86,173 +69,6 @@ pub async fn run(
     let restored = restore_devices(source, target, ids, filter, selection.allow_unrelated_backup).await?;
     let is_single = selection.device.len() == 1 && selection.devices.is_none();
     report(&restored, is_single, output)
-}
-
-pub struct RestoredDevices {
-    pub at: Timestamp,
-    pub results: BTreeMap<DeviceId, DeviceRestoreOutcome>,
-    /// Shards in which the filter could not be evaluated.
-    pub unreadable_shards: Vec<(ShardId, CliError)>,
-}
-
-/// Restores the devices `ids`, or those that matched `filter` at the restore point.
-pub async fn restore_devices(
-    source: &RestoreSource<'_>,
-    target: &ClusterAccess,
-    ids: BTreeSet<DeviceId>,
-    filter: Option<Expr>,
-    allow_unrelated_backup: bool,
-) -> Result<RestoredDevices, CliError> {
-    let cluster = client(target)?;
-    let tenant_name = tenant_name(&cluster, target.tenant.as_deref()).await?;
-    let cluster = cluster.for_tenant(Some(tenant_name.clone()));
-    // Check access first, so that an unreachable cluster or an invalid token is reported once instead of per device.
-    cluster.list_devices(DeviceListParams::default(), 1).await?;
-    let running = match allow_unrelated_backup {
-        true => None,
-        false => Some(super::lineage::backup_name(&cluster).await?),
-    };
-    let (request, node) = source.resolve(false, running.as_deref()).await?;
-    if !allow_unrelated_backup {
-        super::lineage::check(&cluster, &request).await?;
-    }
-    let root_key_file = source.root_key_file;
-    let work = ScratchDir::create(None, node.as_ref())?;
-    let request = super::keys::prepare(request, (root_key_file, node.as_ref())).await?;
-    // An unencrypted key file is read again for each set of root keys, which gives a more precise error.
-    let keyring = request
-        .store
-        .root_keys()
-        .filter(|keys| root_key_file.is_none() || keys.kms_wrapped_count() > 0)
-        .cloned();
-    let reader = request.shard_reader(work.path()).await.map_err(restore_failure)?;
-    let tenant = tenant_in_backup(&reader, &tenant_name).await?;
-    let mut by_shard: BTreeMap<ShardId, Vec<DeviceId>> = BTreeMap::new();
-    if filter.is_some() {
-        by_shard.extend(
-            ShardMap::new(reader.shard_count)
-                .shards()
-                .map(|shard| (shard, Vec::new())),
-        );
-    }
-    for id in ids {
-        let shard = ShardMap::new(reader.shard_count).shard_of(&DeviceKey::new(tenant, id.clone()));
-        by_shard.entry(shard).or_default().push(id);
-    }
-    let mut restore = DeviceRestore {
-        cluster,
-        tenant,
-        request: &request,
-        reader: &reader,
-        root_key_file,
-        configured: keyring,
-        keys: BTreeMap::new(),
-        results: BTreeMap::new(),
-        unreadable_shards: Vec::new(),
-    };
-    let mut progress = ProgressLine::new();
-    let shards = by_shard.len();
-    for (number, (shard, ids)) in by_shard.into_iter().enumerate() {
-        progress.set_status(&format!("restoring the devices of shard {} of {shards}", number + 1));
-        restore.shard(shard, ids, filter.as_ref()).await;
-    }
-    drop(progress);
-    for warning in reader.warnings().await {
-        output::warn(&format!("warning: {warning}"));
-    }
-    Ok(RestoredDevices {
-        at: reader.at(),
-        results: restore.results,
-        unreadable_shards: restore.unreadable_shards,
-    })
-}
-
-struct DeviceRestore<'a> {
-    cluster: ApiClient,
-    tenant: TenantId,
-    request: &'a BackupRestoreRequest,
-    reader: &'a ShardReader,
-    root_key_file: Option<&'a Path>,
-    /// The root keys of `--config`.
-    configured: Option<Arc<Keyring>>,
-    /// Cached result of the lookup for each set of root keys.
-    keys: BTreeMap<BTreeSet<RootId>, Result<KeyProtection, CliError>>,
-    results: BTreeMap<DeviceId, DeviceRestoreOutcome>,
-    /// Shards in which `--where` could not be evaluated.
-    unreadable_shards: Vec<(ShardId, CliError)>,
-}
-
-impl DeviceRestore<'_> {
-    async fn shard(&mut self, shard: ShardId, mut ids: Vec<DeviceId>, filter: Option<&Expr>) {
-        let group = self.reader.read(shard).await.and_then(|group| {
-            if let Some(filter) = filter {
-                ids = group.matching(self.tenant, filter)?;
-            }
-            Ok(group)
-        });
-        let group = match group.map_err(restore_failure) {
-            Ok(group) => group,
-            Err(failure) if filter.is_some() => return self.unreadable_shards.push((shard, failure)),
-            Err(failure) => {
-                let failed = ids
-                    .into_iter()
-                    .map(|id| (id, DeviceRestoreOutcome::failed(failure.clone())));
-                return self.results.extend(failed);
-            }
-        };
-        for batch in ids.chunks(BATCH) {
-            let mut devices = Vec::new();
-            for id in batch {
-                let key = DeviceKey::new(self.tenant, id.clone());
-                match self.load(&group, &key) {
-                    Ok(state) => devices.push((key, self.keys_for(&state).await, state)),
-                    Err(failure) => drop(self.results.insert(id.clone(), DeviceRestoreOutcome::failed(failure))),
-                }
-            }
-            let cluster = &self.cluster;
-            let writes = stream::iter(devices).map(|(key, keys, state)| async move {
-                let outcome = device_writer::write(cluster, &key, &state, keys).await;
-                (key.device, outcome)
-            });
-            let outcomes: Vec<_> = writes.buffer_unordered(CONCURRENCY).collect().await;
-            self.results.extend(outcomes);
-        }
-    }
-
-    fn load(&self, group: &GroupReplay, key: &DeviceKey) -> Result<DeviceState, CliError> {
-        let state = self.reader.device(group, key).map_err(restore_failure)?;
-        if state.registration.is_none() {
-            let message = format!(
-                "there was no device {} at {}",
-                key.device,
-                rfc3339::text(self.reader.at())
-            );
-            return Err(CliError::new(Exit::BadInput, message).advise("choose another restore point with --to"));
-        }
-        Ok(state)
-    }
-
-    /// Returns the keyring that unwraps the device's keys. A failure matters only if the device must be registered
-    /// again.
-    async fn keys_for(&mut self, state: &DeviceState) -> Result<KeyProtection, CliError> {
-        let registration = state.registration.as_ref();
-        let roots = wrapping_roots(registration.and_then(|registration| registration.credentials.as_deref()));
-        if let Some(known) = self.keys.get(&roots) {
-            return known.clone();
-        }
-        let keyring = match &self.configured {
-            Some(keyring) => Ok(Some(keyring.clone())),
-            None => {
-                let text = root_key(&roots, self.root_key_file, self.request).await;
-                text.map(|text| text.and_then(|text| Keyring::parse(&text).ok()).map(Arc::new))
-            }
-        };
-        // Leaks once per set of root keys, until the command exits.
-
-        let keys = keyring.map(|keyring| keyring.map(Keyring::leak).unwrap_or_default());
-        self.keys.insert(roots, keys.clone());
-        keys
-    }
 }
 
 /// Prints the results; fails with the exit code of the first failure.
@@ -345,35 +161,4 @@ fn summary(failure: &CliError) -> String {
         true => failure.message.clone(),
         false => format!("{}: {}", failure.message, failure.cause),
     }
-}
-
-/// The root keys that wrap the device's keys.
-fn wrapping_roots(credentials: Option<&DeviceCredentials>) -> BTreeSet<RootId> {
-    let wrapped = credentials
-        .and_then(DeviceCredentials::keys)
-        .into_iter()
-        .flatten()
-        .filter_map(SecretKey::wrapped);
-    wrapped.map(|wrapped| wrapped.root).collect()
-}
-
-/// The tenant that the command acts on: the named one, or else the token's own.
-async fn tenant_name(cluster: &ApiClient, named: Option<&str>) -> Result<String, CliError> {
-    if let Some(name) = named {
-        return Ok(name.to_owned());
-    }
-    let session = cluster.get_session().await?.body;
-    Ok(session.tenant.unwrap_or_else(|| "default".to_owned()))
-}
-
-/// The tenant's id in the backup. The running cluster may have assigned that id to another tenant.
-async fn tenant_in_backup(reader: &ShardReader, name: &str) -> Result<TenantId, CliError> {
-    let catalog = reader.read(ShardId::CATALOG).await.map_err(restore_failure)?;
-    let found = catalog
-        .tenant_named(name)
-        .map_err(|error| restore_failure(error.into()))?;
-    found.ok_or_else(|| {
-        let message = format!("there was no tenant {name:?} at {}", rfc3339::text(reader.at()));
-        CliError::new(Exit::BadInput, message)
-    })
 }

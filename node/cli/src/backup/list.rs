@@ -7,10 +7,11 @@ use node_backup::inventory::{histories, survey, BackupInventory, BackupScanScope
 use node_backup::lineage::Lineage;
 use node_backup::progress_file;
 use node_base::rfc3339;
+use node_local::backup::mib;
+use node_local::backup::store::store_failure;
 use serde_json::{json, Value};
 
-use super::mib;
-use super::store::{store_failure, BackupStoreArgs};
+use super::store::BackupStoreArgs;
 use crate::device::ClusterTarget;
 use crate::failure::CliError;
 use crate::output::{self, OutputMode, ProgressLine};

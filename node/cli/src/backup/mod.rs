@@ -1,24 +1,13 @@
 //! `holdfast backup …`: creates, lists, verifies and restores backups.
 
 mod create;
-mod device_writer;
 mod devices;
 mod drill;
-mod generation;
-mod keys;
-mod lineage;
 mod list;
-mod ownership;
 mod pause;
-mod point_in_time;
-mod remote;
 mod restore;
-mod restore_target;
-mod scratch;
-mod selection;
 mod source;
 mod store;
-mod this_node;
 mod verify;
 
 use clap::Subcommand;
@@ -76,8 +65,4 @@ pub async fn run(command: BackupCommand, output: OutputMode) -> Result<(), CliEr
         BackupCommand::Resume(target) => pause::resume(&target, output).await,
         BackupCommand::Drill(args) => drill::run(args, output).await,
     }
-}
-
-pub fn mib(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }

@@ -1,26 +1,20 @@
 //! `holdfast cert …`: a small CA for clusters without one, and certificate inspection.
 
-mod authority;
-
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use actors::id::DeviceId;
 use clap::{Args, Subcommand};
 use cluster::catalog::tenants;
+use node_auth::tls::ca::CertificateSubject;
+use node_auth::tls::{certificates, CertificateInfo};
+use node_local::ca::{CaDirectory, DAY, NODE_DAYS, ROOT_DAYS};
 use serde_json::{json, Value};
-
-pub use authority::CaDirectory;
 
 use super::failure::{CliError, Exit};
 use super::output::{self, OutputMode};
-use node_auth::tls::ca::CertificateSubject;
-use node_auth::tls::{certificates, CertificateInfo};
 
-const DAY: Duration = Duration::from_secs(86_400);
-pub const ROOT_DAYS: u32 = 3_650;
-pub const NODE_DAYS: u32 = 365;
 /// X.509 limit on the length of a common name.
 const COMMON_NAME_MAX: usize = 64;
 
@@ -190,7 +184,7 @@ fn issue(args: &CertIssueArgs, output: OutputMode) -> Result<(), CliError> {
     };
     let authority = CaDirectory::open(&args.ca.dir)?;
     if let Some(out) = &args.out {
-        super::cluster::create_private_dir(out)?;
+        node_local::directory::create_private_dir(out)?;
     }
     let out = args.out.as_ref().unwrap_or(&args.ca.dir);
     let written = authority.issue(subject, DAY * args.days, out, &stem)?;

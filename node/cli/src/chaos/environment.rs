@@ -11,6 +11,7 @@ use chaos::agent::{
 };
 use chaos::drill::model::DrillClusterSpec;
 use chaos::fault_step::{FaultStep, InjectionOutcome};
+use chaos::free_ports::free_base_ports;
 use chaos::launcher::NewCluster;
 use chaos::preload::PreloadError;
 use chaos::run::{observe, DrillEnvironment};
@@ -18,7 +19,6 @@ use chaos::site::{NodeHttpClient, TargetCluster, TargetNode};
 
 use super::DrillTargetArgs;
 use crate::failure::{CliError, Exit};
-use crate::free_ports::free_base_ports;
 use crate::output;
 use crate::remote_cluster::RemoteCluster;
 
@@ -39,7 +39,7 @@ pub fn current_binary() -> Result<PathBuf, CliError> {
 /// The arguments are incomplete (64), the token is rejected (65), or the cluster is unreachable (69).
 pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError> {
     if let Some(dir) = target.local_dir() {
-        crate::cluster::verify_cluster(dir)?;
+        node_local::listener_check::verify_cluster(dir)?;
         let site = TargetCluster::local(&current_binary()?, dir, Vec::new());
         let site = site.map_err(|error| {
             CliError::new(Exit::Unavailable, "there is no cluster to run the drill on").because(error)
@@ -212,7 +212,7 @@ pub fn temporary(
         CliError::new(Exit::Harness, summary.to_owned()).because(reason)
     };
     // Unset them in this process, because the fault agent and every node that it restarts inherit the environment.
-    for name in crate::environment::ignored_by_temporary_cluster() {
+    for name in node_local::environment::ignored_by_temporary_cluster() {
         std::env::remove_var(name);
     }
     let root = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use node_api::backups::{BackupView, RestoreDrillView};
 use node_api::health::HealthIssue;
+use node_local::access::ClusterAccess;
 use serde_json::{json, Value};
 
-use crate::device::{client, ClusterAccess};
+use crate::device::client;
 
 /// Timeout for the backup status, which depends on the backup store.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(6);

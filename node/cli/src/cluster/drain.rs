@@ -1,21 +1,14 @@
-//! `cluster drain` and `cluster undrain`: take a node out of service, and back, without failing requests.
+//! Arguments and output of `cluster drain` and `cluster undrain`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
-use node_api::client::ApiClient;
-use node_api::cluster::ClusterView;
+use node_local::drain::{drain_checked, undrain_node, DrainRequest};
 use serde_json::json;
 
-use super::directory::ClusterDirectory;
-use super::{stop_check, view};
-use crate::device::{self, ClusterAccess, ClusterTarget};
-use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode, ProgressLine};
-
-/// Time allowed for moving a node's leaderships.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+use crate::device::ClusterTarget;
+use crate::failure::CliError;
+use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
 pub struct DrainArgs {
@@ -38,12 +31,6 @@ pub struct CheckedDrainArgs {
     force: bool,
 }
 
-#[derive(Clone, Copy)]
-enum DrainAction {
-    Drain,
-    Undrain,
-}
-
 impl DrainArgs {
     fn request(&self) -> DrainRequest<'_> {
         DrainRequest {
@@ -52,49 +39,6 @@ impl DrainArgs {
             wait: self.wait.unwrap_or_default(),
         }
     }
-}
-
-pub struct DrainRequest<'a> {
-    pub id: u64,
-    pub target: &'a ClusterAccess,
-    /// How long to retry while the cluster is unavailable or not in sync.
-    pub wait: Duration,
-}
-
-impl<'a> DrainRequest<'a> {
-    pub fn for_node(target: &'a ClusterAccess, id: u64) -> Self {
-        Self {
-            id,
-            target,
-            wait: DRAIN_DEADLINE,
-        }
-    }
-
-    /// Fails unless the node is one of the directory's own nodes or was invited.
-    fn check_node_exists(&self, directory: &ClusterDirectory) -> Result<(), CliError> {
-        if directory.invited().iter().all(|(id, _)| *id != self.id) {
-            directory.node(self.id)?;
-        }
-        Ok(())
-    }
-
-    /// One client per node, to query each node's own view; with --url only that node.
-    fn clients(&self) -> Result<Vec<ApiClient>, CliError> {
-        if self.target.url.is_some() {
-            return Ok(vec![device::client(self.target)?]);
-        }
-        let directory = ClusterDirectory::open(&self.target.dir)?;
-        self.check_node_exists(&directory)?;
-        let nodes = directory.reachable(None);
-        nodes
-            .iter()
-            .map(|node| Ok(view::client(&directory, node)?.with_deadline(view::NODE_TIMEOUT)))
-            .collect()
-    }
-}
-
-pub async fn undrain_node(request: &DrainRequest<'_>) -> Result<(), CliError> {
-    send_with_retry(request, DrainAction::Undrain).await
 }
 
 pub async fn drain(
@@ -109,54 +53,6 @@ pub async fn drain(
         "is drained: it leads no replicated shards and accepts no new connections",
     );
     Ok(())
-}
-
-/// Drains the node. Unless `force` is set, every shard must keep an in-sync majority without it.
-pub async fn drain_checked(request: &DrainRequest<'_>, force: bool) -> Result<(), CliError> {
-    if request.target.url.is_none() {
-        request.check_node_exists(&ClusterDirectory::open(&request.target.dir)?)?;
-    }
-    let deadline = Instant::now() + request.wait;
-    if !force {
-        stop_check::wait_until_safe(request.target, request.id, request.wait).await?;
-    }
-    drain_node(request).await?;
-    if !force {
-        let wait = deadline.saturating_duration_since(Instant::now());
-        if let Err(failure) = stop_check::confirm_after_drain(request.target, request.id, wait).await {
-            let cause = format!("{}; node {} stays drained", failure.cause, request.id);
-            return Err(failure.because(cause));
-        }
-    }
-    Ok(())
-}
-
-pub async fn drain_node(request: &DrainRequest<'_>) -> Result<(), CliError> {
-    let clients = request.clients()?;
-    send_with_retry(request, DrainAction::Drain).await?;
-    let mut progress = ProgressLine::new();
-    let deadline = Instant::now() + DRAIN_DEADLINE;
-    loop {
-        let leads = leads(&clients, request.id).await;
-        if leads == Some(0) {
-            return Ok(());
-        }
-        progress.set_status(&match leads {
-            Some(leads) => format!("draining node {}: it still leads {leads} shards", request.id),
-            None => "no node is reachable; retrying".to_owned(),
-        });
-        if Instant::now() >= deadline {
-            let summary = format!(
-                "node {} still leads shards after {} s",
-                request.id,
-                DRAIN_DEADLINE.as_secs()
-            );
-            return Err(CliError::new(Exit::Unavailable, summary)
-                .because("no other replica is caught up enough to take over")
-                .advise("the drain continues; check `holdfast status`, or cancel it with `holdfast cluster undrain`"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 pub async fn undrain(args: DrainArgs, output: OutputMode) -> Result<(), CliError> {
@@ -175,44 +71,4 @@ fn print_result(output: OutputMode, id: u64, state: &str, text: &str) {
         OutputMode::Table => output::line(&format!("node {id} {text}")),
         OutputMode::Json => output::json(&json!({ "node": id, "state": state })),
     }
-}
-
-/// Sends the request with retries; drain and undrain are idempotent.
-async fn send_with_retry(request: &DrainRequest<'_>, action: DrainAction) -> Result<(), CliError> {
-    let until = Instant::now() + request.wait;
-    loop {
-        match send_request(request, action).await {
-            Err(failure) if failure.exit == Exit::Unavailable && Instant::now() < until => {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            result => return result,
-        }
-    }
-}
-
-/// Sends the request to any node.
-async fn send_request(request: &DrainRequest<'_>, action: DrainAction) -> Result<(), CliError> {
-    if request.target.url.is_none() {
-        request.check_node_exists(&ClusterDirectory::open(&request.target.dir)?)?;
-    }
-    let client = device::client(request.target)?;
-    match action {
-        DrainAction::Drain => client.drain_node(request.id).await?,
-        DrainAction::Undrain => client.undrain_node(request.id).await?,
-    };
-    Ok(())
-}
-
-/// Number of groups with another voter that the node leads, including the catalog; `None` if no node responds. Takes
-/// the maximum over all nodes, because some may not know of a new leader yet.
-async fn leads(clients: &[ApiClient], id: u64) -> Option<usize> {
-    let views = futures::future::join_all(clients.iter().map(view::fetch)).await;
-    let count = |view: &ClusterView| {
-        view.shards
-            .iter()
-            .chain([&view.catalog])
-            .filter(|shard| shard.leader == Some(id) && shard.voters != [id])
-            .count()
-    };
-    views.iter().flatten().map(count).max()
 }

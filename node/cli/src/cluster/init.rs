@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use node_local::directory::{replication, ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT};
+use node_local::production;
 use serde_json::json;
 
-use super::directory::{replication, ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT};
-use super::{production, DirArg};
+use super::DirArg;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::value_parsers;

@@ -3,48 +3,30 @@
 
 mod add;
 mod age;
-mod archive;
 mod backup;
-mod directory;
 mod drain;
 mod encryption;
 mod init;
 mod invite;
-mod invite_production;
-mod listener_check;
-mod location;
-mod process;
-mod production;
 mod rebalance;
 mod rejoin;
 mod reload;
 mod remove;
 mod repair;
-mod repair_remote;
 mod restore;
 mod rewrap;
 mod scrub;
-mod shared_settings;
 mod status;
 mod status_args;
 mod stop;
-mod stop_check;
-mod survey;
 mod token;
 mod up;
 mod upgrade;
-pub(crate) mod view;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-pub use directory::{
-    create_private_dir, random_base64, random_hex, write_private, ClusterDirectory, DirectoryLock, LocalClusterFile,
-    LocalClusterPlan, NodeEntry, ALLOW_DRILLS, DEFAULT_BASE_PORT, PORTS_PER_NODE,
-};
-pub use listener_check::{client, verify_cluster};
-pub use process::{check_ports, find_by_pid, log_tail, running, RunningNodeProcess};
 pub use status_args::StatusArgs;
 
 use super::failure::CliError;

@@ -1,8 +1,8 @@
 //! `cluster reload`: makes every running node reload its configuration, as on SIGHUP, and prints the changes.
 
 use node_api::node::ConfigChangeView;
+use node_local::up::finish_token_rotation;
 
-use super::up::finish_token_rotation;
 use crate::failure::CliError;
 use crate::nodes::{self, NodeSelection};
 use crate::output::OutputMode;

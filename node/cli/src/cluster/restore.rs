@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use node_api::health::HealthIssue;
+use node_local::access::ClusterAccess;
 
-use crate::device::{client, ClusterAccess};
+use crate::device::client;
 
 const DEADLINE: Duration = Duration::from_secs(3);
 

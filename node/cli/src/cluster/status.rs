@@ -3,11 +3,12 @@
 use node_api::backups::BackupView;
 use node_api::cluster::ClusterView;
 use node_api::health::{HealthIssue, NodeRow, ShardRow, LAG_THRESHOLD};
+use node_local::survey::ClusterSurvey;
+use node_local::view;
 use serde_json::json;
 
+use super::backup;
 use super::status_args::StatusArgs;
-use super::survey::ClusterSurvey;
-use super::{backup, view};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
@@ -212,7 +213,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::cluster::{ClusterDirectory, LocalClusterPlan};
+    use node_local::directory::{ClusterDirectory, LocalClusterPlan};
 
     fn three_nodes() -> (ClusterDirectory, Vec<NodeRow>) {
         let plan = LocalClusterPlan {
@@ -237,7 +238,9 @@ mod tests {
     }
 
     fn views(text: &str) -> Vec<Option<ClusterView>> {
-        text.lines().map(|line| Some(view::fixture(line))).collect()
+        text.lines()
+            .map(|line| Some(node_local::testing::fixture(line)))
+            .collect()
     }
 
     fn issues_of(

@@ -4,8 +4,9 @@
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
+use node_local::access::ClusterAccess;
 
-use crate::device::{ClusterAccess, ClusterTarget};
+use crate::device::ClusterTarget;
 
 #[derive(Clone, Debug)]
 pub struct StatusArgs {

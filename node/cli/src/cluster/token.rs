@@ -2,8 +2,8 @@
 
 use actors::wire::duration;
 use clap::{Args, Subcommand};
+use node_local::invite::create_token;
 
-use super::invite::create_token;
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};

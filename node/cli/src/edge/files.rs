@@ -12,13 +12,13 @@ use node_auth::tls::ca::CertificateSubject;
 use node_config::edge::is_loopback;
 use node_edge::protocol::Enrollment;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkRoute};
+use node_local::ca::{CaDirectory, ROOT_DAYS};
+use node_local::directory::{
+    create_private_dir, random_base64, random_hex, write_private, ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT,
+};
 use serde_json::json;
 
 use super::init::EdgeInitArgs;
-use crate::cert::{CaDirectory, ROOT_DAYS};
-use crate::cluster::{
-    create_private_dir, random_base64, random_hex, write_private, ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT,
-};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 

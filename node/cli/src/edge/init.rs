@@ -153,7 +153,7 @@ async fn enroll_again(
         )
         .advise("choose a new directory with --dir")
     };
-    let config = crate::environment::load_generated(file).map_err(crate::bad_config)?;
+    let config = node_local::environment::load_generated(file).map_err(node_local::environment::bad_config)?;
     let section = config.edge.filter(|section| section.name == name).ok_or_else(other)?;
     // The key file may be lost.
     if let Ok(old) = uplink_route(&section) {

@@ -75,7 +75,7 @@ pub async fn agent(args: ModuleAgentArgs) -> Result<(), CliError> {
         .clone()
         .or_else(|| super::files::find_config(&args.dir.dir))
         .ok_or_else(not_an_edge)?;
-    let config = crate::environment::load_local(&file, &[]).map_err(crate::bad_config)?;
+    let config = node_local::environment::load_local(&file, &[]).map_err(node_local::environment::bad_config)?;
     let edge = config.edge.ok_or_else(not_an_edge)?;
     let token = config
         .security

@@ -72,7 +72,7 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
 
 pub fn verify_target(changes: &ScenarioOverrideArgs) -> Result<(), CliError> {
     if let Some(dir) = changes.dir.as_ref().filter(|dir| !is_production_dir(dir)) {
-        crate::cluster::verify_cluster(dir)?;
+        node_local::listener_check::verify_cluster(dir)?;
     }
     Ok(())
 }

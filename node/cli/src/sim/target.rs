@@ -52,7 +52,7 @@ pub fn resolve(args: &ScenarioOverrideArgs) -> Result<ScenarioOverrides, CliErro
     }
     let (token, ca) = (token.as_deref(), args.roots.as_deref());
     let remote = match (&args.url, &args.dir) {
-        (Some(url), _) if args.tls && !crate::http_client::is_https(url) => {
+        (Some(url), _) if args.tls && !node_local::http_client::is_https(url) => {
             return Err(CliError::new(Exit::Usage, "--tls requires an https:// URL"))
         }
         (Some(url), _) => RemoteCluster::from_url(url, token, ca)?,

@@ -7,13 +7,14 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use node_base::diagnostics;
+use node_local::directory::{ClusterDirectory, NodeEntry};
+use node_local::http_client;
+use node_local::process::running;
 use serde_json::{json, Value};
 
 use super::archive::Archive;
 use super::BundleSources;
-use crate::cluster::{running, ClusterDirectory, NodeEntry};
 use crate::failure::CliError;
-use crate::http_client;
 use crate::output::ProgressLine;
 
 /// Maximum size of one document from a node.

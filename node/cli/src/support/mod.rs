@@ -12,12 +12,12 @@ use std::time::SystemTime;
 
 use clap::Args;
 use node_api::cluster::{ClusterNodeView, ClusterView};
+use node_local::directory::ClusterDirectory;
+use node_local::http_client;
 use serde_json::{json, Value};
 
-use super::cluster::ClusterDirectory;
 use super::device::ClusterTarget;
 use super::failure::{CliError, Exit};
-use super::http_client;
 use super::output::{self, OutputMode, ProgressLine};
 use archive::Archive;
 use redact::Redactor;
@@ -122,7 +122,8 @@ async fn sources(args: &SupportArgs) -> Result<BundleSources, CliError> {
     let target = &args.target;
     let Some(url) = &target.url else {
         let directory = ClusterDirectory::open(&target.dir)?;
-        let node = |node: &super::cluster::NodeEntry| (node.id.to_string(), Some(format!("http://{}", node.http)));
+        let node =
+            |node: &node_local::directory::NodeEntry| (node.id.to_string(), Some(format!("http://{}", node.http)));
         return Ok(BundleSources {
             http: collect::client(&[], None)?,
             nodes: directory.file.nodes.iter().map(node).collect(),
@@ -186,7 +187,7 @@ mod tests {
             "answered_by": 2,
             "nodes": [{ "id": 1, "http": "10.0.0.1:8080" }, { "id": 2, "http": "10.0.0.2:8080" }],
         });
-        let view = crate::cluster::view::fixture(&view.to_string());
+        let view = node_local::testing::fixture(&view.to_string());
         for (url, first, second) in [
             ("http://b.example/", Some("http://10.0.0.1:8080"), "http://b.example"),
             ("https://b.example/", None, "https://b.example"),

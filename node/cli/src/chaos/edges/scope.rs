@@ -289,7 +289,8 @@ fn fetch(site: &str) -> EdgeRequest {
 }
 
 fn route_of(site: &EdgeSite) -> Result<UplinkRoute, HarnessError> {
-    let config = crate::environment::load_generated(&site.node.file.nodes[0].config).map_err(|error| error.to_string());
+    let config =
+        node_local::environment::load_generated(&site.node.file.nodes[0].config).map_err(|error| error.to_string());
     let route = config.and_then(|config| crate::uplink_route(&config.edge.ok_or("it is not an edge")?));
     route.map_err(|reason| HarnessError::new("failed to read the edge's key", reason))
 }

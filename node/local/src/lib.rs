@@ -1,0 +1,40 @@
+//! Cluster management on the operator's machine: cluster directories, node processes and their settings, membership
+//! changes, backups and restores.
+//!
+//! A workflow takes plain values and returns its result; `node-cli` parses the arguments and prints.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)] // real processes need the real clock
+
+pub mod access;
+pub mod add;
+pub mod age;
+mod archive;
+pub mod backup;
+pub mod ca;
+pub mod directory;
+pub mod drain;
+pub mod encryption;
+pub mod environment;
+pub mod http_client;
+pub mod invite;
+pub mod invite_production;
+pub mod listener_check;
+mod location;
+pub mod process;
+pub mod production;
+pub mod rebalance;
+pub mod rejoin;
+pub mod remove;
+pub mod repair;
+pub mod repair_remote;
+pub mod rewrap;
+pub mod root_key;
+pub mod scrub;
+mod shared_settings;
+pub mod stop;
+mod stop_check;
+pub mod survey;
+pub mod systemd;
+pub mod testing;
+pub mod up;
+pub mod upgrade;
+pub mod view;
