@@ -506,7 +506,7 @@ fn cli_reads_responses_as_types() {
         "chaos/run.rs",             // the workload of a drill file
         "directory.rs",             // node.toml
         "invite_production.rs",     // node.toml
-        "rejoin.rs",                // node.toml
+        "node_settings.rs",         // node.toml
         "compliance/operations.rs", // drill results and the SBOM
         "job/ids.rs",               // the user's file of device ids
         "job/run.rs",               // the user's job document

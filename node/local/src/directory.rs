@@ -20,7 +20,7 @@ use node_command::failure::{CliError, Exit};
 
 use crate::ca::{CaDirectory, DAY, NODE_DAYS, ROOT_DAYS};
 use crate::location::{self, NodeFileSettings, PreviousLocation};
-use crate::shared_settings::{parse_generated, read_document};
+use crate::node_settings::{parse_generated, read_document};
 
 pub use actors::wire::cluster::FILE;
 pub use actors::wire::cluster::{LocalClusterFile, NodeEntry, TlsEntry};
@@ -277,10 +277,10 @@ impl ClusterDirectory {
                 issue_certificate(&self.authority()?, node)?;
             }
             if !node.config.exists() {
-                let text = match node.joined {
-                    true => self.with_shared_settings(node, self.node_toml(node))?,
-                    false => self.node_toml(node),
-                };
+                let mut text = self.node_toml(node);
+                if node.joined {
+                    text = self.with_shared_settings(node, parse_generated(&text))?.to_string();
+                }
                 write_private(&node.config, text.as_bytes())?;
             }
         }

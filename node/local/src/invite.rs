@@ -1,47 +1,22 @@
 //! `cluster invite`: writes a self-contained directory with which a new node can join from any host. Nothing is
 //! started, and `cluster.json` is unchanged.
 
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use node_api::client::{ApiClient, ApiResponse};
 use node_api::membership::{JoinTokenBody, JoinTokenView};
 use node_command::failure::{CliError, Exit};
 use node_config::SeedNode;
-use toml_edit::{value, DocumentMut, Item};
 
 use crate::add::any_node;
 use crate::directory::{
-    amqps, create_private_dir, issue_certificate, stem, write_private, ClusterDirectory, NodeEntry, INVITED_PREFIX,
+    create_private_dir, issue_certificate, write_private, ClusterDirectory, NodeEntry, INVITED_PREFIX,
 };
-use crate::environment::{self, bad_config};
-use crate::{rebalance, rejoin};
+use crate::node_settings::{self, configure_invited};
+use crate::rebalance;
 
 /// Validity of the join token.
 pub const TOKEN_TTL: Duration = Duration::from_secs(3_600);
-/// Files shared by all nodes. They are copied so that the directory is self-contained.
-const SHARED_FILES: [(&str, &str); 12] = [
-    ("cluster", "secret_file"),
-    ("cluster", "join_ca_file"),
-    ("tls", "peer_ca_file"),
-    ("tls", "device_roots_file"),
-    ("security", "operator_token_file"),
-    ("security", "root_key_file"),
-    ("archive", "secret_access_key_file"),
-    ("archive", "ca_file"),
-    ("uploads", "secret_access_key_file"),
-    ("uploads", "ca_file"),
-    ("oidc", "client_secret_file"),
-    ("oidc", "ca_file"),
-];
-/// Keys that are specific to the template node and are not copied.
-const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
-    ("cluster", "advertised_host"),
-    ("cluster", "announce"),
-    ("tls", "peer_cert_file"),
-    ("tls", "peer_key_file"),
-];
 
 /// Returns the new node and the time at which its join token expires.
 pub async fn invite(directory: &ClusterDirectory) -> Result<(NodeEntry, String), CliError> {
@@ -93,79 +68,11 @@ fn plan_invited_node(directory: &ClusterDirectory, id: u64) -> Result<NodeEntry,
 
 fn prepare(directory: &ClusterDirectory, node: &NodeEntry, join: &[SeedNode], token: &str) -> Result<(), CliError> {
     create_private_dir(&node.dir)?;
-    write_private(&node.dir.join(rejoin::TOKEN_FILE), token.as_bytes())?;
+    write_private(&node.dir.join(node_settings::TOKEN_FILE), token.as_bytes())?;
     if node.tls.is_some() {
         issue_certificate(&directory.authority()?, node)?;
     }
-    configure(&directory.file.nodes[0], node, join)
-}
-
-/// Writes the node's configuration, based on that of `template`.
-///
-/// # Errors
-/// The template's file or a file that it references cannot be read, or the result is invalid.
-fn configure(template: &NodeEntry, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
-    let text = node_config::read_text(&template.config).map_err(bad_config)?;
-    let mut document = rejoin::to_join_config(&text, join, true)?;
-    for (section, key) in NODE_SPECIFIC_KEYS {
-        if let Some(section) = document.get_mut(section).and_then(Item::as_table_like_mut) {
-            section.remove(key);
-        }
-    }
-    for (section, key) in SHARED_FILES {
-        if let Some(file) = string_value(&document, section, key).map(|file| template.dir.join(file)) {
-            let name = key.trim_end_matches("_file");
-            let name = &match section {
-                "uploads" | "oidc" => format!("{section}_{name}"),
-                _ => name.to_owned(),
-            };
-            write_private(&node.dir.join(name), &fs::read(&file).map_err(unreadable(&file))?)?;
-            document[section][key] = value(name);
-        }
-    }
-    for (section, key, text) in node_settings(node) {
-        if string_value(&document, section, key).is_some() {
-            document[section][key] = value(text);
-        }
-    }
-    document["node"]["id"] = value(i64::try_from(node.id).unwrap_or(i64::MAX));
-    document["node"]["zone"] = value(&node.zone);
-    document["node"]["data_dir"] = value("data");
-    write_private(&node.config, document.to_string().as_bytes())?;
-    environment::load_local(&node.config, &[]).map(|_| ()).map_err(|error| {
-        // Do not leave an invalid invitation behind; the error comes from the template's file.
-        let _ = fs::remove_file(&node.config);
-        bad_config(error)
-    })
-}
-
-fn string_value<'a>(document: &'a DocumentMut, section: &str, key: &str) -> Option<&'a str> {
-    document.get(section)?.get(key)?.as_str()
-}
-
-/// The node-specific settings: listen addresses and certificate files.
-fn node_settings(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> {
-    let mut listen = vec![
-        ("mqtt", node.mqtt),
-        ("http", node.http),
-        ("peer", node.peer),
-        ("ws", node.ws),
-    ];
-    listen.extend(node.kafka.map(|at| ("kafka", at)));
-    listen.extend(node.amqp.map(|at| ("amqp", at)));
-    listen.extend(amqps(node).map(|at| ("amqps", at)));
-    listen.extend(node.postgres.map(|at| ("postgres", at)));
-    if let Some(tls) = &node.tls {
-        listen.extend([("mqtts", tls.mqtts), ("https", tls.https), ("wss", tls.wss)]);
-    }
-    let listen = listen.into_iter().map(|(key, at)| ("listen", key, at.to_string()));
-    let certificate = [("cert_file", "pem"), ("key_file", "key")];
-    let certificate = certificate.map(|(key, kind)| ("tls", key, format!("{}.{kind}", stem(node))));
-    listen.chain(certificate).collect()
-}
-
-fn unreadable(file: &Path) -> impl FnOnce(std::io::Error) -> CliError + '_ {
-    move |error| CliError::disk(format!("cannot read {}", file.display()), &error)
+    configure_invited(directory, node, join)
 }
 
 pub async fn create_token(client: &ApiClient, lifetime: Duration) -> Result<ApiResponse<JoinTokenView>, CliError> {
@@ -175,6 +82,9 @@ pub async fn create_token(client: &ApiClient, lifetime: Duration) -> Result<ApiR
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
     use crate::directory::LocalClusterPlan;
 
@@ -216,6 +126,11 @@ mod tests {
     fn invited_directory_is_self_contained() {
         let temp = tempfile::tempdir().expect("a directory");
         let directory = init_cluster(temp.path(), &[("data_dir = \"data\"", "data_dir = \"/first\"")]);
+        let first = &directory.file.nodes[0];
+        write_private(&first.dir.join("pager.token"), b"Bearer 1").expect("written");
+        let pager = "[destinations.pager]\nurl = \"https://pager.example\"\n\
+                     header_files = { Authorization = \"pager.token\" }\n[devices]";
+        change(&first.config, &[("[devices]", pager)]);
         let node = invited(&directory);
         let elsewhere = temp.path().join("elsewhere");
         fs::rename(&node.dir, &elsewhere).expect("moved");

@@ -17,7 +17,7 @@ use crate::ca::CaDirectory;
 use crate::directory::{create_private_dir, write_private};
 use crate::environment::{self, bad_config};
 use crate::invite::{create_token, TOKEN_TTL};
-use crate::{production, rebalance, rejoin};
+use crate::{node_settings, production, rebalance};
 
 /// The initial member whose files are copied.
 struct NodeFilesTemplate {
@@ -137,10 +137,10 @@ impl NodeFilesTemplate {
                 write_private(&dir.join(name), &fs::read(entry.path()).map_err(unreadable)?)?;
             }
         }
-        write_private(&dir.join(rejoin::TOKEN_FILE), join_token.as_bytes())?;
+        write_private(&dir.join(node_settings::TOKEN_FILE), join_token.as_bytes())?;
         production::issue_node_certificate(authority, (id, host), &self.shared_names(), dir)?;
         let text = node_config::read_text(&self.config.file).map_err(bad_config)?;
-        let mut document = rejoin::to_join_config(&text, seeds, true)?;
+        let mut document = node_settings::to_join_config(&text, seeds, true)?;
         document["node"]["id"] = value(i64::try_from(id).unwrap_or(i64::MAX));
         document["node"]["zone"] = value(format!("zone-{id}"));
         // The former name of the key, so that the node can still be rolled back with the rest of the cluster.

@@ -9,22 +9,12 @@ use std::path::{Path, PathBuf};
 use node_base::lock;
 use node_command::failure::{CliError, Exit};
 use node_config::SeedNode;
-use toml_edit::{value, Array, DocumentMut};
 
 use crate::directory::write_private;
 use crate::environment::bad_config;
+use crate::node_settings::{to_join_config, TOKEN_FILE};
 use crate::systemd;
 
-/// Keys removed from the configuration because a joining node gets these settings from the cluster.
-const BOOTSTRAP_KEYS: [&str; 6] = [
-    "members",
-    "shards",
-    "replication",
-    "join_token",
-    "bootstrap_file",
-    "begin_file",
-];
-pub const TOKEN_FILE: &str = "join-token";
 /// Maximum number of numbered copies of a file or directory.
 const COPIES_MAX: u32 = 1_000;
 
@@ -90,31 +80,6 @@ fn addresses(seeds: &[SeedNode], config: &node_config::NodeConfig) -> Result<Vec
             .advise("pass --join with the HTTP addresses of some cluster nodes"));
     }
     Ok(join)
-}
-
-/// Replaces the node id and the bootstrap keys with `join`. Preserves everything else, including comments.
-pub fn to_join_config(text: &str, join: &[SeedNode], with_token: bool) -> Result<DocumentMut, CliError> {
-    let mut document: DocumentMut = text
-        .parse()
-        .map_err(|error| CliError::new(Exit::BadInput, "the configuration is not valid TOML").because(error))?;
-    if let Some(node) = document.get_mut("node").and_then(|node| node.as_table_like_mut()) {
-        node.remove("id");
-    }
-    let Some(cluster) = document.get_mut("cluster").and_then(|node| node.as_table_like_mut()) else {
-        return Err(
-            CliError::new(Exit::BadInput, "the configuration has no [cluster] section")
-                .advise("all keys are documented in deploy/config/node.toml"),
-        );
-    };
-    for key in BOOTSTRAP_KEYS {
-        cluster.remove(key);
-    }
-    let addresses: Array = join.iter().map(ToString::to_string).collect();
-    cluster.insert("join", value(addresses));
-    if with_token {
-        cluster.insert("join_token_file", value(TOKEN_FILE));
-    }
-    Ok(document)
 }
 
 /// Owner and permissions of the configuration file. This command may run as root, while the node does not.

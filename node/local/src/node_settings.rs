@@ -1,4 +1,4 @@
-//! Gives a node that joins a local cluster the settings of an existing node.
+//! Gives a node that `cluster add` or `cluster invite` creates the settings of an existing node.
 //!
 //! With the defaults, it would store unencrypted data in an encrypted cluster, and not back up the shards that it leads.
 
@@ -6,31 +6,65 @@ use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use node_command::failure::{CliError, Exit};
+use node_config::SeedNode;
 use toml_edit::visit_mut::VisitMut;
-use toml_edit::{DocumentMut, Formatted};
+use toml_edit::{value, Array, DocumentMut, Formatted, Item};
 
-use crate::directory::{ClusterDirectory, NodeEntry};
-use crate::environment::bad_config;
+use crate::directory::{amqps, stem, write_private, ClusterDirectory, NodeEntry};
+use crate::environment::{self, bad_config};
 
 /// Sections with the identity and the addresses of one node. All others are copied.
 const NODE_SECTIONS: [&str; 5] = ["node", "cluster", "listen", "tls", "kafka"];
 /// Keys of those sections that are copied nevertheless.
 const SHARED_KEYS: [(&str, &str); 2] = [("listen", "ws_origins"), ("tls", "device_roots_file")];
 
+/// Files shared by all nodes. They are copied so that the directory is self-contained.
+const SHARED_FILES: [(&str, &str); 12] = [
+    ("cluster", "secret_file"),
+    ("cluster", "join_ca_file"),
+    ("tls", "peer_ca_file"),
+    ("tls", "device_roots_file"),
+    ("security", "operator_token_file"),
+    ("security", "root_key_file"),
+    ("archive", "secret_access_key_file"),
+    ("archive", "ca_file"),
+    ("uploads", "secret_access_key_file"),
+    ("uploads", "ca_file"),
+    ("oidc", "client_secret_file"),
+    ("oidc", "ca_file"),
+];
+/// Keys that are specific to the template node and are not copied.
+const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
+    ("cluster", "advertised_host"),
+    ("cluster", "announce"),
+    ("tls", "peer_cert_file"),
+    ("tls", "peer_key_file"),
+];
+
+/// Keys removed from the configuration because a joining node gets these settings from the cluster.
+const BOOTSTRAP_KEYS: [&str; 6] = [
+    "members",
+    "shards",
+    "replication",
+    "join_token",
+    "bootstrap_file",
+    "begin_file",
+];
+pub const TOKEN_FILE: &str = "join-token";
+
 impl ClusterDirectory {
-    /// Returns the `generated` configuration of `node` with the settings of the first other node. Files that these
+    /// Returns `document`, the configuration of `node`, with the settings of the first other node. Files that these
     /// settings name in the directory of that node are copied.
     ///
     /// # Errors
     /// The other node's configuration is unreadable or invalid (65), or a file cannot be copied (74).
-    pub fn with_shared_settings(&self, node: &NodeEntry, generated: String) -> Result<String, CliError> {
+    pub fn with_shared_settings(&self, node: &NodeEntry, mut document: DocumentMut) -> Result<DocumentMut, CliError> {
         let others = self.file.nodes.iter().filter(|other| other.config.exists());
         // The configuration of a replaced node may be damaged like its data.
         let Some(template) = others.min_by_key(|other| Some(other.id) == node.replaces) else {
-            return Ok(generated);
+            return Ok(document);
         };
         let mut shared = read_document(&template.config)?;
-        let mut document = parse_generated(&generated);
         let mut copier = FileCopier {
             from: &template.dir,
             to: &node.dir,
@@ -47,7 +81,7 @@ impl ClusterDirectory {
         copier.result?;
         document.retain(|name, _| NODE_SECTIONS.contains(&name));
         document.extend(shared.iter().map(|(name, item)| (name, item.clone())));
-        Ok(document.to_string())
+        Ok(document)
     }
 }
 
@@ -105,6 +139,98 @@ impl VisitMut for FileCopier<'_> {
             *text = Formatted::new(self.to.join(relative).to_string_lossy().into_owned());
         }
     }
+}
+
+/// Writes the configuration of an invited node. It may run on another host, so it also gets the first node's network
+/// settings, and a copy of the files that the local nodes share.
+///
+/// # Errors
+/// The template's file or a file that it references cannot be read, or the result is invalid.
+pub fn configure_invited(directory: &ClusterDirectory, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
+    let template = &directory.file.nodes[0];
+    let text = node_config::read_text(&template.config).map_err(bad_config)?;
+    let mut document = directory.with_shared_settings(node, to_join_config(&text, join, true)?)?;
+    for (section, key) in NODE_SPECIFIC_KEYS {
+        if let Some(section) = document.get_mut(section).and_then(Item::as_table_like_mut) {
+            section.remove(key);
+        }
+    }
+    for (section, key) in SHARED_FILES {
+        if let Some(file) = string_value(&document, section, key).map(|file| template.dir.join(file)) {
+            let name = key.trim_end_matches("_file");
+            let name = &match section {
+                "uploads" | "oidc" => format!("{section}_{name}"),
+                _ => name.to_owned(),
+            };
+            let unreadable = |error| CliError::disk(format!("cannot read {}", file.display()), &error);
+            write_private(&node.dir.join(name), &fs::read(&file).map_err(unreadable)?)?;
+            document[section][key] = value(name);
+        }
+    }
+    for (section, key, text) in own_settings(node) {
+        if string_value(&document, section, key).is_some() {
+            document[section][key] = value(text);
+        }
+    }
+    document["node"]["id"] = value(i64::try_from(node.id).unwrap_or(i64::MAX));
+    document["node"]["zone"] = value(&node.zone);
+    document["node"]["data_dir"] = value("data");
+    write_private(&node.config, document.to_string().as_bytes())?;
+    environment::load_local(&node.config, &[]).map(|_| ()).map_err(|error| {
+        // Do not leave an invalid invitation behind; the error comes from the template's file.
+        let _ = fs::remove_file(&node.config);
+        bad_config(error)
+    })
+}
+
+fn string_value<'a>(document: &'a DocumentMut, section: &str, key: &str) -> Option<&'a str> {
+    document.get(section)?.get(key)?.as_str()
+}
+
+/// The node-specific settings: listen addresses and certificate files.
+fn own_settings(node: &NodeEntry) -> Vec<(&'static str, &'static str, String)> {
+    let mut listen = vec![
+        ("mqtt", node.mqtt),
+        ("http", node.http),
+        ("peer", node.peer),
+        ("ws", node.ws),
+    ];
+    listen.extend(node.kafka.map(|at| ("kafka", at)));
+    listen.extend(node.amqp.map(|at| ("amqp", at)));
+    listen.extend(amqps(node).map(|at| ("amqps", at)));
+    listen.extend(node.postgres.map(|at| ("postgres", at)));
+    if let Some(tls) = &node.tls {
+        listen.extend([("mqtts", tls.mqtts), ("https", tls.https), ("wss", tls.wss)]);
+    }
+    let listen = listen.into_iter().map(|(key, at)| ("listen", key, at.to_string()));
+    let certificate = [("cert_file", "pem"), ("key_file", "key")];
+    let certificate = certificate.map(|(key, kind)| ("tls", key, format!("{}.{kind}", stem(node))));
+    listen.chain(certificate).collect()
+}
+
+/// Replaces the node id and the bootstrap keys with `join`. Preserves everything else, including comments.
+pub fn to_join_config(text: &str, join: &[SeedNode], with_token: bool) -> Result<DocumentMut, CliError> {
+    let mut document: DocumentMut = text
+        .parse()
+        .map_err(|error| CliError::new(Exit::BadInput, "the configuration is not valid TOML").because(error))?;
+    if let Some(node) = document.get_mut("node").and_then(|node| node.as_table_like_mut()) {
+        node.remove("id");
+    }
+    let Some(cluster) = document.get_mut("cluster").and_then(|node| node.as_table_like_mut()) else {
+        return Err(
+            CliError::new(Exit::BadInput, "the configuration has no [cluster] section")
+                .advise("all keys are documented in deploy/config/node.toml"),
+        );
+    };
+    for key in BOOTSTRAP_KEYS {
+        cluster.remove(key);
+    }
+    let addresses: Array = join.iter().map(ToString::to_string).collect();
+    cluster.insert("join", value(addresses));
+    if with_token {
+        cluster.insert("join_token_file", value(TOKEN_FILE));
+    }
+    Ok(document)
 }
 
 #[cfg(test)]
