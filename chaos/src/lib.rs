@@ -28,3 +28,4 @@ pub mod site;
 pub mod soak;
 pub mod test_devices;
 mod test_rule;
+pub mod timestamps;

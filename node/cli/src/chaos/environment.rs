@@ -16,6 +16,7 @@ use chaos::launcher::NewCluster;
 use chaos::preload::PreloadError;
 use chaos::run::{observe, DrillEnvironment};
 use chaos::site::{NodeHttpClient, TargetCluster, TargetNode};
+use node_base::program::current_binary;
 
 use super::DrillTargetArgs;
 use crate::failure::{CliError, Exit};
@@ -29,10 +30,6 @@ const LEASE_EXPIRY: Duration = Duration::from_secs(12);
 /// Number of port ranges to try if another process takes the ports first.
 const PORT_ATTEMPTS: u32 = 8;
 
-pub fn current_binary() -> Result<PathBuf, CliError> {
-    Ok(node_base::program::current_binary())
-}
-
 /// Resolves the running cluster that the arguments select, if any.
 ///
 /// # Errors
@@ -40,7 +37,7 @@ pub fn current_binary() -> Result<PathBuf, CliError> {
 pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError> {
     if let Some(dir) = target.local_dir() {
         node_local::listener_check::verify_cluster(dir)?;
-        let site = TargetCluster::local(&current_binary()?, dir, Vec::new());
+        let site = TargetCluster::local(&current_binary(), dir, Vec::new());
         let site = site.map_err(|error| {
             CliError::new(Exit::Unavailable, "there is no cluster to run the drill on").because(error)
         })?;
@@ -71,7 +68,7 @@ pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError>
         zone: node.zone,
     });
     Ok(Some(TargetCluster {
-        program: current_binary()?,
+        program: current_binary(),
         token: remote.token,
         ca: remote.ca,
         nodes: nodes.collect(),
@@ -87,7 +84,7 @@ pub fn http(site: &TargetCluster) -> Result<NodeHttpClient, CliError> {
 
 pub fn start_agent(site: &TargetCluster, log: &Path, owner: &FaultOwner) -> Result<AgentHandle, CliError> {
     heal_leftovers(site)?;
-    let started = AgentHandle::start(&current_binary()?, &["chaos", "warden"], site, &state_dir(), log, owner);
+    let started = AgentHandle::start(&site.program, &["chaos", "warden"], site, &state_dir(), log, owner);
     started.map_err(|error| match error {
         AgentError::Busy(other) => conflict(owner, &other),
         error => CliError::new(Exit::Harness, "failed to start the fault agent; no fault was injected")
@@ -182,13 +179,13 @@ pub fn ensure_no_remote_drill(site: &TargetCluster, marker: &str, is_alone: bool
 /// Marks the cluster as in use, for drills on other machines. If two drills start simultaneously, both abort.
 fn mark_in_use(site: &TargetCluster, marker: &str, agent: &mut AgentHandle) -> Result<(), CliError> {
     let agent_exited = |error| CliError::new(Exit::Harness, "the fault agent exited").because(error);
-    let orders = remote::marker_requests(site, marker);
-    orders
+    let requests = remote::marker_requests(site, marker);
+    requests
         .iter()
-        .try_for_each(|order| agent.inject(order))
+        .try_for_each(|request| agent.inject(request))
         .map_err(agent_exited)?;
-    for order in &orders {
-        agent.await_outcome(&order.fault).map_err(agent_exited)?;
+    for request in &requests {
+        agent.await_outcome(&request.fault).map_err(agent_exited)?;
     }
     match remote::other_users(site, marker, false).first() {
         None => Ok(()),
@@ -198,30 +195,35 @@ fn mark_in_use(site: &TargetCluster, marker: &str, agent: &mut AgentHandle) -> R
     }
 }
 
+pub struct DrillClusterOptions {
+    pub program: PathBuf,
+    pub base_port: Option<u16>,
+    /// The nodes start with this binary instead of `program`.
+    pub old_binary: Option<PathBuf>,
+    /// Bytes of history per node.
+    pub aged: Option<u64>,
+}
+
 /// Starts a temporary cluster for this drill.
 ///
 /// # Errors
 /// The cluster cannot be started (75); nothing is left behind.
 pub fn temporary(
     spec: &DrillClusterSpec,
-    (base_port, old_binary, aged): (Option<u16>, Option<&Path>, Option<u64>),
+    options: DrillClusterOptions,
     log: &Path,
     owner: &FaultOwner,
 ) -> Result<DrillEnvironment, CliError> {
     let harness = |summary: &str, reason: &dyn std::fmt::Display| {
         CliError::new(Exit::Harness, summary.to_owned()).because(reason)
     };
-    // Unset them in this process, because the fault agent and every node that it restarts inherit the environment.
-    for name in node_local::environment::ignored_by_temporary_cluster() {
-        std::env::remove_var(name);
-    }
     let root = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();
     let root = root
         .map_err(|error| CliError::disk("failed to create the directory of the temporary cluster", &error))?
         .keep();
     let root = root.canonicalize().unwrap_or(root);
     let mut site = TargetCluster {
-        program: current_binary()?,
+        program: options.program,
         dir: Some(root.join("cluster")),
         env: env(spec),
         has_network: spec.network && super::network::is_isolated(),
@@ -230,14 +232,14 @@ pub fn temporary(
     let mut agent = start_agent(&site, log, owner)?;
     let mut notes = Vec::new();
     let hold_for_drill = |name: &str, step: FaultStep, agent: &mut AgentHandle| -> Result<InjectionOutcome, CliError> {
-        let order = InjectionRequest {
+        let request = InjectionRequest {
             fault: name.to_owned(),
             deeds: vec![step],
             ttl_ms: DRILL_RESOURCE_TTL.as_millis() as u64,
             stays: true,
         };
         agent
-            .inject(&order)
+            .inject(&request)
             .and_then(|()| agent.await_outcome(name))
             .map_err(|error| harness("the fault agent exited", &error))
     };
@@ -295,12 +297,12 @@ pub fn temporary(
             .push(("HOLDFAST_BACKUP_DEPOT".into(), path.display().to_string()));
         site.depot = Some(path);
     }
-    site.former = old_binary.map(Path::to_owned);
-    if let Some((name, value)) = aged.and(chaos::site::aged_retention()) {
+    site.former = options.old_binary;
+    if let Some((name, value)) = options.aged.and(chaos::site::aged_retention()) {
         site.env.insert(0, (name.to_owned(), value));
     }
-    start(&mut site, spec, base_port)?;
-    if let Some(bytes) = aged {
+    start(&mut site, spec, options.base_port)?;
+    if let Some(bytes) = options.aged {
         site.command(&["cluster", "age", &bytes.to_string()])
             .map_err(|error| harness("failed to age the temporary cluster", &error))?;
     }

@@ -2,7 +2,7 @@
 //! heals all faults on SIGTERM.
 
 use std::io::BufReader;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
@@ -19,20 +19,25 @@ pub struct FaultAgentArgs {
 }
 
 pub fn serve(args: &FaultAgentArgs) -> Result<u8, CliError> {
+    run_fault_agent(args.after.as_deref()).map(|()| Exit::Success as u8)
+}
+
+/// With `after`, waits until the agent of that journal exits, and then cleans up its faults.
+fn run_fault_agent(after: Option<&Path>) -> Result<(), CliError> {
     // Fails only for a process group leader, which has its own terminal anyway.
     let _ = nix::unistd::setsid();
     let terminated = Arc::new(AtomicBool::new(false));
     watch_signals(terminated.clone())?;
-    if let Some(journal) = &args.after {
+    if let Some(journal) = after {
         let result = chaos::agent::stand_by(std::io::stdin().lock(), journal);
         result.map_err(|error| {
             CliError::new(Exit::Harness, "failed to clean up the faults in the journal").because(error)
         })?;
-        return Ok(Exit::Success as u8);
+        return Ok(());
     }
     let served = chaos::agent::serve(BufReader::new(std::io::stdin()), &terminated);
     served.map_err(|error| CliError::new(Exit::Harness, "failed to start the fault agent").because(error))?;
-    Ok(Exit::Success as u8)
+    Ok(())
 }
 
 fn watch_signals(terminated: Arc<AtomicBool>) -> Result<(), CliError> {

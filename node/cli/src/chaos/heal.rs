@@ -48,6 +48,32 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
                 .as_ref()
                 .map_or(matches_agents, |site| site.is_same(&leftover.site))
     };
+    heal_journals(is_selected, &mut healed, &mut problems)?;
+    // Print what was healed even if the cluster is unreachable.
+    let policy_result = super::kubernetes::heal(&args.reach, &mut healed);
+    let lease_result = environment::site(&args.reach)
+        .and_then(|site| site.map_or(Ok(()), |site| heal_leases(&site, &mut healed, &mut problems)));
+    print_result(output, &healed, &problems);
+    agents?;
+    policy_result?;
+    lease_result?;
+    match problems.first() {
+        None => Ok(Exit::Success as u8),
+        Some((fault, reason)) => Err(CliError::new(Exit::Harness, format!("failed to heal {fault}"))
+            .because(reason)
+            .advise(
+                "fix the problem, then run `holdfast chaos heal` again; journals are retained, and leases expire \
+                 within ten minutes",
+            )),
+    }
+}
+
+/// Stops the selected fault agents, and completes the cleanup of every agent that is no longer running.
+fn heal_journals(
+    is_selected: impl Fn(&PendingCleanup) -> bool,
+    healed: &mut Vec<String>,
+    problems: &mut HealProblems,
+) -> Result<(), CliError> {
     for leftover in journals()? {
         if let Some(agent) = leftover.agent.filter(|_| is_selected(&leftover)) {
             stop_agent(agent);
@@ -72,22 +98,7 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
         }
     }
     healed.retain(|fault| !problems.iter().any(|(name, _)| name == fault));
-    // Print what was healed even if the cluster is unreachable.
-    let policy_result = super::kubernetes::heal(&args.reach, &mut healed);
-    let lease_result = heal_leases(&args.reach, &mut healed, &mut problems);
-    print_result(output, &healed, &problems);
-    agents?;
-    policy_result?;
-    lease_result?;
-    match problems.first() {
-        None => Ok(Exit::Success as u8),
-        Some((fault, reason)) => Err(CliError::new(Exit::Harness, format!("failed to heal {fault}"))
-            .because(reason)
-            .advise(
-                "fix the problem, then run `holdfast chaos heal` again; journals are retained, and leases expire \
-                 within ten minutes",
-            )),
-    }
+    Ok(())
 }
 
 /// The selected cluster, reachable or not. A cluster that cannot be identified matches no journal.
@@ -104,7 +115,7 @@ fn selected_site(reach: &DrillTargetArgs) -> Option<TargetCluster> {
     has_target.then(|| site.unwrap_or_else(unknown))
 }
 
-type HealProblems = Vec<(String, String)>;
+pub type HealProblems = Vec<(String, String)>;
 
 /// Returns the IDs of the clusters that the agents' nodes belong to.
 fn heal_agents(agents: &[AgentEndpoint], healed: &mut Vec<String>, problems: &mut HealProblems) -> Vec<String> {
@@ -127,12 +138,9 @@ fn heal_agents(agents: &[AgentEndpoint], healed: &mut Vec<String>, problems: &mu
     nodes.map(|node| node.cluster).collect()
 }
 
-fn heal_leases(reach: &DrillTargetArgs, healed: &mut Vec<String>, problems: &mut HealProblems) -> Result<(), CliError> {
-    let Some(site) = environment::site(reach)? else {
-        return Ok(());
-    };
-    permissions::check(&site, &[permissions::LEASES].into())?;
-    let http = environment::http(&site)?;
+fn heal_leases(site: &TargetCluster, healed: &mut Vec<String>, problems: &mut HealProblems) -> Result<(), CliError> {
+    permissions::check(site, &[permissions::LEASES].into())?;
+    let http = environment::http(site)?;
     for node in site.current_nodes() {
         let name = || format!("leases on node {}", node.id);
         match delete_leases(&http, &node.http) {

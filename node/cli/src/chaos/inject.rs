@@ -4,10 +4,11 @@
 use std::time::{Duration, Instant};
 
 use chaos::agent::{remote, AgentHandle, FaultOwner, HealReport, InjectionRequest};
-use chaos::drill::{predict, resolve_targets, single};
+use chaos::drill::{predict, resolve_targets, single, ObservedCluster, PlannedFault};
 use chaos::fault_step::InjectionOutcome;
 use chaos::host_agent::controller::DrillAgents;
 use chaos::run::observe_each;
+use chaos::site::TargetCluster;
 use clap::Args;
 use serde_json::json;
 
@@ -53,17 +54,49 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     permissions::check(&site, &permissions::for_faults(std::slice::from_ref(&planned)))?;
     let view = observe_each(&environment::http(&site)?, &site.nodes)
         .ok_or_else(|| CliError::new(Exit::Unavailable, "no node of the cluster is reachable"))?;
-    let mut hosts = agents::check(&args.reach.agents, Some(&site), std::slice::from_ref(&planned))?;
-    let mut targeted = resolve_targets(&planned, &view)
+    let hosts = agents::check(&args.reach.agents, Some(&site), std::slice::from_ref(&planned))?;
+    let signals = Signals::install()?;
+    let InjectedFault { nodes, outcome, healed } =
+        inject_fault(&site, &planned, &view, hosts, args.length, || signals.received() > 0)?;
+    print_result(&planned.id, &nodes, &outcome, healed.as_ref(), output);
+    match (outcome, healed.and_then(|healed| healed.problem)) {
+        (_, Some(reason)) => Err(CliError::new(Exit::Harness, "failed to heal the fault")
+            .because(reason)
+            .advise("fix the problem, then run `holdfast chaos heal`")),
+        (InjectionOutcome::Installed(_), None) => Ok(Exit::Success as u8),
+        (InjectionOutcome::Skipped(reason), None) => {
+            Err(CliError::new(Exit::Unavailable, "the fault was skipped").because(reason))
+        }
+        (InjectionOutcome::Indeterminate(reason), None) => {
+            Err(CliError::new(Exit::Harness, "it is unknown whether the fault was injected").because(reason))
+        }
+    }
+}
+
+pub struct InjectedFault {
+    pub nodes: Vec<u64>,
+    pub outcome: InjectionOutcome,
+    pub healed: Option<HealReport>,
+}
+
+/// Injects the fault, and heals it after `length` or an interruption.
+fn inject_fault(
+    site: &TargetCluster,
+    planned: &PlannedFault,
+    view: &ObservedCluster,
+    mut hosts: Option<DrillAgents>,
+    length: Duration,
+    is_interrupted: impl Fn() -> bool,
+) -> Result<InjectedFault, CliError> {
+    let mut targeted = resolve_targets(planned, view)
         .map_err(|reason| CliError::new(Exit::BadInput, "the fault has no target").because(reason))?;
     if planned.entry.family == "load" {
         return Err(CliError::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
             .because("load faults need simulated devices, which only a drill has")
             .advise("run a drill that includes it: holdfast chaos run reconnect-storm --dir …"));
     }
-    let signals = Signals::install()?;
     let log = std::env::temp_dir().join(format!("holdfast-warden-{}.log", std::process::id()));
-    if !predict(&targeted, &view, &|_| 0).majority_survives {
+    if !predict(&targeted, view, &|_| 0).majority_survives {
         let health_issues = view.health_issues();
         let current_issues = if health_issues.is_empty() {
             String::new()
@@ -77,31 +110,31 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     let owner = FaultOwner::current(format!("fault {}", planned.kind), false);
     agents::register(hosts.as_mut(), &owner)?;
     if let Some(hosts) = &hosts {
-        hosts.route(&planned, &view, &mut targeted);
+        hosts.route(planned, view, &mut targeted);
     }
     let lost_host = || hosts.as_ref().and_then(DrillAgents::failure);
-    let mut agent = environment::start_agent(&site, &log, &owner)?;
-    environment::ensure_no_remote_drill(&site, &remote::marker(&owner), false)?;
+    let mut agent = environment::start_agent(site, &log, &owner)?;
+    environment::ensure_no_remote_drill(site, &remote::marker(&owner), false)?;
     let agent_exited = |error| {
         CliError::new(Exit::Harness, "the fault agent exited")
             .because(error)
             .advise("holdfast chaos heal")
     };
-    let order = InjectionRequest {
+    let request = InjectionRequest {
         fault: planned.id.clone(),
         deeds: targeted.steps,
-        ttl_ms: args.length.as_millis() as u64,
+        ttl_ms: length.as_millis() as u64,
         stays: false,
     };
-    agent.inject(&order).map_err(agent_exited)?;
+    agent.inject(&request).map_err(agent_exited)?;
     let outcome = agent.await_outcome(&planned.id).map_err(agent_exited)?;
     if let InjectionOutcome::Installed(description) = &outcome {
         output::warn(&format!(
             "{}: {description}; for {:?}, Ctrl-C heals it immediately",
-            planned.kind, args.length
+            planned.kind, length
         ));
-        let end = Instant::now() + args.length;
-        while Instant::now() < end && signals.received() == 0 && agent.exit_reason().or_else(lost_host).is_none() {
+        let end = Instant::now() + length;
+        while Instant::now() < end && !is_interrupted() && agent.exit_reason().or_else(lost_host).is_none() {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -121,23 +154,15 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     let healed = agent.healed().into_iter().find(|healed| healed.fault == planned.id);
     agent.shutdown().map_err(agent_exited)?;
     let _ = std::fs::remove_file(&log);
-    print_result(&planned.id, &targeted.nodes, &outcome, healed.as_ref(), output);
-    match (outcome, healed.and_then(|healed| healed.problem)) {
-        (_, Some(reason)) => Err(CliError::new(Exit::Harness, "failed to heal the fault")
-            .because(reason)
-            .advise("fix the problem, then run `holdfast chaos heal`")),
-        (InjectionOutcome::Installed(_), None) => Ok(Exit::Success as u8),
-        (InjectionOutcome::Skipped(reason), None) => {
-            Err(CliError::new(Exit::Unavailable, "the fault was skipped").because(reason))
-        }
-        (InjectionOutcome::Indeterminate(reason), None) => {
-            Err(CliError::new(Exit::Harness, "it is unknown whether the fault was injected").because(reason))
-        }
-    }
+    Ok(InjectedFault {
+        nodes: targeted.nodes,
+        outcome,
+        healed,
+    })
 }
 
 /// Handles a killed fault agent by cleaning up from its journal.
-fn heal_from_journal(id: &str, reason: &str, agent: &AgentHandle) -> Result<u8, CliError> {
+fn heal_from_journal(id: &str, reason: &str, agent: &AgentHandle) -> Result<InjectedFault, CliError> {
     output::warn(&format!("{reason}; healing its faults from its journal"));
     match agent.finish(true).into_iter().next() {
         None => Err(CliError::new(Exit::Harness, format!("{id} was healed early")).because(reason)),

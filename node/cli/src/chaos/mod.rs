@@ -4,7 +4,7 @@
 //! implemented in the `chaos` crate.
 
 mod agents;
-mod edges;
+pub mod edges;
 mod environment;
 mod fault_agent;
 mod heal;

@@ -20,7 +20,7 @@ pub fn is_isolated() -> bool {
 ///
 /// # Errors
 /// Namespaces are available, but the exec failed.
-pub fn enter() -> Result<String, CliError> {
+pub fn enter(program: &std::path::Path) -> Result<String, CliError> {
     let probe = Command::new("unshare")
         .args(["--net", "--", "sh", "-c", "ip link set lo up"])
         .stdin(Stdio::null())
@@ -36,7 +36,6 @@ pub fn enter() -> Result<String, CliError> {
         }
         Err(error) => return Ok(format!("failed to create a network namespace: unshare: {error}")),
     }
-    let program = super::environment::current_binary()?;
     let error = Command::new("unshare")
         .args(["--net", "--", "sh", "-c", LOOPBACK_UP])
         .arg(program)

@@ -12,6 +12,7 @@ use chaos::run::{
 use chaos::site::TargetCluster;
 use clap::Args;
 use node_api::drills::RunKind;
+use node_base::program::current_binary;
 use node_command::progress::StatusDisplay as _;
 use node_runs::DrillRunStore;
 use simulator::drive::clock::unix_us;
@@ -137,7 +138,7 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         wait_until_healthy(site, &owner)?;
     }
     let network_note = match spec.network && site.is_none() && !network::is_isolated() {
-        true => Some(network::enter()?),
+        true => Some(network::enter(&current_binary())?),
         false => None,
     };
     let soak = args.soak.options(site.is_none())?;
@@ -154,7 +155,17 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
             if let Some(bytes) = args.aged {
                 screen.event(&format!("writing {} MB of history per node", bytes / 1_000_000));
             }
-            environment::temporary(spec, (args.base_port, args.former.as_deref(), args.aged), &log, &owner)?
+            // Unset here, because the fault agent and every node that it restarts inherit the environment.
+            for name in node_local::environment::ignored_by_temporary_cluster() {
+                std::env::remove_var(name);
+            }
+            let options = environment::DrillClusterOptions {
+                program: current_binary(),
+                base_port: args.base_port,
+                old_binary: args.former.clone(),
+                aged: args.aged,
+            };
+            environment::temporary(spec, options, &log, &owner)?
         }
     };
     environment.notes.extend(network_note);
@@ -204,6 +215,9 @@ fn run_scripted_drill(
     }
     let (seed, out) = (args.seed.unwrap_or(1), out(args, drill.name)?);
     let options = scripted::ScriptOptions {
+        launcher: &crate::launcher::CurrentBinaryLauncher,
+        forge_uplink: crate::chaos::edges::uplink::forge,
+        version: node_base::version::report_label(),
         devices: args.devices.unwrap_or(50),
         nodes: 3,
         steady: Duration::from_secs(if args.brief { 2 } else { 6 }),

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use chaos::check::{HistoryStats, InvariantResult, InvariantStatus, InvariantViolation};
 use chaos::run::{DrillResult, DrillVerdict, FaultRecord, PhaseRecord};
-use node_bench::harness::{HarnessError, Interrupt};
+use chaos::timestamps;
+use node_bench::harness::{ClusterLauncher, HarnessError, Interrupt};
 use node_bench::local_cluster::LocalCluster;
 use simulator::audit::AuditFindings;
 
@@ -36,6 +37,9 @@ pub struct ScriptedDrill {
 }
 
 pub struct ScriptOptions {
+    pub launcher: &'static dyn ClusterLauncher,
+    pub forge_uplink: edges::UplinkForger,
+    pub version: String,
     pub devices: u32,
     /// In each stamp, or upstream.
     pub nodes: u16,
@@ -78,7 +82,7 @@ impl DrillLog {
     pub fn new(nodes: u64) -> Self {
         Self {
             nodes,
-            began_unix_us: node_base::clock::now().0 * 1_000,
+            began_unix_us: timestamps::now().0 * 1_000,
             ..Self::default()
         }
     }
@@ -219,7 +223,7 @@ fn conclude(drill: &ScriptedDrill, options: ScriptOptions, mut log: DrillLog) ->
         title: drill.title.to_owned(),
         teaches: drill.teaches.to_owned(),
         seed: options.seed,
-        version: node_base::version::report_label(),
+        version: options.version,
         rerun: options.rerun,
         began_unix_us: log.began_unix_us,
         devices: options.devices,

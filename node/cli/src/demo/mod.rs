@@ -87,6 +87,9 @@ async fn regions(args: &DemoArgs) -> Result<u8, HarnessError> {
         .tempdir();
     let out = out.map_err(|error| HarnessError::new("failed to create a temporary directory", error))?;
     let options = scripted::ScriptOptions {
+        launcher: &crate::launcher::CurrentBinaryLauncher,
+        forge_uplink: crate::chaos::edges::uplink::forge,
+        version: node_base::version::report_label(),
         devices: args.devices,
         nodes: args.nodes,
         steady: args.duration / 3,

@@ -68,10 +68,7 @@ impl ReadingSender {
 
     fn publish(&self, client: &mut SimMqttClient, id: &str, number: u64) {
         let stream = STREAMS[priority_of(number)];
-        let properties = [
-            ("message-id", number),
-            (actors::event_time::DEVICE_TIME_PROPERTY, self.time_of(number).0),
-        ];
+        let properties = [("message-id", number), ("hf-device-time", self.time_of(number).0)];
         let texts = properties.map(|(name, value)| (name.as_bytes(), value.to_string()));
         let properties = texts.each_ref().map(|(name, value)| (*name, value.as_bytes()));
         let payload = serde_json::json!({ "n": number, "log": "x".repeat(if stream == "debug" { 1_000 } else { 0 }) });

@@ -3,6 +3,7 @@
 mod fleet;
 mod offline;
 mod scope;
+pub mod uplink;
 
 use std::path::Path;
 use std::time::Instant;
@@ -17,11 +18,10 @@ use reqwest::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use offline::OFFLINE;
-pub use scope::SCOPE;
-
 use super::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
-use crate::launcher::CurrentBinaryLauncher;
+
+pub use offline::OFFLINE;
+pub use scope::{ForgedOutcome, ForgedRequest, ForgedUplink, UplinkForger, SCOPE};
 
 type Result<T = (), E = DrillFailure> = std::result::Result<T, E>;
 
@@ -54,7 +54,7 @@ impl Deployment {
             ..LocalClusterOptions::default()
         };
         let upstream = LocalCluster::up(
-            &CurrentBinaryLauncher,
+            options.launcher,
             LocalClusterOptions {
                 nodes: options.nodes,
                 shards: Some(SHARDS),
@@ -72,7 +72,7 @@ impl Deployment {
                     },
                 ),
                 &upstream,
-                &CurrentBinaryLauncher,
+                options.launcher,
                 &interrupt,
             )
         });

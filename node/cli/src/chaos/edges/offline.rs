@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use chaos::powercut::{self, UnsyncedDataModel};
+use chaos::timestamps;
 use node_api::alarms::AlarmList;
 use node_api::devices::DeviceResource;
 use node_api::messages::MessageList;
@@ -123,7 +124,7 @@ fn script(it: &mut Deployment, devices: u32, mut power: PowerSwitch) -> Result {
 
     let sender = ReadingSender {
         edge: it.sites[0].node.mqtt()[0],
-        first_at: node_base::clock::now().minus_millis(DAYS * 86_400_000),
+        first_at: timestamps::now().minus_millis(DAYS * 86_400_000),
         acknowledged: Default::default(),
     };
     let per_day = READINGS_PER_DAY * u64::from(devices);
@@ -150,7 +151,7 @@ fn script(it: &mut Deployment, devices: u32, mut power: PowerSwitch) -> Result {
     reach(it, DAYS * per_day)?;
     let alarms = |it: &Deployment| read::<AlarmList>(&it.upstream, "alarms").map_or(Vec::new(), |list| list.items);
     wait_until(&it.interrupt, "upstream raises an alarm", || !alarms(it).is_empty())?;
-    let has_one_alarm = matches!(&alarms(it)[..], [only] if only.alarm.rule == actors::edge::EDGE_OFFLINE);
+    let has_one_alarm = matches!(&alarms(it)[..], [only] if only.alarm.rule == "edge-offline");
     let offline: TwinResponse = read(&it.sites[0].node, "devices/drill-0/twin")?;
 
     it.step("lose-responses", OFFLINE.steps[2], |it| {
@@ -225,7 +226,7 @@ fn audit(it: &mut Deployment, devices: u32, sender: &ReadingSender) -> Result {
             let number = item.message_id.and_then(|text| text.parse().ok()).unwrap_or(0);
             repeated
                 .extend((!seen.insert(number)).then(|| format!("reading {number} of {id} is stored more than once")));
-            let time = item.device_time.as_deref().and_then(node_base::rfc3339::parse);
+            let time = item.device_time.as_deref().and_then(timestamps::parse);
             mistimed.extend(
                 (time != Some(sender.time_of(number))).then(|| format!("reading {number} of {id} has another time")),
             );

@@ -2,21 +2,12 @@
 
 use std::path::Path;
 
-use actors::device::{SectionWrite, TelemetryMessage, TwinSection, WriteMode};
-use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord, TwinProposal};
 use actors::id::{DeviceId, ImageId};
-use actors::wire::codec;
 use node_api::edges::EdgeRevocationView;
 use node_api::twins::TwinResponse;
 use node_bench::edge::EdgeSite;
 use node_bench::harness::{HarnessError, Interrupt};
-use node_edge::protocol::{
-    decode_response, DeviceFetch, EdgeError, EdgeRequest, FetchResult, OutboxRow, UploadResponse, UploadRow,
-};
-use node_edge::UplinkTransport as _;
-use node_link::edge::{UplinkClient, UplinkRoute};
 use reqwest::Method;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -38,17 +29,40 @@ pub static SCOPE: ScriptedDrill = ScriptedDrill {
     execute,
 };
 
+/// Opens an uplink in the name of `claimed`, with the key of `stolen`. The caller supplies it, because the uplink
+/// protocol is internal to the server.
+pub type UplinkForger = fn(claimed: &EdgeSite, stolen: &EdgeSite) -> Result<ForgedUplink, HarnessError>;
+pub type ForgedUplink = Box<dyn Fn(ForgedRequest) -> ForgedOutcome>;
+
+pub enum ForgedRequest {
+    /// One message of each device, and twin changes with the key `forged` that an edge must not make.
+    Upload {
+        own: DeviceId,
+        other: DeviceId,
+    },
+    Fetch(DeviceId),
+    Image(DeviceId, ImageId),
+}
+
+#[derive(PartialEq, Eq)]
+pub enum ForgedOutcome {
+    Accepted,
+    OutOfScope,
+    Denied,
+    Failed,
+}
+
 const OWN: &str = "plant-7";
 const OTHER: &str = "plant-8";
 const MARKED: [&str; 7] = ["device", "tags", "desired", "message", "rule", "table", "artifact"];
 
 fn execute(options: &ScriptOptions, out: &Path, interrupt: Interrupt) -> Result<DrillLog, HarnessError> {
     let mut it = Deployment::start(options, &[OWN, OTHER], &[], interrupt)?;
-    let outcome = script(&mut it);
+    let outcome = script(&mut it, options.forge_uplink);
     Ok(it.finish(outcome, out))
 }
 
-fn script(it: &mut Deployment) -> Result {
+fn script(it: &mut Deployment, forger: UplinkForger) -> Result {
     it.step("populate", SCOPE.steps[0], |it| {
         it.write(
             Method::PUT,
@@ -59,16 +73,14 @@ fn script(it: &mut Deployment) -> Result {
         it.synchronize()
     })?;
     it.step("inspect", SCOPE.steps[1], inspect_disk)?;
-    let route = route_of(&it.sites[0])?;
-    it.step("forge", SCOPE.steps[2], |it| forge(it, &route))?;
+    let uplink = forger(&it.sites[0], &it.sites[0])?;
+    let impostor = forger(&it.sites[1], &it.sites[0])?;
+    it.step("forge", SCOPE.steps[2], |it| forge(it, &uplink, &impostor))?;
     it.step("revoke", SCOPE.steps[3], |it| {
         let revoked: EdgeRevocationView = request(&it.upstream, Method::POST, &format!("edges/{OWN}/revoke"), None)?;
         let violations = unmet([
             (
-                matches!(
-                    call::<Vec<FetchResult>>(it, &route, fetch(OWN)),
-                    Err(EdgeError::Denied(_))
-                ),
+                uplink(ForgedRequest::Fetch(device_of(OWN))) == ForgedOutcome::Denied,
                 "the revoked key still works",
             ),
             (
@@ -165,75 +177,13 @@ fn read_files(dir: &Path, text: &mut String) {
     }
 }
 
-fn forge(it: &mut Deployment, route: &UplinkRoute) -> Result {
-    let write = |section| SectionWrite {
-        section,
-        mode: WriteMode::Merge,
-        json: r#"{"forged":1}"#.to_owned(),
-    };
-    let proposal = TwinProposal {
-        write: write(TwinSection::Desired),
-        replaced: vec![None],
-        based_on: 0,
-    };
-    let records = [
-        (OWN, RecordBody::Telemetry(TelemetryMessage::default())),
-        (OTHER, RecordBody::Telemetry(TelemetryMessage::default())),
-        (
-            OTHER,
-            RecordBody::State(StateRecord::Reported(write(TwinSection::Reported))),
-        ),
-        (OWN, RecordBody::State(StateRecord::Reported(write(TwinSection::Tags)))),
-        (OWN, RecordBody::State(StateRecord::TwinProposal(proposal))),
-    ];
-    let rows = (0..).zip(records).map(|(first, (site, body))| {
-        let queue = if matches!(body, RecordBody::State(_)) {
-            EdgeQueue::State
-        } else {
-            EdgeQueue::Normal
-        };
-        let (mut row, at) = (
-            OutboxRow {
-                first,
-                ..OutboxRow::default()
-            },
-            node_base::clock::now(),
-        );
-        actors::feed::append(&mut row.records, |out| {
-            codec::encode_into(
-                out,
-                &EdgeRecord {
-                    device: device_of(site),
-                    at,
-                    body,
-                },
-            )
-        });
-        UploadRow {
-            queue,
-            correction_ms: 0,
-            row,
-        }
+fn forge(it: &mut Deployment, uplink: &ForgedUplink, impostor: &ForgedUplink) -> Result {
+    let upload = uplink(ForgedRequest::Upload {
+        own: device_of(OWN),
+        other: device_of(OTHER),
     });
-    let upload = call::<UploadResponse>(
-        it,
-        route,
-        EdgeRequest::Upload {
-            era: 0,
-            rows: rows.collect(),
-        },
-    );
     let is_readable = |device, artifact| {
-        call::<bytes::Bytes>(
-            it,
-            route,
-            EdgeRequest::Image {
-                device: device_of(device),
-                id: artifact_of(artifact),
-                offset: 0,
-            },
-        )
-        .is_ok()
+        uplink(ForgedRequest::Image(device_of(device), artifact_of(artifact))) == ForgedOutcome::Accepted
     };
     let is_forged = |site| {
         let twin = read::<TwinResponse>(&it.upstream, &format!("devices/{}/twin", device_of(site)));
@@ -243,11 +193,11 @@ fn forge(it: &mut Deployment, route: &UplinkRoute) -> Result {
                 .any(|section| section.get().contains("forged"))
         })
     };
-    let mut impostor = route_of(&it.sites[1])?;
-    impostor.access.secret = route.access.secret;
     let violations = unmet([
         (
-            upload.is_ok() && it.telemetry(device_of(OWN).as_str())?.len() == 1 && is_readable(OWN, OWN),
+            upload == ForgedOutcome::Accepted
+                && it.telemetry(device_of(OWN).as_str())?.len() == 1
+                && is_readable(OWN, OWN),
             "a legitimate request failed",
         ),
         (
@@ -257,7 +207,7 @@ fn forge(it: &mut Deployment, route: &UplinkRoute) -> Result {
         (!is_forged(OTHER)?, "it changed a twin of the other site"),
         (!is_forged(OWN)?, "it changed tags or desired properties without a rule"),
         (
-            call(it, route, fetch(OTHER)) == Ok(vec![FetchResult::OutOfScope]),
+            uplink(ForgedRequest::Fetch(device_of(OTHER))) == ForgedOutcome::OutOfScope,
             "it read a device of the other site",
         ),
         (
@@ -265,10 +215,7 @@ fn forge(it: &mut Deployment, route: &UplinkRoute) -> Result {
             "it read an artifact of the other site",
         ),
         (
-            matches!(
-                call::<Vec<FetchResult>>(it, &impostor, fetch(OTHER)),
-                Err(EdgeError::Denied(_))
-            ),
+            impostor(ForgedRequest::Fetch(device_of(OTHER))) == ForgedOutcome::Denied,
             "it connected as the other edge",
         ),
     ]);
@@ -279,28 +226,4 @@ fn forge(it: &mut Deployment, route: &UplinkRoute) -> Result {
         violations,
     );
     Ok(())
-}
-
-fn fetch(site: &str) -> EdgeRequest {
-    EdgeRequest::Fetch(vec![DeviceFetch {
-        device: device_of(site),
-        known: None,
-    }])
-}
-
-fn route_of(site: &EdgeSite) -> Result<UplinkRoute, HarnessError> {
-    let config =
-        node_local::environment::load_generated(&site.node.file.nodes[0].config).map_err(|error| error.to_string());
-    let route = config.and_then(|config| crate::uplink_route(&config.edge.ok_or("it is not an edge")?));
-    route.map_err(|reason| HarnessError::new("failed to read the edge's key", reason))
-}
-
-fn call<T: DeserializeOwned>(it: &Deployment, route: &UplinkRoute, request: EdgeRequest) -> Result<T, EdgeError> {
-    let route = route.clone();
-    let response = it.sites[0].runtime.block_on(async {
-        UplinkClient::new(move || Ok(route.clone()))
-            .call(request.encode(), true)
-            .await
-    });
-    decode_response(&response.map_err(EdgeError::Unavailable)?)
 }

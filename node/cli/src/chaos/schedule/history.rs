@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use actors::time::Timestamp;
 use chaos::run::DrillVerdict;
+use chaos::timestamps;
 use serde::{Deserialize, Serialize};
 use simulator::run::directory::RunDir;
 
@@ -85,7 +86,7 @@ impl ScheduleHistory {
     }
 
     pub fn last_start(&self) -> Option<Timestamp> {
-        node_base::rfc3339::parse(&self.entries.iter().rfind(|entry| entry.run.is_some())?.at)
+        timestamps::parse(&self.entries.iter().rfind(|entry| entry.run.is_some())?.at)
     }
 
     /// Never the number of an existing directory, which retention would later delete.

@@ -12,16 +12,17 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use actors::time::Timestamp;
 use chaos::run::DrillResult;
+use chaos::timestamps::now;
 use clap::Args;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
+use node_base::program::current_binary;
 use node_base::rfc3339;
 use simulator::run::directory::RunDir;
 
 use super::run::ChaosRunArgs;
-use super::{environment, plan, DrillTargetArgs};
+use super::{plan, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::sim::screen::Signals;
@@ -189,7 +190,7 @@ impl DrillScheduler<'_> {
 
     fn run_child(&self, run: usize) -> Result<ExitStatus, CliError> {
         let failed = |error| CliError::new(Exit::Harness, "failed to run the drill").because(error);
-        let mut child = Command::new(environment::current_binary()?)
+        let mut child = Command::new(current_binary())
             .args(std::env::args_os().skip(1))
             .env(RUN_ENV, run.to_string())
             .process_group(0)
@@ -216,10 +217,6 @@ impl DrillScheduler<'_> {
         });
         self.history.record(entry)
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp(simulator::drive::clock::unix_us() / 1_000)
 }
 
 fn describe(error: &CliError) -> String {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use actors::level::Level;
 use chaos::agent::{cluster_conflict, remote, state_dir, FaultOwner};
 use chaos::run::observe_each;
+use chaos::site::TargetCluster;
 use node_api::cluster::{ClusterView, FeatureLevelView};
 use node_api::health::NodeRow;
 use node_api::slos::SloList;
@@ -18,9 +19,22 @@ use crate::failure::{CliError, Exit};
 /// # Errors
 /// The cluster or an agent is unreachable (69), or the target options are wrong.
 pub fn skip_reason(target: &DrillTargetArgs) -> Result<Option<String>, CliError> {
-    let Some(mut site) = environment::site(target)? else {
+    let Some(site) = environment::site(target)? else {
         return Ok(None);
     };
+    cluster_skip_reason(site, |site| {
+        kubernetes::attach(target, Some(site), &[])?;
+        agents::check(&target.agents, Some(site), &[])?;
+        let is_free = AgentStatusReport::query(&target.agents)?.is_free_of_faults();
+        Ok((!is_free).then(|| "an agent has an active drill or fault".into()))
+    })
+}
+
+/// The reason to skip a drill on this cluster. `check_hosts` returns that of its pods or agents.
+fn cluster_skip_reason(
+    mut site: TargetCluster,
+    check_hosts: impl FnOnce(&mut TargetCluster) -> Result<Option<String>, CliError>,
+) -> Result<Option<String>, CliError> {
     let owner = FaultOwner::current("a scheduled drill".into(), true);
     let conflict = cluster_conflict(&state_dir(), &site, &owner);
     if let Some(reason) = conflict.or_else(|| remote::other_users(&site, &remote::marker(&owner), true).pop()) {
@@ -66,10 +80,8 @@ pub fn skip_reason(target: &DrillTargetArgs) -> Result<Option<String>, CliError>
             return Ok(Some(reason));
         }
     }
-    kubernetes::attach(target, Some(&mut site), &[])?;
-    agents::check(&target.agents, Some(&site), &[])?;
-    if !AgentStatusReport::query(&target.agents)?.is_free_of_faults() {
-        return Ok(Some("an agent has an active drill or fault".into()));
+    if let Some(reason) = check_hosts(&mut site)? {
+        return Ok(Some(reason));
     }
     Ok((!view.moves.is_empty()).then(|| "the cluster is moving replicas".into()))
 }

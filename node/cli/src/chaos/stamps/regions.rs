@@ -11,7 +11,6 @@ use tokio::sync::watch;
 
 use super::fleet::Fleet;
 use crate::chaos::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
-use crate::launcher::CurrentBinaryLauncher;
 use crate::output;
 
 pub const NAMES: [&str; 3] = ["eu", "us", "witness"];
@@ -49,7 +48,7 @@ impl Regions {
                 env: vec![("HOLDFAST_REPLICATION_FAILOVER_AFTER", "10s".to_owned())],
                 ..LocalClusterOptions::default()
             };
-            let stamp = stamps::start((name, plan), (&runtime, &network), &CurrentBinaryLauncher, &interrupt)?;
+            let stamp = stamps::start((name, plan), (&runtime, &network), options.launcher, &interrupt)?;
             stamps
                 .iter()
                 .try_for_each(|inviter| stamps::link(inviter, &stamp, name))?;

@@ -1,0 +1,108 @@
+//! The route from an edge to its upstream cluster, and the requests that the drill `edge-scope` forges on it.
+
+use actors::device::{SectionWrite, TelemetryMessage, TwinSection, WriteMode};
+use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord, TwinProposal};
+use actors::id::DeviceId;
+use actors::wire::codec;
+use node_bench::edge::EdgeSite;
+use node_bench::harness::HarnessError;
+use node_edge::protocol::{
+    decode_response, DeviceFetch, EdgeError, EdgeRequest, FetchResult, OutboxRow, UploadResponse, UploadRow,
+};
+use node_edge::UplinkTransport as _;
+use node_link::edge::{UplinkClient, UplinkRoute};
+use serde::de::DeserializeOwned;
+
+use super::{ForgedOutcome, ForgedRequest, ForgedUplink};
+
+/// Opens an uplink in the name of `claimed`, with the key of `stolen`.
+pub fn forge(claimed: &EdgeSite, stolen: &EdgeSite) -> Result<ForgedUplink, HarnessError> {
+    let mut route = route_of(claimed)?;
+    route.access.secret = route_of(stolen)?.access.secret;
+    let runtime = stolen.runtime.handle().clone();
+    Ok(Box::new(move |request| {
+        match runtime.block_on(send(route.clone(), request)) {
+            Ok(outcome) => outcome,
+            Err(EdgeError::Denied(_)) => ForgedOutcome::Denied,
+            Err(_) => ForgedOutcome::Failed,
+        }
+    }))
+}
+
+async fn send(route: UplinkRoute, request: ForgedRequest) -> Result<ForgedOutcome, EdgeError> {
+    match request {
+        ForgedRequest::Upload { own, other } => {
+            let rows = forged_rows(&own, &other);
+            call::<UploadResponse>(route, EdgeRequest::Upload { era: 0, rows }).await?;
+        }
+        ForgedRequest::Image(device, id) => {
+            call::<bytes::Bytes>(route, EdgeRequest::Image { device, id, offset: 0 }).await?;
+        }
+        ForgedRequest::Fetch(device) => {
+            let request = EdgeRequest::Fetch(vec![DeviceFetch { device, known: None }]);
+            if call::<Vec<FetchResult>>(route, request).await? == [FetchResult::OutOfScope] {
+                return Ok(ForgedOutcome::OutOfScope);
+            }
+        }
+    }
+    Ok(ForgedOutcome::Accepted)
+}
+
+async fn call<T: DeserializeOwned>(route: UplinkRoute, request: EdgeRequest) -> Result<T, EdgeError> {
+    let client = UplinkClient::new(move || Ok(route.clone()));
+    let response = client.call(request.encode(), true).await;
+    decode_response(&response.map_err(EdgeError::Unavailable)?)
+}
+
+fn forged_rows(own: &DeviceId, other: &DeviceId) -> Vec<UploadRow> {
+    let write = |section| SectionWrite {
+        section,
+        mode: WriteMode::Merge,
+        json: r#"{"forged":1}"#.to_owned(),
+    };
+    let proposal = TwinProposal {
+        write: write(TwinSection::Desired),
+        replaced: vec![None],
+        based_on: 0,
+    };
+    let records = [
+        (own, RecordBody::Telemetry(TelemetryMessage::default())),
+        (other, RecordBody::Telemetry(TelemetryMessage::default())),
+        (
+            other,
+            RecordBody::State(StateRecord::Reported(write(TwinSection::Reported))),
+        ),
+        (own, RecordBody::State(StateRecord::Reported(write(TwinSection::Tags)))),
+        (own, RecordBody::State(StateRecord::TwinProposal(proposal))),
+    ];
+    let rows = (0..).zip(records).map(|(first, (device, body))| {
+        let queue = if matches!(body, RecordBody::State(_)) {
+            EdgeQueue::State
+        } else {
+            EdgeQueue::Normal
+        };
+        let mut row = OutboxRow {
+            first,
+            ..OutboxRow::default()
+        };
+        let record = EdgeRecord {
+            device: device.clone(),
+            at: node_base::clock::now(),
+            body,
+        };
+        actors::feed::append(&mut row.records, |out| codec::encode_into(out, &record));
+        UploadRow {
+            queue,
+            correction_ms: 0,
+            row,
+        }
+    });
+    rows.collect()
+}
+
+fn route_of(site: &EdgeSite) -> Result<UplinkRoute, HarnessError> {
+    let config =
+        node_local::environment::load_generated(&site.node.file.nodes[0].config).map_err(|error| error.to_string());
+    let route = config.and_then(|config| crate::uplink_route(&config.edge.ok_or("it is not an edge")?));
+    route.map_err(|reason| HarnessError::new("failed to read the edge's key", reason))
+}
