@@ -14,6 +14,7 @@ mod fault_runner;
 mod handle;
 mod heal_log;
 mod journal;
+pub mod process;
 mod recovery;
 pub mod remote;
 mod serve;

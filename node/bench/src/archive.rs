@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use node_api::client::ApiClient;
 
 use crate::fleet::{BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::report::BenchReport;
 use crate::sampling::total_cost;
 use crate::BenchArgs;

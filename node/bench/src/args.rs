@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use chaos::harness::parse_duration;
+use chaos::local_cluster::LocalClusterOptions;
 use clap::{Args, ValueEnum};
 
-use crate::harness::parse_duration;
-use crate::local_cluster::LocalClusterOptions;
 use crate::sustained::SustainedSystem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -3,11 +3,10 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::{ApiClient, ClientError};
 use node_api::devices::DeviceUpdateBody;
-
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 
 const CONCURRENT_REQUESTS: usize = 128;
 /// Attempts per request, each at the next node. The requests are idempotent.

@@ -3,11 +3,11 @@
 
 use std::time::Instant;
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use node_cost::measures::{of_load, DEVICES, FEED_ROW, LOADS, PAYLOAD_BYTES, TELEMETRY_ROW};
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::report::BenchReport;
 use crate::sampling::DRAIN;
 use crate::{log_progress, workers, BenchArgs};

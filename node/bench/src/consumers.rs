@@ -5,10 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
+
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
 use crate::kafka_consumer::{BenchConsumer, ConsumerStart};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};

@@ -1,8 +1,9 @@
 //! Measures the cost of encryption at rest. The same load runs alternately on new clusters without and with it.
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
+
 use crate::fleet::BenchLoad;
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::report::BenchReport;
 use crate::sampling::total_cost;
 use crate::BenchArgs;

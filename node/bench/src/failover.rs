@@ -6,13 +6,13 @@
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use chaos::process::{ProcessFault, ProcessPause};
 use simulator::audit::{audit, AuditInput, AuditInvariant, HttpAuditSource};
 use simulator::drive::Endpoints;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::recorded::FleetRecording;
 use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};

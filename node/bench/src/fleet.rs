@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
 use simulator::drive::clock::unix_us;
 use simulator::drive::sources::SourceAddresses;
 use simulator::drive::stats::{LoadCounters, LoadStats};
@@ -17,7 +18,6 @@ use simulator::plan::LoadPlan;
 use simulator::scenario;
 use tempfile::TempDir;
 
-use crate::harness::{HarnessError, Interrupt};
 use crate::log_progress;
 use crate::recorded::{first_acknowledged_us, FleetRecording};
 

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
+
 use crate::fleet::BenchLoad;
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::ingest::{BenchServer, IngestRunner, IngestSample};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 

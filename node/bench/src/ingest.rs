@@ -5,12 +5,12 @@
 
 use std::net::SocketAddr;
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use chaos::process::ProcessHandle;
 
 use crate::comparison::{compare, TARGETS};
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::mosquitto::MosquittoBroker;
 use crate::report::{BenchReport, MeasuredSystem};
 use crate::sampling::{CpuWindow, DRAIN};

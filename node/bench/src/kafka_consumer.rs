@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use chaos::harness::HarnessError;
+use chaos::local_cluster::LocalCluster;
 use simulator::clients::kafka::{wire, SimKafkaClient, SimKafkaSettings};
 use simulator::clients::within;
 use tokio::net::TcpStream;
-
-use crate::harness::HarnessError;
-use crate::local_cluster::LocalCluster;
 
 const SETTINGS: SimKafkaSettings<'_> = SimKafkaSettings {
     client_id: "bench",

@@ -14,16 +14,14 @@ mod bulk;
 mod capacity;
 mod comparison;
 mod consumers;
-pub mod edge;
+mod edge;
 mod encryption;
 mod failover;
 mod fleet;
-pub mod harness;
 mod idle;
 mod ingest;
 mod kafka_consumer;
 mod limits;
-pub mod local_cluster;
 mod memory;
 mod messages;
 mod methods;
@@ -40,18 +38,18 @@ mod rules;
 mod sampling;
 mod scale;
 mod sql;
-pub mod stamps;
 mod storm;
 mod sustained;
 mod tls;
 mod twin;
 mod workers;
 
-use args::BenchSection;
-use harness::{ClusterLauncher, HarnessError, Interrupt, EXIT_HARNESS};
-use local_cluster::LocalCluster;
-use report::BenchReport;
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt, EXIT_HARNESS};
+use chaos::local_cluster::LocalCluster;
 use SectionRunner::{Cluster, Launcher, MutableCluster};
+
+use args::BenchSection;
+use report::BenchReport;
 
 pub use args::{parse_aged_size, BenchArgs};
 

@@ -6,7 +6,8 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use crate::harness::{HarnessError, Interrupt};
+use chaos::harness::{HarnessError, Interrupt};
+
 use crate::report::{BenchReport, MeasuredSystem};
 use crate::BenchArgs;
 

@@ -6,11 +6,12 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
+
 use crate::bulk::register;
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::idle::SETTLING;
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 

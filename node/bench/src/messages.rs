@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::ApiClient;
 use node_api::messages::MessageBody;
 use serde_json::value::{to_raw_value, RawValue};
@@ -13,8 +15,6 @@ use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion};
 use tokio::sync::mpsc;
 
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 

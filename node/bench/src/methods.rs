@@ -6,14 +6,14 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::ApiClient;
 use node_api::methods::MethodRequest;
 use serde::{Deserialize, Serialize};
 use serde_json::value::to_raw_value;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};
 

@@ -5,10 +5,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
 use chaos::process::{ChildGuard, ProcessHandle};
 use tempfile::TempDir;
-
-use crate::harness::{HarnessError, Interrupt};
 
 const BINARY: &str = "/usr/sbin/mosquitto";
 const START_DEADLINE: Duration = Duration::from_secs(10);

@@ -1,10 +1,10 @@
 //! Measures what each node of a large cluster needs. All nodes share this machine, so throughput is not measured.
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use node_api::query::QueryBody;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::report::BenchReport;
 use crate::sampling::DRAIN;
 use crate::{idle, log_progress, BenchArgs};

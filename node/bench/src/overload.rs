@@ -10,12 +10,12 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use chaos::process::ProcessHandle;
 use simulator::drive::stats::LoadCounters;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::recorded::IntervalStats;
 use crate::report::BenchReport;
 use crate::{log_progress, BenchArgs};

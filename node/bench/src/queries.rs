@@ -5,6 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::ApiClient;
 use node_api::query::{DeviceCountView, DeviceListItems, DeviceListView, QueryBody};
 use node_api::twins::TwinUpdateBody;
@@ -13,8 +15,6 @@ use serde_json::value::to_raw_value;
 use serde_json::{json, Value};
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::DRAIN;
 use crate::{bulk, log_progress, BenchArgs};

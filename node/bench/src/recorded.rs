@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use actors::id::{DeviceId, DeviceKey, ShardMap, TenantId};
+use chaos::harness::HarnessError;
 use node_formats::latency::histogram;
 use node_formats::numbers::LatencyPercentiles;
 use simulator::history::{
@@ -10,8 +11,6 @@ use simulator::history::{
 };
 use simulator::plan::LoadPlan;
 use tempfile::TempDir;
-
-use crate::harness::HarnessError;
 
 /// The history of a finished fleet. Its directory is deleted on drop.
 pub struct FleetRecording {

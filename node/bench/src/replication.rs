@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
+use chaos::stamps::{self, NetworkState};
 use tokio::sync::watch;
 
 use crate::fleet::{BenchFleet, BenchLoad};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::{CpuWindow, DRAIN};
-use crate::stamps::{self, NetworkState};
 use crate::{log_progress, BenchArgs};
 
 const TENANT: &str = "default";

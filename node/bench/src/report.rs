@@ -1,10 +1,9 @@
 //! Benchmark results and their output as a table or JSON.
 
+use chaos::harness::HarnessError;
 use comfy_table::{Cell, CellAlignment, ColumnConstraint, Table};
 use node_formats::numbers::grouped;
 use serde::Serialize;
-
-use crate::harness::HarnessError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_formats::numbers::grouped;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::{bulk, log_progress, BenchArgs};
 

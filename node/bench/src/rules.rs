@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use serde_json::{Map, Value};
 
 use crate::fleet::{BenchFleet, BenchLoad};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use chaos::process::ProcessHandle;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::recorded::FleetRecording;
 use crate::{archive, log_progress, workers, BenchArgs};
 

@@ -3,9 +3,10 @@
 
 use std::time::Instant;
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
+
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::{CpuWindow, DRAIN};
 use crate::{bulk, log_progress, BenchArgs};

@@ -6,10 +6,11 @@
 
 use std::path::{Path, PathBuf};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
+
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec, FleetTlsSettings};
-use crate::harness::{HarnessError, Interrupt};
 use crate::ingest::{BenchServer, IngestRunner, CLOSED};
-use crate::local_cluster::LocalCluster;
 use crate::mosquitto::MosquittoBroker;
 use crate::report::{BenchReport, MeasuredSystem};
 use crate::sampling::{CpuWindow, DRAIN};

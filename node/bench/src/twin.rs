@@ -1,9 +1,10 @@
 //! Measures twin reports over MQTT, and thereby the cost of a replicated write. Each device patches its reported
 //! properties and waits for the new version before the next patch.
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
+
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::{CpuWindow, DRAIN};
 use crate::{log_progress, BenchArgs};

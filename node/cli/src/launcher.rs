@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use chaos::free_ports;
-use node_bench::harness::{ClusterLauncher, HarnessError};
+use chaos::harness::{ClusterLauncher, HarnessError};
 use node_local::environment;
 
 pub struct CurrentBinaryLauncher;

@@ -80,7 +80,6 @@ use node_bench::BenchOutput;
 use failure::{CliError, Exit};
 use output::{Format, OutputMode};
 
-pub use edge::uplink_route;
 pub use node_command::failure;
 pub use start::{DevArgs, NodeArgs, NodeEntryPoints};
 

@@ -37,4 +37,5 @@ pub mod systemd;
 pub mod testing;
 pub mod up;
 pub mod upgrade;
+pub mod uplink;
 pub mod view;

@@ -32,7 +32,7 @@ pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thr
             has_destination: Arc::new(move |name| current.get().destinations.contains_key(name)),
         };
         let client = UplinkClient::new(move || {
-            node_cli::uplink_route(latest.get().edge.as_ref().ok_or("edge.upstream is not set")?)
+            node_local::uplink::uplink_route(latest.get().edge.as_ref().ok_or("edge.upstream is not set")?)
         });
         EdgeUplink::start(cluster, settings, client, &thread.arbiter)
     });

@@ -1,18 +1,15 @@
 //! Measures an edge: its resource use while idle, and how fast it uploads a backlog while devices keep publishing.
 
-mod site;
-
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use actors::id::DeviceId;
+use chaos::edge_site::{EdgeSite, UplinkState};
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use node_api::devices::DeviceUpdateBody;
 
-pub use site::{EdgeSite, UplinkState};
-
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::report::BenchReport;
 use crate::{bulk, idle, log_progress, BenchArgs};
 

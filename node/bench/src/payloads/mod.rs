@@ -4,12 +4,12 @@ mod publisher;
 mod readings;
 
 use actors::rules::{DetectorInput, DetectorSettings, DeviceRuleState};
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::{ApiClient, ClientError};
 use node_api::models::ModelAssignmentBody;
 use serde_json::{json, Map};
 
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::{workers, BenchArgs};
 use publisher::BurstPublisher;

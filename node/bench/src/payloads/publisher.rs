@@ -4,12 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
 use simulator::clients::mqtt::SimMqttClient;
 use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimMqttVersion};
 use tokio::io::AsyncReadExt;
-
-use crate::harness::{HarnessError, Interrupt};
 
 /// Messages in flight per device.
 const WINDOW: u16 = 16;

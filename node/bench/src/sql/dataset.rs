@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::{device_path, ApiRequest};
 use reqwest::Method;
 use serde_json::{json, Value};
 use simulator::drive::clock::unix_us;
 
 use crate::archive::{archive_client, flush};
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::{bulk, BenchArgs};
 
 const WEEK_MS: u64 = 7 * 86_400_000;

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use serde_json::Value;
 
 use super::dataset::find_files;
 use super::TimedResult;
 use crate::archive::archive_client;
-use crate::harness::{HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::log_progress;
 
 const CLEANUP_DEADLINE: Duration = Duration::from_secs(300);

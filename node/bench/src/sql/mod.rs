@@ -5,14 +5,14 @@ mod duckdb;
 
 use std::time::Instant;
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use node_api::client::ApiClient;
 use node_api::sql::{SqlRequest, SqlResult};
 use serde_json::Value;
 
 use crate::archive::{archive_client, start_cluster};
 use crate::fleet::{BenchFleet, BenchLoad};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::LocalCluster;
 use crate::report::BenchReport;
 use crate::sampling::DRAIN;
 use crate::{log_progress, workers, BenchArgs};

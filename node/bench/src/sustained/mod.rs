@@ -9,14 +9,15 @@ mod systems;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
 use node_formats::numbers::LatencyPercentiles;
 
 use crate::fleet::{BenchFleet, BenchLoad, BenchPayload};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::report::{BenchReport, MeasuredSystem, SampleSummary};
 use crate::{log_progress, workers, BenchArgs};
-pub use systems::SustainedSystem;
 use systems::SystemLauncher;
+
+pub use systems::SustainedSystem;
 
 const DRAIN: Duration = Duration::from_secs(2);
 

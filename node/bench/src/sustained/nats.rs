@@ -6,13 +6,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use chaos::harness::{HarnessError, Interrupt};
 use chaos::process::{ChildGuard, ProcessHandle};
 use simulator::clients::mqtt::SimMqttClient;
 use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimMqttVersion};
 use tempfile::TempDir;
-
-use crate::harness::{HarnessError, Interrupt};
 
 /// The first version with `sync_interval`.
 const VERSION_MIN: (u32, u32) = (2, 10);

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use chaos::process::ProcessHandle;
 use clap::ValueEnum;
 
 use super::nats::NatsCluster;
 use crate::fleet::{BenchLoad, BenchPayload, FleetSpec};
-use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
-use crate::local_cluster::{LocalCluster, LocalClusterOptions};
 use crate::mosquitto::MosquittoBroker;
 use crate::report::BenchReport;
 use crate::{archive, BenchArgs};

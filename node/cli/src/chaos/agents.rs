@@ -1,12 +1,11 @@
 //! `--agents` for drills: checks the agents before any load or fault begins.
 
-use chaos::agent::FaultOwner;
 use chaos::drill::PlannedFault;
 use chaos::host_agent::controller::DrillAgents;
 use chaos::run::observe;
+use chaos::setup;
 use chaos::site::TargetCluster;
 
-use super::environment;
 use crate::agent::AgentsArg;
 use crate::failure::{CliError, Exit};
 
@@ -34,20 +33,8 @@ pub fn check(
         .advise("`holdfast agent status` shows each agent's node and permissions")
     };
     let agents = DrillAgents::new(option.reach_all()?, site).map_err(denied)?;
-    let view = observe(&environment::http(site)?, &site.nodes)
+    let view = observe(&setup::http(site)?, &site.nodes)
         .ok_or_else(|| CliError::new(Exit::Unavailable, "no node of the cluster is reachable"))?;
     agents.check(plan, &view).map_err(denied)?;
     Ok(Some(agents))
-}
-
-/// # Errors
-/// Another drill is using an agent (75).
-pub fn register(agents: Option<&mut DrillAgents>, owner: &FaultOwner) -> Result<(), CliError> {
-    agents
-        .map_or(Ok(()), |agents| agents.register(owner))
-        .map_err(|reason| {
-            CliError::new(Exit::Harness, format!("{} cannot start", owner.what))
-                .because(reason)
-                .advise("wait for the other drill, or stop it with `holdfast chaos heal --agents`")
-        })
 }

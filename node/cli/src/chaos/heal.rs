@@ -1,28 +1,16 @@
-//! `chaos heal`: completes the cleanup of fault agents and deletes the fault leases of the selected cluster.
+//! Arguments and output of `chaos heal`.
 
-use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use chaos::agent::{finish, pending_cleanups, state_dir, PendingCleanup};
-use chaos::host_agent::config::AgentEndpoint;
-use chaos::host_agent::controller;
-use chaos::process::ProcessHandle;
-use chaos::site::{HttpError, NodeHttpClient, TargetCluster};
+use chaos::agent::PendingCleanup;
+use chaos::heal::{heal_agents, heal_journals, heal_leases};
+use chaos::site::TargetCluster;
 use clap::Args;
-use nix::sys::signal::Signal;
-use node_api::leases::LeasesView;
 use serde_json::json;
 
-use super::{environment, permissions, DrillTargetArgs};
+use super::{environment, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-
-/// Time allowed for a running fault agent to clean up.
-const AGENT_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Timeout for deleting a node's leases; they also expire on their own.
-const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
 pub struct HealArgs {
@@ -68,39 +56,6 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
     }
 }
 
-/// Stops the selected fault agents, and completes the cleanup of every agent that is no longer running.
-fn heal_journals(
-    is_selected: impl Fn(&PendingCleanup) -> bool,
-    healed: &mut Vec<String>,
-    problems: &mut HealProblems,
-) -> Result<(), CliError> {
-    for leftover in journals()? {
-        if let Some(agent) = leftover.agent.filter(|_| is_selected(&leftover)) {
-            stop_agent(agent);
-        }
-        if leftover.agent.is_none() || is_selected(&leftover) {
-            healed.extend(leftover.open.keys().cloned());
-        }
-    }
-    // Reread the journals: faults that the agents have cleaned up are no longer in them.
-    for leftover in journals()? {
-        match leftover.agent {
-            Some(_) if !is_selected(&leftover) => {}
-            // Do not clean up concurrently with a running agent; the two would interfere.
-            Some(agent) => problems.extend(leftover.open.keys().map(|fault| {
-                let reason = format!("its fault agent (pid {}) is still cleaning up", agent.pid);
-                (fault.clone(), reason)
-            })),
-            None => match finish(&leftover.journal, true) {
-                Ok(all) => problems.extend(all.into_iter().filter_map(|one| Some((one.fault, one.problem?)))),
-                Err(error) => problems.push((leftover.journal.display().to_string(), error.to_string())),
-            },
-        }
-    }
-    healed.retain(|fault| !problems.iter().any(|(name, _)| name == fault));
-    Ok(())
-}
-
 /// The selected cluster, reachable or not. A cluster that cannot be identified matches no journal.
 fn selected_site(reach: &DrillTargetArgs) -> Option<TargetCluster> {
     let site = match reach.local_dir() {
@@ -115,43 +70,6 @@ fn selected_site(reach: &DrillTargetArgs) -> Option<TargetCluster> {
     has_target.then(|| site.unwrap_or_else(unknown))
 }
 
-pub type HealProblems = Vec<(String, String)>;
-
-/// Returns the IDs of the clusters that the agents' nodes belong to.
-fn heal_agents(agents: &[AgentEndpoint], healed: &mut Vec<String>, problems: &mut HealProblems) -> Vec<String> {
-    // Healing one agent ends the drill, which then heals the others itself. So list the faults first.
-    let before = controller::query(agents);
-    let results = controller::concurrently(agents, |agent| (&agent.name, controller::heal(agent, None)));
-    for ((name, result), before) in results.into_iter().zip(before) {
-        match result {
-            Ok(leases) => {
-                let active = before.map(|agent| agent.status.active).unwrap_or_default();
-                let leases: BTreeSet<_> = active.into_iter().chain(leases).collect();
-                healed.extend(leases.iter().map(|lease| format!("{lease} on agent {name}")));
-            }
-            Err(error) => problems.push((format!("the faults on agent {name}"), error.to_string())),
-        }
-    }
-    let nodes = controller::query(agents)
-        .into_iter()
-        .filter_map(|agent| agent.ok()?.status.node);
-    nodes.map(|node| node.cluster).collect()
-}
-
-fn heal_leases(site: &TargetCluster, healed: &mut Vec<String>, problems: &mut HealProblems) -> Result<(), CliError> {
-    permissions::check(site, &[permissions::LEASES].into())?;
-    let http = environment::http(site)?;
-    for node in site.current_nodes() {
-        let name = || format!("leases on node {}", node.id);
-        match delete_leases(&http, &node.http) {
-            Ok(true) => healed.push(name()),
-            Ok(false) => {}
-            Err(reason) => problems.push((name(), reason)),
-        }
-    }
-    Ok(())
-}
-
 fn print_result(output: OutputMode, healed: &[String], problems: &[(String, String)]) {
     match output {
         OutputMode::Json => output::json(&json!({
@@ -161,41 +79,5 @@ fn print_result(output: OutputMode, healed: &[String], problems: &[(String, Stri
         OutputMode::Table => healed
             .iter()
             .for_each(|fault| output::line(&format!("{fault}: healed"))),
-    }
-}
-
-/// Deletes a node's leases and returns whether it had any. A node that is down, disallows drills or does not support
-/// leases has none.
-fn delete_leases(http: &NodeHttpClient, node: &str) -> Result<bool, String> {
-    const LEASES: &str = "/api/v1/chaos/leases";
-    let has_no_leases = |error: &HttpError| matches!(error, HttpError::Closed(_) | HttpError::Status(403 | 404, _));
-    let before = match http.call("GET", node, LEASES, None, LEASE_TIMEOUT) {
-        // The leases are deleted even if the list cannot be parsed.
-        Ok(response) => serde_json::from_value(response).map_or(0, |view: LeasesView| view.leases.len()),
-        Err(error) if has_no_leases(&error) => return Ok(false),
-        Err(error) => return Err(error.to_string()),
-    };
-    match http.call("DELETE", node, LEASES, None, LEASE_TIMEOUT) {
-        Ok(_) => Ok(before > 0),
-        Err(error) if has_no_leases(&error) => Ok(false),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-fn journals() -> Result<Vec<PendingCleanup>, CliError> {
-    let dir = state_dir();
-    pending_cleanups(&dir).map_err(|error| CliError::disk(format!("cannot read {}", dir.display()), &error))
-}
-
-/// Signals a fault agent to clean up and waits for it to exit.
-fn stop_agent(agent: ProcessHandle) {
-    output::warn(&format!(
-        "a drill is running; stopping its fault agent (pid {}), which heals all faults",
-        agent.pid
-    ));
-    let _ = agent.signal(Signal::SIGTERM);
-    let end = Instant::now() + AGENT_TIMEOUT;
-    while agent.is_alive() && Instant::now() < end {
-        std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -3,6 +3,7 @@
 use chaos::catalogue::{self, FaultSpec, Mechanism, ParamType};
 use chaos::drill::model::DrillClusterSpec;
 use chaos::drill::{builtin, parse, plan, Drill};
+use chaos::scripted::ScriptedDrill;
 use clap::Args;
 use node_api::drills::ShippedDrill;
 use serde_json::json;
@@ -61,7 +62,7 @@ fn drills() -> Vec<ShippedDrill> {
             teaches: drill.teaches,
         })
     };
-    let scripts = super::scripted::ALL.iter().map(|drill| ShippedDrill {
+    let scripts = chaos::scripted::ALL.iter().map(|drill| ShippedDrill {
         name: drill.name.to_owned(),
         title: drill.title.to_owned(),
         teaches: drill.teaches.to_owned(),
@@ -105,8 +106,8 @@ fn allowed_values(sort: ParamType) -> String {
 }
 
 fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
-    if let Some(drill) = super::scripted::find(name) {
-        super::scripted::describe(drill, output);
+    if let Some(drill) = chaos::scripted::find(name) {
+        describe(drill, output);
         return Ok(Exit::Success as u8);
     }
     if let Some(text) = builtin::source(name) {
@@ -146,4 +147,14 @@ fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
         output::table(&["parameter", "values", "default", "description"], rows.collect());
     }
     Ok(Exit::Success as u8)
+}
+
+pub fn describe(drill: &ScriptedDrill, output: OutputMode) {
+    if output == OutputMode::Json {
+        return output::json(&serde_json::json!({ "drill": drill.name, "title": drill.title, "steps": drill.steps }));
+    }
+    output::line(&format!("{}: {}\n{}", drill.name, drill.title, drill.teaches));
+    (1..)
+        .zip(drill.steps)
+        .for_each(|(number, step)| output::line(&format!("  {number}. {step}")));
 }

@@ -4,21 +4,16 @@
 //! implemented in the `chaos` crate.
 
 mod agents;
-pub mod edges;
 mod environment;
 mod fault_agent;
 mod heal;
 mod inject;
 mod kubernetes;
 mod list;
-mod network;
-mod permissions;
 mod plan;
 mod run;
 mod schedule;
-pub mod scripted;
 mod soak;
-pub mod stamps;
 mod status;
 mod verdict;
 

@@ -77,7 +77,7 @@ pub fn check(args: &ChaosCheckArgs, output: OutputMode) -> Result<u8, CliError> 
 }
 
 pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
-    if super::scripted::find(&args.drill).is_some() {
+    if chaos::scripted::find(&args.drill).is_some() {
         return Err(
             CliError::new(Exit::BadInput, format!("{} has no drill file", args.drill)).advise("run it by its name"),
         );

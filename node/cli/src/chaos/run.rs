@@ -1,15 +1,19 @@
 //! `chaos run`: runs a drill and prints its verdict.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use chaos::agent::{remote, FaultOwner};
+use chaos::agent::FaultOwner;
 use chaos::command::TOKEN_ENV;
 use chaos::drill::{LoadedDrill, ObservedCluster, SkipPredictor};
 use chaos::run::{
     notifies_drill, observe_each, scale, DrillEnvironment, DrillReporter, DrillRunOptions, WebhookReceiver,
 };
-use chaos::site::TargetCluster;
+use chaos::setup::{
+    ensure_no_local_drill, existing, heal_leftovers, http, register, tear_down, temporary, wait_until_healthy,
+    DrillClusterOptions,
+};
+use chaos::{network, permissions, scripted};
 use clap::Args;
 use node_api::drills::RunKind;
 use node_base::program::current_binary;
@@ -17,14 +21,11 @@ use node_command::progress::StatusDisplay as _;
 use node_runs::DrillRunStore;
 use simulator::drive::clock::unix_us;
 
-use super::{agents, environment, network, permissions, plan, scripted, verdict, DrillTargetArgs};
+use super::{agents, environment, plan, verdict, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, Spinner};
 use crate::sim::screen::Signals;
 use crate::value_parsers;
-
-/// Time allowed for the cluster to become healthy, for example after a recent start.
-const HEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct ChaosRunArgs {
@@ -118,11 +119,11 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let spec = &loaded.drill.cluster;
     if args.dry_run {
         let view = match &site {
-            Some(site) => observe_each(&environment::http(site)?, &site.nodes).unwrap_or_default(),
+            Some(site) => observe_each(&http(site)?, &site.nodes).unwrap_or_default(),
             None => ObservedCluster::synthetic(spec.nodes, spec.shards, spec.zones),
         };
         let skips = match &site {
-            Some(site) => SkipPredictor::existing(site, &environment::http(site)?)
+            Some(site) => SkipPredictor::existing(site, &http(site)?)
                 .map_err(|error| CliError::new(Exit::Harness, "failed to plan the faults").because(error))?,
             None => SkipPredictor::Temporary(spec),
         };
@@ -132,9 +133,9 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let owner = FaultOwner::current(format!("drill {}", loaded.drill.name), true);
     if let Some(site) = &site {
         permissions::check(site, &permissions::for_drill(&loaded.drill, seed, site))?;
-        environment::ensure_no_local_drill(site, &owner)?;
-        agents::register(hosts.as_mut(), &owner)?;
-        environment::heal_leftovers(site)?;
+        ensure_no_local_drill(site, &owner)?;
+        register(hosts.as_mut(), &owner)?;
+        heal_leftovers(site)?;
         wait_until_healthy(site, &owner)?;
     }
     let network_note = match spec.network && site.is_none() && !network::is_isolated() {
@@ -149,7 +150,7 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     };
     let log = out.join("warden.log");
     let mut environment = match site {
-        Some(site) => environment::existing(site, &log, &owner)?,
+        Some(site) => existing(site, &log, &owner)?,
         None => {
             screen.event(&format!("starting {} nodes with {} shards", spec.nodes, spec.shards));
             if let Some(bytes) = args.aged {
@@ -159,13 +160,13 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
             for name in node_local::environment::ignored_by_temporary_cluster() {
                 std::env::remove_var(name);
             }
-            let options = environment::DrillClusterOptions {
+            let options = DrillClusterOptions {
                 program: current_binary(),
                 base_port: args.base_port,
                 old_binary: args.former.clone(),
                 aged: args.aged,
             };
-            environment::temporary(spec, options, &log, &owner)?
+            temporary(spec, options, &log, &owner)?
         }
     };
     environment.notes.extend(network_note);
@@ -178,7 +179,7 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let outcome = drill(args, &loaded, seed, &out, soak, &mut environment, &screen);
 
     drop(screen.spinner);
-    environment::tear_down(environment);
+    tear_down(environment);
     let result = match outcome? {
         ChaosRunOutcome::Drill(result) => *result,
         ChaosRunOutcome::Soak(result) => return Ok(super::soak::print(&result, &out, output)),
@@ -210,13 +211,13 @@ fn run_scripted_drill(
             .advise("to test your own, follow docs/disaster-recovery.md or docs/edge.md"));
     }
     if args.dry_run {
-        scripted::describe(drill, output);
+        super::list::describe(drill, output);
         return Ok(Exit::Success as u8);
     }
     let (seed, out) = (args.seed.unwrap_or(1), out(args, drill.name)?);
     let options = scripted::ScriptOptions {
         launcher: &crate::launcher::CurrentBinaryLauncher,
-        forge_uplink: crate::chaos::edges::uplink::forge,
+        forge_uplink: node_local::uplink::forge,
         version: node_base::version::report_label(),
         devices: args.devices.unwrap_or(50),
         nodes: 3,
@@ -228,37 +229,6 @@ fn run_scripted_drill(
     let result = super::super::block_on(async { scripted::run(drill, options, &out).await })?;
     verdict::print(&result, &out, output);
     Ok(result.verdict.exit_code())
-}
-
-/// Waits for a healthy cluster, because an existing outage would be attributed to the faults or to the product.
-///
-/// # Errors
-/// The cluster is unhealthy (75).
-fn wait_until_healthy(site: &TargetCluster, owner: &FaultOwner) -> Result<(), CliError> {
-    let http = environment::http(site)?;
-    let end = Instant::now() + HEALTHY_TIMEOUT;
-    loop {
-        let view = observe_each(&http, &site.nodes).unwrap_or_default();
-        if view.is_healthy() {
-            return Ok(());
-        }
-        if Instant::now() >= end {
-            return Err(CliError::new(
-                Exit::Harness,
-                "the cluster is unhealthy, so the drill could not reach a verdict",
-            )
-            .because(
-                [
-                    view.health_issues(),
-                    remote::other_users(site, &remote::marker(owner), true),
-                ]
-                .concat()
-                .join("\n"),
-            )
-            .advise("fix the cluster first; `--dry-run` shows the predicted impact on its current state"));
-        }
-        std::thread::sleep(Duration::from_millis(200));
-    }
 }
 
 enum ChaosRunOutcome {

@@ -12,10 +12,11 @@ use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use chaos::harness::{parse_duration, HarnessError, Interrupt, EXIT_HARNESS};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
+use chaos::scripted::{self, stamps};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use node_bench::harness::{parse_duration, HarnessError, Interrupt, EXIT_HARNESS};
-use node_bench::local_cluster::{LocalCluster, LocalClusterOptions};
 use node_formats::numbers::grouped;
 use simulator::audit::{AuditFindings, AuditInvariant};
 use simulator::report::conclude::{conclude, AuditMode};
@@ -23,7 +24,6 @@ use simulator::report::{SimulatorReport, SimulatorVerdict};
 use simulator::run::{self, RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
-use super::chaos::{scripted, stamps};
 use super::launcher::CurrentBinaryLauncher;
 
 /// Downtime of the killed node.
@@ -88,7 +88,7 @@ async fn regions(args: &DemoArgs) -> Result<u8, HarnessError> {
     let out = out.map_err(|error| HarnessError::new("failed to create a temporary directory", error))?;
     let options = scripted::ScriptOptions {
         launcher: &crate::launcher::CurrentBinaryLauncher,
-        forge_uplink: crate::chaos::edges::uplink::forge,
+        forge_uplink: node_local::uplink::forge,
         version: node_base::version::report_label(),
         devices: args.devices,
         nodes: args.nodes,

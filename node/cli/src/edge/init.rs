@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 use node_auth::tls::certificates;
-use node_config::edge::{parse_upstream, EdgeSection};
+use node_config::edge::parse_upstream;
 use node_edge::protocol::{decode_response, EdgeError, EdgeRequest, Enrollment, EARLIEST};
 use node_edge::UplinkTransport as _;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkClient, UplinkRoute};
 use node_link::{HttpProxy, TunnelError};
+use node_local::uplink::uplink_route;
 use serde_json::json;
 
 use super::files::{self, NewEdge};
@@ -47,37 +48,6 @@ pub struct EdgeInitArgs {
     pub system: bool,
     #[command(flatten)]
     pub dir: DirArg,
-}
-
-/// Reads the key and the certificates that the section names.
-///
-/// # Errors
-/// Names the key whose file or value is unusable.
-pub fn uplink_route(section: &EdgeSection) -> Result<UplinkRoute, String> {
-    let key = node_config::read_text(&section.key_file).map_err(|error| error.to_string());
-    let access = key
-        .and_then(|text| EdgeAccess::parse(&text, SecretKind::Key))
-        .map_err(|reason| format!("edge.key_file: {reason}"))?;
-    if access.edge.device != section.name {
-        return Err(format!(
-            "edge.key_file belongs to the edge {}, but edge.name is {}",
-            access.edge.device, section.name
-        ));
-    }
-    let proxy = section
-        .proxy
-        .as_ref()
-        .map(|url| HttpProxy::parse(&String::from_utf8_lossy(&url.0)))
-        .transpose();
-    let roots = section.ca_file.as_deref().map(certificates).transpose();
-    Ok(UplinkRoute {
-        urls: section.upstream.clone(),
-        access,
-        proxy: proxy.map_err(|reason| format!("edge.proxy: {reason}"))?,
-        roots: roots
-            .map_err(|reason| format!("edge.ca_file: {reason}"))?
-            .unwrap_or_default(),
-    })
 }
 
 pub async fn run(args: EdgeInitArgs, mode: OutputMode) -> Result<(), CliError> {

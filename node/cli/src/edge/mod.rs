@@ -12,8 +12,6 @@ use clap::{Args, Subcommand};
 use node_api::client::{ApiClient, ApiResponse};
 use node_api::edges::CreateEdgeBody;
 
-pub use init::uplink_route;
-
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use chaos::permissions::token_error;
 use node_formats::numbers::grouped;
 use simulator::audit::AuditError;
 use simulator::report::conclude::{conclude, AuditMode, ConcludeError};
@@ -20,7 +21,6 @@ use super::drive::to_cli_error;
 use super::screen::Signals;
 use crate::failure::{CliError, Exit};
 use crate::output;
-use crate::remote_cluster::token_error;
 
 /// Time for the workers and pending requests of a killed run to end.
 const WATCHDOG_DELAY: Duration = Duration::from_secs(2);

@@ -38,7 +38,7 @@ pub enum ReplicationCommand {
         #[arg(long)]
         force: bool,
         /// First wait up to this long for the consumer groups to catch up; they continue without a gap either way
-        #[arg(long, value_name = "TIME", value_parser = node_bench::harness::parse_duration)]
+        #[arg(long, value_name = "TIME", value_parser = chaos::harness::parse_duration)]
         wait_for_consumers: Option<Duration>,
         /// Cancel a switchover that still waits for the standby
         #[arg(long, conflicts_with_all = ["to", "force", "wait_for_consumers"])]

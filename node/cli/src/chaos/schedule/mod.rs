@@ -3,8 +3,6 @@
 //! Each drill runs in a child process with the scheduler's own arguments, so it has exactly the same target, and the
 //! scheduler accumulates no threads or memory.
 
-mod history;
-mod readiness;
 mod timetable;
 
 use std::os::unix::process::CommandExt;
@@ -13,6 +11,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use chaos::run::DrillResult;
+use chaos::schedule::history::{self, ScheduleEntry, ScheduleHistory, ScheduleOutcome};
+use chaos::schedule::readiness::cluster_skip_reason;
 use chaos::timestamps::now;
 use clap::Args;
 use nix::sys::signal::{kill, Signal};
@@ -22,11 +22,11 @@ use node_base::rfc3339;
 use simulator::run::directory::RunDir;
 
 use super::run::ChaosRunArgs;
-use super::{plan, DrillTargetArgs};
+use super::{agents, environment, kubernetes, plan, DrillTargetArgs};
+use crate::agent::status::AgentStatusReport;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::sim::screen::Signals;
-use history::{ScheduleEntry, ScheduleHistory, ScheduleOutcome};
 use timetable::{Timetable, TimetableArgs};
 
 /// Set for a child process, to the number of the run that it performs.
@@ -92,7 +92,7 @@ pub fn schedule(args: &ChaosScheduleArgs, output: OutputMode) -> Result<u8, CliE
     }
     match timetable.wait_reason(now(), scheduler.history.last_start()) {
         Some(reason) => scheduler.skip(reason).map(|()| Exit::Success as u8),
-        None => match readiness::skip_reason(&args.reach) {
+        None => match skip_reason(&args.reach) {
             Ok(None) => match scheduler.late_reason(&timetable) {
                 Some(reason) => scheduler.skip(reason).map(|()| Exit::Success as u8),
                 None => scheduler.run_next(),
@@ -115,7 +115,7 @@ impl DrillScheduler<'_> {
     /// Runs drills until a signal arrives.
     fn repeat(&mut self, timetable: &Timetable) -> Result<u8, CliError> {
         // Report a wrong option now instead of in the first window. An unreachable cluster can recover until then.
-        match readiness::skip_reason(&self.args.reach) {
+        match skip_reason(&self.args.reach) {
             Err(error) if error.exit != Exit::Unavailable => return Err(error),
             Err(error) => output::warn(&describe(&error)),
             Ok(_) => {}
@@ -128,7 +128,7 @@ impl DrillScheduler<'_> {
                     announced = reason;
                 }
             } else if Instant::now() >= retry_at {
-                let reason = readiness::skip_reason(&self.args.reach);
+                let reason = skip_reason(&self.args.reach);
                 let reason = reason.unwrap_or_else(|error| Some(describe(&error)));
                 if let Some(reason) = reason.or_else(|| self.late_reason(timetable)) {
                     self.skip(reason)?;
@@ -224,4 +224,20 @@ fn describe(error: &CliError) -> String {
         "" => error.message.clone(),
         cause => format!("{}: {}", error.message, cause.replace('\n', "; ")),
     }
+}
+
+/// The reason to skip a drill now, if there is one. A temporary cluster is always ready.
+///
+/// # Errors
+/// The cluster or an agent is unreachable (69), or the target options are wrong.
+pub fn skip_reason(target: &DrillTargetArgs) -> Result<Option<String>, CliError> {
+    let Some(site) = environment::site(target)? else {
+        return Ok(None);
+    };
+    cluster_skip_reason(site, |site| {
+        kubernetes::attach(target, Some(site), &[])?;
+        agents::check(&target.agents, Some(site), &[])?;
+        let is_free = AgentStatusReport::query(&target.agents)?.is_free_of_faults();
+        Ok((!is_free).then(|| "an agent has an active drill or fault".into()))
+    })
 }

@@ -10,12 +10,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use self::fleet::SampleDevice;
+use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use node_api::client::{ApiClient, ClientError};
-use node_bench::harness::{HarnessError, Interrupt};
-use node_bench::local_cluster::{LocalCluster, LocalClusterOptions};
 use simulator::run::{RunControl, RunObserver, RunProgress, SimRunOptions};
 
-use self::fleet::SampleDevice;
 use super::DemoArgs;
 use crate::launcher::CurrentBinaryLauncher;
 

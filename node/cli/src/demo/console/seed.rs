@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use actors::time::Timestamp;
+use chaos::harness::HarnessError;
+use chaos::local_cluster::LocalCluster;
 use futures::{StreamExt, TryStreamExt};
 use node_api::client::{ApiClient, ApiRequest, ClientError};
-use node_bench::harness::HarnessError;
-use node_bench::local_cluster::LocalCluster;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{json, Value};

@@ -4,7 +4,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use crate::failure::{CliError, Exit};
+use node_command::failure::{CliError, Exit};
 
 /// Environment variable that is set inside the namespace.
 const NAMESPACE_ENV: &str = "HOLDFAST_DRILL_NETWORK";

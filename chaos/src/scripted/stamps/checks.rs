@@ -7,7 +7,7 @@ use simulator::audit::{AuditFindings, AuditInvariant};
 
 use super::fleet::{device_id, Write};
 use super::regions::{Regions, NAMES};
-use crate::chaos::scripted::DrillFailure;
+use crate::scripted::DrillFailure;
 
 /// The number of a stored message, and whether it was recovered after a failover.
 type StoredMessage = (u64, bool);

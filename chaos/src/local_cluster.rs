@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use actors::wire::cluster::{LocalClusterFile, NodeEntry};
-use chaos::launcher::{NewCluster, NodeLauncher, TemporaryCluster};
-use chaos::process::ProcessHandle;
-use chaos::site::{aged_retention, cluster_file};
+use actor_types::wire::cluster::{LocalClusterFile, NodeEntry};
 use node_api::client::ApiClient;
 use tempfile::TempDir;
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::launcher::{NewCluster, NodeLauncher, TemporaryCluster};
+use crate::process::ProcessHandle;
+use crate::site::{aged_retention, cluster_file};
 
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -295,9 +295,9 @@ impl LocalCluster {
 
     /// Stops the cluster, which flushes its state, and returns the size of all state stores. Omits the logs, whose
     /// segments are preallocated.
-    pub(crate) fn stop_and_measure_tables(&self) -> Result<u64, HarnessError> {
+    pub fn stop_and_measure_tables(&self) -> Result<u64, HarnessError> {
         // A digest makes every replica write its buffered rows, which a shutdown leaves to the log.
-        for shard in actors::id::ShardMap::new(self.file.shards).shards() {
+        for shard in actor_types::id::ShardMap::new(self.file.shards).shards() {
             let path = format!("/api/v1/cluster/shards/{}/digest", shard.0);
             let response = self.runtime.block_on(self.clients[0].get(&path));
             response.map_err(|error| HarnessError::new(&path, error))?;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::time::Timestamp;
+use actor_types::time::Timestamp;
 use simulator::clients::mqtt::SimMqttClient;
 use simulator::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion, SimPubackOutcome};
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use node_api::client::{ApiClient, ClientError};
 use node_api::stamps::ReplicationView;
-use node_bench::harness::{HarnessError, Interrupt};
-use node_bench::local_cluster::{LocalCluster, LocalClusterOptions};
-use node_bench::stamps::{self, NetworkState, PORTS_PER_NODE};
+use node_command::progress;
 use tokio::sync::watch;
 
 use super::fleet::Fleet;
-use crate::chaos::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
-use crate::output;
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
+use crate::stamps::{self, NetworkState, PORTS_PER_NODE};
 
 pub const NAMES: [&str; 3] = ["eu", "us", "witness"];
 pub const EU: usize = 0;
@@ -32,7 +32,7 @@ impl Regions {
     pub fn start(options: &ScriptOptions, has_witness: bool, interrupt: Interrupt) -> Result<Self, HarnessError> {
         let runtime = stamps::proxy_runtime()?;
         let (network, mut stamps) = (watch::Sender::new(NetworkState::default()), Vec::<LocalCluster>::new());
-        output::warn(&format!(
+        progress::warn(&format!(
             "starting the stamps eu and us with {} nodes each, 150 ms apart",
             options.nodes
         ));
@@ -57,7 +57,7 @@ impl Regions {
         let mut replicate = vec!["tenant", "replicate", TENANT, "--to", NAMES[US], "--wait"];
         replicate.extend(has_witness.then_some("--witness=witness"));
         stamps[EU].command(&replicate)?;
-        output::warn(&format!(
+        progress::warn(&format!(
             "the tenant is active on eu and replicated to us; connecting {} devices",
             options.devices
         ));

@@ -2,36 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use actors::level::Level;
-use chaos::agent::{cluster_conflict, remote, state_dir, FaultOwner};
-use chaos::run::observe_each;
-use chaos::site::TargetCluster;
+use actor_types::level::Level;
 use node_api::cluster::{ClusterView, FeatureLevelView};
 use node_api::health::NodeRow;
 use node_api::slos::SloList;
+use node_command::failure::{CliError, Exit};
 
-use super::super::{agents, environment, kubernetes, DrillTargetArgs};
-use crate::agent::status::AgentStatusReport;
-use crate::failure::{CliError, Exit};
-
-/// The reason to skip a drill now, if there is one. A temporary cluster is always ready.
-///
-/// # Errors
-/// The cluster or an agent is unreachable (69), or the target options are wrong.
-pub fn skip_reason(target: &DrillTargetArgs) -> Result<Option<String>, CliError> {
-    let Some(site) = environment::site(target)? else {
-        return Ok(None);
-    };
-    cluster_skip_reason(site, |site| {
-        kubernetes::attach(target, Some(site), &[])?;
-        agents::check(&target.agents, Some(site), &[])?;
-        let is_free = AgentStatusReport::query(&target.agents)?.is_free_of_faults();
-        Ok((!is_free).then(|| "an agent has an active drill or fault".into()))
-    })
-}
+use crate::agent::{cluster_conflict, remote, state_dir, FaultOwner};
+use crate::run::observe_each;
+use crate::setup;
+use crate::site::TargetCluster;
 
 /// The reason to skip a drill on this cluster. `check_hosts` returns that of its pods or agents.
-fn cluster_skip_reason(
+pub fn cluster_skip_reason(
     mut site: TargetCluster,
     check_hosts: impl FnOnce(&mut TargetCluster) -> Result<Option<String>, CliError>,
 ) -> Result<Option<String>, CliError> {
@@ -41,8 +24,8 @@ fn cluster_skip_reason(
         return Ok(Some(reason));
     }
     // Otherwise the faults of a killed drill would keep the cluster unhealthy, and every later drill would be skipped.
-    environment::heal_leftovers(&site)?;
-    let http = environment::http(&site)?;
+    setup::heal_leftovers(&site)?;
+    let http = setup::http(&site)?;
     let unreachable = || CliError::new(Exit::Unavailable, "no node of the cluster is reachable");
     let mut issues = observe_each(&http, &site.nodes)
         .ok_or_else(unreachable)?

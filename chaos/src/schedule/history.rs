@@ -5,13 +5,13 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use actors::time::Timestamp;
-use chaos::run::DrillVerdict;
-use chaos::timestamps;
+use actor_types::time::Timestamp;
+use node_command::failure::{CliError, Exit};
 use serde::{Deserialize, Serialize};
 use simulator::run::directory::RunDir;
 
-use crate::failure::{CliError, Exit};
+use crate::run::DrillVerdict;
+use crate::timestamps;
 
 const FILE: &str = "history.json";
 

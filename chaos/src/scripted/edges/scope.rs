@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use actors::id::{DeviceId, ImageId};
+use actor_types::id::{DeviceId, ImageId};
 use node_api::edges::EdgeRevocationView;
 use node_api::twins::TwinResponse;
-use node_bench::edge::EdgeSite;
-use node_bench::harness::{HarnessError, Interrupt};
 use reqwest::Method;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{read, request, unmet, Deployment, Result};
-use crate::chaos::scripted::{DrillLog, ScriptOptions, ScriptedDrill};
+use crate::edge_site::EdgeSite;
+use crate::harness::{HarnessError, Interrupt};
+use crate::scripted::{DrillLog, ScriptOptions, ScriptedDrill};
 
 pub static SCOPE: ScriptedDrill = ScriptedDrill {
     name: "edge-scope",

@@ -1,19 +1,21 @@
 //! Drills with several clusters. They are scripts instead of drill files, because they consist of an operator's
 //! commands, and they produce the same result files as other drills.
 
+pub mod edges;
+pub mod stamps;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use chaos::check::{HistoryStats, InvariantResult, InvariantStatus, InvariantViolation};
-use chaos::run::{DrillResult, DrillVerdict, FaultRecord, PhaseRecord};
-use chaos::timestamps;
-use node_bench::harness::{ClusterLauncher, HarnessError, Interrupt};
-use node_bench::local_cluster::LocalCluster;
+use node_command::failure::{CliError, Exit};
+use node_command::progress;
 use simulator::audit::AuditFindings;
 
-use super::{edges, stamps};
-use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode};
+use crate::check::{HistoryStats, InvariantResult, InvariantStatus, InvariantViolation};
+use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
+use crate::local_cluster::LocalCluster;
+use crate::run::{DrillResult, DrillVerdict, FaultRecord, PhaseRecord};
+use crate::timestamps;
 
 pub static ALL: [&ScriptedDrill; 5] = [
     &stamps::SWITCHOVER,
@@ -89,7 +91,7 @@ impl DrillLog {
 
     /// Prints a step, and records it as a fault.
     pub fn begin_step(&mut self, (mechanism, id): (&str, &str), what: &str, from_us: u64) {
-        output::warn(&format!("{:>5.1} s  {what}", from_us as f64 / 1e6));
+        progress::warn(&format!("{:>5.1} s  {what}", from_us as f64 / 1e6));
         self.faults.push(FaultRecord {
             id: id.to_owned(),
             kind: id.to_owned(),
@@ -134,16 +136,6 @@ pub fn find(name: &str) -> Option<&'static ScriptedDrill> {
     ALL.into_iter().find(|drill| drill.name == name)
 }
 
-pub fn describe(drill: &ScriptedDrill, output: OutputMode) {
-    if output == OutputMode::Json {
-        return output::json(&serde_json::json!({ "drill": drill.name, "title": drill.title, "steps": drill.steps }));
-    }
-    output::line(&format!("{}: {}\n{}", drill.name, drill.title, drill.teaches));
-    (1..)
-        .zip(drill.steps)
-        .for_each(|(number, step)| output::line(&format!("  {number}. {step}")));
-}
-
 /// Runs the drill and writes its result files to `out`.
 ///
 /// # Errors
@@ -158,7 +150,7 @@ pub async fn run(drill: &'static ScriptedDrill, options: ScriptOptions, out: &Pa
     let result = result
         .unwrap_or_else(|error| Err(HarnessError::new("the drill ended early", error)))
         .map_err(failed)?;
-    let written = chaos::report::write(out, &result, &HistoryStats::default());
+    let written = crate::report::write(out, &result, &HistoryStats::default());
     written.map_err(|error| CliError::disk("failed to write the report", &error))?;
     Ok(result)
 }

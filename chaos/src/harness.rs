@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chaos::launcher::{tail, LaunchError, LaunchFailure};
+use crate::launcher::{tail, LaunchError, LaunchFailure};
 
 /// Exit code for a [`HarnessError`].
 pub const EXIT_HARNESS: u8 = 75;
@@ -67,7 +67,7 @@ impl From<LaunchError> for HarnessError {
 
 /// Flag that is set when the user interrupts the command.
 #[derive(Clone, Default)]
-pub struct Interrupt(pub(crate) Arc<AtomicBool>);
+pub struct Interrupt(pub Arc<AtomicBool>);
 
 impl Interrupt {
     /// Installs handlers for SIGINT and SIGTERM. Must be called within a tokio runtime.
@@ -115,7 +115,7 @@ impl Interrupt {
 /// Fails if the text is malformed or the duration is not between 1 s and 1 h.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs);
-    let time = time.or_else(|_| actors::wire::duration::parse(text))?;
+    let time = time.or_else(|_| actor_types::wire::duration::parse(text))?;
     match (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time) {
         true => Ok(time),
         false => Err("must be 1s to 1h".into()),

@@ -4,12 +4,12 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use node_api::client::ApiRequest;
-use node_bench::harness::HarnessError;
 use reqwest::Method;
 use serde_json::{json, Value};
 
 use super::regions::{Regions, EU, NAMES, TENANT, US};
-use crate::chaos::scripted::{DrillFailure, ScriptedDrill};
+use crate::harness::HarnessError;
+use crate::scripted::{DrillFailure, ScriptedDrill};
 
 type Result<T = ()> = std::result::Result<T, DrillFailure>;
 

@@ -1,13 +1,12 @@
 //! Checks that the token can inject, heal and observe the planned faults, before any of them starts.
 
-use chaos::catalogue::Mechanism;
-use chaos::drill::{Drill, PlannedFault};
-use chaos::site::TargetCluster;
-use simulator::target::access::{GrantedPermissions, RequiredPermissions};
+use node_command::failure::{CliError, Exit};
+use simulator::target::access::{GrantedPermissions, RequiredPermissions, TokenError};
 
-use super::environment;
-use crate::failure::CliError;
-use crate::remote_cluster::token_error;
+use crate::catalogue::Mechanism;
+use crate::drill::{Drill, PlannedFault};
+use crate::setup;
+use crate::site::TargetCluster;
 
 pub const LEASES: (&str, &str) = ("chaos:write", "manage fault leases");
 
@@ -22,7 +21,7 @@ pub fn for_faults(plan: &[PlannedFault]) -> RequiredPermissions {
 
 /// The simulator checks the permissions of the workload.
 pub fn for_drill(drill: &Drill, seed: u64, site: &TargetCluster) -> RequiredPermissions {
-    let mut required = for_faults(&chaos::drill::plan(drill, seed));
+    let mut required = for_faults(&crate::drill::plan(drill, seed));
     if drill.rule.is_some() {
         required.insert("twins:write", "create the drill's rule");
     }
@@ -40,10 +39,21 @@ pub fn check(site: &TargetCluster, required: &RequiredPermissions) -> Result<(),
     if site.dir.is_some() || required.is_empty() {
         return Ok(());
     }
-    let http = environment::http(site)?;
+    let http = setup::http(site)?;
     let mut nodes = site.nodes.iter();
     match nodes.find_map(|node| http.get::<GrantedPermissions>(&node.http, "/api/v1/session").ok()) {
         Some(granted) => granted.require(required).map_err(|error| token_error(&error)),
         None => Ok(()),
     }
+}
+
+pub fn token_error(error: &TokenError) -> CliError {
+    if let TokenError::Unverified(_) = error {
+        return CliError::new(Exit::Unavailable, "failed to start the run")
+            .because(error)
+            .advise("check that the cluster is running, and its HTTP endpoints");
+    }
+    CliError::new(Exit::BadInput, "the permission check failed; nothing was started")
+        .because(error)
+        .advise("pass --token with a token of the operator role; `holdfast token create` creates one")
 }

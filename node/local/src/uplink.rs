@@ -4,16 +4,49 @@ use actors::device::{SectionWrite, TelemetryMessage, TwinSection, WriteMode};
 use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord, TwinProposal};
 use actors::id::DeviceId;
 use actors::wire::codec;
-use node_bench::edge::EdgeSite;
-use node_bench::harness::HarnessError;
+use chaos::edge_site::EdgeSite;
+use chaos::harness::HarnessError;
+use chaos::scripted::edges::{ForgedOutcome, ForgedRequest, ForgedUplink};
+use node_auth::tls::certificates;
+use node_config::edge::EdgeSection;
 use node_edge::protocol::{
     decode_response, DeviceFetch, EdgeError, EdgeRequest, FetchResult, OutboxRow, UploadResponse, UploadRow,
 };
 use node_edge::UplinkTransport as _;
-use node_link::edge::{UplinkClient, UplinkRoute};
+use node_link::edge::{EdgeAccess, SecretKind, UplinkClient, UplinkRoute};
+use node_link::HttpProxy;
 use serde::de::DeserializeOwned;
 
-use super::{ForgedOutcome, ForgedRequest, ForgedUplink};
+/// Reads the key and the certificates that the section names.
+///
+/// # Errors
+/// Names the key whose file or value is unusable.
+pub fn uplink_route(section: &EdgeSection) -> Result<UplinkRoute, String> {
+    let key = node_config::read_text(&section.key_file).map_err(|error| error.to_string());
+    let access = key
+        .and_then(|text| EdgeAccess::parse(&text, SecretKind::Key))
+        .map_err(|reason| format!("edge.key_file: {reason}"))?;
+    if access.edge.device != section.name {
+        return Err(format!(
+            "edge.key_file belongs to the edge {}, but edge.name is {}",
+            access.edge.device, section.name
+        ));
+    }
+    let proxy = section
+        .proxy
+        .as_ref()
+        .map(|url| HttpProxy::parse(&String::from_utf8_lossy(&url.0)))
+        .transpose();
+    let roots = section.ca_file.as_deref().map(certificates).transpose();
+    Ok(UplinkRoute {
+        urls: section.upstream.clone(),
+        access,
+        proxy: proxy.map_err(|reason| format!("edge.proxy: {reason}"))?,
+        roots: roots
+            .map_err(|reason| format!("edge.ca_file: {reason}"))?
+            .unwrap_or_default(),
+    })
+}
 
 /// Opens an uplink in the name of `claimed`, with the key of `stolen`.
 pub fn forge(claimed: &EdgeSite, stolen: &EdgeSite) -> Result<ForgedUplink, HarnessError> {
@@ -101,8 +134,7 @@ fn forged_rows(own: &DeviceId, other: &DeviceId) -> Vec<UploadRow> {
 }
 
 fn route_of(site: &EdgeSite) -> Result<UplinkRoute, HarnessError> {
-    let config =
-        node_local::environment::load_generated(&site.node.file.nodes[0].config).map_err(|error| error.to_string());
-    let route = config.and_then(|config| crate::uplink_route(&config.edge.ok_or("it is not an edge")?));
+    let config = crate::environment::load_generated(&site.node.file.nodes[0].config).map_err(|error| error.to_string());
+    let route = config.and_then(|config| uplink_route(&config.edge.ok_or("it is not an edge")?));
     route.map_err(|reason| HarnessError::new("failed to read the edge's key", reason))
 }

@@ -3,22 +3,22 @@
 mod fleet;
 mod offline;
 mod scope;
-pub mod uplink;
 
 use std::path::Path;
 use std::time::Instant;
 
 use node_api::client::ApiRequest;
 use node_api::telemetry::{TelemetryItem, TelemetryList};
-use node_bench::edge::EdgeSite;
-use node_bench::harness::{HarnessError, Interrupt};
-use node_bench::local_cluster::{LocalCluster, LocalClusterOptions};
-use node_bench::stamps::PORTS_PER_NODE;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
+use super::{DrillFailure, DrillLog, ScriptOptions, SHARDS};
+use crate::edge_site::EdgeSite;
+use crate::harness::{HarnessError, Interrupt};
+use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::scripted;
+use crate::stamps::PORTS_PER_NODE;
 
 pub use offline::OFFLINE;
 pub use scope::{ForgedOutcome, ForgedRequest, ForgedUplink, UplinkForger, SCOPE};
@@ -42,7 +42,7 @@ impl Deployment {
         env: &[(&'static str, String)],
         interrupt: Interrupt,
     ) -> Result<Self, HarnessError> {
-        crate::output::warn(&format!(
+        node_command::progress::warn(&format!(
             "starting an upstream cluster of {} nodes, and {}",
             options.nodes,
             names.join(" and ")

@@ -7,10 +7,11 @@ mod scripts;
 
 use std::path::Path;
 
-use node_bench::harness::{HarnessError, Interrupt};
-
-use super::scripted::{self, DrillFailure, DrillLog, ScriptOptions};
+use super::{DrillFailure, DrillLog, ScriptOptions};
+use crate::harness::{HarnessError, Interrupt};
+use crate::scripted;
 use regions::{Regions, NAMES};
+
 pub use scripts::{LOSS, PARTITION, SWITCHOVER};
 
 /// Returns the stamp that is active at the end.

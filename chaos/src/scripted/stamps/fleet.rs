@@ -16,6 +16,8 @@ use tokio::time::sleep;
 
 /// Messages per second of the whole fleet, if each device sends at least every 5 s and at most every 50 ms.
 const RATE: u64 = 500;
+/// The bits of a receipt's term below the epoch.
+const TERM_BITS: u32 = 40;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One message. It is never sent again, so it may be stored at most once.
@@ -200,7 +202,7 @@ fn epoch_of(packet: &SimIncomingPacket) -> Option<u64> {
         SimIncomingPacket::Acknowledged {
             outcome: SimPubackOutcome::Stored(Some(receipt)),
             ..
-        } => Some(cluster::api::epoch_of_term(receipt.term).0),
+        } => Some(receipt.term >> TERM_BITS),
         _ => None,
     }
 }

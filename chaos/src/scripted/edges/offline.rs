@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use chaos::powercut::{self, UnsyncedDataModel};
-use chaos::timestamps;
 use node_api::alarms::AlarmList;
 use node_api::devices::DeviceResource;
 use node_api::messages::MessageList;
 use node_api::twins::TwinResponse;
-use node_bench::edge::UplinkState;
-use node_bench::harness::{HarnessError, Interrupt};
 use reqwest::Method;
 use serde_json::json;
 use simulator::audit::{AuditFindings, AuditInvariant};
 
 use super::fleet::{device_id, priority_of, ReadingSender, READINGS_PER_DAY, STREAMS};
 use super::{read, unmet, Deployment, Result};
-use crate::chaos::scripted::{wait_until, DrillLog, ScriptOptions, ScriptedDrill};
+use crate::edge_site::UplinkState;
+use crate::harness::{HarnessError, Interrupt};
+use crate::powercut::{self, UnsyncedDataModel};
+use crate::scripted::{wait_until, DrillLog, ScriptOptions, ScriptedDrill};
+use crate::timestamps;
 
 pub static OFFLINE: ScriptedDrill = ScriptedDrill {
     name: "edge-offline",
@@ -172,7 +172,8 @@ fn script(it: &mut Deployment, devices: u32, mut power: PowerSwitch) -> Result {
     let edge = &it.sites[0].node;
     let violations = unmet([
         (
-            read::<DeviceResource>(edge, "devices/stolen")?.status == actors::device::RegistrationStatus::Disabled,
+            read::<DeviceResource>(edge, "devices/stolen")?.status
+                == actor_types::registration::RegistrationStatus::Disabled,
             "a disabled device is enabled on the edge",
         ),
         (
