@@ -201,7 +201,7 @@ impl HealthInput<'_> {
     fn check_all_unhealthy(&self, issues: &mut HealthIssueList) {
         let answering = || self.nodes.iter().filter(|row| !is_offline(row));
         let all = |is: &dyn Fn(&NodeRow) -> bool| answering().next().is_some() && answering().all(is);
-        if all(&|row| matches!(row.state.as_str(), "draining" | "drained")) {
+        if all(&NodeRow::is_drained) {
             issues.serious(
                 "all running nodes are drained: no device can connect",
                 format!("{} returns a node to service", self.format_command("undrain ID")),

@@ -9,6 +9,10 @@ const LAG_IN_SYNC_MAX: u64 = 8;
 const SLOW_COMMIT_MS: u32 = 500;
 
 impl NodeRow {
+    pub fn is_drained(&self) -> bool {
+        matches!(self.state.as_str(), "draining" | "drained")
+    }
+
     pub fn is_disk_low(&self) -> bool {
         self.unfit.iter().any(|issue| issue.reason == "disk_low")
     }

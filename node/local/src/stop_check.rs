@@ -66,10 +66,7 @@ fn check(survey: &ClusterSurvey, id: u64) -> Result<Vec<String>, CliError> {
     let (at_risk, unprotected): (Vec<_>, Vec<_>) = dependent.partition(|shard| shard.voters.len() >= REPLICAS_MIN);
     if at_risk.is_empty() {
         let mut warnings = Vec::new();
-        for other in nodes
-            .iter()
-            .filter(|row| row.id != id && row.state.starts_with("drain"))
-        {
+        for other in nodes.iter().filter(|row| row.id != id && row.is_drained()) {
             warnings.push(format!(
                 "warning: node {} is drained too; stop only one node at a time",
                 other.id

@@ -68,7 +68,7 @@ pub async fn upgrade_nodes(
     for row in survey
         .node_rows(&survey.shard_rows())
         .iter()
-        .filter(|row| row.state.starts_with("drain"))
+        .filter(|row| row.is_drained())
     {
         progress.note(&format!(
             "warning: node {0} is still drained; `holdfast cluster undrain {0} {1}` returns it to service",
@@ -108,9 +108,7 @@ async fn restart_node(
     let nodes = survey.node_rows(&survey.shard_rows());
     // Without another node in service, there is nothing to drain to.
     let is_alone = !nodes.iter().any(|row| row.id != node.id && row.state == "up");
-    let was_draining = nodes
-        .iter()
-        .any(|row| row.id == node.id && row.state.starts_with("drain"));
+    let was_draining = nodes.iter().any(|row| row.id == node.id && row.is_drained());
     let drain = drain::DrainRequest::for_node(target, node.id);
     if !is_alone {
         match drain::drain_node(&drain).await {

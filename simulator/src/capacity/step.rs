@@ -111,7 +111,7 @@ fn outcome(report: &SimulatorReport, served_share: Option<f64>) -> (CapacityStep
     if let Some(reason) = &report.run.incomplete {
         return (Inconclusive, vec![format!("incomplete: {reason}")]);
     }
-    if let Some(reason) = report.audit_failure() {
+    if let Some(reason) = &report.audit_failure {
         return (Inconclusive, vec![reason.clone()]);
     }
     // Without any acknowledgement, the cause is an outage or a wrong setting rather than the load.

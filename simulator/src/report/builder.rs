@@ -107,6 +107,7 @@ impl SimReportBuilder<'_> {
         let mut consumers = self.consumers.clone();
         consumers.iter_mut().for_each(|consumer| consumer.latency_us.0.clear());
         SimulatorReport {
+            audit_failure: None,
             consumers,
             verdict,
             reasons,

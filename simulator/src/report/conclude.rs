@@ -32,7 +32,6 @@ pub enum ConcludeError {
     Disk(#[from] std::io::Error),
 }
 
-const AUDIT_FAILED: &str = "the audit did not complete";
 const CANCELLED: &str = "it was cancelled; run `holdfast sim audit DIR` to repeat it";
 const NOT_DONE: &str = "it was interrupted or never started; run `holdfast sim audit DIR`";
 const NO_HTTP: &str = "the target has no HTTP endpoint to read back from";
@@ -204,17 +203,14 @@ fn audit_now(
 }
 
 impl SimulatorReport {
-    /// Describes a required audit that is missing.
-    pub fn audit_failure(&self) -> Option<&String> {
-        self.warnings.iter().find(|warning| warning.starts_with(AUDIT_FAILED))
-    }
-
     /// Turns a pass into a harness failure, because the audit did not complete.
     fn audit_failed(&mut self, reason: &str) {
-        self.warnings.push(format!("{AUDIT_FAILED}: {reason}"));
+        let failure = format!("the audit did not complete: {reason}");
+        self.warnings.push(failure.clone());
+        self.audit_failure = Some(failure.clone());
         if self.verdict == super::SimulatorVerdict::Pass {
             self.verdict = super::SimulatorVerdict::HarnessFailure;
-            self.reasons = vec![format!("{AUDIT_FAILED}: {reason}")];
+            self.reasons = vec![failure];
         }
     }
 }

@@ -80,6 +80,9 @@ pub struct SimulatorReport {
     pub audit: Option<AuditFindings>,
     /// The reason why the run was not audited, if so.
     pub not_audited: Option<String>,
+    /// Describes a required audit that is missing. The file has it among the warnings.
+    #[serde(skip)]
+    pub audit_failure: Option<String>,
     pub growth: Vec<GrowthFinding>,
     #[serde(default)]
     pub consumers: Vec<ConsumerResults>,
