@@ -12,7 +12,7 @@ use crate::agent::{finish, pending_cleanups, state_dir, PendingCleanup};
 use crate::host_agent::config::AgentEndpoint;
 use crate::host_agent::controller;
 use crate::process::ProcessHandle;
-use crate::site::{HttpError, NodeHttpClient, TargetCluster};
+use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster};
 use crate::{permissions, setup};
 
 /// Time allowed for a running fault agent to clean up.

@@ -11,7 +11,7 @@ use crate::drill::{predict, resolve_targets, ObservedCluster, PlannedFault};
 use crate::fault_step::InjectionOutcome;
 use crate::host_agent::controller::DrillAgents;
 use crate::setup;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 pub struct InjectedFault {
     pub nodes: Vec<u64>,

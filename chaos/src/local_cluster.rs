@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::launcher::{NewCluster, NodeLauncher, TemporaryCluster};
 use crate::process::ProcessHandle;
-use crate::site::{aged_retention, cluster_file};
+use crate::target_cluster::{aged_retention, cluster_file};
 
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 

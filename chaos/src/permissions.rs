@@ -6,7 +6,7 @@ use simulator::target::access::{GrantedPermissions, RequiredPermissions, TokenEr
 use crate::catalogue::Mechanism;
 use crate::drill::{Drill, PlannedFault};
 use crate::setup;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 pub const LEASES: (&str, &str) = ("chaos:write", "manage fault leases");
 

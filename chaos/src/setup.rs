@@ -19,7 +19,7 @@ use crate::host_agent::controller::DrillAgents;
 use crate::launcher::NewCluster;
 use crate::preload::PreloadError;
 use crate::run::{observe_each, DrillEnvironment};
-use crate::site::{NodeHttpClient, TargetCluster};
+use crate::target_cluster::{NodeHttpClient, TargetCluster};
 
 /// TTL of resources that last for the entire drill; they are cleaned up when it ends.
 const DRILL_RESOURCE_TTL: Duration = crate::soak::DURATION_MAX.saturating_mul(2);
@@ -248,10 +248,10 @@ pub fn temporary(
         std::fs::create_dir(&path).map_err(|error| CliError::disk("failed to create the backup directory", &error))?;
         site.env
             .push(("HOLDFAST_BACKUP_DEPOT".into(), path.display().to_string()));
-        site.depot = Some(path);
+        site.backup_dir = Some(path);
     }
-    site.former = options.old_binary;
-    if let Some((name, value)) = options.aged.and(crate::site::aged_retention()) {
+    site.old_binary = options.old_binary;
+    if let Some((name, value)) = options.aged.and(crate::target_cluster::aged_retention()) {
         site.env.insert(0, (name.to_owned(), value));
     }
     start(&mut site, spec, options.base_port)?;
@@ -302,7 +302,7 @@ fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u1
     let mut options: Vec<&str> = zones.iter().flat_map(|zones| ["--zones", zones]).collect();
     options.extend(site.has_network.then_some("--own-addresses"));
     // An archive would grow for the duration of a soak test. Older binaries reject the option.
-    options.extend(site.former.is_none().then_some("--no-archive"));
+    options.extend(site.old_binary.is_none().then_some("--no-archive"));
     let cluster = NewCluster {
         nodes: spec.nodes,
         shards: Some(spec.shards),
@@ -312,7 +312,7 @@ fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u1
     // Drills that start simultaneously can pick the same free ports.
     let retries = (1..PORT_ATTEMPTS).filter(|_| base_port.is_none());
     let other_ports = retries.map_while(|tries| base_port_of(spec.nodes, tries).ok());
-    let launcher = site.launcher(site.former.as_ref().unwrap_or(&site.program), &dir);
+    let launcher = site.launcher(site.old_binary.as_ref().unwrap_or(&site.program), &dir);
     launcher
         .create(&cluster, other_ports)
         .map_err(|error| failed(error.to_string()))?;

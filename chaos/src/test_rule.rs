@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::agent::AgentHandle;
 use crate::fault_step::{CleanupError, FaultStep};
 use crate::run::DrillError;
-use crate::site::{HttpError, NodeHttpClient, TargetCluster};
+use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster};
 
 /// Time for a killed drill to release its lock.
 const EXIT_TIME: Duration = Duration::from_secs(2);

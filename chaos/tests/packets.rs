@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use chaos::fault_step::{InjectionOutcome, PacketDirection, PacketEffect, PacketRules, TrafficPeer};
-use chaos::site::{TargetCluster, TargetNode};
+use chaos::target_cluster::{TargetCluster, TargetNode};
 use socket2::{Domain, Socket, Type};
 
 const INSIDE: &str = "HOLDFAST_TEST_NETWORK";
@@ -29,7 +29,7 @@ fn site() -> TargetCluster {
     };
     TargetCluster {
         program: "/bin/true".into(),
-        former: None,
+        old_binary: None,
         ca: None,
         kubernetes: None,
         dir: None,
@@ -38,7 +38,7 @@ fn site() -> TargetCluster {
         nodes: vec![node(1), node(2), node(3)],
         mirror: None,
         clocks: None,
-        depot: None,
+        backup_dir: None,
         disk: None,
         has_network: true,
         managed: None,

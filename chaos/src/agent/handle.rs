@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::{finish, AgentMessage, AgentRequest, FaultOwner, HealReport, InjectionRequest};
 use crate::fault_step::{FaultStep, InjectionOutcome};
 use crate::process::ProcessHandle;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// Time allowed for the agent to report that it is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);

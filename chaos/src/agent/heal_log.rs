@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 
 use super::{FaultOwner, HealReport};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 const BYTES_MAX: u64 = 256 << 10;
 

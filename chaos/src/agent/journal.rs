@@ -16,7 +16,7 @@ use super::recovery::{self, PendingCleanup};
 use super::FaultOwner;
 use crate::fault_step::{resources_overlap, CleanupAction, ALL_PROCESSES};
 use crate::process::{boot_id, ProcessHandle};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 pub(super) const EXTENSION: &str = "journal";
 

@@ -6,7 +6,7 @@ use super::*;
 pub fn site() -> TargetCluster {
     TargetCluster {
         program: "/bin/true".into(),
-        former: None,
+        old_binary: None,
         ca: None,
         kubernetes: None,
         dir: None,
@@ -15,7 +15,7 @@ pub fn site() -> TargetCluster {
         nodes: Vec::new(),
         mirror: None,
         clocks: None,
-        depot: None,
+        backup_dir: None,
         disk: None,
         has_network: false,
         managed: None,

@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::fault_step::{FaultStep, InjectionOutcome};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 pub use handle::{AgentError, AgentHandle};
 pub use heal_log::{records, HealRecord};

@@ -12,7 +12,7 @@ use super::journal::{FaultJournal, JournalLine, OpenFault, EXTENSION};
 use super::{heal_log, FaultOwner, HealReport, HealTrigger};
 use crate::fault_step::{resources_overlap, CleanupAction};
 use crate::process::{boot_id, ProcessHandle};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// Number of attempts per cleanup action.
 const CLEANUP_ATTEMPTS: u32 = 10;

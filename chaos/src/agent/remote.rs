@@ -8,7 +8,7 @@ use serde_json::{json, Value};
 
 use super::{FaultOwner, InjectionRequest};
 use crate::fault_step::FaultStep;
-use crate::site::{HttpError, NodeHttpClient, TargetCluster};
+use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster};
 
 const MARKER_PREFIX: &str = "drill.";
 /// Request timeout. A paused node accepts connections but never responds.

@@ -17,7 +17,7 @@ use super::{heal_log, AgentMessage, AgentRequest, FaultOwner, HealReport, HealTr
 use crate::fault_step::{InjectionOutcome, StepContext};
 use crate::process::ProcessHandle;
 use crate::proxy::Proxies;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// Interval for checking that the injector is alive, in addition to watching its pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

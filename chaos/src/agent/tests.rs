@@ -12,7 +12,7 @@ use crate::agent::{finish, pending_cleanups, records, serve, AgentRequest, Fault
 use crate::fault_step::FaultStep;
 use crate::process::ProcessHandle;
 use crate::proxy::Proxies;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// A dummy process registered as node 1 of a cluster in `dir`.
 struct DummyNode(Child);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::model::DrillClusterSpec;
 use crate::fault_step::{ActiveStep, FaultStep, StepContext};
 use crate::proxy::Proxies;
-use crate::site::{HttpError, NodeHttpClient, TargetCluster};
+use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster};
 
 pub enum SkipPredictor<'a> {
     /// The drill would start its own cluster.

@@ -15,7 +15,7 @@ use crate::host_agent::controller::{self, SessionKeepAlive};
 use crate::host_agent::protocol::HostFault;
 use crate::kubernetes::{self, PodFault};
 use crate::proxy::Proxies;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// Resources shared by all fault steps.
 pub struct StepContext {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use super::{disaster, to_outcome, InjectionOutcome};
-use crate::site::{TargetCluster, TargetClusterError};
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 /// Deletes every full backup, so that nothing can be restored until the cluster has repaired its backup.
 pub fn delete_full_backups(site: &TargetCluster) -> InjectionOutcome {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{to_outcome, InjectionOutcome};
-use crate::site::{cluster_file, NodeEntry, TargetCluster, TargetClusterError};
+use crate::target_cluster::{cluster_file, NodeEntry, TargetCluster, TargetClusterError};
 
 /// Extension of the saved original files.
 const SAVED_EXTENSION: &str = "aside";

@@ -12,7 +12,7 @@ use crate::command::{UserCommand, UserCommandError};
 use crate::host_agent::config::AgentEndpoint;
 use crate::host_agent::controller::{self, AgentCallError};
 use crate::process::{ProcessError, ProcessHandle};
-use crate::site::{HttpError, NodeHttpClient, TargetCluster, TargetClusterError};
+use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster, TargetClusterError};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "undo", rename_all = "snake_case")]

@@ -2,7 +2,7 @@
 
 use super::{disaster, files, leases, ActiveStep, CleanupAction, FaultStep, PacketRules};
 use crate::kubernetes;
-use crate::site::TargetClusterError;
+use crate::target_cluster::TargetClusterError;
 
 impl ActiveStep {
     /// Plans the cleanup actions, which must be journaled before [`ActiveStep::inject`].

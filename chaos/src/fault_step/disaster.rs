@@ -20,7 +20,7 @@ use time::OffsetDateTime;
 
 use super::{to_outcome, InjectionOutcome};
 use crate::process::{with_argument_below, ProcessError};
-use crate::site::{cluster_file, TargetCluster, TargetClusterError};
+use crate::target_cluster::{cluster_file, TargetCluster, TargetClusterError};
 
 const LOSS_TIME_FILE: &str = "died";
 /// Output of the restore command, written once it has succeeded.
@@ -52,7 +52,7 @@ pub fn restores(site: &TargetCluster) -> Vec<RestoreRecord> {
 /// # Errors
 /// Fails if the drill did not start the cluster with backups, because the loss would be permanent.
 pub fn store_dir(site: &TargetCluster) -> Result<&Path, TargetClusterError> {
-    site.depot.as_deref().ok_or_else(|| {
+    site.backup_dir.as_deref().ok_or_else(|| {
         let reason = "this fault requires a cluster started by the drill with cluster.backup = true";
         TargetClusterError::Unknown(reason.into())
     })

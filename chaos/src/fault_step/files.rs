@@ -10,7 +10,7 @@ use super::{to_outcome, InjectionOutcome};
 use crate::clocks;
 use crate::corruption::{self, FileCorruption};
 use crate::powercut::{self, PowerCutLoss, UnsyncedDataModel};
-use crate::site::{TargetCluster, TargetClusterError};
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 /// Minimum age of the stale copy of a data directory.
 const STALE_COPY_AGE: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{json, Value};
 
 use super::{http, CleanupAction, InjectionOutcome};
-use crate::site::{HttpError, TargetCluster, TargetClusterError};
+use crate::target_cluster::{HttpError, TargetCluster, TargetClusterError};
 
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Disk faults that never make a node exit.

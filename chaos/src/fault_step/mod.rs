@@ -26,7 +26,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use simulator::payloads::seeded_rng::salt;
 
-use crate::site::{NodeHttpClient, TargetCluster, TargetClusterError};
+use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetClusterError};
 
 pub use active::{ActiveStep, StepContext};
 pub use cleanup::{CleanupAction, CleanupError};

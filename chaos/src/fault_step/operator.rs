@@ -1,7 +1,7 @@
 //! Fault steps that perform administrative operations through the public CLI and API.
 
 use super::{http, to_outcome, InjectionOutcome};
-use crate::site::{HttpError, TargetCluster, TargetClusterError};
+use crate::target_cluster::{HttpError, TargetCluster, TargetClusterError};
 
 /// Posts to each node in turn until one accepts the connection. Retrying is safe, because a refused connection has no
 /// effect.
@@ -89,7 +89,7 @@ pub fn two_changes(site: &TargetCluster) -> InjectionOutcome {
 }
 
 pub fn upgrade(site: &TargetCluster, node: u64, back: bool) -> InjectionOutcome {
-    let binary = match (&site.former, back) {
+    let binary = match (&site.old_binary, back) {
         (Some(old_binary), true) => old_binary,
         _ => &site.program,
     };

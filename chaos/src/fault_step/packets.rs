@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::{CleanupAction, InjectionOutcome};
-use crate::site::{TargetCluster, TargetClusterError};
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 /// Source address of the drill's clients.
 const CLIENTS: &str = "127.0.0.1";

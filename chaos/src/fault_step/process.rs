@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 
 use super::{to_outcome, InjectionOutcome};
 use crate::host_agent::node::ManagedNode;
-use crate::site::{TargetCluster, TargetClusterError};
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 /// Time allowed for a second process to detect that the directory is in use.
 const DOUBLE_START_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,7 +1,7 @@
 //! Names the resources that fault steps hold, so that overlapping faults do not heal each other.
 
 use super::{files, FaultStep};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 impl FaultStep {
     /// The resources that this step keeps in a faulty state. The cleanup of another fault must not restore them while

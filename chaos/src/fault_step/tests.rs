@@ -11,7 +11,7 @@ use super::*;
 use crate::corruption::FileCorruption;
 use crate::drill::{resolve_targets, single, ObservedCluster};
 use crate::proxy::Proxies;
-use crate::site::{HttpError, TargetNode};
+use crate::target_cluster::{HttpError, TargetNode};
 
 /// A cluster with node 1 in `dir`. Every CLI command succeeds and has no effect.
 fn site(dir: &Path) -> TargetCluster {

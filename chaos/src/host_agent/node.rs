@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessHandle;
-use crate::site::TargetClusterError;
+use crate::target_cluster::TargetClusterError;
 
 /// A running node holds this file in its data directory open.
 const LOCK_FILE: &str = "node.pid";

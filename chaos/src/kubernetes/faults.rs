@@ -11,7 +11,7 @@ use simulator::payloads::seeded_rng::salt;
 use super::objects::PodObject;
 use super::{KubernetesError, KubernetesTarget};
 use crate::fault_step::{agent_id, CleanupAction, FaultStep, InjectionOutcome};
-use crate::site::{TargetCluster, TargetClusterError};
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 /// The shortest safe grace period. With 0, the replacement could start while the old pod is still running.
 const KILL_GRACE_SECS: u64 = 1;

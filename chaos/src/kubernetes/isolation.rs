@@ -5,7 +5,7 @@ use serde_json::json;
 use super::objects::{NetworkPolicyList, PodObject};
 use super::{KubernetesError, KubernetesTarget};
 use crate::run::observe;
-use crate::site::{NodeHttpClient, TargetCluster};
+use crate::target_cluster::{NodeHttpClient, TargetCluster};
 
 /// Marks the policies of drills. Its value is the name of the StatefulSet.
 const POLICY_LABEL: &str = "holdfast/chaos-target";

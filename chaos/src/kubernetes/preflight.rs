@@ -7,7 +7,7 @@ use std::net::{IpAddr, ToSocketAddrs};
 use serde_json::json;
 
 use super::{KubernetesError, KubernetesTarget};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// On a StatefulSet, declares the cluster that it runs. Needed if the nodes do not advertise pod addresses.
 const CLUSTER_ANNOTATION: &str = "holdfast/cluster-id";

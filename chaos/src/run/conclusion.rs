@@ -28,7 +28,7 @@ use crate::check::{
 use crate::drill::model::DrillExpectation;
 use crate::fault_step::disaster;
 use crate::probe::{AlertRecord, ProbeRecord};
-use crate::site::{NodeHttpClient, TargetNode};
+use crate::target_cluster::{NodeHttpClient, TargetNode};
 
 /// Time allowed for all replicas to report a digest.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(120);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::due::{describe_max, describe_p99, DueMessages};
 use super::runner::DrillRunner;
 use crate::check::{InvariantResult, InvariantViolation};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// Adds up the disk writes of each local node across its restarts.
 #[derive(Default)]

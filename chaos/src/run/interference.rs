@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use simulator::leak_detection::NodeSample;
 
 use super::result::FaultRecord;
-use crate::site::{cluster_file, NodeEntry, TargetCluster};
+use crate::target_cluster::{cluster_file, NodeEntry, TargetCluster};
 
 /// Changes within this time after a heal may still be caused by the fault.
 const AFTERMATH_US: u64 = 5_000_000;

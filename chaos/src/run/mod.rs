@@ -28,7 +28,7 @@ use simulator::scenario::HumanDuration;
 use crate::agent::{AgentError, AgentHandle};
 use crate::drill::Drill;
 use crate::host_agent::controller::DrillAgents;
-use crate::site::{TargetCluster, TargetClusterError};
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 pub use conclusion::fault_intervals;
 pub use interference::{Attribution, VerdictCause};

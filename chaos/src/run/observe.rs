@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::drill::ObservedCluster;
-use crate::site::{NodeHttpClient, TargetNode};
+use crate::target_cluster::{NodeHttpClient, TargetNode};
 
 /// Request timeout. A paused node accepts connections but never responds.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -12,7 +12,7 @@ use super::load_monitor::LoadMonitor;
 use super::observe::fetch_view;
 use crate::check::LeaderObservation;
 use crate::drill::ObservedCluster;
-use crate::site::{NodeHttpClient, TargetCluster, TargetClusterError};
+use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetClusterError};
 
 /// Polling interval, which is also the resolution of detection and election times.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::site::{cluster_file, TargetCluster, TargetClusterError};
+use crate::target_cluster::{cluster_file, TargetCluster, TargetClusterError};
 
 /// The destination name that the drill's rule uses.
 pub const DESTINATION: &str = "drill";

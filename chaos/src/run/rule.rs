@@ -7,7 +7,7 @@ use serde_json::{json, Value};
 
 use super::receiver::{WebhookReceiver, DESTINATION};
 use crate::check::{AlarmEffects, AlarmEvidence};
-use crate::site::{NodeHttpClient, TargetNode};
+use crate::target_cluster::{NodeHttpClient, TargetNode};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 /// A backtest may read a million messages.

@@ -11,7 +11,7 @@ use node_command::failure::{CliError, Exit};
 use crate::agent::{cluster_conflict, remote, state_dir, FaultOwner};
 use crate::run::observe_each;
 use crate::setup;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// The reason to skip a drill on this cluster. `check_hosts` returns that of its pods or agents.
 pub fn cluster_skip_reason(

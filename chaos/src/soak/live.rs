@@ -14,7 +14,7 @@ use simulator::run::directory::RunDir;
 use super::resources::ResourceUsage;
 use super::{metrics, SoakResult, SoakRound};
 use crate::run::LoadProgressCallback;
-use crate::site::{NodeHttpClient, TargetCluster};
+use crate::target_cluster::{NodeHttpClient, TargetCluster};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);

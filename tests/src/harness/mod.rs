@@ -17,7 +17,7 @@ use chaos::launcher::{
     log_tail, LaunchError, LaunchFailure, NewCluster, NodeLauncher, SupervisedNode, TemporaryCluster,
 };
 use chaos::process::ProcessHandle;
-use chaos::site::cluster_file;
+use chaos::target_cluster::cluster_file;
 use nix::sys::signal::Signal;
 use reqwest::{Method, RequestBuilder};
 use serde::de::DeserializeOwned;

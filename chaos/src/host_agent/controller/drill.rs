@@ -14,7 +14,7 @@ use crate::agent::FaultOwner;
 use crate::drill::{candidate_steps, selected_nodes, ObservedCluster, PlannedFault, TargetedFault};
 use crate::fault_step::{may_stop_node, FaultStep, HostTraffic, TrafficPeer};
 use crate::host_agent::protocol::{ControllerRequest, HostFault, HostLease, HostedNodeId};
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// A lease outlasts its fault by this much, so that the drill normally heals it before it expires.
 const GRACE_MS: u64 = 15_000;

@@ -15,7 +15,7 @@ use crate::fault_step::InjectionOutcome;
 use crate::host_agent::lock;
 use crate::host_agent::node::ManagedNode;
 use crate::host_agent::protocol::HostStatus;
-use crate::site::TargetCluster;
+use crate::target_cluster::TargetCluster;
 
 /// Interval between retries of failed cleanups.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(30);

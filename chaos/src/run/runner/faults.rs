@@ -14,7 +14,7 @@ use crate::agent::{AgentError, HealReport, HealTrigger, InjectionRequest};
 use crate::drill::{predict, resolve_targets, PlannedFault};
 use crate::fault_step::{FaultStep, InjectionOutcome};
 use crate::probe::ProbeStage;
-use crate::site::{cluster_file, NodeHttpClient, TargetCluster};
+use crate::target_cluster::{cluster_file, NodeHttpClient, TargetCluster};
 
 /// A fault's lease outlasts its duration by this much, so that it normally ends by an explicit heal and not by expiry.
 const GRACE_MS: u64 = 15_000;
@@ -195,7 +195,7 @@ impl DrillRunner<'_> {
         let dir = site
             .dir
             .as_deref()
-            .filter(|_| site.depot.is_some() && site.is_replaced());
+            .filter(|_| site.backup_dir.is_some() && site.is_replaced());
         let Some(Ok(new)) = dir.map(cluster_file) else { return };
         site.cluster = new.cluster_id;
         // This fails only if the fault agent has exited, which the next request reports.

@@ -33,7 +33,7 @@ use crate::check::{AlarmEvidence, PresenceCounts, SERVED_US};
 use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
 use crate::host_agent::controller::DrillAgents;
 use crate::probe::{ProbeMonitor, ProbeStage};
-use crate::site::NodeHttpClient;
+use crate::target_cluster::NodeHttpClient;
 use crate::test_devices::DrillDevices;
 
 const TICK: Duration = Duration::from_millis(50);

@@ -10,7 +10,7 @@ use node_base::rfc3339;
 use node_local::access::ClusterAccess;
 use node_local::backup::device_writer::DeviceRestoreOutcome;
 use node_local::backup::devices::{restore_devices, RestoredDevices};
-use node_local::backup::source::RestoreSource;
+use node_local::backup::source::RestoreSelection;
 use serde_json::json;
 
 use crate::failure::{CliError, Exit};
@@ -60,7 +60,7 @@ impl DeviceSelectionArgs {
 
 pub async fn run(
     selection: &DeviceSelectionArgs,
-    source: &RestoreSource<'_>,
+    source: &RestoreSelection<'_>,
     target: &ClusterAccess,
     output: OutputMode,
 ) -> Result<(), CliError> {

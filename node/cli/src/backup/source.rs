@@ -6,7 +6,7 @@ use clap::Args;
 use node_base::clock;
 use node_local::access::ClusterAccess;
 use node_local::backup::point_in_time::PointInTime;
-use node_local::backup::source::RestoreSource;
+use node_local::backup::source::RestoreSelection;
 
 use super::store::BackupStoreArgs;
 use crate::failure::{CliError, Exit};
@@ -50,7 +50,7 @@ impl RestoreSourceArgs {
         &'a self,
         target: &'a ClusterAccess,
         root_key_file: Option<&'a Path>,
-    ) -> Result<RestoreSource<'a>, CliError> {
+    ) -> Result<RestoreSelection<'a>, CliError> {
         let mut store_url = self.from.as_deref();
         let mut restore_point = None;
         for to in &self.to {
@@ -63,7 +63,7 @@ impl RestoreSourceArgs {
                     .advise("pass --from LOCATION and --to TIME once each"));
             }
         }
-        Ok(RestoreSource {
+        Ok(RestoreSelection {
             location: store_url,
             to: restore_point,
             name: self.name.as_deref(),

@@ -4,7 +4,7 @@ use chaos::drill::PlannedFault;
 use chaos::host_agent::controller::DrillAgents;
 use chaos::run::observe;
 use chaos::setup;
-use chaos::site::TargetCluster;
+use chaos::target_cluster::TargetCluster;
 
 use crate::agent::AgentsArg;
 use crate::failure::{CliError, Exit};

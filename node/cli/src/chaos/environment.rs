@@ -2,7 +2,7 @@
 
 use chaos::run::observe;
 use chaos::setup::http;
-use chaos::site::{TargetCluster, TargetNode};
+use chaos::target_cluster::{TargetCluster, TargetNode};
 use node_base::program::current_binary;
 
 use super::DrillTargetArgs;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use chaos::agent::PendingCleanup;
 use chaos::heal::{heal_agents, heal_journals, heal_leases};
-use chaos::site::TargetCluster;
+use chaos::target_cluster::TargetCluster;
 use clap::Args;
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use chaos::drill::PlannedFault;
 use chaos::kubernetes::KubernetesTarget;
-use chaos::site::TargetCluster;
+use chaos::target_cluster::TargetCluster;
 
 use super::DrillTargetArgs;
 use crate::failure::{CliError, Exit};

@@ -23,7 +23,7 @@ use node_command::progress::{self, ProgressLine};
 use super::device_writer::{self, DeviceRestoreOutcome};
 use super::restore_target::root_key;
 use super::scratch::ScratchDir;
-use super::source::{restore_failure, RestoreSource};
+use super::source::{restore_failure, RestoreSelection};
 use crate::access::{client, ClusterAccess};
 
 /// Number of devices written concurrently.
@@ -40,7 +40,7 @@ pub struct RestoredDevices {
 
 /// Restores the devices `ids`, or those that matched `filter` at the restore point.
 pub async fn restore_devices(
-    source: &RestoreSource<'_>,
+    source: &RestoreSelection<'_>,
     target: &ClusterAccess,
     ids: BTreeSet<DeviceId>,
     filter: Option<Expr>,

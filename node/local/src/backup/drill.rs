@@ -16,7 +16,7 @@ use node_command::progress::{self, ProgressLine};
 use super::ownership::FileOwner;
 use super::restore_target::{root_key, root_key_file, RestoreTarget};
 use super::scratch::{ScratchDir, ScratchNode};
-use super::source::{with_progress, RestoreSource};
+use super::source::{with_progress, RestoreSelection};
 
 /// Maximum number of receipts to check.
 const RECEIPTS_MAX: usize = 100;
@@ -29,7 +29,10 @@ pub struct RestoreDrillOutcome {
     pub recorded: bool,
 }
 
-pub async fn test_restore(source: &RestoreSource<'_>, scratch: Option<&Path>) -> Result<RestoreDrillOutcome, CliError> {
+pub async fn test_restore(
+    source: &RestoreSelection<'_>,
+    scratch: Option<&Path>,
+) -> Result<RestoreDrillOutcome, CliError> {
     let mut report = DrillReport {
         at: clock::now(),
         ..DrillReport::default()
@@ -77,7 +80,7 @@ pub async fn test_restore(source: &RestoreSource<'_>, scratch: Option<&Path>) ->
 
 /// Stores the report in the backup, falling back to the node, and returns whether that succeeded. The verdict is
 /// unaffected.
-async fn record(source: &RestoreSource<'_>, request: &BackupRestoreRequest, report: &DrillReport) -> bool {
+async fn record(source: &RestoreSelection<'_>, request: &BackupRestoreRequest, report: &DrillReport) -> bool {
     if let Err(error) = drills::write(&request.store, &request.history, report).await {
         if record_on_node(source, Some(&request.history.folder), report) {
             progress::warn(&format!("warning: failed to record the result in the backup: {error}"));
@@ -101,7 +104,7 @@ async fn record(source: &RestoreSource<'_>, request: &BackupRestoreRequest, repo
 }
 
 /// Stores the report for the local node, if the drill tested its backup. Returns whether it was stored.
-fn record_on_node(source: &RestoreSource<'_>, selected: Option<&str>, report: &DrillReport) -> bool {
+fn record_on_node(source: &RestoreSelection<'_>, selected: Option<&str>, report: &DrillReport) -> bool {
     let own = source.own_backup();
     let Some((data_dir, backup)) = own.filter(|(_, own)| selected.is_none_or(|selected| selected == own.as_str()))
     else {

@@ -15,7 +15,7 @@ use node_command::progress::{self, ProgressLine};
 
 use super::generation::RestoreGeneration;
 use super::restore_target::{root_key, root_key_file, RestoreTarget};
-use super::source::{restore_failure, with_progress, RestoreSource};
+use super::source::{restore_failure, with_progress, RestoreSelection};
 use super::this_node::{self, NodeRestore};
 
 pub struct RestoreOptions {
@@ -28,7 +28,10 @@ pub struct RestoreOptions {
 }
 
 /// Restores a backup to a new local cluster in `source.dir`.
-pub async fn restore_cluster(source: &RestoreSource<'_>, options: &RestoreOptions) -> Result<RestoreSummary, CliError> {
+pub async fn restore_cluster(
+    source: &RestoreSelection<'_>,
+    options: &RestoreOptions,
+) -> Result<RestoreSummary, CliError> {
     let start = Instant::now();
     let (mut request, node) = source.resolve(false, None).await?;
     request.nodes = options.nodes;
@@ -66,7 +69,7 @@ pub async fn restore_cluster(source: &RestoreSource<'_>, options: &RestoreOption
 
 /// Restores a backup to the data directory of the configured node.
 pub async fn restore_this_node(
-    source: &RestoreSource<'_>,
+    source: &RestoreSelection<'_>,
     options: &RestoreOptions,
 ) -> Result<RestoreSummary, CliError> {
     let start = Instant::now();

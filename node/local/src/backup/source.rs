@@ -18,7 +18,7 @@ use super::store::{store_failure, BackupStoreOptions};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the user has specified about the backup to restore.
-pub struct RestoreSource<'a> {
+pub struct RestoreSelection<'a> {
     pub location: Option<&'a str>,
     pub to: Option<PointInTime>,
     pub name: Option<&'a str>,
@@ -28,7 +28,7 @@ pub struct RestoreSource<'a> {
     pub root_key_file: Option<&'a Path>,
 }
 
-impl RestoreSource<'_> {
+impl RestoreSelection<'_> {
     /// Returns the request for a restore to one node, and the node configuration, if any. `running` names the backup of
     /// the cluster into which devices are restored.
     ///

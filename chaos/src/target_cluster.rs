@@ -28,8 +28,8 @@ pub struct TargetCluster {
     /// The `holdfast` binary.
     pub program: PathBuf,
     /// An older binary that the cluster was started with.
-    #[serde(default)]
-    pub former: Option<PathBuf>,
+    #[serde(default, rename = "former")]
+    pub old_binary: Option<PathBuf>,
     /// Directory of a local cluster; `None` if the cluster is known only by address.
     pub dir: Option<PathBuf>,
     /// Environment variables for starting nodes.
@@ -48,8 +48,8 @@ pub struct TargetCluster {
     #[serde(default)]
     pub clocks: Option<PathBuf>,
     /// The backup store directory, if the drill started the cluster and may destroy it.
-    #[serde(default)]
-    pub depot: Option<PathBuf>,
+    #[serde(default, rename = "depot")]
+    pub backup_dir: Option<PathBuf>,
     /// The drill's small file system, if it has one.
     pub disk: Option<PathBuf>,
     /// Whether each node has its own address in the drill's network namespace.
