@@ -722,11 +722,6 @@ impl Cluster {
             None => std::future::pending().await,
         }
     }
-
-    /// Log fsync counters since startup, for metrics.
-    pub fn log_counters(&self) -> crate::storage::LogCounters {
-        self.running.log.counters()
-    }
 }
 
 fn failed_digest(node: NodeId, reason: &str) -> ReplicaStateDigest {

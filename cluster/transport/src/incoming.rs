@@ -92,7 +92,7 @@ impl IncomingConnection {
             correlation: header.correlation,
             body_len,
         };
-        PeerResponder(Some(PeerResponseTarget::Connection(reply)))
+        PeerResponder(Some(reply))
     }
 
     pub fn pong(&self) {
@@ -183,12 +183,7 @@ impl FrameSource for IncomingConnection {
 }
 
 /// Sends the response to a request, once, from any thread. Dropping it tells the peer that there is no response.
-pub struct PeerResponder(Option<PeerResponseTarget>);
-
-enum PeerResponseTarget {
-    Connection(PendingResponse),
-    Callback(Box<dyn FnOnce(Option<Bytes>) + Send>),
-}
+pub struct PeerResponder(Option<PendingResponse>);
 
 struct PendingResponse {
     to: Arc<IncomingConnection>,
@@ -198,22 +193,14 @@ struct PendingResponse {
 }
 
 impl PeerResponder {
-    /// For requests that did not arrive over a connection. The callback is called once, with `None` if the handle is
-    /// dropped.
-    pub fn from_callback(callback: impl FnOnce(Option<Bytes>) + Send + 'static) -> Self {
-        Self(Some(PeerResponseTarget::Callback(Box::new(callback))))
-    }
-
     /// Sends the response. If it exceeds the frame size or the peer's queue is full, "no response" is sent instead.
     pub fn send(mut self, body: Bytes) {
         self.finish(Some(body));
     }
 
     fn finish(&mut self, body: Option<Bytes>) {
-        match self.0.take() {
-            Some(PeerResponseTarget::Connection(reply)) => reply.to.respond(&reply, body),
-            Some(PeerResponseTarget::Callback(callback)) => callback(body),
-            None => {}
+        if let Some(reply) = self.0.take() {
+            reply.to.respond(&reply, body);
         }
     }
 }

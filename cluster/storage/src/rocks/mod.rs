@@ -49,10 +49,6 @@ impl BlockCache {
         options.set_num_shard_bits((bytes / CACHE_SHARD_BYTES_MIN).clamp(1, 64).ilog2() as i32);
         Self(Cache::new_lru_cache_opts(&options))
     }
-
-    pub fn bytes_used(&self) -> usize {
-        self.0.get_usage()
-    }
 }
 
 /// Returns the base options for a store in `dir`.
