@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use node_formats::charts::{chart, Chart, ChartBand, ChartLine};
-use node_formats::html::{escape, STYLE};
+use node_formats::html::{escape, write_tiles, STYLE};
 use node_formats::numbers::{format_duration, grouped, millis, rate};
 use simulator::run::window::StatsWindow;
 
@@ -166,18 +166,7 @@ fn tiles(result: &DrillResult, timeline: &ShardTimeline, out: &mut String) {
             ),
         ),
     ];
-    out.push_str("<section class=\"tiles\">");
-    for (name, value, note) in tiles {
-        let bad = matches!(name, "lost" | "stored twice") && value != "0" && value != "not audited";
-        let class = if bad { " bad" } else { "" };
-        let _ = write!(
-            out,
-            "<div class=\"tile{class}\"><span>{name}</span><b>{}</b><small>{}</small></div>",
-            escape(&value),
-            escape(&note)
-        );
-    }
-    out.push_str("</section>\n");
+    write_tiles(tiles, out);
 }
 
 fn percent(fraction: Option<f64>) -> String {

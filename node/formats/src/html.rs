@@ -44,3 +44,19 @@ pub fn escape(text: &str) -> String {
     }
     out
 }
+
+/// Writes a report's headline figures, each as name, value and note. Lost or duplicated messages are highlighted.
+pub fn write_tiles(tiles: impl IntoIterator<Item = (&'static str, String, String)>, out: &mut String) {
+    out.push_str("<section class=\"tiles\">");
+    for (name, value, note) in tiles {
+        let bad = matches!(name, "lost" | "stored twice") && value != "0" && value != "not audited";
+        let class = if bad { " bad" } else { "" };
+        let _ = write!(
+            out,
+            "<div class=\"tile{class}\"><span>{name}</span><b>{}</b><small>{}</small></div>",
+            escape(&value),
+            escape(&note)
+        );
+    }
+    out.push_str("</section>\n");
+}

@@ -8,7 +8,7 @@ mod tables;
 
 use std::fmt::Write;
 
-use node_formats::html::escape;
+use node_formats::html::{escape, write_tiles};
 use node_formats::numbers::{format_duration, grouped, millis, rate, LatencyPercentiles};
 
 use super::page::{foot, head};
@@ -117,18 +117,7 @@ fn tiles(report: &SimulatorReport, out: &mut String) {
         ),
         ("connections lost", grouped(counts.lost), opened(counts)),
     ];
-    out.push_str("<section class=\"tiles\">");
-    for (name, value, note) in tiles {
-        let bad = matches!(name, "lost" | "stored twice") && value != "0" && value != "not audited";
-        let class = if bad { " bad" } else { "" };
-        let _ = write!(
-            out,
-            "<div class=\"tile{class}\"><span>{name}</span><b>{}</b><small>{}</small></div>",
-            escape(&value),
-            escape(&note)
-        );
-    }
-    out.push_str("</section>\n");
+    write_tiles(tiles, out);
 }
 
 fn measured(latency: &LatencyPercentiles, ms: f64) -> String {
