@@ -16,6 +16,7 @@ use node_base::rfc3339;
 use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};
 use super::devices::if_match;
+use super::enrollments::invalid_field;
 use super::etag;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::receipt;
@@ -207,14 +208,6 @@ pub(super) fn thumbprint(input: Option<String>, field: &'static str) -> Result<O
         Some(bytes) => Ok(Some(Thumbprint(bytes))),
         None => Err(invalid_field(field, "is not valid hexadecimal")),
     }
-}
-
-fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
-    HttpProblem::new(
-        ProblemKind::InvalidBody,
-        format!("{field} {reason}; nothing was changed"),
-    )
-    .with("field", field)
 }
 
 pub(super) fn new_key() -> Result<SecretKey, HttpProblem> {
