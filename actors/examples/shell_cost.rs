@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::{env, fs, io};
 
 use actors::device::{
-    answer, apply, decide, Command, DeviceState, Fence, OpenSession, Policy, Precondition, PublishDelivery,
-    RegistrationStatus, TelemetryMessage, WriteOrigin,
+    answer, apply, decide, Command, DeviceState, Fence, OpenSession, Policy, PublishDelivery, TelemetryMessage,
+    WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
 use actors::ports::{CallReply, DeviceStateSource, EventJournal, ReplyTo, Submission, Ticket};
@@ -201,12 +201,7 @@ fn telemetry(ordinal: u64) -> Command {
 
 fn connected() -> DeviceState {
     let mut state = DeviceState::default();
-    let put = Command::PutDevice {
-        status: RegistrationStatus::Enabled,
-        condition: Precondition::None,
-        gateway: None,
-        credentials: None,
-    };
+    let put = Command::register();
     let open = Command::OpenSession(Box::new(OpenSession {
         gateway: GatewayId { node: 1, boot: 1 },
         clean_start: true,

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use actors::device::{
-    apply, decide, AuthProof, CloseCause, Command, DeviceState, Event, OpenSession, Policy, Precondition,
-    RegistrationStatus, SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
+    apply, decide, AuthProof, CloseCause, Command, DeviceState, Event, OpenSession, Policy, Precondition, SectionWrite,
+    TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey, GatewayId, TenantId};
 use actors::rules::{
@@ -84,12 +84,7 @@ impl RuleFixture {
             now: Timestamp(START),
             events: Vec::new(),
         };
-        fixture.execute(Command::PutDevice {
-            status: RegistrationStatus::Enabled,
-            condition: Precondition::None,
-            gateway: None,
-            credentials: None,
-        });
+        fixture.execute(Command::register());
         fixture
     }
 

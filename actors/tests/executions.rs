@@ -80,13 +80,7 @@ impl JobFixture {
     }
 
     fn put(&mut self) {
-        let put = Command::PutDevice {
-            status: RegistrationStatus::Enabled,
-            condition: Precondition::None,
-            gateway: None,
-            credentials: None,
-        };
-        self.submit(put).unwrap();
+        self.submit(Command::register()).unwrap();
     }
 
     fn submit(&mut self, command: Command) -> Result<CommandResponse, Refusal> {

@@ -30,13 +30,7 @@ impl MessageFixture {
             now: Timestamp(1_000),
             ordinal: 0,
         };
-        let put = Command::PutDevice {
-            status: RegistrationStatus::Enabled,
-            condition: Precondition::None,
-            gateway: None,
-            credentials: None,
-        };
-        fixture.apply_command(put).unwrap();
+        fixture.apply_command(Command::register()).unwrap();
         fixture
     }
 

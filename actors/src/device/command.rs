@@ -179,6 +179,16 @@ pub struct NewDevice {
 }
 
 impl Command {
+    /// Unconditionally registers an enabled device, without a gateway or new credentials.
+    pub fn register() -> Self {
+        Self::PutDevice {
+            status: RegistrationStatus::Enabled,
+            condition: Precondition::None,
+            gateway: None,
+            credentials: None,
+        }
+    }
+
     /// The command without its audit wrapper.
     pub fn without_audit(&self) -> &Self {
         match self {

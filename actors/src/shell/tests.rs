@@ -158,15 +158,6 @@ fn decide_or_panic(
     device::decide(key, state, command, policy, now)
 }
 
-fn register() -> Command {
-    Command::PutDevice {
-        status: RegistrationStatus::Enabled,
-        condition: Precondition::None,
-        gateway: None,
-        credentials: None,
-    }
-}
-
 fn register_new() -> Command {
     Command::PutDevice {
         status: RegistrationStatus::Enabled,

@@ -337,12 +337,7 @@ fn group_ids_are_reserved() {
     let mut fixture = RuleFixture::with_rule("r", json!({ "raise": "body.t > 1" }));
     fixture.key.device = group_id("r", "north");
     assert!(is_group(&fixture.key.device));
-    let put = Command::PutDevice {
-        status: RegistrationStatus::Enabled,
-        condition: Precondition::None,
-        gateway: None,
-        credentials: None,
-    };
+    let put = Command::register();
     let result = decide(
         &fixture.key,
         &DeviceState::default(),

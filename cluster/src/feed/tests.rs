@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::device::Command;
 use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
 use actors::id::{DeviceKey, TenantId};
 use actors::ports::CallError;
@@ -16,7 +17,7 @@ use crate::background::BackgroundWorker;
 use crate::config::FeedLimits;
 use crate::feed::ShardCommand;
 use crate::raft::group::RaftGroup;
-use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
+use crate::testing::fleet::{device, payload, telemetry, TestFleet};
 use crate::testing::replicas::{propose, TestReplicaSet};
 use crate::testing::{run, SHARD};
 
@@ -293,7 +294,8 @@ fn retention_by_size_trims_the_largest_tenant_and_spares_older_records_of_others
         assert!(enable(group).await);
         let tenant = TenantId(7);
         let quiet = DeviceKey::new(tenant, device("pump").device);
-        let items = [register(), telemetry(vec![1; 50_000])].map(|command| fleet.decide(&quiet, &command).unwrap());
+        let items =
+            [Command::register(), telemetry(vec![1; 50_000])].map(|command| fleet.decide(&quiet, &command).unwrap());
         propose(group, payload(&items)).await.await.unwrap().unwrap();
         report(group, &mut fleet, 0..100, 10_000).await;
         group.shared.write_back().unwrap();

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use actors::device::{
-    apply, decide, Command, DeviceState, Policy, Precondition, RegistrationStatus, TelemetryMessage, WriteOrigin,
-};
+use actors::device::{apply, decide, Command, DeviceState, Policy, TelemetryMessage, WriteOrigin};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::time::Timestamp;
 use bytes::Bytes;
@@ -13,15 +11,6 @@ use crate::shard::batch::{BatchBuilder, ShardBatchItem};
 
 pub fn device(name: &str) -> DeviceKey {
     DeviceKey::new(TenantId::DEFAULT, DeviceId::parse(name).unwrap())
-}
-
-pub fn register() -> Command {
-    Command::PutDevice {
-        status: RegistrationStatus::Enabled,
-        condition: Precondition::None,
-        gateway: None,
-        credentials: None,
-    }
 }
 
 pub fn telemetry(body: Vec<u8>) -> Command {
@@ -64,7 +53,7 @@ impl TestFleet {
         let key = device(name);
         let mut items = Vec::new();
         if !self.states.contains_key(&key) {
-            items.extend(self.decide(&key, &register()));
+            items.extend(self.decide(&key, &Command::register()));
         }
         items.extend(self.decide(&key, &telemetry(body)));
         payload(&items)

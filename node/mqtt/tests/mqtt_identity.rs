@@ -4,8 +4,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::mqtt_support::{eventually, publish, with_gateway, Client3, GatewayFixture};
-use actors::device::{Command, DeviceCredentials, Precondition, SecretKey, SectionWrite, TwinSection, WriteMode};
-use actors::device::{RegistrationStatus, WriteOrigin};
+use actors::device::{
+    Command, DeviceCredentials, Precondition, SecretKey, SectionWrite, TwinSection, WriteMode, WriteOrigin,
+};
 use base64::Engine as _;
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
@@ -18,13 +19,7 @@ fn key() -> SecretKey {
 }
 
 fn register(bench: &GatewayFixture, id: &str) {
-    let put = Command::PutDevice {
-        status: RegistrationStatus::Enabled,
-        condition: Precondition::None,
-        gateway: None,
-        credentials: None,
-    };
-    bench.fake.operate(id, put).unwrap();
+    bench.fake.operate(id, Command::register()).unwrap();
     let keys = DeviceCredentials::Keys {
         primary: key(),
         secondary: SecretKey(vec![8; 32]),

@@ -55,7 +55,7 @@ fn write_as(mode: WriteMode, section: TwinSection, json: &str) -> Command {
 
 async fn connected() -> Fixture {
     let mut f = Fixture::new(HostLimits::default());
-    f.call("register", "lamp", register()).await.unwrap();
+    f.call("register", "lamp", Command::register()).await.unwrap();
     f.call("open", "lamp", open(OLD)).await.unwrap();
     assert!(f.journal.downlinks().is_empty());
     f

@@ -16,7 +16,7 @@ fn limits(active_max: usize, passivate_after_ms: u64) -> HostLimits {
 async fn passivated_device_reactivates_with_same_state() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 1_000));
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         f.call("t1", "a", telemetry()).await.unwrap();
         f.tick_after(1_000);
         assert_eq!(f.host.counts().active, 1, "not idle for longer than the limit");
@@ -40,7 +40,7 @@ async fn unregistered_device_is_passivated_on_next_tick() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 60_000));
         f.call("made up", "nobody", telemetry()).await.unwrap_err();
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         assert_eq!(f.host.counts().active, 2);
         f.tick_after(1);
         assert_eq!(f.host.counts().active, 1);
@@ -56,8 +56,8 @@ async fn unregistered_device_is_passivated_on_next_tick() {
 async fn used_device_stays_in_memory() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 1_000));
-        f.send("a", "a", register());
-        f.send("b", "b", register());
+        f.send("a", "a", Command::register());
+        f.send("b", "b", Command::register());
         f.replies(2).await;
         for _ in 0..5 {
             f.tick_after(600);
@@ -78,7 +78,7 @@ async fn device_with_unsettled_events_stays() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 1_000));
         f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("register", "a", register());
+        f.send("register", "a", Command::register());
         f.wait_for_pending(1).await;
         f.tick_after(5_000);
         assert_eq!(f.host.counts().active, 1);
@@ -95,7 +95,7 @@ async fn device_with_unsettled_events_stays() {
 async fn device_with_queued_messages_stays() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 1_000));
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         f.send("t1", "a", telemetry());
         f.tick_after(5_000);
         assert_eq!(f.host.counts().active, 1);
@@ -110,12 +110,12 @@ async fn device_with_queued_messages_stays() {
 async fn longest_idle_device_is_passivated_at_limit() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(2, 60_000));
-        f.call("a", "a", register()).await.unwrap();
+        f.call("a", "a", Command::register()).await.unwrap();
         f.tick_after(10);
-        f.call("b", "b", register()).await.unwrap();
+        f.call("b", "b", Command::register()).await.unwrap();
         f.tick_after(10);
         f.call("a again", "a", telemetry()).await.unwrap();
-        f.call("c", "c", register()).await.unwrap();
+        f.call("c", "c", Command::register()).await.unwrap();
         assert_eq!(f.host.counts().active, 2);
         let loads = f.journal.loads();
         f.call("a stayed", "a", telemetry()).await.unwrap();
@@ -132,13 +132,13 @@ async fn activation_is_rejected_at_limit() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(1, 60_000));
         f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("a", "a", register());
+        f.send("a", "a", Command::register());
         f.wait_for_pending(1).await;
-        f.send("b", "b", register());
+        f.send("b", "b", Command::register());
         assert!(matches!(f.outcome("b"), Some(Err(CallError::Overloaded { .. }))));
         f.journal.set_mode(JournalCommitMode::Immediate);
         f.journal.commit_all();
-        f.call("b later", "b", register()).await.unwrap();
+        f.call("b later", "b", Command::register()).await.unwrap();
         assert_eq!(f.host.counts().active, 1);
     })
     .await;
@@ -150,7 +150,7 @@ async fn lowered_limit_passivates_devices() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 60_000));
         for device in ["a", "b", "c", "d"] {
-            f.send("put", device, register());
+            f.send("put", device, Command::register());
         }
         f.replies(4).await;
         f.host.limit_active(1);
@@ -166,11 +166,11 @@ async fn lowered_limit_rejects_nothing() {
     on_one_thread(async {
         let mut f = Fixture::new(limits(100, 60_000));
         f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("a", "a", register());
+        f.send("a", "a", Command::register());
         f.wait_for_pending(1).await;
         f.host.limit_active(1);
         f.tick_after(1);
-        f.send("b", "b", register());
+        f.send("b", "b", Command::register());
         f.wait_for_pending(2).await;
         f.journal.commit_all();
         assert!(f.outcome("a").unwrap().is_ok() && f.outcome("b").unwrap().is_ok());

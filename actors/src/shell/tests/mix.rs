@@ -37,7 +37,7 @@ async fn mix(seed: u64) {
         ..HostLimits::default()
     });
     for device in DEVICES {
-        f.call("put", device, register()).await.unwrap();
+        f.call("put", device, Command::register()).await.unwrap();
         f.replies.lock().unwrap().clear();
     }
     f.journal.set_mode(JournalCommitMode::Manual);

@@ -8,8 +8,8 @@ async fn replies_are_sent_in_commit_order() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("a1", "a", register());
-        f.send("b1", "b", register());
+        f.send("a1", "a", Command::register());
+        f.send("b1", "b", Command::register());
         f.wait_for_pending(2).await;
         f.send("b2", "b", telemetry());
         f.wait_for_pending(3).await;
@@ -50,7 +50,7 @@ async fn read_shows_no_uncommitted_state() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
         f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("register", "a", register());
+        f.send("register", "a", Command::register());
         f.send("read", "a", Command::ReadDevice);
         f.wait_for_pending(2).await;
         run_until_idle().await;
@@ -66,7 +66,7 @@ async fn read_shows_no_uncommitted_state() {
 async fn failed_journal_yields_no_success_and_state_is_reloaded() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         f.journal.set_mode(JournalCommitMode::Manual);
         f.send("t1", "a", telemetry());
         f.send("t2", "a", telemetry());
@@ -88,7 +88,7 @@ async fn failed_journal_yields_no_success_and_state_is_reloaded() {
 async fn reset_ends_queued_messages_as_unknown() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         let events = f.journal.events().len();
         f.send("queued", "a", telemetry());
         f.host.reset();
@@ -105,7 +105,7 @@ async fn reset_ends_queued_messages_as_unknown() {
 async fn dropped_host_submits_nothing_more() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         f.send("queued", "a", telemetry());
         let Fixture {
             host, journal, replies, ..
@@ -127,7 +127,7 @@ async fn full_mailbox_rejects_instead_of_dropping() {
             ..HostLimits::default()
         };
         let mut f = Fixture::new(limits);
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         for label in ["1", "2", "3", "4", "5", "6"] {
             f.send(label, "a", telemetry());
         }
@@ -155,14 +155,14 @@ async fn full_shard_rejects_until_replies_are_sent() {
         };
         let mut f = Fixture::new(limits);
         f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("a", "a", register());
-        f.send("b", "b", register());
+        f.send("a", "a", Command::register());
+        f.send("b", "b", Command::register());
         f.wait_for_pending(2).await;
-        f.send("c", "c", register());
+        f.send("c", "c", Command::register());
         assert!(matches!(f.outcome("c"), Some(Err(CallError::Overloaded { .. }))));
         f.journal.commit(1);
         assert_eq!(f.host.counts().outstanding, 1);
-        f.send("d", "d", register());
+        f.send("d", "d", Command::register());
         f.wait_for_pending(2).await;
         f.journal.commit_all();
         assert!(f.outcome("d").unwrap().is_ok());
@@ -180,9 +180,13 @@ async fn busy_tenant_cannot_use_another_tenants_reservation() {
         });
         f.policy.set_enabled_tenants(2);
         f.journal.set_mode(JournalCommitMode::Manual);
-        (0..8).for_each(|number| f.send("busy", &format!("d{number}"), register()));
+        (0..8).for_each(|number| f.send("busy", &format!("d{number}"), Command::register()));
         for device in ["a", "b"] {
-            f.send_to("quiet", DeviceKey::new(TenantId(7), key(device).device), register());
+            f.send_to(
+                "quiet",
+                DeviceKey::new(TenantId(7), key(device).device),
+                Command::register(),
+            );
         }
         f.wait_for_pending(8).await;
         assert_eq!(f.labels(), ["busy", "busy"]);
@@ -203,7 +207,7 @@ async fn unreadable_state_stops_the_host() {
         f.journal.break_disk();
         let replies = Arc::clone(&f.replies);
         let reply = ReplyTo::new(move |result| replies.lock().unwrap().push(("a", result)));
-        assert!(f.host.deliver(key("a"), register(), reply).is_err());
+        assert!(f.host.deliver(key("a"), Command::register(), reply).is_err());
         assert_eq!(f.outcome("a"), Some(Err(CallError::Unknown)));
     })
     .await;

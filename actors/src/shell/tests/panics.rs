@@ -2,13 +2,23 @@
 
 use super::*;
 
+/// Makes device `a` panic while its message `t1` is not yet committed.
+async fn panic_with_pending_submission(f: &mut Fixture) {
+    f.call("register", "a", Command::register()).await.unwrap();
+    f.journal.set_mode(JournalCommitMode::Manual);
+    f.send("t1", "a", telemetry());
+    f.wait_for_pending(1).await;
+    f.send("boom", "a", telemetry_of("boom"));
+    f.replies(2).await;
+}
+
 /// Other devices keep running, the panic is counted, and the device restarts with all acknowledged data.
 #[tokio::test]
 async fn panic_is_isolated_and_device_restarts_intact() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register a", "a", register()).await.unwrap();
-        f.call("register b", "b", register()).await.unwrap();
+        f.call("register a", "a", Command::register()).await.unwrap();
+        f.call("register b", "b", Command::register()).await.unwrap();
         f.call("a1", "a", telemetry()).await.unwrap();
         assert_eq!(f.call("boom", "a", telemetry_of("boom")).await, Err(CallError::Unknown));
         assert_eq!(f.host.counts().panics, 1);
@@ -27,12 +37,7 @@ async fn panic_is_isolated_and_device_restarts_intact() {
 async fn panicked_device_waits_for_its_submissions() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
-        f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("t1", "a", telemetry());
-        f.wait_for_pending(1).await;
-        f.send("boom", "a", telemetry_of("boom"));
-        f.replies(2).await;
+        panic_with_pending_submission(&mut f).await;
         f.send("t2", "a", telemetry());
         f.send("t3", "a", telemetry());
         run_until_idle().await;
@@ -61,12 +66,7 @@ async fn panicked_device_waits_for_its_submissions() {
 async fn first_message_after_settling_starts_the_device() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
-        f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("t1", "a", telemetry());
-        f.wait_for_pending(1).await;
-        f.send("boom", "a", telemetry_of("boom"));
-        f.replies(2).await;
+        panic_with_pending_submission(&mut f).await;
         f.send("t2", "a", telemetry());
         f.journal.commit_all();
         f.send("t3", "a", telemetry());
@@ -82,7 +82,7 @@ async fn first_message_after_settling_starts_the_device() {
 async fn messages_behind_the_panic_end_as_unknown() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
+        f.call("register", "a", Command::register()).await.unwrap();
         f.send("boom", "a", telemetry_of("boom"));
         f.send("behind", "a", telemetry());
         f.replies(3).await;
@@ -102,12 +102,7 @@ async fn panicked_device_holds_a_bounded_queue() {
             ..HostLimits::default()
         };
         let mut f = Fixture::new(limits);
-        f.call("register", "a", register()).await.unwrap();
-        f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("t1", "a", telemetry());
-        f.wait_for_pending(1).await;
-        f.send("boom", "a", telemetry_of("boom"));
-        f.replies(2).await;
+        panic_with_pending_submission(&mut f).await;
         for label in ["w1", "w2", "w3"] {
             f.send(label, "a", telemetry());
         }
@@ -126,12 +121,7 @@ async fn panicked_device_holds_a_bounded_queue() {
 async fn reset_answers_commands_waiting_for_panicked_device() {
     on_one_thread(async {
         let mut f = Fixture::new(HostLimits::default());
-        f.call("register", "a", register()).await.unwrap();
-        f.journal.set_mode(JournalCommitMode::Manual);
-        f.send("t1", "a", telemetry());
-        f.wait_for_pending(1).await;
-        f.send("boom", "a", telemetry_of("boom"));
-        f.replies(2).await;
+        panic_with_pending_submission(&mut f).await;
         f.send("waits", "a", telemetry());
         f.journal.fail_pending();
         f.host.reset();

@@ -41,7 +41,7 @@ async fn purged_device_versions_are_not_reused() {
     for actor_stops in [true, false] {
         on_one_thread(async {
             let mut f = Fixture::new(HostLimits::default());
-            f.call("register", "a", register()).await.unwrap();
+            f.call("register", "a", Command::register()).await.unwrap();
             f.call("open", "a", open()).await.unwrap();
             f.call("write", "a", write_desired(None)).await.unwrap();
             let early_purge = f.call("too early", "a", Command::PurgeTombstone).await.unwrap();
@@ -54,11 +54,11 @@ async fn purged_device_versions_are_not_reused() {
                 f.call("read", "a", Command::ReadDevice).await.unwrap_err();
                 f.call("purge again", "a", Command::PurgeTombstone).await.unwrap();
                 assert_eq!(f.journal.state(&key("a")), DeviceState::default());
-                f.call("again", "a", register()).await.unwrap();
+                f.call("again", "a", Command::register()).await.unwrap();
             } else {
                 f.journal.set_mode(JournalCommitMode::Manual);
                 f.send("purge", "a", Command::PurgeTombstone);
-                f.send("again", "a", register());
+                f.send("again", "a", Command::register());
                 f.wait_for_pending(3).await;
                 f.journal.commit_all();
                 f.journal.set_mode(JournalCommitMode::Immediate);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actors::device::jobs::ExecutionCounts;
-use actors::device::{Event, ExecutionReason, JobId, TelemetryRecorded};
+use actors::device::{Command, Event, ExecutionReason, JobId, TelemetryRecorded};
 use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
 use openraft::storage::RaftStateMachine;
@@ -20,7 +20,7 @@ use crate::shard::apply::ShardApply;
 use crate::shard::batch::ShardBatchItem;
 use crate::shard::{job_executions, packs};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
+use crate::testing::fleet::{device, payload, telemetry, TestFleet};
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
 use crate::testing::{normal, omitted_from_copy, rows_of, run, stored, SHARD};
 
@@ -199,8 +199,8 @@ fn mismatched_item_is_reported_and_has_no_effect() {
         let mut fleet = TestFleet::default();
         let (a, b) = (device("a"), device("b"));
         let first = [
-            fleet.decide(&a, &register()).unwrap(),
-            fleet.decide(&b, &register()).unwrap(),
+            fleet.decide(&a, &Command::register()).unwrap(),
+            fleet.decide(&b, &Command::register()).unwrap(),
         ];
         assert!(committed(one, &first).await.is_empty());
         let before = one.rows();
@@ -225,8 +225,8 @@ fn invalid_event_quarantines_device_on_every_replica() {
     let mut fleet = TestFleet::default();
     let (bad, good) = (device("bad"), device("good"));
     let start = [
-        fleet.decide(&bad, &register()).unwrap(),
-        fleet.decide(&good, &register()).unwrap(),
+        fleet.decide(&bad, &Command::register()).unwrap(),
+        fleet.decide(&good, &Command::register()).unwrap(),
     ];
     let wrong = ShardBatchItem {
         key: bad.clone(),

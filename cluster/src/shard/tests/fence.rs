@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actors::device::CommandResponse;
+use actors::device::{Command, CommandResponse};
 use actors::level::{CurrentLevel, Level};
 use actors::ports::{EventJournal as _, ReplyTo, Submission};
 use tokio::sync::{oneshot, watch};
@@ -13,7 +13,7 @@ use crate::freshness::{CatalogVersion, Freshness};
 use crate::raft::group::{seeded, RaftGroup};
 use crate::shard::fence::CatalogFence;
 use crate::shard::journal::ShardJournal;
-use crate::testing::fleet::{device, register, TestFleet};
+use crate::testing::fleet::{device, TestFleet};
 use crate::testing::replicas::TestReplicaSet;
 use crate::testing::run;
 
@@ -51,7 +51,9 @@ async fn write(group: &RaftGroup, fence: CatalogFence, name: &str) -> u64 {
     journal.set_fence(Rc::new(fence));
     let (_stop, stopped) = watch::channel(false);
     tokio::task::spawn_local(seeded(1, journal.clone().run(stopped)));
-    let item = TestFleet::default().decide(&device(name), &register()).unwrap();
+    let item = TestFleet::default()
+        .decide(&device(name), &Command::register())
+        .unwrap();
     let (tx, rx) = oneshot::channel();
     journal.submit(Submission {
         key: item.key,

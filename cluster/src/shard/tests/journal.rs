@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
-use actors::device::CommandResponse;
+use actors::device::{Command, CommandResponse};
 use actors::id::GatewayId;
 use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, EventJournal, ReplyTo, Submission, Ticket};
 use tokio::sync::watch;
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use crate::raft::group::RaftGroup;
 use crate::shard::batch::ShardBatchItem;
 use crate::shard::journal::ShardJournal;
-use crate::testing::fleet::{device, register, telemetry, TestFleet};
+use crate::testing::fleet::{device, telemetry, TestFleet};
 use crate::testing::replicas::TestReplicaSet;
 use crate::testing::{run, stored};
 use crate::transport::testing::eventually;
@@ -139,7 +139,7 @@ fn responses_are_ordered_with_increasing_receipts() {
         let replicas = TestReplicaSet::start(1).await;
         let mut harness = JournalHarness::new(&replicas.all[0].group);
         let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
-        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(fleet.decide(&lamp, &Command::register()));
         let mut last = Ticket(0);
         for i in 0..100u8 {
             let item = (i % 3 != 0).then(|| fleet.decide(&lamp, &telemetry(vec![i])).unwrap());
@@ -192,7 +192,7 @@ fn nothing_is_answered_before_it_is_durable() {
         let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
         one.log.inner.hold_completions();
         let marks = one.log.recorder.len();
-        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(fleet.decide(&lamp, &Command::register()));
         harness.submit(None);
         harness.barrier();
         eventually("the entry is written", || one.log.recorder.len() > marks).await;
@@ -215,14 +215,14 @@ fn reads_fail_after_a_mismatch() {
         let one = &replicas.all[0];
         let mut harness = JournalHarness::new(&one.group);
         let (mut fleet, lamp, clock) = (TestFleet::default(), device("lamp"), device("clock"));
-        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(fleet.decide(&lamp, &Command::register()));
         harness.all_answered().await;
         // Pause the journal so that all items form one proposal.
         harness.journal.set_paused(true);
         let mut wrong = fleet.decide(&lamp, &telemetry(vec![1])).unwrap();
         wrong.prev_version += 10;
         harness.submit(Some(wrong));
-        harness.submit(fleet.decide(&clock, &register()));
+        harness.submit(fleet.decide(&clock, &Command::register()));
         harness.submit(None);
         harness.barrier();
         harness.journal.set_paused(false);
@@ -259,7 +259,7 @@ fn follower_rejects_with_leader_hint() {
         let mut harness = JournalHarness::new(&follower.group);
         let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
         harness.submit(None);
-        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(fleet.decide(&lamp, &Command::register()));
         harness.submit(None);
         harness.barrier();
         harness.all_answered().await;
@@ -283,7 +283,7 @@ fn deposed_leader_journal_never_reports_success() {
         let old = replicas.leader().await;
         let mut harness = JournalHarness::new(&old.group);
         let (mut fleet, lamp) = (TestFleet::default(), device("lamp"));
-        harness.submit(fleet.decide(&lamp, &register()));
+        harness.submit(fleet.decide(&lamp, &Command::register()));
         harness.all_answered().await;
         replicas.net.isolate(old.id);
         for i in 0..20u8 {
@@ -329,7 +329,7 @@ fn every_item_gets_exactly_one_response() {
             let mut fleet = TestFleet::default();
             let names = ["a", "b", "c"];
             for name in names {
-                harness.submit(fleet.decide(&device(name), &register()));
+                harness.submit(fleet.decide(&device(name), &Command::register()));
             }
             let mut wrong = 0;
             for _ in 0..60 {

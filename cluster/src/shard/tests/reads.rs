@@ -20,7 +20,7 @@ use crate::shard::apply::ShardApply;
 use crate::shard::expiry::TelemetryExpiry;
 use crate::shard::reads::{count as count_of, devices, find, receipt_of, receipt_state, search_context, telemetry};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, TestFleet};
+use crate::testing::fleet::{device, payload, TestFleet};
 use crate::testing::{normal, run, SHARD};
 
 pub fn replica() -> (Arc<GroupShared>, GroupMachine) {
@@ -93,7 +93,7 @@ fn receipt_is_not_taken_from_deleted_device() {
         let delete = Command::DeleteDevice {
             condition: Precondition::None,
         };
-        let again = [delete, register()].map(|command| fleet.decide(&lamp, &command).unwrap());
+        let again = [delete, Command::register()].map(|command| fleet.decide(&lamp, &command).unwrap());
         let entries = vec![((1, 2), payload(&again)), ((1, 3), fleet.report("lamp", vec![2]))];
         apply(&mut machine, entries).await;
         for _ in ["buffered", "in the store"] {
@@ -133,7 +133,12 @@ fn search_handles_reregistered_device() {
         let delete = Command::DeleteDevice {
             condition: Precondition::None,
         };
-        let commands = [register(), tags(r#"{"last":true}"#.into()), delete, register()];
+        let commands = [
+            Command::register(),
+            tags(r#"{"last":true}"#.into()),
+            delete,
+            Command::register(),
+        ];
         let all = commands.map(|command| fleet.decide(&lamp, &command).unwrap());
         apply(&mut machine, vec![((1, 1), payload(&all))]).await;
         for (filter, found) in [("tags.last", 0), ("tags.last is null", 1)] {
@@ -151,7 +156,7 @@ async fn lamps(machine: &mut GroupMachine) -> TestFleet {
     let mut fleet = TestFleet::default();
     for number in 0..900_u64 {
         let id = device(&format!("lamp-{number:03}"));
-        let mut items: Vec<_> = fleet.decide(&id, &register()).into_iter().collect();
+        let mut items: Vec<_> = fleet.decide(&id, &Command::register()).into_iter().collect();
         let site = ["north", "south", r#"the \"old\" one"#][number as usize % 3];
         let note = "x".repeat(if number % 4 == 0 { 6_000 } else { 0 });
         if number % 5 > 0 {

@@ -10,7 +10,7 @@ use super::generators;
 use super::reads::{apply, replica};
 use crate::api::DeviceQuery;
 use crate::shard::reads::{find, search_context};
-use crate::testing::fleet::{device, payload, register, TestFleet};
+use crate::testing::fleet::{device, payload, TestFleet};
 use crate::testing::run;
 
 const DEVICES: usize = 40;
@@ -86,7 +86,7 @@ proptest! {
             let (shared, mut machine) = replica();
             let mut fleet = TestFleet { policy: generators::tight_policy(), ..TestFleet::default() };
             let keys: Vec<_> = (0..DEVICES).map(|number| device(&format!("lamp-{number:02}"))).collect();
-            let all: Vec<_> = keys.iter().filter_map(|key| fleet.decide(key, &register())).collect();
+            let all: Vec<_> = keys.iter().filter_map(|key| fleet.decide(key, &Command::register())).collect();
             apply(&mut machine, vec![((1, 1), payload(&all))]).await;
             let (mut index, mut views) = (1, Vec::new());
             for step in [SearchTestStep::Pin].into_iter().chain(steps) {

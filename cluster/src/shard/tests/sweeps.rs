@@ -14,7 +14,7 @@ use crate::shard::due::DueSweeper;
 use crate::shard::expiry::TelemetryExpiry;
 use crate::shard::presence::{GatewayLiveness, GatewayLossDetector};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
+use crate::testing::fleet::{device, payload, telemetry, TestFleet};
 use crate::testing::SHARD;
 
 const START: Timestamp = Timestamp(1_000_000_000);
@@ -55,7 +55,7 @@ impl SweepFixture {
     }
 
     fn connect(&mut self, name: &str, node: u64, expiry_secs: u32) {
-        self.commit(name, &register());
+        self.commit(name, &Command::register());
         let open = OpenSession {
             gateway: GatewayId { node, boot: 1 },
             clean_start: true,
@@ -120,7 +120,7 @@ fn idle_shard_finds_due_timers_on_time() {
         assert_eq!(found, (expiry_secs.into(), vec!["lamp".into()], true));
     }
     let mut shard = SweepFixture::new();
-    shard.commit("meter", &register());
+    shard.commit("meter", &Command::register());
     shard.commit("meter", &telemetry(vec![1]));
     let found = shard.first_due(&mut DueSweeper::default(), 0);
     assert_eq!(found, (TELEMETRY_AGE.as_secs() + 60, vec!["meter".into()], true));

@@ -12,7 +12,7 @@ use crate::shard::apply::ShardApply;
 use crate::shard::batch::ShardBatchItem;
 use crate::shard::tombstones::{page, VersionFloors};
 use crate::storage::memory::MemoryState;
-use crate::testing::fleet::{device, payload, register, telemetry, TestFleet};
+use crate::testing::fleet::{device, payload, telemetry, TestFleet};
 use crate::testing::SHARD;
 
 const DEVICES: usize = 300;
@@ -44,7 +44,7 @@ fn a_purged_device_has_no_rows_and_raises_the_floor_of_its_tenant() {
         let at = RaftPosition { term: 1, index };
         machine.replay(at, Some(payload(&[item]))).unwrap();
     };
-    commit(fleet.decide(&device("stays"), &register()).unwrap());
+    commit(fleet.decide(&device("stays"), &Command::register()).unwrap());
     for number in 0..DEVICES {
         let key = device(&format!("gone-{number:03}"));
         let enqueue = Command::EnqueueMessage {
@@ -54,7 +54,7 @@ fn a_purged_device_has_no_rows_and_raises_the_floor_of_its_tenant() {
             }),
             ttl_secs: None,
         };
-        for command in [register(), telemetry(vec![1]), enqueue] {
+        for command in [Command::register(), telemetry(vec![1]), enqueue] {
             commit(fleet.decide(&key, &command).unwrap());
         }
         let event = Event::JobExecutionChanged(Box::new(JobExecution {

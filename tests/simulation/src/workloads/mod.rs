@@ -21,7 +21,7 @@ mod usage;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use actors::device::{Command, Precondition, RegistrationStatus};
+use actors::device::Command;
 use actors::id::{DeviceId, DeviceKey, NodeId, ShardMap, TenantId};
 use actors::ports::CallError;
 use chaos::check::DrillEvidence;
@@ -201,12 +201,7 @@ fn shards(world: &World) -> ShardMap {
 }
 
 async fn register(world: &World, key: DeviceKey) -> Result<(), Violation> {
-    let command = Command::PutDevice {
-        status: RegistrationStatus::Enabled,
-        condition: Precondition::None,
-        gateway: None,
-        credentials: None,
-    };
+    let command = Command::register();
     let put = async move |node: Cluster| node.call(&key, command, REQUEST_DEADLINE).await.map(drop);
     world.retry("register a device", put).await
 }
