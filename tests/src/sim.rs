@@ -8,7 +8,7 @@ use std::sync::Arc;
 use simulator::history::{self, HistoryOp, HistoryRecord, SimOpKind, SimOpOutcome};
 use simulator::plan::LoadPlan;
 use simulator::report::conclude::{conclude, AuditMode};
-use simulator::report::SimulatorReport;
+use simulator::report::{SimulatorReport, SimulatorVerdict};
 use simulator::run::directory::RunFile;
 use simulator::run::{RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario;
@@ -129,6 +129,12 @@ pub fn evaluate(out: &Path) -> SimulatorReport {
     let (report, problem) = conclude(out, AuditMode::Now, &AtomicU64::new(0)).expect("the run can be evaluated");
     assert!(problem.is_none(), "{problem:?}");
     report
+}
+
+#[track_caller]
+pub fn assert_passed(report: &SimulatorReport) {
+    let details = (&report.reasons, &report.errors, &report.audit);
+    assert_eq!(report.verdict, SimulatorVerdict::Pass, "{details:?}");
 }
 
 /// The operations of a run, by device or child id.

@@ -84,6 +84,16 @@ fn observe_during(
     })
 }
 
+#[track_caller]
+fn assert_installed_and_healed(result: &Value, fault: &str, expected: &str) {
+    assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
+    assert!(
+        result["why"].as_str().unwrap().contains(expected),
+        "{fault}: {result:#}"
+    );
+    assert_eq!(result["healed"], true, "{fault}: {result:#}");
+}
+
 /// These faults have several steps, so checking only the first step is not enough.
 #[test]
 fn multi_step_faults_continue_until_healed() {
@@ -104,12 +114,7 @@ fn multi_step_faults_continue_until_healed() {
     for (fault, node, seconds, expected, took_effect) in rows {
         let (dir, on) = (cluster.dir().to_owned(), format!("node:{node}"));
         let (result, observed) = observe_during(&mut cluster, node, || inject(&dir, state.path(), fault, &on, seconds));
-        assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
-        assert!(
-            result["why"].as_str().unwrap().contains(expected),
-            "{fault}: {result:#}"
-        );
-        assert_eq!(result["healed"], true, "{fault}: {result:#}");
+        assert_installed_and_healed(&result, fault, expected);
         let FaultObservations {
             pids,
             was_stopped,
@@ -148,12 +153,7 @@ fn process_and_operator_faults_apply_and_heal() {
     ];
     for (fault, on, seconds, expected) in rows {
         let result = inject(cluster.dir(), state.path(), fault, on, seconds);
-        assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
-        assert!(
-            result["why"].as_str().unwrap().contains(expected),
-            "{fault}: {result:#}"
-        );
-        assert_eq!(result["healed"], true, "{fault}: {result:#}");
+        assert_installed_and_healed(&result, fault, expected);
         wait_healthy(&mut cluster, fault);
     }
     assert_eq!(
@@ -209,12 +209,7 @@ fn membership_faults_leave_a_healthy_cluster() {
         ("operator.two_changes", "all", "the concurrent rebalance was", 5),
     ] {
         let result = inject(cluster.dir(), state.path(), fault, on, 1);
-        assert_eq!(result["outcome"], "installed", "{fault}: {result:#}");
-        assert!(
-            result["why"].as_str().unwrap().contains(expected),
-            "{fault}: {result:#}"
-        );
-        assert_eq!(result["healed"], true, "{fault}: {result:#}");
+        assert_installed_and_healed(&result, fault, expected);
         wait_healthy(&mut cluster, fault);
         assert_eq!(cluster.ids().len(), nodes, "{fault}");
         assert!(!cluster.ids().contains(&2), "node 2 is still a member");

@@ -133,6 +133,24 @@ fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathB
     founders.files_with(&[text.as_bytes(), &bytes, group_text.as_bytes(), &group_bytes])
 }
 
+/// Restarts node 1 with the given root keys.
+fn restart(founders: &mut ProductionCluster, roots: &[&str]) {
+    write_root(founders, "root.key", roots);
+    founders.kill(1);
+    founders.start(1);
+    wait_ready(founders, 1);
+}
+
+fn wait_for_new_root_key(founders: &ProductionCluster) {
+    eventually("the new root key is announced", || {
+        founders
+            .output(1)
+            .1
+            .contains("new keys are wrapped by this root key")
+            .then_some(())
+    });
+}
+
 #[test]
 fn no_plaintext_key_is_stored_on_disk() {
     let root = root_key();
@@ -191,12 +209,6 @@ fn node_with_wrong_root_key_fails_to_start() {
 fn write_rewraps_key_after_root_key_rotation() {
     let (old, new) = (root_key(), root_key());
     let mut founders = founders(1, "root_key_file = \"root.key\"");
-    let restart = |founders: &mut ProductionCluster, roots: &[&str]| {
-        write_root(founders, "root.key", roots);
-        founders.kill(1);
-        founders.start(1);
-        wait_ready(founders, 1);
-    };
     restart(&mut founders, &[&old]);
     let (lamp, _) = register(&founders, "lamp");
     let (fan, _) = register(&founders, "fan");
@@ -211,13 +223,7 @@ fn write_rewraps_key_after_root_key_rotation() {
         etag,
         "the key should be rewrapped only once"
     );
-    eventually("the new root key is announced", || {
-        founders
-            .output(1)
-            .1
-            .contains("new keys are wrapped by this root key")
-            .then_some(())
-    });
+    wait_for_new_root_key(&founders);
     restart(&mut founders, &[&new]);
     wait_for_connack(&founders, 1, ("lamp", &lamp), ACCEPTED);
     // Its key cannot be unwrapped without the old root key, so the device gets a retryable code.
@@ -237,12 +243,6 @@ fn write_rewraps_key_after_root_key_rotation() {
 fn old_root_key_is_unneeded_after_rewrap() {
     let (old, new) = (root_key(), root_key());
     let mut founders = founders(1, "root_key_file = \"root.key\"");
-    let restart = |founders: &mut ProductionCluster, roots: &[&str]| {
-        write_root(founders, "root.key", roots);
-        founders.kill(1);
-        founders.start(1);
-        wait_ready(founders, 1);
-    };
     restart(&mut founders, &[&old]);
     let keys: Vec<String> = (0..5)
         .map(|number| register(&founders, &format!("lamp-{number}")).0)
@@ -266,13 +266,7 @@ fn old_root_key_is_unneeded_after_rewrap() {
     };
     restart(&mut founders, &[&new, &old]);
     // Until then the cluster uses the old root key and the node rejects the command.
-    eventually("the new root key is announced", || {
-        founders
-            .output(1)
-            .1
-            .contains("new keys are wrapped by this root key")
-            .then_some(())
-    });
+    wait_for_new_root_key(&founders);
     let (code, done) = rewrap(&founders);
     assert_eq!(
         (code, &done["looked_at"], &done["wrapped"]),

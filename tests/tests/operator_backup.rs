@@ -22,6 +22,12 @@ struct BackupCommandOutput {
 
 impl BackupCommandOutput {
     #[track_caller]
+    fn assert_verified(&self) {
+        assert_eq!(self.code, 0, "{}{}", self.out, self.err);
+        assert!(!self.out.contains("PROBLEM"), "{}{}", self.out, self.err);
+    }
+
+    #[track_caller]
     fn json(&self) -> Value {
         assert_eq!(self.code, 0, "{}{}", self.out, self.err);
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {}", self.out))
@@ -206,13 +212,7 @@ fn backup_catches_up_after_a_store_outage() {
 
     let endpoint = store.endpoint();
     let verify = ["backup", "verify", "--from", &location, "--endpoint", &endpoint];
-    let verification = holdfast(&verify, &store.variables());
-    assert!(
-        verification.code == 0 && !verification.out.contains("PROBLEM"),
-        "{}{}",
-        verification.out,
-        verification.err
-    );
+    holdfast(&verify, &store.variables()).assert_verified();
 
     let key = |secret: &str| {
         let names = ["HOLDFAST_BACKUP_ACCESS_KEY_ID", "HOLDFAST_BACKUP_SECRET_ACCESS_KEY"];
@@ -265,13 +265,7 @@ fn cli_backs_up_a_cluster_without_a_backup_store() {
     )
     .json();
     assert_eq!(created["depot"], location);
-    let verification = holdfast(&["backup", "verify", "--from", location], &[]);
-    assert!(
-        verification.code == 0 && !verification.out.contains("PROBLEM"),
-        "{}{}",
-        verification.out,
-        verification.err
-    );
+    holdfast(&["backup", "verify", "--from", location], &[]).assert_verified();
     let restored = [
         "backup", "restore", "--from", location, "--nodes", "1", "--output", "json", "--dir",
     ];
@@ -328,13 +322,7 @@ fn kill_during_upload_leaves_a_valid_backup() {
     assert_eq!(created["depot"], location.as_str());
     let endpoint = store.endpoint();
     let verify = ["backup", "verify", "--from", &location, "--endpoint", &endpoint];
-    let verification = holdfast(&verify, &store.variables());
-    assert!(
-        verification.code == 0 && !verification.out.contains("PROBLEM"),
-        "{}{}",
-        verification.out,
-        verification.err
-    );
+    holdfast(&verify, &store.variables()).assert_verified();
     cluster.assert_no_panic();
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{connect_as, publish, subscribe, RawMqttClient};
 use serde_json::{json, Value};
@@ -14,17 +14,9 @@ use serde_json::{json, Value};
 const BUSY_V3: u8 = 3;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-fn cli(cluster: &DevCluster, arguments: &[&str]) -> Value {
-    let dir = cluster.path().to_str().unwrap();
-    let output = holdfast(&[arguments, &["--dir", dir, "--output", "json"]].concat());
-    let (code, text) = exit_and_output(&output);
-    assert_eq!(code, 0, "{arguments:?}: {text}");
-    serde_json::from_slice(&output.stdout).unwrap()
-}
-
 /// Creates a tenant and waits until every node enforces its quota.
 fn tenant(cluster: &DevCluster, name: &str, quota: &[&str]) {
-    cli(cluster, &[&["tenant", "create", name], quota].concat());
+    cluster.run_json(&[&["tenant", "create", name], quota].concat());
     for node in 1..=3 {
         eventually("every node knows the tenant", || {
             let response = cluster.http(node).get(&format!("/api/v1/tenants/{name}"));
@@ -129,7 +121,7 @@ fn a_noisy_tenant_gets_its_quota_and_the_others_are_served() {
 #[test]
 fn subscriptions_over_quota_are_throttled() {
     let cluster = DevCluster::up(1);
-    cli(&cluster, &["tenant", "create", "acme", "--max-messages-per-sec", "1"]);
+    cluster.run_json(&["tenant", "create", "acme", "--max-messages-per-sec", "1"]);
     let mut lamp = eventually("the device connects", || {
         let (code, raw) = try_connect(cluster.node(1).mqtt, 4, "acme", "lamp");
         (code == 0).then_some(raw)
@@ -153,7 +145,7 @@ fn a_large_message_counts_as_several() {
     let cluster = DevCluster::up(1);
     let large = vec![b'1'; 200_000];
     for name in ["pumps", "pages"] {
-        cli(&cluster, &["tenant", "create", name, "--max-messages-per-sec", "1"]);
+        cluster.run_json(&["tenant", "create", name, "--max-messages-per-sec", "1"]);
     }
     let mut pump = eventually("the device connects", || {
         let (code, raw) = try_connect(cluster.node(1).mqtt, 5, "pumps", "pump");
@@ -208,7 +200,7 @@ fn http_telemetry_over_quota_gets_retry_after() {
     http.send("POST", "/api/v1/devices/lamp/telemetry", &[], "1")
         .expect(201);
     // Removing the quota takes effect immediately on every node.
-    cli(&cluster, &["tenant", "set", "acme", "--max-messages-per-sec", "none"]);
+    cluster.run_json(&["tenant", "set", "acme", "--max-messages-per-sec", "none"]);
     eventually("the quota is removed", || {
         let sent = http.send("POST", "/api/v1/devices/lamp/telemetry", &headers, "1");
         (sent.status == 201).then_some(())

@@ -27,14 +27,6 @@ const SECRET: &str = "zeta-keeps-this-to-itself";
 const REQUESTS: usize = 600;
 const SEED: u64 = 36;
 
-fn cli(cluster: &DevCluster, arguments: &[&str]) -> Value {
-    let dir = cluster.path().to_str().unwrap();
-    let output = holdfast(&[arguments, &["--dir", dir, "--output", "json"]].concat());
-    let (code, text) = exit_and_output(&output);
-    assert_eq!(code, 0, "{arguments:?}: {text}");
-    serde_json::from_slice(&output.stdout).unwrap()
-}
-
 /// A tenant with an owner token that every node accepts.
 struct TenantFixture {
     cluster: Arc<DevCluster>,
@@ -43,7 +35,7 @@ struct TenantFixture {
 
 impl TenantFixture {
     fn new(cluster: &Arc<DevCluster>, name: &str, more: &[&str]) -> Self {
-        cli(cluster, &[&["tenant", "create", name], more].concat());
+        cluster.run_json(&[&["tenant", "create", name], more].concat());
         let token = eventually("the token is created", || {
             let dir = cluster.path().to_str().unwrap();
             let create_args = [
@@ -213,7 +205,7 @@ fn disabled_tenant_is_rejected_without_affecting_others() {
         })
         .collect();
     let (_, mut other) = try_login(cluster.node(2).mqtt, "lamp", "lamp@acme", &acme_key);
-    cli(&cluster, &["tenant", "set", "zeta", "--disable"]);
+    cluster.run_json(&["tenant", "set", "zeta", "--disable"]);
     for raw in &mut connected {
         // Returns when the node closes the connection.
         raw.until_closed();
@@ -228,7 +220,7 @@ fn disabled_tenant_is_rejected_without_affecting_others() {
     other.send(&publish(4, "devices/lamp/telemetry", 1, false, b"1"));
     other.puback(1);
     acme.wait_for_status(200);
-    cli(&cluster, &["tenant", "set", "zeta", "--enable"]);
+    cluster.run_json(&["tenant", "set", "zeta", "--enable"]);
     zeta.wait_for_status(200);
     assert_eq!(
         try_login(cluster.node(3).mqtt, "lamp", "lamp@zeta", &zeta_key).0,
@@ -257,11 +249,8 @@ fn devices_register_themselves_in_the_tenant_of_their_scope() {
     let cluster = Arc::new(DevCluster::up(1));
     let of = |name: &str, scope: &str| {
         let host = format!("{name}.test");
-        cli(
-            &cluster,
-            &["tenant", "create", name, "--host", &host, "--id-scope", scope],
-        );
-        let group = cli(&cluster, &["enrollment", "create", "meters", "--tenant", name]);
+        cluster.run_json(&["tenant", "create", name, "--host", &host, "--id-scope", scope]);
+        let group = cluster.run_json(&["enrollment", "create", "meters", "--tenant", name]);
         group["primary_key"].as_str().unwrap().to_owned()
     };
     let (acme_key, zeta_key) = (of("acme", "0neACME"), of("zeta", "0neZETA"));
@@ -277,7 +266,7 @@ fn devices_register_themselves_in_the_tenant_of_their_scope() {
         assert_eq!(status, 401, "{scope}: {reply}");
     }
     for name in ["acme", "zeta"] {
-        cli(&cluster, &["device", "get", "sn-7", "--tenant", name]);
+        cluster.run_json(&["device", "get", "sn-7", "--tenant", name]);
         let headers = [("Holdfast-Tenant", name)];
         let missing = cluster.http(1).send("GET", "/api/v1/devices/sn-8", &headers, "");
         assert_eq!(missing.status, 404);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_tests::harness::{count, TestCluster};
-use holdfast_tests::sim::{count_succeeded, drive, drive_and, evaluate, operations};
+use holdfast_tests::sim::{assert_passed, count_succeeded, drive, drive_and, evaluate, operations};
 use simulator::audit::{
     audit, AuditFindings, AuditInput, AuditInvariant, AuditSource, AuditedDevice, AuditedRegistration, FinalSection,
     FinalTwin, HttpAuditSource, ReadBackMessage,
@@ -16,7 +16,6 @@ use simulator::audit::{
 use simulator::drive::Endpoints;
 use simulator::history::SimOpKind;
 use simulator::plan::LoadPlan;
-use simulator::report::SimulatorVerdict;
 use simulator::run::api::{runtime, SimApiError};
 use simulator::scenario;
 
@@ -80,7 +79,7 @@ fn a_mixed_fleet_survives_a_killed_node_and_all_numbers_agree() {
     let report = evaluate(&out);
     let audit = report.audit.as_ref().unwrap();
     assert!(audit.is_clean(), "{:#?}", audit.violations);
-    assert_eq!(report.verdict, SimulatorVerdict::Pass, "{:?}", report.reasons);
+    assert_passed(&report);
     let acked: usize = operations(&out)
         .values()
         .map(|ops| count_succeeded(ops, SimOpKind::Telemetry))
@@ -173,13 +172,7 @@ fn planted_faults_in_a_real_cluster_are_found() {
     );
     drive(&text, &out);
     let report = evaluate(&out);
-    assert_eq!(
-        report.verdict,
-        SimulatorVerdict::Pass,
-        "{:?} {:?}",
-        report.reasons,
-        report.audit
-    );
+    assert_passed(&report);
     let found = |fault| -> AuditFindings {
         let loaded = scenario::load(&out.join("scenario.toml")).unwrap();
         let endpoints = Endpoints::resolve(&loaded).unwrap();
@@ -242,13 +235,7 @@ fn full_cluster_outage_loses_nothing() {
         cluster.start_all();
     });
     let report = evaluate(&out);
-    assert_eq!(
-        report.verdict,
-        SimulatorVerdict::Pass,
-        "{:?} {:?}",
-        report.reasons,
-        report.audit
-    );
+    assert_passed(&report);
     assert!(
         report.counts.lost >= 30 && report.counts.resent > 0,
         "{:?}",

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use holdfast_tests::harness::{eventually, TestCluster};
-use holdfast_tests::sim::{count_succeeded, drive, drive_connected_and, evaluate, operations, plan};
+use holdfast_tests::sim::{assert_passed, count_succeeded, drive, drive_connected_and, evaluate, operations, plan};
 use serde_json::Value;
 use simulator::history::{HistoryOp, SimOpKind, SimOpOutcome};
-use simulator::report::{SimulatorReport, SimulatorVerdict};
+use simulator::report::SimulatorReport;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -24,15 +24,9 @@ fn scenario(cluster: &TestCluster, head: &str, fleets: &str, secs: u32) -> Strin
 }
 
 #[track_caller]
-fn assert_passed(out: &Path) -> SimulatorReport {
+fn passing_report(out: &Path) -> SimulatorReport {
     let report = evaluate(out);
-    assert_eq!(
-        report.verdict,
-        SimulatorVerdict::Pass,
-        "{:?} {:?}",
-        report.reasons,
-        report.audit
-    );
+    assert_passed(&report);
     report
 }
 
@@ -46,7 +40,7 @@ fn children_of_gateways_keep_order_and_sequence_of_their_own() {
     let fleets = "[[fleet]]\nname = \"hub\"\nprofile = \"gateway\"\ncount = 4\ninterval = \"500ms\"\n\
          protocols = { mqtt5 = 1, mqtt311 = 1 }";
     drive(&scenario(&cluster, "", fleets, 8), &out);
-    let report = assert_passed(&out);
+    let report = passing_report(&out);
     assert_eq!(report.audit.as_ref().unwrap().acked, report.counts.acked);
     let plan = plan(&out);
     let protocols: BTreeSet<&str> = (0..4).map(|n| plan.device(n).protocol.name()).collect();
@@ -76,7 +70,7 @@ fn one_fleet_uses_every_protocol() {
     let fleets = "[[fleet]]\nname = \"any\"\nprofile = \"constant\"\ncount = 20\nrate = 100\n\
          protocols = { mqtt5 = 1, mqtt311 = 1, mqtt5-ws = 1, mqtt311-ws = 1, http = 1 }";
     drive(&scenario(&cluster, "", fleets, 8), &out);
-    let report = assert_passed(&out);
+    let report = passing_report(&out);
     assert_eq!((report.counts.unknown, report.counts.refused), (0, 0));
     let (plan, operations) = (plan(&out), operations(&out));
     let mut protocols = BTreeSet::new();
@@ -111,7 +105,7 @@ fn firmware_is_rolled_out_and_failures_are_reported() {
     );
     // Ten minutes are compressed to twenty seconds; the last device gets its update halfway through.
     drive(&scenario(&cluster, "compression = 30", &fleets, 600), &out);
-    let report = assert_passed(&out);
+    let report = passing_report(&out);
     assert!(report.counts.left >= 6, "too few devices rebooted: {:?}", report.counts);
     let twin = |device: String| -> Value { cluster.get(1, &format!("/api/v1/devices/{device}/twin")).unwrap() };
     for number in 1..=6 {
@@ -137,7 +131,7 @@ fn operator_actions_reach_the_devices() {
     let fleets = "[operator]\ndesired_rate = 10\nread_rate = 20\nmethod_rate = 5\n[[fleet]]\nname = \"t\"\n\
          profile = \"thermostat\"\ncount = 8\ninterval = \"1s\"\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
     drive(&scenario(&cluster, "", fleets, 12), &out);
-    let report = assert_passed(&out);
+    let report = passing_report(&out);
     assert!(
         report.audit.as_ref().unwrap().twin_operations > 200,
         "{:?}",
@@ -211,6 +205,6 @@ fn built_in_profiles_apply_settings_and_handle_calls() {
         "asked",
         exercise_devices,
     );
-    let report = assert_passed(&out);
+    let report = passing_report(&out);
     assert!(report.counts.method_calls >= u64::from(devices), "{:?}", report.counts);
 }

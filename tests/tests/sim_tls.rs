@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::harness::count;
-use holdfast_tests::sim::{drive, drive_connected_and, evaluate, operations};
+use holdfast_tests::sim::{assert_passed, drive, drive_connected_and, evaluate, operations};
 use simulator::drive::tls::{TlsClientFactory, TlsSpec};
 use simulator::history::{SimOpKind, SimOpOutcome};
 use simulator::report::SimulatorVerdict;
@@ -65,13 +65,7 @@ fn tls_fleet_authenticates_and_resumes_after_a_storm() {
     let out = dir.path().join("run");
     drive(&scenario(&cluster, "tls = {}", &fleets, STORM), &out);
     let report = evaluate(&out);
-    assert_eq!(
-        report.verdict,
-        SimulatorVerdict::Pass,
-        "{:?} {:?}",
-        report.reasons,
-        report.errors
-    );
+    assert_passed(&report);
     let counts = &report.counts;
     assert!(counts.acked > 100 && counts.tls_failed == 0, "{counts:?}");
     assert_eq!(counts.tls_full + counts.tls_resumed, counts.connects, "{counts:?}");
@@ -125,13 +119,7 @@ fn devices_authenticate_with_client_certificates() {
     let out = dir.path().join("run");
     drive(&scenario(&cluster, "tls = {}", &with("tls-shown", 3), STEADY), &out);
     let report = evaluate(&out);
-    assert_eq!(
-        report.verdict,
-        SimulatorVerdict::Pass,
-        "{:?} {:?}",
-        report.reasons,
-        report.errors
-    );
+    assert_passed(&report);
     assert!(
         report.counts.acked > 10 && report.counts.lost == 0,
         "{:?}",
@@ -287,13 +275,7 @@ fn root_rotation_keeps_devices_connected() {
     let text = scenario(&cluster, "tls = {}", &fleets, phases);
     drive_connected_and(&text, &out, devices, "root rotated", rotate);
     let report = evaluate(&out);
-    assert_eq!(
-        report.verdict,
-        SimulatorVerdict::Pass,
-        "{:?} {:?}",
-        report.reasons,
-        report.errors
-    );
+    assert_passed(&report);
     let counts = &report.counts;
     assert_eq!(
         (counts.connects, counts.lost, counts.left),

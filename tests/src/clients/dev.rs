@@ -193,6 +193,15 @@ impl DevCluster {
         exit_and_output(&holdfast(&all))
     }
 
+    /// Runs a command that must succeed against this cluster, and returns its JSON output.
+    pub fn run_json(&self, arguments: &[&str]) -> serde_json::Value {
+        let dir = self.path().to_str().expect("a UTF-8 path");
+        let output = holdfast(&[arguments, &["--dir", dir, "--output", "json"]].concat());
+        let (code, text) = exit_and_output(&output);
+        assert_eq!(code, 0, "{arguments:?}: {text}");
+        serde_json::from_slice(&output.stdout).expect("the output is JSON")
+    }
+
     /// # Panics
     /// If `cluster.json` cannot be read.
     pub fn file(&self) -> DevClusterFile {
