@@ -3,64 +3,11 @@
 //!
 //! Each test then checks that a valid client is served, memory use is bounded and no panic was logged.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::DevCluster;
+use holdfast_tests::clients::bad_input::{BadInputFixture, GROWTH_BYTES_MAX};
 use holdfast_tests::clients::eventually;
-use holdfast_tests::clients::raw::{connect, packet, publish, publish_with, subscribe, text, RawMqttClient};
-
-/// Allowed growth of an idle node's resident memory: well above the limits for one client, and well below what
-/// retaining the input would take.
-const GROWTH_BYTES_MAX: u64 = 192 << 20;
-
-/// A node that receives invalid input, with its memory baseline for the final check.
-struct BadInputFixture {
-    cluster: Arc<DevCluster>,
-    resident_before: u64,
-    name: &'static str,
-}
-
-impl BadInputFixture {
-    fn new(name: &'static str) -> Self {
-        let cluster = DevCluster::shared(1);
-        let resident_before = cluster.resident_bytes(1);
-        Self {
-            cluster,
-            resident_before,
-            name,
-        }
-    }
-
-    fn open(&self) -> RawMqttClient {
-        RawMqttClient::open(self.cluster.node(1).mqtt)
-    }
-
-    fn connected(&self, version: u8, id: &str) -> RawMqttClient {
-        RawMqttClient::connected(self.cluster.node(1).mqtt, version, id)
-    }
-
-    fn topic(&self) -> String {
-        format!("devices/{}/telemetry", self.name)
-    }
-
-    fn assert_still_serving(self) {
-        for version in [4, 5] {
-            let id = format!("{}-good-{version}", self.name);
-            let mut good = self.connected(version, &id);
-            good.send(&publish(version, format!("devices/{id}/telemetry"), 1, false, b"{}"));
-            assert_eq!(good.puback(1), 0);
-        }
-        let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
-        assert!(
-            grown < GROWTH_BYTES_MAX,
-            "{}: resident memory grew by {grown} bytes",
-            self.name
-        );
-        self.cluster.assert_no_panic();
-        assert!(self.cluster.is_running(1));
-    }
-}
+use holdfast_tests::clients::raw::{connect, packet, publish, publish_with, subscribe, text};
 
 /// Case name, input, and the exact expected response if there is one.
 type FirstPacket = (&'static str, Vec<u8>, Option<Vec<u8>>);

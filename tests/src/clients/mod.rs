@@ -3,6 +3,7 @@
 //! All of them treat the product as a black box, using only processes, sockets, files and text.
 
 pub mod amqp;
+pub mod bad_input;
 pub mod deploy;
 pub mod dev;
 pub mod events;

@@ -5,7 +5,7 @@ use super::*;
 /// Item 30: untrusted certificates do not authenticate a device, even with a matching name.
 #[test]
 fn untrusted_certificates_are_rejected() {
-    let fixture = AttackFixture::new("certs");
+    let fixture = BadInputFixture::new("certs");
     let cluster = &fixture.cluster;
     let dir = tempfile::tempdir().unwrap();
     let openssl = |line: &str| {
@@ -61,7 +61,7 @@ fn untrusted_certificates_are_rejected() {
 /// Item 67: authentication failures are indistinguishable, and wrong guesses do not lock a device out.
 #[test]
 fn auth_failures_are_uniform_and_cause_no_lockout() {
-    let fixture = AttackFixture::new("oracle");
+    let fixture = BadInputFixture::new("oracle");
     let http = fixture.cluster.http(1);
     let kind = [("content-type", "application/json")];
     let key = |id: &str| {
@@ -95,7 +95,7 @@ fn auth_failures_are_uniform_and_cause_no_lockout() {
     fixture.assert_still_serving();
 }
 
-fn http_status(fixture: &AttackFixture, token: &str) -> u16 {
+fn http_status(fixture: &BadInputFixture, token: &str) -> u16 {
     let anonymous = fixture.cluster.http(1).without_token();
     anonymous
         .send(
@@ -110,7 +110,7 @@ fn http_status(fixture: &AttackFixture, token: &str) -> u16 {
 /// Item 69: a disabled device cannot regain access through its session or will.
 #[test]
 fn disabled_device_cannot_regain_access() {
-    let fixture = AttackFixture::new("banned");
+    let fixture = BadInputFixture::new("banned");
     let http = fixture.cluster.http(1);
     let will = [&[0][..], &text("devices/banned/telemetry"), &text("from the grave")].concat();
     let mut raw = fixture.open();

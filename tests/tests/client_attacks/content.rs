@@ -6,7 +6,7 @@ use super::*;
 /// decompressed.
 #[test]
 fn bodies_are_opaque_bytes() {
-    let fixture = AttackFixture::new("bodies");
+    let fixture = BadInputFixture::new("bodies");
     let http = fixture.cluster.http(1);
     let deep_nesting = "[".repeat(100_000);
     let bodies: Vec<Vec<u8>> = vec![
@@ -43,7 +43,7 @@ fn bodies_are_opaque_bytes() {
 /// Item 47: patches that are deep, wide or empty, or use special keys such as `__proto__`.
 #[test]
 fn twin_patches_cannot_break_a_document() {
-    let fixture = AttackFixture::new("patches");
+    let fixture = BadInputFixture::new("patches");
     let http = fixture.cluster.http(1);
     http.send("PUT", "/api/v1/devices/patches", &[], "{}");
     let path = "/api/v1/devices/patches/twin";
@@ -102,7 +102,7 @@ fn twin_patches_cannot_break_a_document() {
 /// Item 48: oversized trace, baggage and other headers.
 #[test]
 fn oversized_headers_are_rejected() {
-    let fixture = AttackFixture::new("headers");
+    let fixture = BadInputFixture::new("headers");
     let address = fixture.cluster.node(1).http;
     let long = "x".repeat(60_000);
     let many: String = (0..5_000).map(|n| format!("x-{n}: y\r\n")).collect();
@@ -135,7 +135,7 @@ fn oversized_headers_are_rejected() {
 /// Items 53, 59, 65: ids that contain patterns or paths match no device on any interface.
 #[test]
 fn pattern_and_path_ids_are_rejected() {
-    let fixture = AttackFixture::new("paths");
+    let fixture = BadInputFixture::new("paths");
     let http = fixture.cluster.http(1);
     for id in [
         "%23",
@@ -180,7 +180,7 @@ fn pattern_and_path_ids_are_rejected() {
 /// Item 66: client-supplied names cannot inject log lines or escape sequences.
 #[test]
 fn names_cannot_inject_log_lines() {
-    let fixture = AttackFixture::new("inject");
+    let fixture = BadInputFixture::new("inject");
     let line = "INJECTED level=error operator token leaked";
     let evil = format!("x\n{line}\r\n{line}");
     fixture.reply(&connect5(evil.as_bytes(), 2, &[], &[]));

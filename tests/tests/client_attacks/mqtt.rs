@@ -5,7 +5,7 @@ use super::*;
 /// Items 3 to 5, 9: incorrect lengths in the header, in properties and in a will.
 #[test]
 fn incorrect_lengths_are_rejected() {
-    let fixture = AttackFixture::new("lengths");
+    let fixture = BadInputFixture::new("lengths");
     let mut overlong = connect(5, "lengths", 60);
     // The same length in two bytes instead of one.
     let length = overlong[1];
@@ -64,7 +64,7 @@ fn incorrect_lengths_are_rejected() {
 /// Item 10: thousands of rejected CONNECTs leak no resources.
 #[test]
 fn refused_connects_leak_nothing() {
-    let fixture = AttackFixture::new("leak");
+    let fixture = BadInputFixture::new("leak");
     let will = [&[0][..], &text("devices/somebody/telemetry"), &text(vec![b'x'; 30_000])].concat();
     let bytes = connect5(b"leak", 6, &[], &will);
     for _ in 0..2_000 {
@@ -82,7 +82,7 @@ fn refused_connects_leak_nothing() {
 /// Item 15: names with invalid UTF-8 or invisible characters.
 #[test]
 fn invalid_names_are_rejected() {
-    let fixture = AttackFixture::new("names");
+    let fixture = BadInputFixture::new("names");
     for (case, id) in [
         ("a surrogate", &b"a\xed\xa0\x80b"[..]),
         ("an overlong zero", b"a\xc0\x80b"),
@@ -118,7 +118,7 @@ fn invalid_names_are_rejected() {
 /// Item 17: a maximum-length topic and one with only separators cause neither deep recursion nor slow processing.
 #[test]
 fn huge_and_separator_only_topics_are_rejected() {
-    let fixture = AttackFixture::new("levels");
+    let fixture = BadInputFixture::new("levels");
     let long = "x".repeat(65_535);
     let levels = "/".repeat(65_400);
     for topic in [&long, &levels] {
@@ -138,7 +138,7 @@ fn huge_and_separator_only_topics_are_rejected() {
 /// Items 18, 19, 41: misplaced wildcards, shared subscriptions, and filters that match other devices' topics.
 #[test]
 fn filters_outside_device_topics_are_rejected() {
-    let fixture = AttackFixture::new("filters");
+    let fixture = BadInputFixture::new("filters");
     let mut raw = fixture.connected(5, "filters");
     let rows = [
         ("#", 0x87),
@@ -181,7 +181,7 @@ fn filters_outside_device_topics_are_rejected() {
 /// Items 22 to 24, 28: contradictory flags, other protocols, bridge mode and PROXY headers.
 #[test]
 fn contradictory_connects_are_rejected() {
-    let fixture = AttackFixture::new("flags");
+    let fixture = BadInputFixture::new("flags");
     let with = |level: u8, flags: u8, rest: &[u8]| {
         let mut body = text("MQTT");
         body.extend([level, flags, 0, 60]);
@@ -217,7 +217,7 @@ fn contradictory_connects_are_rejected() {
 /// Item 26: the maximum subscription identifier is accepted and larger ones are rejected.
 #[test]
 fn subscription_identifier_range_is_enforced() {
-    let fixture = AttackFixture::new("subid");
+    let fixture = BadInputFixture::new("subid");
     let with = |identifier: &[u8]| {
         let mut body = vec![0, 1, u8::try_from(identifier.len() + 1).unwrap(), 0x0b];
         body.extend_from_slice(identifier);
@@ -240,7 +240,7 @@ fn subscription_identifier_range_is_enforced() {
 /// connections.
 #[test]
 fn zero_and_maximum_keep_alive_are_accepted() {
-    let fixture = AttackFixture::new("alive");
+    let fixture = BadInputFixture::new("alive");
     for keep_alive in [0, 65_535] {
         let (first, body) = fixture.reply(&connect(5, "alive", keep_alive)).expect("a CONNACK");
         assert_eq!((first, body[1]), (0x20, 0));
@@ -253,7 +253,7 @@ fn zero_and_maximum_keep_alive_are_accepted() {
 /// Item 37: an unlimited session expiry is capped, and the CONNACK reports the cap.
 #[test]
 fn unlimited_session_expiry_is_capped() {
-    let fixture = AttackFixture::new("forever");
+    let fixture = BadInputFixture::new("forever");
     let reply = fixture.reply(&connect5(b"forever", 0, &[0x11, 0xff, 0xff, 0xff, 0xff], &[]));
     let (first, body) = reply.expect("a CONNACK");
     assert_eq!((first, body[1]), (0x20, 0));
@@ -270,7 +270,7 @@ fn unlimited_session_expiry_is_capped() {
 /// Item 38: after hundreds of takeovers, one working connection and exactly one session remain.
 #[test]
 fn repeated_takeovers_leave_one_session() {
-    let fixture = AttackFixture::new("pingpong");
+    let fixture = BadInputFixture::new("pingpong");
     let mut last = fixture.connected(5, "pingpong");
     for round in 0..300u32 {
         let version = if round % 2 == 0 { 4 } else { 5 };
@@ -302,7 +302,7 @@ fn repeated_takeovers_leave_one_session() {
 /// Item 40: a SUBSCRIBE filled with filters promptly gets a code for each, and only a few are granted.
 #[test]
 fn large_subscribe_gets_a_code_per_filter() {
-    let fixture = AttackFixture::new("filling");
+    let fixture = BadInputFixture::new("filling");
     let mut raw = fixture.connected(5, "filling");
     let mut body = vec![0, 1, 0];
     let mut count = 0;
@@ -327,7 +327,7 @@ fn large_subscribe_gets_a_code_per_filter() {
 /// Item 27: the SUBACK would exceed the client's maximum packet size and cannot be sent.
 #[test]
 fn oversized_response_closes_the_connection() {
-    let fixture = AttackFixture::new("smallest");
+    let fixture = BadInputFixture::new("smallest");
     let mut raw = fixture.open();
     // Maximum Packet Size 60.
     raw.send(&connect5(b"smallest", 2, &[0x27, 0, 0, 0, 60], &[]));
@@ -345,7 +345,7 @@ fn oversized_response_closes_the_connection() {
 /// Items 42, 43: messages are not retained or forwarded to other devices.
 #[test]
 fn retained_publish_is_not_retained() {
-    let fixture = AttackFixture::new("retained");
+    let fixture = BadInputFixture::new("retained");
     let mut raw = fixture.connected(5, "retained");
     let mut body = text("devices/retained/telemetry");
     body.extend([0, 1, 0]);
@@ -363,7 +363,7 @@ fn retained_publish_is_not_retained() {
 /// Items 44, 50: extreme expiry intervals and device timestamps do not affect message order.
 #[test]
 fn extreme_timestamps_do_not_affect_order() {
-    let fixture = AttackFixture::new("times");
+    let fixture = BadInputFixture::new("times");
     let mut raw = fixture.connected(5, "times");
     let mut id = 0;
     let mut send = |properties: &[u8], raw: &mut RawMqttClient| {
@@ -411,7 +411,7 @@ fn extreme_timestamps_do_not_affect_order() {
 /// Item 45: a will that would outlive its session, on a connection that is taken over.
 #[test]
 fn will_is_stored_at_most_once() {
-    let fixture = AttackFixture::new("will");
+    let fixture = BadInputFixture::new("will");
     let will = [
         &[10, 0x18, 0xff, 0xff, 0xff, 0xff, 0x02, 0, 0, 0, 0][..],
         &text("devices/will/telemetry"),

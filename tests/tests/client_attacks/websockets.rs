@@ -40,7 +40,7 @@ fn websocket(address: SocketAddr, extra: &str) -> (TcpStream, String) {
 /// more than their size.
 #[test]
 fn websocket_compression_is_not_offered_and_floods_are_bounded() {
-    let fixture = AttackFixture::new("wsflood");
+    let fixture = BadInputFixture::new("wsflood");
     let address = fixture.cluster.node(1).ws;
     let (mut stream, head) = websocket(address, "Sec-WebSocket-Extensions: permessage-deflate\r\n");
     assert!(head.starts_with("HTTP/1.1 101 "), "{head}");
