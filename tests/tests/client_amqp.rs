@@ -11,14 +11,12 @@ fn run_reader_scenario(cluster: &DevCluster, scenario: &str) {
         return;
     }
     python::run_azure(cluster, "amqp_reader.py", scenario);
-    cluster.assert_no_panic();
 }
 
 #[track_caller]
 fn run_node_scenario(scenario: &str) {
     let cluster = DevCluster::shared(3);
     node::run(&cluster, "azure_amqp.js", scenario);
-    cluster.assert_no_panic();
 }
 
 #[test]

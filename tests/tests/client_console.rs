@@ -7,7 +7,6 @@ use holdfast_tests::clients::node;
 #[track_caller]
 fn run_scenario(cluster: &DevCluster, scenario: &str) {
     node::run(cluster, "console.js", scenario);
-    cluster.assert_no_panic();
 }
 
 #[test]
@@ -57,21 +56,18 @@ fn over_tls_other_nodes_are_reached_over_tls() {
 fn telemetry_is_archived_queried_and_erased() {
     let cluster = DevCluster::up(1);
     node::run(&cluster, "console_archive.js", "pages");
-    cluster.assert_no_panic();
 }
 
 #[test]
 fn dashboards_aggregate_correctly_and_are_saved_and_shared() {
     let cluster = DevCluster::up(1);
     node::run(&cluster, "console_fleet.js", "dashboards");
-    cluster.assert_no_panic();
 }
 
 #[test]
 fn an_owner_does_the_main_tasks_and_a_viewer_only_reads() {
     let cluster = DevCluster::up_with(3, &[("HOLDFAST_CHAOS_ALLOW_DRILLS", "true")]);
     node::run(&cluster, "console_fleet.js", "tasks");
-    cluster.assert_no_panic();
 }
 
 #[test]
@@ -84,7 +80,6 @@ fn the_demo_has_a_fleet_with_history_alarms_and_dashboards() {
 fn check_safety(nodes: u16, scenario: &str) {
     let cluster = DevCluster::up(nodes);
     node::run(&cluster, "console_safety.js", scenario);
-    cluster.assert_no_panic();
 }
 
 #[test]

@@ -12,7 +12,6 @@ use serde_json::json;
 fn scenario(name: &str) {
     let cluster = DevCluster::shared(3);
     python::run(&cluster, "paho_gateway.py", name);
-    cluster.assert_no_panic();
 }
 
 /// Telemetry, twins and connection state are attributed to the children.
@@ -109,7 +108,6 @@ fn child_messages_survive_gateway_node_failure() {
     let cluster = DevCluster::up(3);
     python::run(&cluster, "paho_gateway.py", "orphaned:3");
     python::run(&cluster, "paho_gateway.py", "orphaned:5");
-    cluster.assert_no_panic();
 }
 
 /// No acknowledged message is lost or duplicated, and each child's order is preserved.
@@ -118,5 +116,4 @@ fn children_survive_leader_failure() {
     let cluster = DevCluster::up(3);
     python::run(&cluster, "paho_gateway.py", "killed:3");
     python::run(&cluster, "paho_gateway.py", "killed:5");
-    cluster.assert_no_panic();
 }

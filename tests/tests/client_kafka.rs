@@ -6,18 +6,12 @@ use holdfast_tests::clients::{eventually, python};
 use serde_json::Value;
 
 fn scenario(name: &str) {
-    run_scenario(&DevCluster::shared(3), name);
+    python::run(&DevCluster::shared(3), "kafka_reader.py", name);
 }
 
 /// Uses a dedicated cluster, because the scenario kills nodes.
 fn scenario_with_faults(name: &str) {
-    run_scenario(&DevCluster::up(3), name);
-}
-
-#[track_caller]
-fn run_scenario(cluster: &DevCluster, name: &str) {
-    python::run(cluster, "kafka_reader.py", name);
-    cluster.assert_no_panic();
+    python::run(&DevCluster::up(3), "kafka_reader.py", name);
 }
 
 #[test]

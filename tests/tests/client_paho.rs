@@ -8,7 +8,6 @@ use holdfast_tests::clients::python;
 fn scenario(name: &str) {
     let cluster = DevCluster::shared(3);
     python::run(&cluster, "paho_device.py", name);
-    cluster.assert_no_panic();
 }
 
 /// PUBACKs of MQTT 5 carry receipts that every node confirms.

@@ -52,7 +52,6 @@ fn handshakes(cluster: &DevCluster, result: &str) -> f64 {
 fn run_scenario(scenario: &str) {
     let cluster = DevCluster::shared(1);
     python::run(&cluster, "tls_device.py", scenario);
-    cluster.assert_no_panic();
 }
 
 /// Connects by host name and by IP address, with both MQTT versions. Fails with another CA.
@@ -677,5 +676,4 @@ fn certificate_rotation_keeps_connections() {
         }
         true
     });
-    cluster.assert_no_panic();
 }

@@ -341,7 +341,6 @@ fn azure_sdk_devices_reconnect_to_a_restored_cluster() {
         }
         step == "disaster"
     });
-    cluster.assert_no_panic();
 }
 
 #[test]

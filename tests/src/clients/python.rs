@@ -12,7 +12,7 @@ use super::dev::DevCluster;
 /// Runs one scenario of a script against the cluster.
 ///
 /// # Panics
-/// With the script's output if it exits with a non-zero code.
+/// With the script's output if it exits with a non-zero code, or if a node logged a panic.
 pub fn run(cluster: &DevCluster, script: &str, scenario: &str) {
     run_with(cluster, script, scenario, |_| false);
 }
@@ -94,6 +94,7 @@ pub(super) fn run_script(
     let status = child.wait().expect("waited for");
     let errors = errors.join().expect("the reader does not panic");
     assert!(status.success(), "{script} {scenario}: {status}\n{report}{errors}");
+    cluster.assert_no_panic();
 }
 
 fn interpreter(variable: &str, module: &str) -> String {
