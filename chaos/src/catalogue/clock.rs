@@ -12,7 +12,7 @@ const fn clock(id: &'static str, does: &'static str, params: &'static [Param]) -
         needs: "chaos.allow_drills in the node's configuration",
         heals: "the lease is deleted, or expires inside the node",
         params,
-        proof: "cluster/src/faults/tests.rs",
+        proof: "cluster/base/src/faults/tests.rs",
     }
 }
 

@@ -21,12 +21,28 @@ const NEEDS_LOCAL_FILES: &str =
 const REPAIRED: &str = "the node is started; it rebuilds its state, or `cluster repair` replaces it";
 
 const fn disk(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
-    entry(id, does, Lease, LEASES, EXPIRES, params, "cluster/src/faults/tests.rs")
+    entry(
+        id,
+        does,
+        Lease,
+        LEASES,
+        EXPIRES,
+        params,
+        "cluster/base/src/faults/tests.rs",
+    )
 }
 
 /// A fault that makes the node exit.
 const fn fatal(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {
-    entry(id, does, Lease, LOCAL, RESTARTS, params, "cluster/src/faults/tests.rs")
+    entry(
+        id,
+        does,
+        Lease,
+        LOCAL,
+        RESTARTS,
+        params,
+        "cluster/base/src/faults/tests.rs",
+    )
 }
 
 const fn file(id: &'static str, does: &'static str, params: &'static [Param]) -> FaultSpec {

@@ -115,7 +115,7 @@ pub const FAULTS: &[FaultSpec] = &[
             default: Some("268435456"),
             about: "amount of memory to allocate",
         }],
-        proof: "cluster/src/faults/tests.rs",
+        proof: "cluster/base/src/faults/tests.rs",
     },
     FaultSpec {
         id: "descriptors.exhaust",
@@ -131,7 +131,7 @@ pub const FAULTS: &[FaultSpec] = &[
             default: Some("16"),
             about: "number of descriptors to leave free",
         }],
-        proof: "cluster/src/faults/tests.rs",
+        proof: "cluster/base/src/faults/tests.rs",
     },
     FaultSpec {
         id: "cpu.hog",
@@ -147,6 +147,6 @@ pub const FAULTS: &[FaultSpec] = &[
             default: Some("2"),
             about: "number of threads",
         }],
-        proof: "cluster/src/faults/tests.rs",
+        proof: "cluster/base/src/faults/tests.rs",
     },
 ];

@@ -1,5 +1,5 @@
 //! Periodically reads all stored data to detect corruption while other replicas are still intact. The stores report any
-//! corruption themselves (`storage/corruption_detection.rs`).
+//! corruption themselves (`cluster/storage/src/corruption_detection.rs`).
 //!
 //! The scrub is throttled, and runs on the digest hashing thread.
 

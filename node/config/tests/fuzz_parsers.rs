@@ -4,7 +4,7 @@
 //!
 //! `make fuzz` runs each target for a minute (HOLDFAST_FUZZ_SECONDS); otherwise each gets a fixed number of inputs. A
 //! failure prints its seed and input. MQTT packets and peer frames are fuzzed where they are parsed
-//! (node/mqtt/src/proto/tests.rs, cluster/src/transport/tests/bad_input.rs).
+//! (node/mqtt/src/proto/tests.rs, cluster/transport/src/tests/bad_input.rs).
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -24,12 +24,19 @@ const LEGACY_TARGETS: [(&str, &str); 15] = [
 /// The former and the current path of each module that has left its parent. A filter for the parent still covers it.
 const MOVED_MODULES: &[(&str, &str)] = &[
     ("cluster::faults", "cluster_base::faults"),
+    (
+        "cluster::node::definition_cache",
+        "cluster::catalog::definitions::typed",
+    ),
     ("cluster::services::edge", "node_edge"),
     ("cluster::services::slo", "node_slo"),
     ("cluster::services::stamps", "node_regions"),
     ("cluster::services::usage", "node_usage"),
     ("cluster::storage", "cluster_storage"),
     ("cluster::transport", "cluster_transport"),
+    ("node_bench::local_cluster", "chaos::launcher"),
+    ("node_cli::cluster::repair", "node_local::repair"),
+    ("node_http::uploads::store", "node_uploads"),
 ];
 
 struct Directive<'a> {
