@@ -70,9 +70,10 @@ impl TenantBudget {
         let (limit, tenants) = (self.shared.limit(), tenants.max(1));
         let reservation = limit / 2 / tenants;
         let held = self.used.fetch_add(amount, Ordering::Relaxed);
-        let ceiling = match held == 0 || held.saturating_add(amount) <= reservation {
-            true => limit,
-            false => limit - reservation * (tenants - 1),
+        let ceiling = if held == 0 || held.saturating_add(amount) <= reservation {
+            limit
+        } else {
+            limit - reservation * (tenants - 1)
         };
         let add = |used: usize| used.checked_add(amount).filter(|sum| *sum <= ceiling);
         let Err(used) = self.shared.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) else {

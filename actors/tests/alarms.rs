@@ -504,9 +504,10 @@ fn an_alarm_can_be_acknowledged_snoozed_and_latched() {
     let request = |fixture: &mut RuleFixture, acknowledges: bool| {
         let (rule, by, note) = ("hot".to_owned(), "Ada".to_owned(), "on my way".to_owned());
         let until = fixture.now.plus_millis(10 * MIN);
-        let request = match acknowledges {
-            true => RuleRequest::Acknowledge { rule, by, note },
-            false => RuleRequest::Snooze { rule, until, by, note },
+        let request = if acknowledges {
+            RuleRequest::Acknowledge { rule, by, note }
+        } else {
+            RuleRequest::Snooze { rule, until, by, note }
         };
         fixture.execute(Command::Rules(request));
     };

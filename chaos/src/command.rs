@@ -139,9 +139,10 @@ impl UserCommand {
             CommandLine::Arguments(words) => words.clone(),
         };
         let program = words.first().map_or("", String::as_str);
-        let mut command = match program.contains('/') {
-            true => Command::new(self.dir.join(program)),
-            false => Command::new(program),
+        let mut command = if program.contains('/') {
+            Command::new(self.dir.join(program))
+        } else {
+            Command::new(program)
         };
         command.args(words.iter().skip(1)).current_dir(&self.dir);
         command.env_remove(TOKEN_ENV).envs(self.env.iter().cloned());

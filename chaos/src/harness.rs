@@ -87,9 +87,10 @@ impl Interrupt {
     /// # Errors
     /// The user interrupted.
     pub fn check(&self) -> Result<(), HarnessError> {
-        match self.0.load(Ordering::Relaxed) {
-            true => Err(HarnessError::Interrupted),
-            false => Ok(()),
+        if self.0.load(Ordering::Relaxed) {
+            Err(HarnessError::Interrupted)
+        } else {
+            Ok(())
         }
     }
 
@@ -116,9 +117,10 @@ impl Interrupt {
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs);
     let time = time.or_else(|_| actor_types::wire::duration::parse(text))?;
-    match (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time) {
-        true => Ok(time),
-        false => Err("must be 1s to 1h".into()),
+    if (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time) {
+        Ok(time)
+    } else {
+        Err("must be 1s to 1h".into())
     }
 }
 

@@ -28,11 +28,12 @@ pub fn compile(source: &str, dir: &Path, name: &str) -> Result<PathBuf, PreloadE
         .args(["-ldl", "-lpthread"])
         .output()
         .map_err(PreloadError::NoCompiler)?;
-    match output.status.success() {
-        true => Ok(library),
-        false => Err(PreloadError::Compile(
+    if output.status.success() {
+        Ok(library)
+    } else {
+        Err(PreloadError::Compile(
             String::from_utf8_lossy(&output.stderr).into_owned(),
-        )),
+        ))
     }
 }
 

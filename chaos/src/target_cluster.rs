@@ -144,12 +144,13 @@ impl TargetCluster {
     fn file(&self) -> Result<LocalClusterFile, TargetClusterError> {
         let dir = self.directory()?;
         let file = cluster_file(dir)?;
-        match self.cluster.is_empty() || self.cluster == file.cluster_id {
-            true => Ok(file),
-            false => Err(TargetClusterError::Unknown(format!(
+        if self.cluster.is_empty() || self.cluster == file.cluster_id {
+            Ok(file)
+        } else {
+            Err(TargetClusterError::Unknown(format!(
                 "{} now contains a different cluster",
                 dir.display()
-            ))),
+            )))
         }
     }
 
@@ -164,9 +165,10 @@ impl TargetCluster {
 
     /// Whether both refer to the same cluster.
     pub fn is_same(&self, other: &TargetCluster) -> bool {
-        match self.cluster.is_empty() || other.cluster.is_empty() {
-            true => self.dir.is_some() && self.dir == other.dir,
-            false => self.cluster == other.cluster,
+        if self.cluster.is_empty() || other.cluster.is_empty() {
+            self.dir.is_some() && self.dir == other.dir
+        } else {
+            self.cluster == other.cluster
         }
     }
 

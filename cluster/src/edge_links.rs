@@ -128,9 +128,10 @@ impl EdgeLinks {
             last_call: id,
             ..EdgeLink::default()
         });
-        match link.is_connected() && previous == Some(link.poll) {
-            true => summary.contact.connected_at = link.summary.contact.connected_at,
-            false => link.notices.needs_resync = true,
+        if link.is_connected() && previous == Some(link.poll) {
+            summary.contact.connected_at = link.summary.contact.connected_at
+        } else {
+            link.notices.needs_resync = true;
         }
         (link.summary, link.poll, link.wake) = (summary, id, Arc::default());
         link.valid_until = Some(Instant::now() + POLL_GAP_MAX);
@@ -147,9 +148,10 @@ impl EdgeLinks {
 
     pub fn device_changed(&self, edge: &DeviceKey, device: DeviceId) {
         if let Some(link) = lock(&self.local).get_mut(edge).filter(|link| link.is_connected()) {
-            match link.notices.changed.len() < EDGE_DEVICES_MAX {
-                true => drop(link.notices.changed.insert(device)),
-                false => link.notices.needs_resync = true,
+            if link.notices.changed.len() < EDGE_DEVICES_MAX {
+                link.notices.changed.insert(device);
+            } else {
+                link.notices.needs_resync = true
             }
             link.wake.notify_one();
         }

@@ -101,9 +101,10 @@ impl ImageStore {
 
     pub(crate) fn set_unavailable(&self, id: ImageId, is_unavailable: bool) {
         let mut unavailable = self.unavailable.lock().unwrap_or_else(PoisonError::into_inner);
-        match is_unavailable {
-            true => unavailable.insert(id),
-            false => unavailable.remove(&id),
+        if is_unavailable {
+            unavailable.insert(id)
+        } else {
+            unavailable.remove(&id)
         };
     }
 
@@ -240,9 +241,10 @@ impl ImageUpload {
             return Err(ImageUploadError::TooLarge);
         }
         self.block.extend_from_slice(bytes);
-        match self.block.len() >= BLOCK_BYTES {
-            true => self.flush().await,
-            false => Ok(()),
+        if self.block.len() >= BLOCK_BYTES {
+            self.flush().await
+        } else {
+            Ok(())
         }
     }
 
@@ -265,9 +267,10 @@ impl ImageUpload {
         self.flush().await?;
         let part = self.part.take().ok_or_else(already_failed)?;
         let id = self.store.finish(part, expected).await.map_err(write_error)?;
-        match expected.is_none_or(|expected| expected == id) {
-            true => Ok((id, self.bytes)),
-            false => Err(ImageUploadError::DigestMismatch(id)),
+        if expected.is_none_or(|expected| expected == id) {
+            Ok((id, self.bytes))
+        } else {
+            Err(ImageUploadError::DigestMismatch(id))
         }
     }
 }

@@ -55,14 +55,15 @@ impl SimDeviceKey {
         let bytes = STANDARD
             .decode(text.trim())
             .map_err(|_| "is not valid base64".to_owned())?;
-        match KEY_BYTES.contains(&bytes.len()) {
-            true => Ok(Self(bytes)),
-            false => Err(format!(
+        if KEY_BYTES.contains(&bytes.len()) {
+            Ok(Self(bytes))
+        } else {
+            Err(format!(
                 "has {} bytes, but must have {} to {}",
                 bytes.len(),
                 KEY_BYTES.start(),
                 KEY_BYTES.end()
-            )),
+            ))
         }
     }
 
@@ -306,9 +307,10 @@ fn keys(path: &Path) -> Result<BTreeMap<String, SimDeviceKey>, CsvTableError> {
             return Err(CsvTableError::new(format!("contains more than {KEYS_MAX} keys")));
         }
     }
-    match found.is_empty() {
-        true => Err(CsvTableError::new("contains no keys")),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(CsvTableError::new("contains no keys"))
+    } else {
+        Ok(found)
     }
 }
 

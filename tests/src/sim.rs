@@ -54,9 +54,10 @@ impl<F: FnMut()> RunObserver for OneShotWatcher<F> {
     fn note(&mut self, _: &str) {}
 
     fn control(&self) -> RunControl {
-        match self.is_settled {
-            true => RunControl::Finish,
-            false => RunControl::Continue,
+        if self.is_settled {
+            RunControl::Finish
+        } else {
+            RunControl::Continue
         }
     }
 

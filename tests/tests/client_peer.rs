@@ -204,10 +204,10 @@ fn peer_port_requires_matching_node_certificate() {
     let rows: [(&str, &dyn Fn()); 4] = [
         ("none", &|| drop(client(&cluster, 1, &[], &as_node_2))),
         ("a device certificate is rejected", &|| {
-            drop(device.exchange(&cluster, 1, &as_node_2))
+            let _ = device.exchange(&cluster, 1, &as_node_2);
         }),
         ("another cluster's node certificate is rejected", &|| {
-            drop(foreign.exchange(&cluster, 1, &as_node_2))
+            let _ = foreign.exchange(&cluster, 1, &as_node_2);
         }),
         (
             "node 3's certificate is rejected for a client that claims to be node 2",

@@ -126,17 +126,19 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     eventually("the other nodes lead every shard", TIMEOUT, || {
         let status = cluster.status_of(other)?;
         let led: Vec<_> = status.shards.iter().map(|shard| shard.leader).collect();
-        match led.iter().all(|leader| leader.is_some_and(|leader| leader != victim)) {
-            true => Ok(()),
-            false => Err(format!("{led:?}")),
+        if led.iter().all(|leader| leader.is_some_and(|leader| leader != victim)) {
+            Ok(())
+        } else {
+            Err(format!("{led:?}"))
         }
     });
     work.wait_for_acks(500);
     let past = eventually("the lease expires", TIMEOUT, || {
         let (_, leases) = send_request(&cluster, victim, Method::GET, LEASES, None);
-        match leases["leases"].as_array().is_some_and(Vec::is_empty) {
-            true => Ok(leases["past"][0].clone()),
-            false => Err(leases.to_string()),
+        if leases["leases"].as_array().is_some_and(Vec::is_empty) {
+            Ok(leases["past"][0].clone())
+        } else {
+            Err(leases.to_string())
         }
     });
     assert_eq!(past["reason"], "expired");
@@ -235,9 +237,10 @@ fn device_marked_disconnected_recovers_after_partition() {
     assert_eq!(install(&cluster, here, "silence", silence).0, 200);
     eventually("the device is marked disconnected", TIMEOUT, || {
         let (_, found) = send_request(&cluster, leader, Method::GET, &path, None);
-        match found["connection"]["state"] == "disconnected" {
-            true => Ok(()),
-            false => Err(found.to_string()),
+        if found["connection"]["state"] == "disconnected" {
+            Ok(())
+        } else {
+            Err(found.to_string())
         }
     });
     assert_eq!(

@@ -123,9 +123,10 @@ fn terms(cluster: &TestCluster) -> Vec<u64> {
         let shards = cluster.status()?.shards;
         let settled =
             |shard: &HarnessShardStatus| shard.leader.is_some() && shard.leader == shard.target.first().copied();
-        match shards.iter().all(settled) {
-            true => Ok(shards.iter().map(|shard| shard.term).collect()),
-            false => Err(format!("{shards:?}")),
+        if shards.iter().all(settled) {
+            Ok(shards.iter().map(|shard| shard.term).collect())
+        } else {
+            Err(format!("{shards:?}"))
         }
     })
 }

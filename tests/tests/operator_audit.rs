@@ -193,10 +193,11 @@ fn check_each_patch_recorded_once(fixture: &AuditLogFixture, device: &str, ackno
     }
     for n in 1..=60 {
         let times = actual.get(&n).copied().unwrap_or(0);
-        match acknowledged.contains_key(&(device, n)) {
-            true => assert_eq!(times, 1, "patch {n} of {device} is in the log {times} times"),
+        if acknowledged.contains_key(&(device, n)) {
+            assert_eq!(times, 1, "patch {n} of {device} is in the log {times} times")
+        } else {
             // An unacknowledged patch may or may not have been committed.
-            false => assert!(times <= 1),
+            assert!(times <= 1)
         }
     }
 }

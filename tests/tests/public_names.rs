@@ -266,9 +266,10 @@ fn topics(node: SocketAddr) -> PublicNames {
         .collect();
     let mut names = PublicNames::new();
     for topic in documented {
-        let (version, user) = match topic.starts_with('$') || topic.contains("property bag") {
-            true => (4, Some("hub.example/names/?api-version=2021-04-12")),
-            false => (5, None),
+        let (version, user) = if topic.starts_with('$') || topic.contains("property bag") {
+            (4, Some("hub.example/names/?api-version=2021-04-12"))
+        } else {
+            (5, None)
         };
         let real = topic.replace("{id}", "names").replace("{property bag}", "a=b");
         let real = real.replace("{sha256}", &"0".repeat(64));

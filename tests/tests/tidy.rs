@@ -377,9 +377,10 @@ fn attack_list_references_existing_tests() {
     let own = sources(&root().join("tests/tests/client_attacks"));
     let own: String = own.into_iter().map(|(_, text)| text).collect();
     for (file, test) in &named {
-        let candidates = match file.ends_with(".rs") {
-            true => vec![(*file).to_owned()],
-            false => vec![format!("tests/tests/{file}.rs"), format!("node/mqtt/tests/{file}.rs")],
+        let candidates = if file.ends_with(".rs") {
+            vec![(*file).to_owned()]
+        } else {
+            vec![format!("tests/tests/{file}.rs"), format!("node/mqtt/tests/{file}.rs")]
         };
         let texts = candidates
             .iter()

@@ -120,14 +120,13 @@ impl FaultyBroker {
                     }
                     Packet::Publish(publish) => {
                         count += 1;
-                        let seq = match publish.topic.contains("/twin/") {
-                            false => self.store(&name, &publish),
-                            true => {
-                                let version = self.report(&name, &publish.payload);
-                                let rid = publish.topic.rsplit('/').next().unwrap();
-                                codec.twin_response(&name, rid, version, &mut out);
-                                0
-                            }
+                        let seq = if !publish.topic.contains("/twin/") {
+                            self.store(&name, &publish)
+                        } else {
+                            let version = self.report(&name, &publish.payload);
+                            let rid = publish.topic.rsplit('/').next().unwrap();
+                            codec.twin_response(&name, rid, version, &mut out);
+                            0
                         };
                         if count % CUT_AFTER == 0 {
                             return None; // stored but not acknowledged
@@ -268,9 +267,10 @@ async fn listen(broker: Arc<FaultyBroker>, mqtt: bool) -> SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             let broker = broker.clone();
             tokio::spawn(async move {
-                match mqtt {
-                    true => broker.serve(stream).await,
-                    false => broker.serve_http(stream).await,
+                if mqtt {
+                    broker.serve(stream).await
+                } else {
+                    broker.serve_http(stream).await
                 }
             });
         }

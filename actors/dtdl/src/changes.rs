@@ -144,8 +144,9 @@ fn role(element: &LinkedElement) -> &'static str {
 }
 
 fn describe(element: &LinkedElement) -> String {
-    match element.class().has_value() {
-        true => format!("{} ({})", role(element), element.shape.name()),
-        false => role(element).to_owned(),
+    if element.class().has_value() {
+        format!("{} ({})", role(element), element.shape.name())
+    } else {
+        role(element).to_owned()
     }
 }

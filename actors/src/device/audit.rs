@@ -20,9 +20,12 @@ pub(super) fn audit_event(state: &DeviceState, by: &AuditOrigin, retention: Audi
     if let Ok(detail) = serde_json::from_str::<Value>(&by.detail) {
         after.insert("request".into(), detail);
     }
-    let text = |summary: Map<String, Value>| match summary.is_empty() {
-        true => String::new(),
-        false => bounded_text(&Value::Object(summary)),
+    let text = |summary: Map<String, Value>| {
+        if summary.is_empty() {
+            String::new()
+        } else {
+            bounded_text(&Value::Object(summary))
+        }
     };
     Event::Audited(Box::new(AuditedChange {
         by: AuditOrigin {
@@ -146,9 +149,10 @@ fn section_summary(state: &DeviceState, change: &TwinSectionChanged) -> (Value, 
     let versions = (stored.version, change.section_version);
     let fits = old.len() + change.json.len() <= COMPARED_BYTES_MAX;
     let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap_or(Value::Null);
-    let (values, values_now) = match fits {
-        true => diff(&parse(old), &parse(&change.json)),
-        false => (size_summary(old), size_summary(&change.json)),
+    let (values, values_now) = if fits {
+        diff(&parse(old), &parse(&change.json))
+    } else {
+        (size_summary(old), size_summary(&change.json))
     };
     (
         json!({ "version": versions.0, "values": bounded_value(values) }),
@@ -160,9 +164,10 @@ fn section_summary(state: &DeviceState, change: &TwinSectionChanged) -> (Value, 
 /// fit.
 fn bounded_value(value: Value) -> Value {
     let text = value.to_string();
-    match text.len() <= crate::audit::TEXT_BYTES_MAX / 2 - 64 {
-        true => value,
-        false => size_summary(&text),
+    if text.len() <= crate::audit::TEXT_BYTES_MAX / 2 - 64 {
+        value
+    } else {
+        size_summary(&text)
     }
 }
 

@@ -198,9 +198,10 @@ impl DecisionContext<'_> {
     /// Rejects reserved IDs for new devices. Existing devices with such IDs are not affected.
     fn check_id_not_reserved(&self) -> Result<(), Refusal> {
         let id = &self.key.device;
-        match matches!(id.as_str(), "." | "..") || rules::is_group(id) {
-            true => Err(Refusal::IdReserved { id: id.clone() }),
-            false => Ok(()),
+        if matches!(id.as_str(), "." | "..") || rules::is_group(id) {
+            Err(Refusal::IdReserved { id: id.clone() })
+        } else {
+            Ok(())
         }
     }
 

@@ -50,9 +50,10 @@ pub fn twin_version_after_restore(version: u64, now: Timestamp, restores: u64) -
 
 /// A lower bound on how many numbers in `first..=last` were used, allowing for the gap that a restore leaves.
 pub(super) fn used_count(first: u64, last: u64) -> u64 {
-    match last >= ERA && first / NUMBERS_PER_SEC < last / NUMBERS_PER_SEC {
-        true => last % NUMBERS_PER_SEC,
-        false => last.saturating_sub(first).saturating_add(1),
+    if last >= ERA && first / NUMBERS_PER_SEC < last / NUMBERS_PER_SEC {
+        last % NUMBERS_PER_SEC
+    } else {
+        last.saturating_sub(first).saturating_add(1)
     }
 }
 

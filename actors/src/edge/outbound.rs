@@ -79,11 +79,12 @@ pub(crate) fn check_local_change(state: &DeviceState, command: &Command, events:
         }
         _ => false,
     };
-    match is_owned_upstream && !events.is_empty() {
-        true => Err(Refusal::edge(
+    if is_owned_upstream && !events.is_empty() {
+        Err(Refusal::edge(
             "this node is an edge: register devices and change their tags and desired properties upstream",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

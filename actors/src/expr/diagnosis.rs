@@ -54,9 +54,10 @@ impl<'a> NullCause<'a> {
                         operands.push(typed(operand));
                     }
                 });
-                match operands.is_empty() {
-                    true => typed(node),
-                    false => format!("{} in {node}", operands.join(" and ")),
+                if operands.is_empty() {
+                    typed(node)
+                } else {
+                    format!("{} in {node}", operands.join(" and "))
                 }
             }
         }

@@ -26,9 +26,10 @@ pub struct AggregateInput {
 impl AggregateInput {
     /// The statistics of one value.
     pub fn stats(&self, at: Timestamp, value: f64) -> RunningStats {
-        match self.has_trend {
-            true => RunningStats::with_trend(at, value),
-            false => RunningStats::of(at, value),
+        if self.has_trend {
+            RunningStats::with_trend(at, value)
+        } else {
+            RunningStats::of(at, value)
         }
     }
 

@@ -36,9 +36,10 @@ impl ArithmeticOp {
             Self::Times => left * right,
             Self::Divide => left / right,
         };
-        match result.is_finite() {
-            true => ExprValue::Number(ExprNumber::Double(result)),
-            false => ExprValue::Null,
+        if result.is_finite() {
+            ExprValue::Number(ExprNumber::Double(result))
+        } else {
+            ExprValue::Null
         }
     }
 }

@@ -85,9 +85,12 @@ impl ParsedBody {
     fn project(members: &[String], format: PayloadFormat<'_>, bytes: &[u8]) -> Option<Self> {
         let (mut values, mut object) = ([const { Json::Null }; INLINE_MEMBERS], Map::new());
         let is_inline = members.len() <= INLINE_MEMBERS;
-        let mut on_value = |at: usize, value| match is_inline {
-            true => values[at] = value,
-            false => drop(object.insert(members[at].clone(), value)),
+        let mut on_value = |at: usize, value| {
+            if is_inline {
+                values[at] = value
+            } else {
+                object.insert(members[at].clone(), value);
+            }
         };
         let is_valid = match without_bom(bytes).trim_ascii_start() {
             [b'{', ..] if format.is_json() => for_each_member(members, without_bom(bytes), on_value).is_ok(),
@@ -118,7 +121,7 @@ impl ParsedBody {
 fn parse_members(members: &[String], json: &[u8]) -> Result<Json, serde_json::Error> {
     let mut object = Map::new();
     for_each_member(members, json, |at, value| {
-        drop(object.insert(members[at].clone(), value))
+        object.insert(members[at].clone(), value);
     })?;
     Ok(Json::Object(object))
 }

@@ -61,9 +61,10 @@ impl ExprNumber {
 /// Compares without rounding either value. Conversion to `i128` saturates beyond the range of every integer used here.
 fn compare_exact(integer: i128, double: f64) -> Ordering {
     let floor = double.floor();
-    integer.cmp(&(floor as i128)).then(match double > floor {
-        true => Ordering::Less,
-        false => Ordering::Equal,
+    integer.cmp(&(floor as i128)).then(if double > floor {
+        Ordering::Less
+    } else {
+        Ordering::Equal
     })
 }
 

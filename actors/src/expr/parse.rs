@@ -169,9 +169,10 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, sign: &str) -> ParseResult<()> {
-        match self.sign(sign) {
-            true => Ok(()),
-            false => Err(self.expected(&format!("`{sign}`"))),
+        if self.sign(sign) {
+            Ok(())
+        } else {
+            Err(self.expected(&format!("`{sign}`")))
         }
     }
 
@@ -327,9 +328,10 @@ impl<'a> Parser<'a> {
 
     fn negated(&mut self, not: bool, at: usize, node: ExprNode) -> ParseResult<TypedNode> {
         let part = self.part(at, StaticType::Bool, node)?;
-        match not {
-            true => self.part(at, StaticType::Bool, ExprNode::Not(Box::new(part.node))),
-            false => Ok(part),
+        if not {
+            self.part(at, StaticType::Bool, ExprNode::Not(Box::new(part.node)))
+        } else {
+            Ok(part)
         }
     }
 
@@ -354,9 +356,10 @@ impl<'a> Parser<'a> {
                 break;
             }
         }
-        match self.sign(close) {
-            true => Ok(ExprNode::In(Box::new(left.node), list)),
-            false => Err(self.expected(&format!("`,` or `{close}`"))),
+        if self.sign(close) {
+            Ok(ExprNode::In(Box::new(left.node), list))
+        } else {
+            Err(self.expected(&format!("`,` or `{close}`")))
         }
     }
 

@@ -11,9 +11,10 @@ pub fn lookup<'a>(json: &'a Json, steps: &[String]) -> Option<&'a Json> {
         Json::Array(items) => {
             let index = index_of(step)?;
             let offset = usize::try_from(index.unsigned_abs()).ok()?;
-            match index < 0 {
-                true => items.get(items.len().checked_sub(offset)?),
-                false => items.get(offset),
+            if index < 0 {
+                items.get(items.len().checked_sub(offset)?)
+            } else {
+                items.get(offset)
             }
         }
         other => other.get(step),

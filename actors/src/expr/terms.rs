@@ -36,9 +36,12 @@ impl DeviceFilters {
             RegistrationStatus::Enabled => "enabled",
             RegistrationStatus::Disabled => "disabled",
         };
-        let connected = |is| match is {
-            true => *name(NameRoot::Connected),
-            false => ExprNode::Not(name(NameRoot::Connected)),
+        let connected = |is| {
+            if is {
+                *name(NameRoot::Connected)
+            } else {
+                ExprNode::Not(name(NameRoot::Connected))
+            }
         };
         let terms = [
             self.id_prefix.as_ref().map(id),

@@ -37,9 +37,10 @@ impl ExprNode {
     }
 
     fn write(&self, f: &mut Formatter<'_>, min_precedence: u8) -> fmt::Result {
-        match self.precedence() < min_precedence {
-            true => write!(f, "({self})"),
-            false => self.fmt(f),
+        if self.precedence() < min_precedence {
+            write!(f, "({self})")
+        } else {
+            self.fmt(f)
         }
     }
 }

@@ -63,10 +63,13 @@ fn compare_prereleases(a: &str, b: &str) -> Ordering {
             (Some(a), Some(b)) => match (is_number(a), is_number(b)) {
                 (true, true) => compare_numbers(a, b),
                 (false, false) => a.cmp(b),
-                (is_number, _) => match is_number {
-                    true => Ordering::Less,
-                    false => Ordering::Greater,
-                },
+                (is_number, _) => {
+                    if is_number {
+                        Ordering::Less
+                    } else {
+                        Ordering::Greater
+                    }
+                }
             },
         };
         if order.is_ne() {

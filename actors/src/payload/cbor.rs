@@ -19,9 +19,10 @@ const VALUE_REFERENCE: u64 = 29;
 
 impl From<minicbor::decode::Error> for PayloadError {
     fn from(error: minicbor::decode::Error) -> Self {
-        match error.is_end_of_input() {
-            true => invalid("the payload ends in the middle of a value"),
-            false => invalid(error),
+        if error.is_end_of_input() {
+            invalid("the payload ends in the middle of a value")
+        } else {
+            invalid(error)
         }
     }
 }

@@ -76,9 +76,10 @@ impl<'a> MessageFields<'a> {
             time => time?,
         };
         let accepted = stored_at.minus_millis(lateness_ms_max)..=stored_at.plus_millis(EARLY_MS_MAX);
-        match time.is_none_or(|time| accepted.contains(&time)) {
-            true => Ok(time),
-            false => Err(TimeError::Implausible),
+        if time.is_none_or(|time| accepted.contains(&time)) {
+            Ok(time)
+        } else {
+            Err(TimeError::Implausible)
         }
     }
 

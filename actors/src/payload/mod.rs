@@ -173,9 +173,10 @@ impl ValueBudget {
                 "the payload is nested more than {DEPTH_MAX} levels deep"
             )));
         }
-        match self.0 <= VALUES_MAX {
-            true => Ok(()),
-            false => Err(PayloadError(format!("the payload has more than {VALUES_MAX} values"))),
+        if self.0 <= VALUES_MAX {
+            Ok(())
+        } else {
+            Err(PayloadError(format!("the payload has more than {VALUES_MAX} values")))
         }
     }
 }

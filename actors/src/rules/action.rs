@@ -267,13 +267,14 @@ fn twin(spec: TwinActionSpec) -> Result<Command, String> {
         write(TwinSection::Desired, spec.desired),
     ];
     let writes = writes.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
-    match writes.is_empty() {
-        true => Err("twin must contain tags, desired or both".to_owned()),
-        false => Ok(Command::UpdateTwin {
+    if writes.is_empty() {
+        Err("twin must contain tags, desired or both".to_owned())
+    } else {
+        Ok(Command::UpdateTwin {
             origin: WriteOrigin::Operator,
             writes,
             condition: None,
-        }),
+        })
     }
 }
 
@@ -304,14 +305,15 @@ fn message(spec: MessageActionSpec) -> Result<Command, String> {
 }
 
 fn disable(spec: bool) -> Result<Command, String> {
-    match spec {
-        true => Ok(Command::PatchDevice {
+    if spec {
+        Ok(Command::PatchDevice {
             status: Some(RegistrationStatus::Disabled),
             condition: Precondition::None,
             gateway: None,
             credentials: None,
-        }),
-        false => Err("disable must be true or omitted".to_owned()),
+        })
+    } else {
+        Err("disable must be true or omitted".to_owned())
     }
 }
 

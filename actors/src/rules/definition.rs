@@ -180,9 +180,10 @@ pub(super) fn parse_duration_in_range(name: &str, text: &str, min: u64, max: u64
     let parsed = duration::parse(text.trim()).map_err(|error| format!("{name}: {error}"))?;
     let ms = u64::try_from(parsed.as_millis()).unwrap_or(u64::MAX);
     let show = |ms| duration::show(std::time::Duration::from_millis(ms));
-    match (min..=max).contains(&ms) {
-        true => Ok(ms),
-        false => Err(format!("{name} is {text}; {} to {} are allowed", show(min), show(max))),
+    if (min..=max).contains(&ms) {
+        Ok(ms)
+    } else {
+        Err(format!("{name} is {text}; {} to {} are allowed", show(min), show(max)))
     }
 }
 
@@ -227,18 +228,20 @@ fn expression(key: &str, text: &str, variables: &BTreeMap<String, Expr>) -> Resu
     .map_err(|error| format!("{key}: {error}"))?;
     expr.substitute(variables).map_err(|name| {
         let known: Vec<&str> = variables.keys().map(String::as_str).collect();
-        let known = match known.is_empty() {
-            true => String::new(),
-            false => format!("; `let` defines {}", known.join(", ")),
+        let known = if known.is_empty() {
+            String::new()
+        } else {
+            format!("; `let` defines {}", known.join(", "))
         };
         format!("{key}: unknown name `{name}`{known}; to refer to a message value, write body.{name}")
     })?;
-    match expr.weight() <= WEIGHT_MAX {
-        true => Ok(expr),
-        false => Err(format!(
+    if expr.weight() <= WEIGHT_MAX {
+        Ok(expr)
+    } else {
+        Err(format!(
             "{key}: the expression is too long: at most {WEIGHT_MAX} names, values and LIKE pattern characters are \
-             allowed"
-        )),
+         allowed"
+        ))
     }
 }
 
@@ -586,13 +589,14 @@ fn check_group<'a>(
                 .to_owned(),
         );
     }
-    match actions.any(|action| !action.supports_groups()) {
-        true => Err(
+    if actions.any(|action| !action.supports_groups()) {
+        Err(
             "a group has no twin and receives no messages; notify a webhook, email, mqtt or kafka destination, or \
-             start a job on its devices"
+         start a job on its devices"
                 .to_owned(),
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }
 

@@ -191,18 +191,20 @@ impl ValueEnvelope {
     fn limit(&self, value: f64, widths: f64) -> f64 {
         let (low, high) = self.range();
         let margin = (high - low) * widths;
-        match low - margin < low && high + margin > high {
-            true => value.clamp(low - margin, high + margin),
-            false => low + (value - low) * widths,
+        if low - margin < low && high + margin > high {
+            value.clamp(low - margin, high + margin)
+        } else {
+            low + (value - low) * widths
         }
     }
 
     fn update_score(&mut self, value: f64, excess_min: f64, threshold: f64) {
         let (low, high) = self.range();
         let excess = (value - high).max(low - value);
-        let score = match excess > excess_min {
-            true => (excess / (high - low).abs()).min(SCORE_MAX),
-            false => 0.0,
+        let score = if excess > excess_min {
+            (excess / (high - low).abs()).min(SCORE_MAX)
+        } else {
+            0.0
         };
         self.held = self.held.saturating_sub(1);
         if self.held == 0 || score >= self.score {

@@ -418,10 +418,13 @@ impl<'a> RuleEvaluator<'a> {
                 (None, None) if rules.slo_alarms.iter().any(|rule| *rule.name == *name) => continue,
                 (None, _) if !is_group(&self.key.device) => "the device was deleted",
                 (None, _) | (_, None) => "the rule was deleted or turned off",
-                (_, Some(index)) if rules.all[index].runs_at_edge => match self.is_raised_by_edge(&name) {
-                    true => continue,
-                    false => "the rule runs at the edge, and the rule or the device has moved",
-                },
+                (_, Some(index)) if rules.all[index].runs_at_edge => {
+                    if self.is_raised_by_edge(&name) {
+                        continue;
+                    } else {
+                        "the rule runs at the edge, and the rule or the device has moved"
+                    }
+                }
                 (Some(applicable), Some(index)) if !applicable[index] => {
                     let reason = "the rule no longer applies to the device";
                     // A device that matches only while it runs would otherwise never finish the warm-up.

@@ -18,9 +18,10 @@ impl Rule {
     #[must_use]
     pub fn replacing(mut self, previous: &Self, edited_at: Timestamp) -> Self {
         let includes_previous = |new: &Expr| previous.message_filter.as_ref().is_some_and(|old| old.implies(new));
-        self.narrowed_at = match self.message_filter.as_ref().is_none_or(includes_previous) {
-            true => previous.narrowed_at,
-            false => edited_at,
+        self.narrowed_at = if self.message_filter.as_ref().is_none_or(includes_previous) {
+            previous.narrowed_at
+        } else {
+            edited_at
         };
         let is_same = self.has_same_aggregation(previous);
         let earlier = previous.predecessors.iter().copied();

@@ -29,22 +29,24 @@ impl LookupTable {
     /// # Errors
     /// Fails if `count` exceeds the row limit.
     pub fn check_rows(count: usize) -> Result<(), String> {
-        match count > Self::ROWS_MAX {
-            true => Err(format!("the table has more than the limit of {} rows", Self::ROWS_MAX)),
-            false => Ok(()),
+        if count > Self::ROWS_MAX {
+            Err(format!("the table has more than the limit of {} rows", Self::ROWS_MAX))
+        } else {
+            Ok(())
         }
     }
 
     /// # Errors
     /// Fails if `count` exceeds the size limit.
     pub fn check_bytes(count: usize) -> Result<(), String> {
-        match count > Self::BYTES_MAX {
-            true => Err(format!(
+        if count > Self::BYTES_MAX {
+            Err(format!(
                 "the table has more than the limit of {} MiB as JSON (and {} rows); remove columns or split it",
                 Self::BYTES_MAX >> 20,
                 Self::ROWS_MAX
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

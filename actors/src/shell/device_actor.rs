@@ -385,8 +385,9 @@ fn inject_alarm_bugs<'a>(head: &mut DeviceState, has_moved: bool, applied: (&'a 
     if has_moved && is(Planted::AlarmTwice) {
         head.rules = None;
     }
-    match has_moved && is(Planted::AlarmLost) {
-        true => (&[], true),
-        false => applied,
+    if has_moved && is(Planted::AlarmLost) {
+        (&[], true)
+    } else {
+        applied
     }
 }

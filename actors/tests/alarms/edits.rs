@@ -11,9 +11,10 @@ impl RuleFixture {
         let revision = previous.revision + 1;
         let rule = Rule::compile(&previous.name, revision, &text.to_string());
         let rule = rule.unwrap().unwrap();
-        let rule = match knows_previous {
-            true => rule.replacing(&previous, self.now),
-            false => rule,
+        let rule = if knows_previous {
+            rule.replacing(&previous, self.now)
+        } else {
+            rule
         };
         let rule_set = RuleSet::new(revision, [(TenantId::DEFAULT, Arc::new(rule))]);
         self.rules = rule_set.for_tenant(TenantId::DEFAULT).unwrap().clone();
@@ -140,9 +141,10 @@ fn a_narrowed_condition_clears_the_alarms_of_excluded_devices() {
         let mut fixture = RuleFixture::with_rule("hot", hot());
         fixture.send_temperature(95.0);
         fixture.install(&narrowed, true);
-        match is_by_message {
-            true => fixture.send_temperature(95.0),
-            false => fixture.execute(Command::Rules(RuleRequest::ApplyEdits)),
+        if is_by_message {
+            fixture.send_temperature(95.0)
+        } else {
+            fixture.execute(Command::Rules(RuleRequest::ApplyEdits))
         }
         assert_eq!(fixture.changes(), ["raised", "cleared"]);
     }

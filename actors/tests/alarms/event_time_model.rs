@@ -214,14 +214,17 @@ impl ModelScenario {
         let mut backtest = Backtest::new(fixture.key.clone(), [None, None, None], backtested.clone(), fixture.now);
         for batch in &self.batches {
             fixture.advance(pause_ms());
-            let message = |&(at, value): &ModelReading| match self.in_payload {
-                true => TelemetryMessage {
-                    body: json!({ "t": value, "ts": DAY_BEFORE / SEC + at })
-                        .to_string()
-                        .into_bytes(),
-                    ..TelemetryMessage::default()
-                },
-                false => reading(at, value),
+            let message = |&(at, value): &ModelReading| {
+                if self.in_payload {
+                    TelemetryMessage {
+                        body: json!({ "t": value, "ts": DAY_BEFORE / SEC + at })
+                            .to_string()
+                            .into_bytes(),
+                        ..TelemetryMessage::default()
+                    }
+                } else {
+                    reading(at, value)
+                }
             };
             backtest.add_batch(batch.iter().map(message), fixture.now);
             fixture.upload(batch.iter().map(message).collect());

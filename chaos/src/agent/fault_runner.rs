@@ -74,10 +74,11 @@ pub fn run_fault(
     let (outcome, touched) = inject_all(&mut steps, &|| heal.try_recv().is_ok());
     let is_installed = matches!(outcome, InjectionOutcome::Installed(_));
     report(outcome);
-    let by = match is_installed {
-        true => hold(&mut steps, until, heal),
+    let by = if is_installed {
+        hold(&mut steps, until, heal)
+    } else {
         // A fault that may be partly injected is cleaned up immediately.
-        false => HealTrigger::Asked,
+        HealTrigger::Asked
     };
     steps.iter_mut().for_each(ActiveStep::release);
     // Skip the cleanup if nothing was injected: a stopped node may belong to another fault.

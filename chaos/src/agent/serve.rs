@@ -269,9 +269,10 @@ impl FaultAgent {
             return Ok(());
         };
         let journal = journal.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
-        match journal.open().is_empty() {
-            true => journal.remove(),
-            false => Ok(()),
+        if journal.open().is_empty() {
+            journal.remove()
+        } else {
+            Ok(())
         }
     }
 }

@@ -194,7 +194,7 @@ fn overlapping_pauses_end_with_the_last() {
             let thread = scope.spawn(move || {
                 // The receiver is dropped after the first message.
                 run_fault(&injection, context, journal, &heal_requests, &|message| {
-                    drop(sender.send(message))
+                    let _ = sender.send(message);
                 });
             });
             let first = messages.recv().unwrap();

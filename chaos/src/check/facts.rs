@@ -315,9 +315,10 @@ impl HistoryStats {
     /// traffic from outside it.
     pub fn availability(&self, from_us: u64, to_us: u64) -> Option<f64> {
         let full_seconds = from_us.div_ceil(BUCKET_US)..to_us / BUCKET_US;
-        let seconds = match full_seconds.is_empty() {
-            true => from_us / BUCKET_US..to_us.div_ceil(BUCKET_US),
-            false => full_seconds,
+        let seconds = if full_seconds.is_empty() {
+            from_us / BUCKET_US..to_us.div_ceil(BUCKET_US)
+        } else {
+            full_seconds
         };
         let (mut intended, mut served) = (0u64, 0u64);
         for buckets in self.buckets.values() {

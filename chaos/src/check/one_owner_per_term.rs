@@ -64,9 +64,10 @@ fn check_receipts(evidence: &DrillEvidence) -> (usize, Vec<InvariantViolation>) 
         sorted.retain(|position| !is_lost(position));
         sorted.sort_unstable_by_key(|position| (position.index, position.term));
         for pair in sorted.windows(2) {
-            let is_valid = match pair[0].index == pair[1].index {
-                true => pair[0].term == pair[1].term,
-                false => pair[0].term <= pair[1].term,
+            let is_valid = if pair[0].index == pair[1].index {
+                pair[0].term == pair[1].term
+            } else {
+                pair[0].term <= pair[1].term
             };
             if !is_valid {
                 let (a, b) = (pair[0], pair[1]);

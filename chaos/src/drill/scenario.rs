@@ -266,12 +266,13 @@ fn phase(kind: &str, name: &str, length: Duration, extra: &[(&str, Value)]) -> V
 /// The time that the faults, or healing them, can spend on copying a node's data.
 fn copy_allowance(plan: &[PlannedFault]) -> Duration {
     use crate::catalogue::Mechanism::{Files, Operator, Preload};
-    match plan
+    if plan
         .iter()
         .any(|planned| matches!(planned.entry.mechanism, Files | Operator | Preload))
     {
-        true => crate::launcher::DATA_COMMAND_DEADLINE,
-        false => Duration::ZERO,
+        crate::launcher::DATA_COMMAND_DEADLINE
+    } else {
+        Duration::ZERO
     }
 }
 

@@ -222,9 +222,10 @@ fn targets(on: &str, view: &ObservedCluster, rng: &mut SeededRng) -> Result<Vec<
         TargetSelector::Zone(zone) => {
             let inside = view.nodes.iter().filter(|node| node.zone == zone);
             let found: Vec<u64> = inside.map(|node| node.id).collect();
-            match found.is_empty() {
-                true => return Err(format!("there is no node in zone {zone}")),
-                false => found,
+            if found.is_empty() {
+                return Err(format!("there is no node in zone {zone}"));
+            } else {
+                found
             }
         }
     })

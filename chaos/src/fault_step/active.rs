@@ -87,12 +87,15 @@ impl ActiveStep {
                 name,
                 toxic,
                 only,
-            } => match context.proxies.set(node, &name, toxic, only) {
-                true => InjectionOutcome::Installed("set on the node's proxy".into()),
-                false => InjectionOutcome::Skipped(
-                    "this node has no proxy: only a fleet run by the drill connects through one".into(),
-                ),
-            },
+            } => {
+                if context.proxies.set(node, &name, toxic, only) {
+                    InjectionOutcome::Installed("set on the node's proxy".into())
+                } else {
+                    InjectionOutcome::Skipped(
+                        "this node has no proxy: only a fleet run by the drill connects through one".into(),
+                    )
+                }
+            }
             FaultStep::Packets {
                 node,
                 between,

@@ -99,9 +99,10 @@ fn reissue_or_restore(site: &TargetCluster, entry: &NodeEntry) -> Result<(), Tar
     }
     let is_new = issue(site, &site.directory()?.join("ca"), entry).is_ok();
     for file in originals {
-        let result = match is_new {
-            true => fs::remove_file(saved_path(&file)),
-            false => fs::rename(saved_path(&file), &file),
+        let result = if is_new {
+            fs::remove_file(saved_path(&file))
+        } else {
+            fs::rename(saved_path(&file), &file)
         };
         result.map_err(|error| TargetClusterError::file(&file, error))?;
     }

@@ -33,9 +33,10 @@ impl HostTraffic {
         let exact = |address: &SocketAddr| (Some(address.ip()), Some(address.port()));
         let host = |address: &SocketAddr| (Some(address.ip()), None);
         let both = |peer: &SocketAddr| [(exact(&self.listener), host(peer)), (host(&self.listener), exact(peer))];
-        match self.peers.is_empty() {
-            true => vec![(exact(&self.listener), (None, None))],
-            false => self.peers.iter().flat_map(both).collect(),
+        if self.peers.is_empty() {
+            vec![(exact(&self.listener), (None, None))]
+        } else {
+            self.peers.iter().flat_map(both).collect()
         }
     }
 }
@@ -105,9 +106,10 @@ impl HostPacketRules {
         if self.effect.nft_action().is_some() {
             return PacketRules::Table(self.table.clone()).remove();
         }
-        match tc(&["qdisc", "show"])?.contains(&format!("htb {ROOT} dev {} ", self.interface)) {
-            true => self.tc("qdisc del", &format!("root handle {ROOT}")),
-            false => Ok(()),
+        if tc(&["qdisc", "show"])?.contains(&format!("htb {ROOT} dev {} ", self.interface)) {
+            self.tc("qdisc del", &format!("root handle {ROOT}"))
+        } else {
+            Ok(())
         }
     }
 

@@ -203,9 +203,10 @@ impl PacketRules {
                 let _ = tc(&["filter", "del", "dev", "lo", "parent", ROOT, "prio", &prio]);
                 let _ = tc(&["class", "del", "dev", "lo", "classid", &id]);
                 let remaining = tc(&["class", "show", "dev", "lo"]).unwrap_or_default();
-                match remaining.contains(&format!(" {id} ")) {
-                    true => Err(format!("failed to remove tc class {id}")),
-                    false => Ok(()),
+                if remaining.contains(&format!(" {id} ")) {
+                    Err(format!("failed to remove tc class {id}"))
+                } else {
+                    Ok(())
                 }
             }),
         }
@@ -259,9 +260,12 @@ fn add_class(number: u16, flow: &PacketFlow, effect: PacketEffect) -> Result<(),
         let handle = format!("{number:x}:");
         let mut line = vec!["qdisc", "add", "dev", "lo", "parent", &id, "handle", &handle, "netem"];
         line.extend(netem_arguments.iter().map(String::as_str));
-        tc(&line).map_err(|reason| match reason.contains("unknown") {
-            true => format!("this kernel has no netem (sch_netem), which this fault requires: {reason}"),
-            false => reason,
+        tc(&line).map_err(|reason| {
+            if reason.contains("unknown") {
+                format!("this kernel has no netem (sch_netem), which this fault requires: {reason}")
+            } else {
+                reason
+            }
         })?;
     }
     let (prio, from, to) = (
@@ -323,8 +327,9 @@ pub(super) fn run(program: &str, arguments: &[&str], input: &str) -> Result<Stri
     }
     let output = child.wait_with_output().map_err(failed)?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().replace('\n', "; ");
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(format!("{program}: {}", text(&output.stderr))),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(format!("{program}: {}", text(&output.stderr)))
     }
 }

@@ -150,9 +150,10 @@ pub fn load_agents(path: &Path) -> Result<Vec<AgentEndpoint>, AgentConfigError> 
             errors.push(("agent".into(), format!("list 1 to {AGENTS_MAX} agents as [[agent]]")));
         }
         for (at, entry) in file.agent.iter().enumerate().take(AGENTS_MAX) {
-            let name = match file.agent[..at].iter().any(|other| other.name == entry.name) {
-                true => Err(format!("{:?} is listed twice", entry.name)),
-                false => validate_name(&entry.name),
+            let name = if file.agent[..at].iter().any(|other| other.name == entry.name) {
+                Err(format!("{:?} is listed twice", entry.name))
+            } else {
+                validate_name(&entry.name)
             };
             errors.extend(name.err().map(|reason| (format!("agent[{at}].name"), reason)));
             errors.extend(
@@ -220,9 +221,12 @@ fn load<T: DeserializeOwned + JsonSchema>(
             reason: error.message().to_owned(),
         }])
     };
-    let check = |errors: KeyedErrors| match errors.is_empty() {
-        true => Ok(()),
-        false => Err(invalid(locator.problems(errors))),
+    let check = |errors: KeyedErrors| {
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(invalid(locator.problems(errors)))
+        }
     };
     let schema = schemars::schema_for!(T).to_value();
     check(shape::problems(&toml::from_str(&text).map_err(syntax)?, &schema))?;

@@ -32,12 +32,13 @@ pub fn read<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<(T, Vec<u
 }
 
 fn checked(length: usize) -> io::Result<usize> {
-    match length <= PART_BYTES_MAX {
-        true => Ok(length),
-        false => Err(io::Error::new(
+    if length <= PART_BYTES_MAX {
+        Ok(length)
+    } else {
+        Err(io::Error::new(
             ErrorKind::InvalidData,
             format!("a message of {length} bytes exceeds the limit of {PART_BYTES_MAX}"),
-        )),
+        ))
     }
 }
 

@@ -88,12 +88,11 @@ pub fn init(dir: &Path, agents: &[NewAgent], days: u16) -> Result<(), AgentInitE
             "tls = {{ ca_file = \"{CA_FILE}\", cert_file = \"{role}.pem\", key_file = \"{role}-key.pem\" }}"
         ))
     };
-    let mut list = match is_new {
-        true => {
-            let tls = issue(dir, "controller", "controller", ExtendedKeyUsagePurpose::ClientAuth)?;
-            format!("# The agents that `--agents` uses. Paths are relative to this file.\n{tls}\n")
-        }
-        false => simulator::scenario::text::read(&controller, config::FILE_BYTES_MAX)?,
+    let mut list = if is_new {
+        let tls = issue(dir, "controller", "controller", ExtendedKeyUsagePurpose::ClientAuth)?;
+        format!("# The agents that `--agents` uses. Paths are relative to this file.\n{tls}\n")
+    } else {
+        simulator::scenario::text::read(&controller, config::FILE_BYTES_MAX)?
     };
     for agent in agents {
         let own = dir.join(&agent.name);
@@ -129,9 +128,10 @@ fn check_names(dir: &Path, agents: &[NewAgent]) -> Result<(), AgentInitError> {
         }
         names.push(name.clone());
     }
-    match names.len() > AGENTS_MAX {
-        true => reject(format!("a controller supports at most {AGENTS_MAX} agents")),
-        false => Ok(()),
+    if names.len() > AGENTS_MAX {
+        reject(format!("a controller supports at most {AGENTS_MAX} agents"))
+    } else {
+        Ok(())
     }
 }
 

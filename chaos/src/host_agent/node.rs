@@ -57,9 +57,10 @@ impl ManagedNode {
 
     fn start_program(&self) -> Result<PathBuf, &'static str> {
         let name = self.start.first().map_or("", String::as_str);
-        let dirs = match name.contains('/') {
-            true => vec![self.dir.clone()],
-            false => std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect(),
+        let dirs = if name.contains('/') {
+            vec![self.dir.clone()]
+        } else {
+            std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect()
         };
         let is_executable = |path: &PathBuf| path.is_file() && access(path, AccessFlags::X_OK).is_ok();
         dirs.iter()
@@ -97,12 +98,13 @@ impl ManagedNode {
             .as_ref()
             .and_then(|file| self.dir.join(file).canonicalize().ok());
         let is_data_dir_lock = |file: &PathBuf| file.with_file_name("identity").exists();
-        match configured
+        if configured
             .filter(is_data_dir_lock)
             .is_none_or(|file| file.starts_with(&data_dir))
         {
-            true => Ok(NodeProcessInfo { process, data_dir }),
-            false => Err(failure("the node is not running")),
+            Ok(NodeProcessInfo { process, data_dir })
+        } else {
+            Err(failure("the node is not running"))
         }
     }
 

@@ -108,12 +108,13 @@ impl KubernetesTarget {
 
     fn pod(&self, name: &str) -> Result<PodObject, KubernetesError> {
         let pod: PodObject = self.kubectl.get(&self.pod_path(name))?;
-        match pod.metadata.owner_references.iter().any(|owner| owner.uid == self.uid) {
-            true => Ok(pod),
-            false => Err(KubernetesError::Rejected(format!(
+        if pod.metadata.owner_references.iter().any(|owner| owner.uid == self.uid) {
+            Ok(pod)
+        } else {
+            Err(KubernetesError::Rejected(format!(
                 "pod {name} does not belong to StatefulSet {}",
                 self.set
-            ))),
+            )))
         }
     }
 }

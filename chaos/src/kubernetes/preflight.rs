@@ -85,12 +85,13 @@ impl KubernetesTarget {
                 missing.push(format!("{verb} {path} {name}").trim_end().to_owned());
             }
         }
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(KubernetesError::Rejected(format!(
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(KubernetesError::Rejected(format!(
                 "missing permissions: {}",
                 missing.join(", ")
-            ))),
+            )))
         }
     }
 }

@@ -221,8 +221,9 @@ pub fn display_name(expected: &ExpectedAlert) -> String {
         .iter()
         .map(|(name, value)| format!("{name}={value:?}"))
         .collect();
-    match labels.is_empty() {
-        true => expected.name.clone(),
-        false => format!("{}{{{}}}", expected.name, labels.join(",")),
+    if labels.is_empty() {
+        expected.name.clone()
+    } else {
+        format!("{}{{{}}}", expected.name, labels.join(","))
     }
 }

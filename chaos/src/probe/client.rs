@@ -60,9 +60,10 @@ impl ProbeClient {
                     .request(method.clone(), "")
                     .body(spec.body.clone().unwrap_or_default());
                 let response = endpoint.send(request, is_cancelled)?;
-                let is_accepted = match spec.status.is_empty() {
-                    true => (200..300).contains(&response.status),
-                    false => spec.status.contains(&response.status),
+                let is_accepted = if spec.status.is_empty() {
+                    (200..300).contains(&response.status)
+                } else {
+                    spec.status.contains(&response.status)
                 };
                 if !is_accepted {
                     return Err(format!("unexpected status {}", response.status));

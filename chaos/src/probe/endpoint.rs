@@ -131,9 +131,10 @@ pub fn parse_url(text: &str) -> Result<Url, &'static str> {
         .ok()
         .filter(|url| matches!(url.scheme(), "http" | "https"));
     let url = url.ok_or("must be a URL that starts with http:// or https://")?;
-    match url.username().is_empty() && url.password().is_none() {
-        true => Ok(url),
-        false => Err("must not contain credentials; use username with password_env or password_file"),
+    if url.username().is_empty() && url.password().is_none() {
+        Ok(url)
+    } else {
+        Err("must not contain credentials; use username with password_env or password_file")
     }
 }
 

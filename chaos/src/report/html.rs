@@ -215,9 +215,10 @@ fn bands(result: &DrillResult) -> Vec<ChartBand> {
 
 fn describe(fault: &FaultRecord) -> String {
     let nodes: Vec<String> = fault.nodes.iter().map(u64::to_string).collect();
-    match nodes.is_empty() {
-        true => fault.id.clone(),
-        false => format!("{} (node {})", fault.id, nodes.join(", ")),
+    if nodes.is_empty() {
+        fault.id.clone()
+    } else {
+        format!("{} (node {})", fault.id, nodes.join(", "))
     }
 }
 
@@ -307,9 +308,10 @@ fn fault_rows(result: &DrillResult, end_us: u64, out: &mut String) {
     for (at, fault) in active.iter().enumerate() {
         let (left, right) = (x(fault.from_us) / 10.0, 100.0 - x(fault.to_us) / 10.0);
         // Place the label on the side of the bar that has more space.
-        let side = match right > left {
-            true => format!("left:calc({:.2}% + .4rem)", 100.0 - right),
-            false => format!("right:calc({:.2}% + .4rem)", 100.0 - left),
+        let side = if right > left {
+            format!("left:calc({:.2}% + .4rem)", 100.0 - right)
+        } else {
+            format!("right:calc({:.2}% + .4rem)", 100.0 - left)
         };
         let top = (at as f64 + 0.5) / active.len() as f64 * 100.0;
         let _ = write!(
@@ -470,9 +472,10 @@ fn impact(result: &DrillResult, out: &mut String) {
     };
     for fault in &result.faults {
         if let Some(measured) = &fault.measured {
-            let quorum_label = match measured.is_majority_seen {
-                true => yes(measured.impact.majority_survives),
-                false => "–",
+            let quorum_label = if measured.is_majority_seen {
+                yes(measured.impact.majority_survives)
+            } else {
+                "–"
             };
             row(&fault.id, &fault.predicted, &measured.impact, quorum_label);
         }
@@ -534,9 +537,10 @@ fn violations(invariant: &InvariantResult, out: &mut String) {
             out,
             "<details><summary>{} more of {count}{}</summary>",
             more.len(),
-            match count > shown as u64 {
-                true => "; see result.json for more",
-                false => "",
+            if count > shown as u64 {
+                "; see result.json for more"
+            } else {
+                ""
             }
         );
         violation_rows(more, out);

@@ -69,9 +69,10 @@ pub fn regenerate(out: &Path) -> io::Result<DrillResult> {
 /// Fails if there is no history.
 pub fn evidence(dir: &Path) -> io::Result<DrillEvidence> {
     let verdict = RunDir(dir.to_owned());
-    let run = match dir.join("run/history").is_dir() {
-        true => RunDir(dir.join("run")),
-        false => verdict.clone(),
+    let run = if dir.join("run/history").is_dir() {
+        RunDir(dir.join("run"))
+    } else {
+        verdict.clone()
     };
     let facts = HistoryStats::read(&run.history()).map_err(io::Error::other)?;
     let run_file: Option<RunFile> = run.read_json("run.json").ok();

@@ -228,9 +228,10 @@ impl VerdictInput<'_> {
             .filter(overlaps)
             .map(|record| record.id.as_str())
             .collect();
-        let during = match during.is_empty() {
-            true => String::new(),
-            false => format!(" ({})", during.join(", ")),
+        let during = if during.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", during.join(", "))
         };
         Some(VerdictCause {
             by: Attribution::Unknown,

@@ -146,13 +146,14 @@ fn round_row(round: &SoakRound, has_report: bool) -> Vec<String> {
         "no"
     };
     let mut row = vec![
-        match has_report {
-            true => format!(
+        if has_report {
+            format!(
                 "<a href=\"{}/report.html\">{}</a>",
                 SoakRound::directory(round.number),
                 round.number
-            ),
-            false => round.number.to_string(),
+            )
+        } else {
+            round.number.to_string()
         },
         format_duration(round.from_us),
         round.seed.to_string(),

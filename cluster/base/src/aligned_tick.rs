@@ -30,9 +30,10 @@ pub fn next_at(period: Duration, offset: Duration) -> Instant {
 pub fn next_aligned(period: Duration) -> Instant {
     let at = next(period);
     let beyond = remainder(at - ORIGIN.with(|origin| *origin), STEP);
-    match period < STEP || beyond.is_zero() {
-        true => at,
-        false => at + STEP - beyond,
+    if period < STEP || beyond.is_zero() {
+        at
+    } else {
+        at + STEP - beyond
     }
 }
 

@@ -98,9 +98,10 @@ pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &Ima
     let usage = entries.iter().map(|((tenant, _), image)| (*tenant, image.size));
     let is_stored = images.owners(*id).next().is_some();
     let limit = SharedLimit::new(*bytes_max);
-    match is_stored || limit.admit(Resource::ImageBytes, tenants, (*tenant, image.size), usage) {
-        true => Ok(()),
-        false => Err(ShareExceeded("the storage for firmware images (artifacts.bytes_max)")),
+    if is_stored || limit.admit(Resource::ImageBytes, tenants, (*tenant, image.size), usage) {
+        Ok(())
+    } else {
+        Err(ShareExceeded("the storage for firmware images (artifacts.bytes_max)"))
     }
 }
 
@@ -112,8 +113,9 @@ fn check_one_more(
     owners: impl Iterator<Item = TenantId>,
 ) -> Result<(), ShareExceeded> {
     let usage = owners.map(|owner| (owner, 1));
-    match SharedLimit::new(limit as u64).admit(resource, tenants, (tenant, 1), usage) {
-        true => Ok(()),
-        false => Err(ShareExceeded(description)),
+    if SharedLimit::new(limit as u64).admit(resource, tenants, (tenant, 1), usage) {
+        Ok(())
+    } else {
+        Err(ShareExceeded(description))
     }
 }

@@ -47,12 +47,13 @@ impl AdminRequest for ImageChange {
             image: image.ok_or_else(|| to_admin_error(ImageRefusal::Missing))?,
             existed: existing.is_some(),
         };
-        match admin.write(CatalogCommand::Images(self)).await? {
-            true => Ok(changed),
-            false => Err(rejected(
+        if admin.write(CatalogCommand::Images(self)).await? {
+            Ok(changed)
+        } else {
+            Err(rejected(
                 AdminRejectionKind::Stale,
                 "the firmware images were changed concurrently; try again",
-            )),
+            ))
         }
     }
 }

@@ -157,9 +157,10 @@ impl CreateJob {
         let is_same = (&existing.current, existing.priority, &existing.more)
             == (&requested.settings, requested.priority, &requested.more);
         let job = jobs.job((self.tenant, existing.job))?;
-        let is_rolled_out = match job.stage.is_active() {
-            true => job.plan.waves == self.plan.waves,
-            false => job.stage == JobStage::Ended,
+        let is_rolled_out = if job.stage.is_active() {
+            job.plan.waves == self.plan.waves
+        } else {
+            job.stage == JobStage::Ended
         };
         (is_same && is_rolled_out).then_some(existing.job)
     }
@@ -198,9 +199,12 @@ impl CreateJob {
             Some(job) => matches!(job.stage, JobStage::Stopping(_) | JobStage::Stopped(_)),
             None => existing.opened < POSITIONS_END || existing.former.is_some(),
         };
-        let previous = existing.and_then(|existing| match was_stopped(existing) {
-            true => existing.former.clone(),
-            false => existing.current.clone(),
+        let previous = existing.and_then(|existing| {
+            if was_stopped(existing) {
+                existing.former.clone()
+            } else {
+                existing.current.clone()
+            }
         });
         let record = ConfigurationRecord {
             priority: requested.priority,

@@ -42,12 +42,13 @@ impl AdminRequest for PolicyChange {
         {
             return Ok(admin.policy(tenant, &name).map(Box::new));
         }
-        match creates {
-            true => Err(rejected(
+        if creates {
+            Err(rejected(
                 AdminRejectionKind::Conflict,
                 format!("policy {name} already exists; renew its keys, or delete it first"),
-            )),
-            false => Err(not_found(&name)),
+            ))
+        } else {
+            Err(not_found(&name))
         }
     }
 }

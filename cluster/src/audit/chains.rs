@@ -130,9 +130,10 @@ impl AuditChains {
             if attestation_seq(&row.record.object).is_some() {
                 continue;
             }
-            let previous = match seq > head.first {
-                true => self.time_and_hash(key, seq - 1, rows.space)?.1,
-                false => head.anchor,
+            let previous = if seq > head.first {
+                self.time_and_hash(key, seq - 1, rows.space)?.1
+            } else {
+                head.anchor
             };
             let chain = ChainId { tenant, shard, lane };
             let is_intact = row.record.hash(chain, &previous) == row.hash;

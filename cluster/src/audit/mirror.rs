@@ -54,9 +54,12 @@ pub fn segment(
             let KeyRange { from, to } = space.audit_range(tenant, lane.number(), (seq, u64::MAX));
             let mut is_valid = false;
             view.scan(&from, &to, &mut |key, value| {
-                is_valid = codec::decode::<AuditRow>(value).is_ok_and(|row| match is_valid {
-                    false => key == from && row.hash == hash,
-                    true => row.record.attested_digests().is_empty(),
+                is_valid = codec::decode::<AuditRow>(value).is_ok_and(|row| {
+                    if !is_valid {
+                        key == from && row.hash == hash
+                    } else {
+                        row.record.attested_digests().is_empty()
+                    }
                 });
                 is_valid
             })?;

@@ -118,9 +118,10 @@ impl ImageRegistry {
             return Ok(());
         }
         let sum = files.values().sum();
-        match sum > bytes_max {
-            true => Err(ImageRefusal::TotalTooLarge { sum, max: bytes_max }),
-            false => Ok(()),
+        if sum > bytes_max {
+            Err(ImageRefusal::TotalTooLarge { sum, max: bytes_max })
+        } else {
+            Ok(())
         }
     }
 

@@ -335,9 +335,10 @@ impl JobRegistry {
         if job.stage == JobStage::Ended {
             (record.opened, record.former) = (POSITIONS_END, None);
         }
-        match record.current.is_none() && job.stage == JobStage::Ended {
-            true => drop(self.configurations.remove(&name)),
-            false => drop(self.configurations.insert(name.clone(), Arc::new(record))),
+        if record.current.is_none() && job.stage == JobStage::Ended {
+            self.configurations.remove(&name);
+        } else {
+            self.configurations.insert(name.clone(), Arc::new(record));
         }
         vec![name]
     }

@@ -92,9 +92,10 @@ impl Rate {
     }
 
     pub fn per_hour(self) -> u32 {
-        match self.is_hourly() {
-            true => self.0 & !Self::HOURLY,
-            false => self.0.saturating_mul(60),
+        if self.is_hourly() {
+            self.0 & !Self::HOURLY
+        } else {
+            self.0.saturating_mul(60)
         }
     }
 
@@ -105,9 +106,10 @@ impl Rate {
 
 impl fmt::Display for Rate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.is_hourly() {
-            true => write!(f, "{}/h", self.per_hour()),
-            false => write!(f, "{}/min", self.0),
+        if self.is_hourly() {
+            write!(f, "{}/h", self.per_hour())
+        } else {
+            write!(f, "{}/min", self.0)
         }
     }
 }

@@ -17,9 +17,10 @@ pub fn creator(issuer: &str, subject: &str) -> String {
 
 /// The subject, or its hash if it is long or not printable.
 pub fn stored_subject(subject: &str) -> String {
-    match subject.len() <= SUBJECT_BYTES_MAX && subject.bytes().all(|byte| byte.is_ascii_graphic()) {
-        true => subject.to_owned(),
-        false => hex(&hash(subject)[..20]),
+    if subject.len() <= SUBJECT_BYTES_MAX && subject.bytes().all(|byte| byte.is_ascii_graphic()) {
+        subject.to_owned()
+    } else {
+        hex(&hash(subject)[..20])
     }
 }
 

@@ -218,11 +218,12 @@ impl Tenants {
             let id = self.next_id();
             self.store(TenantRecord { id, ..displaced })?;
         }
-        match self.by_id.len() <= TENANTS_MAX {
-            true => Ok(()),
-            false => Err(TenantRefusal::Taken(format!(
+        if self.by_id.len() <= TENANTS_MAX {
+            Ok(())
+        } else {
+            Err(TenantRefusal::Taken(format!(
                 "the limit of {TENANTS_MAX} tenants is reached"
-            ))),
+            )))
         }
     }
 

@@ -188,9 +188,10 @@ impl Clock for ClusterClock {
     }
 
     fn steps(&self) -> ClockSteps {
-        match self.corrected.load(Relaxed) {
-            true => *self.steps.read().expect("lock is not poisoned"),
-            false => ClockSteps::default(),
+        if self.corrected.load(Relaxed) {
+            *self.steps.read().expect("lock is not poisoned")
+        } else {
+            ClockSteps::default()
         }
     }
 

@@ -23,11 +23,12 @@ pub(crate) fn count(shared: &GroupShared, feed: FeedId, offsets: Range<u64>) -> 
         }
         !is_corrupt
     })?;
-    match is_corrupt {
-        true => Err(io::Error::new(
+    if is_corrupt {
+        Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "failed to decode a feed batch index",
-        )),
-        false => Ok(count),
+        ))
+    } else {
+        Ok(count)
     }
 }

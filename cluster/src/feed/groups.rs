@@ -33,9 +33,10 @@ enum SlotClass {
 
 impl SlotClass {
     fn of(key: &FeedGroupKey) -> Self {
-        match key.is_route() {
-            true => Self::Routes,
-            false => Self::Consumers,
+        if key.is_route() {
+            Self::Routes
+        } else {
+            Self::Consumers
         }
     }
 
@@ -243,11 +244,12 @@ fn read_rows<T: DeserializeOwned>(
         }
         !is_corrupt
     })?;
-    match is_corrupt {
-        true => Err(io::Error::new(
+    if is_corrupt {
+        Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "failed to decode a row of a consumer group",
-        )),
-        false => Ok(all),
+        ))
+    } else {
+        Ok(all)
     }
 }

@@ -51,9 +51,10 @@ pub fn trim(
 
 /// The offset below which the archive needs no record of a feed.
 pub fn archived_end(feed: FeedId, limits: FeedLimits, archived: &BTreeMap<TenantId, u64>) -> u64 {
-    match limits.is_archived && feed.topic == FeedTopic::Telemetry {
-        true => archived.get(&feed.tenant).copied().unwrap_or(0),
-        false => u64::MAX,
+    if limits.is_archived && feed.topic == FeedTopic::Telemetry {
+        archived.get(&feed.tenant).copied().unwrap_or(0)
+    } else {
+        u64::MAX
     }
 }
 

@@ -129,9 +129,10 @@ impl FeedWriter {
             }
             !is_corrupt
         })?;
-        match is_corrupt {
-            true => Err(corrupt()),
-            false => Ok(feeds),
+        if is_corrupt {
+            Err(corrupt())
+        } else {
+            Ok(feeds)
         }
     }
 

@@ -73,12 +73,13 @@ impl Cluster {
             }
         };
         counts.insert(edge, (count + 1, at));
-        match count < EDGE_DEVICES_MAX as u64 {
-            true => Ok(()),
-            false => Err(Refusal::edge(format!(
+        if count < EDGE_DEVICES_MAX as u64 {
+            Ok(())
+        } else {
+            Err(Refusal::edge(format!(
                 "the edge {gateway} has reached its limit of {EDGE_DEVICES_MAX} devices"
             ))
-            .into()),
+            .into())
         }
     }
 }

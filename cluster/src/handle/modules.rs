@@ -63,9 +63,10 @@ impl Cluster {
             .registered
             .into_iter()
             .filter(|it| it.id != module.device);
-        match others.count() < MODULES_PER_DEVICE_MAX {
-            true => Ok(()),
-            false => Err(CallError::Refused(Refusal::TooManyModules)),
+        if others.count() < MODULES_PER_DEVICE_MAX {
+            Ok(())
+        } else {
+            Err(CallError::Refused(Refusal::TooManyModules))
         }
     }
 

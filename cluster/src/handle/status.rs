@@ -41,9 +41,10 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
     let nodes = known
         .iter()
         .map(|(id, record)| ClusterNodeStatus {
-            unfit: match reports.contains_key(id) {
-                true => running.peers.health_issues(*id),
-                false => Vec::new(),
+            unfit: if reports.contains_key(id) {
+                running.peers.health_issues(*id)
+            } else {
+                Vec::new()
             },
             ..node_status((*id, record), &catalog, &shards, reports.get(id))
         })

@@ -45,9 +45,12 @@ impl NodeCorruptionHandler {
     /// triggers a restart, because opening the log checks all of it.
     pub fn on_log_corruption(self: &Arc<Self>) -> CorruptionHandler {
         let damage_handler = self.clone();
-        Arc::new(move |error: &io::Error| match is_unreadable(error) {
-            true => damage_handler.recheck_on_restart("log", error.to_string()),
-            false => damage_handler.quarantine("log", error.to_string()),
+        Arc::new(move |error: &io::Error| {
+            if is_unreadable(error) {
+                damage_handler.recheck_on_restart("log", error.to_string())
+            } else {
+                damage_handler.quarantine("log", error.to_string())
+            }
         })
     }
 

@@ -323,9 +323,10 @@ fn open_log(
     let log = context.machine.open_log(&dir, options, Box::new(failed));
     let log = log.map_err(|e| log_open_error(&dir, e))?;
     match missing_log_data(&config.data_dir, config.shards, &log).map_err(|error| {
-        match encryption::is_missing_key(&error) {
-            true => outdated_key_file(&config.data_dir, error),
-            false => disk_error("failed to check the log against its watermarks")(error),
+        if encryption::is_missing_key(&error) {
+            outdated_key_file(&config.data_dir, error)
+        } else {
+            disk_error("failed to check the log against its watermarks")(error)
         }
     })? {
         Some(reason) => Err(DataDirError::DataLost(reason)),

@@ -139,9 +139,10 @@ impl HealthMonitor {
     fn check_stalls(&self) {
         let health = &self.peers.health;
         // A log that waits for free space has its own reason.
-        let unsynced_age = match self.disk.level() > DiskLevel::Low {
-            true => Duration::ZERO,
-            false => self.log.unsynced_age(),
+        let unsynced_age = if self.disk.level() > DiskLevel::Low {
+            Duration::ZERO
+        } else {
+            self.log.unsynced_age()
         };
         let mut stall = self.disk_stall.lock().expect("lock is not poisoned");
         let is_stalled = stall.observe(unsynced_age, self.peers.clock.monotonic_ms());
@@ -226,9 +227,12 @@ impl HealthMonitor {
         let has_restarted = |node: NodeId| {
             reports(node, UnhealthyReason::Starting) && self.peers.link(node).is_some_and(|link| !link.has_led)
         };
-        let reaches = |shard: ShardId, leader: NodeId| match leader == self.peers.me.node {
-            true => leads(shard),
-            false => self.peers.is_connected(leader) && !rejects_requests(leader) && !has_restarted(leader),
+        let reaches = |shard: ShardId, leader: NodeId| {
+            if leader == self.peers.me.node {
+                leads(shard)
+            } else {
+                self.peers.is_connected(leader) && !rejects_requests(leader) && !has_restarted(leader)
+            }
         };
         // A voter with a hung disk still answers heartbeats, so its leader does not notice that nothing commits.
         let is_stalled = |node: NodeId| reports(node, UnhealthyReason::DiskStalled);

@@ -23,9 +23,12 @@ impl ReplicaManager {
     /// disagrees or does not respond.
     pub(super) async fn may_remove_replica(&self, group: &RaftGroup) -> bool {
         let shard = group.shard;
-        let set_connected = |is_connected: bool| match is_connected {
-            true => self.peers.add(group.clone()),
-            false => self.peers.remove(shard),
+        let set_connected = |is_connected: bool| {
+            if is_connected {
+                self.peers.add(group.clone())
+            } else {
+                self.peers.remove(shard)
+            }
         };
         let first_check = self.is_reassigned(shard, FIRST_CHECK_TIMEOUT);
         let second_check = self.is_reassigned(shard, SECOND_CHECK_TIMEOUT);

@@ -24,9 +24,10 @@ impl DiskStall {
             Some(_) => RECOVERED_BELOW,
             None => STALLED_AFTER,
         };
-        self.slow_at_ms = match unsynced_age >= limit {
-            true => Some(now_ms),
-            false => self.slow_at_ms.filter(|at| now_ms < at + RECOVERED_FOR_MS),
+        self.slow_at_ms = if unsynced_age >= limit {
+            Some(now_ms)
+        } else {
+            self.slow_at_ms.filter(|at| now_ms < at + RECOVERED_FOR_MS)
         };
         self.slow_at_ms.is_some()
     }

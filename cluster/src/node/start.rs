@@ -359,9 +359,10 @@ pub fn start_stall_detection(
 
 /// The machine clock with injected faults. Everything except lease expiry uses it.
 fn clock_with_faults(faults: &Arc<Faults>, machine: Arc<dyn Clock>) -> Arc<dyn Clock> {
-    match faults.allowed() {
-        true => Arc::new(DrillClock::new(machine, faults.clone())),
-        false => machine,
+    if faults.allowed() {
+        Arc::new(DrillClock::new(machine, faults.clone()))
+    } else {
+        machine
     }
 }
 

@@ -124,9 +124,10 @@ impl RaftGroup {
     }
 
     fn allowance_for(&self, awaited: NodeId) -> Duration {
-        allowance(match awaited == self.node {
-            true => self.transport.round_trip_max(),
-            false => self.transport.round_trip(awaited),
+        allowance(if awaited == self.node {
+            self.transport.round_trip_max()
+        } else {
+            self.transport.round_trip(awaited)
         })
     }
 
@@ -186,9 +187,10 @@ impl RaftGroup {
                 let last_log = self.raft.data_metrics().borrow_watched().last_log;
                 return Some(VoteResponse::new(vote, last_log, false));
             }
-            match self.role().leading {
-                true => self.step_down(candidate).await,
-                false => self.drop_lease(vote).await,
+            if self.role().leading {
+                self.step_down(candidate).await
+            } else {
+                self.drop_lease(vote).await
             }
         }
         if !is_pre_vote {

@@ -100,9 +100,10 @@ impl ElectionTimer {
 
     /// When the first successor campaigns. `allowance` covers the network latency.
     pub fn expires_at(&self, allowance: Duration) -> Instant {
-        let timeout = match self.vote.committed && self.is_confirmed {
-            true => self.timing.election_max + self.timing.election_min / 2,
-            false => self.timing.election_min * (1 << self.failed_terms),
+        let timeout = if self.vote.committed && self.is_confirmed {
+            self.timing.election_max + self.timing.election_min / 2
+        } else {
+            self.timing.election_min * (1 << self.failed_terms)
         };
         self.exited_at.unwrap_or(self.since + timeout + allowance)
     }

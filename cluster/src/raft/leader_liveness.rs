@@ -83,9 +83,10 @@ impl FollowerResponses {
             last: now,
             stalled_heartbeats: STALLED_HEARTBEATS_MAX,
         });
-        follower.stalled_heartbeats = match now.committed >= committed || now.committed > follower.last.committed {
-            true => 0,
-            false => follower.stalled_heartbeats.saturating_add(1),
+        follower.stalled_heartbeats = if now.committed >= committed || now.committed > follower.last.committed {
+            0
+        } else {
+            follower.stalled_heartbeats.saturating_add(1)
         };
         follower.last = now;
         if follower.stalled_heartbeats < STALLED_HEARTBEATS_MAX {

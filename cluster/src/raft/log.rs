@@ -450,9 +450,10 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         #[cfg(feature = "planted")]
-        let log_id = match actors::planted::is(actors::planted::Planted::PurgeTooFar) {
-            true => self.last_id()?.unwrap_or(log_id),
-            false => log_id,
+        let log_id = if actors::planted::is(actors::planted::Planted::PurgeTooFar) {
+            self.last_id()?.unwrap_or(log_id)
+        } else {
+            log_id
         };
         {
             let mut shared = self.lock();

@@ -103,9 +103,10 @@ impl GroupLink {
     /// How long a commit notification waits to be combined with new entries. Always short for the catalog, which every
     /// node acts on immediately.
     pub(super) fn commit_linger(&self) -> Duration {
-        match self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
-            true => self.quiescence.timing.heartbeat,
-            false => COMMIT_LINGER,
+        if self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
+            self.quiescence.timing.heartbeat
+        } else {
+            COMMIT_LINGER
         }
     }
 
@@ -179,9 +180,10 @@ impl RaftNetworkV2<TypeConfig> for GroupLink {
                 "the entries are being purged",
             ))));
         }
-        let _window = match is_catch_up {
-            true => Some(self.peer.reserve(body.len()).await),
-            false => None,
+        let _window = if is_catch_up {
+            Some(self.peer.reserve(body.len()).await)
+        } else {
+            None
         };
         // Allow extra time, because the follower may be waiting for its disk.
         let ttl = if rpc.entries.is_empty() {

@@ -142,9 +142,10 @@ fn read_notifications(
     page: &mut NotificationPage,
 ) -> std::io::Result<bool> {
     let (space, view) = shared.pinned()?;
-    let KeyRange { mut from, to } = match query.with_dead {
-        true => space.due_of(DueKind::Notifications),
-        false => space.due_until(DueKind::Notifications, actors::time::Timestamp(u64::MAX / 8)),
+    let KeyRange { mut from, to } = if query.with_dead {
+        space.due_of(DueKind::Notifications)
+    } else {
+        space.due_until(DueKind::Notifications, actors::time::Timestamp(u64::MAX / 8))
     };
     if let Some((_, at, device)) = query.after.as_ref().filter(|(shard, ..)| *shard == shared.shard) {
         let last = space.due(&keys::DueRow {

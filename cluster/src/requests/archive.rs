@@ -30,9 +30,10 @@ impl NodeRequest for CommitManifest {
             return Err(CallError::NotLeader { shard, leader: None });
         }
         let handle = service.shard_handle(shard)?;
-        Ok(match propose(&handle.group, &ShardCommand::Archive(commit)).await? {
-            true => Ok(()),
-            false => Err(RequestRejection("the manifest was changed concurrently".to_owned())),
+        Ok(if propose(&handle.group, &ShardCommand::Archive(commit)).await? {
+            Ok(())
+        } else {
+            Err(RequestRejection("the manifest was changed concurrently".to_owned()))
         })
     }
 }

@@ -51,9 +51,10 @@ impl NodeRequest for AuditedCatalogChange {
 }
 
 fn accepted(accepted: bool) -> Result<Result<(), RequestRejection>, CallError> {
-    Ok(match accepted {
-        true => Ok(()),
-        false => Err(RequestRejection("the catalog rejected the change".into())),
+    Ok(if accepted {
+        Ok(())
+    } else {
+        Err(RequestRejection("the catalog rejected the change".into()))
     })
 }
 

@@ -35,11 +35,12 @@ impl NodeRequest for ChangeDeadLetters {
             ProposeError::Rejected { leader } => CallError::NotLeader { shard, leader },
             ProposeError::Unknown => CallError::Unknown,
         })?;
-        Ok(match committed.mismatched.is_empty() {
-            true => Ok(()),
-            false => Err(RequestRejection(
+        Ok(if committed.mismatched.is_empty() {
+            Ok(())
+        } else {
+            Err(RequestRejection(
                 "the dead letter or its device does not exist".to_owned(),
-            )),
+            ))
         })
     }
 

@@ -80,9 +80,10 @@ impl NodeRequest for ApplyErasureStep {
     async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
         let committed = service.group(self.shard)?.erase(&self.step).await;
         let committed = committed.map_err(|error| call_error(self.shard, error))?;
-        Ok(match committed.mismatched.is_empty() {
-            true => Ok(()),
-            false => Err(RequestRejection("the erasure was changed concurrently".to_owned())),
+        Ok(if committed.mismatched.is_empty() {
+            Ok(())
+        } else {
+            Err(RequestRejection("the erasure was changed concurrently".to_owned()))
         })
     }
 }

@@ -52,12 +52,13 @@ impl NodeRequest for ReadFeed {
 
 /// A replica that has discarded its state would answer as if its shard were empty.
 pub(super) fn ensure_has_state(replica: &RaftGroup) -> Result<(), CallError> {
-    match replica.is_restored() && replica.applied_index() > 0 {
-        true => Ok(()),
-        false => Err(CallError::NotLeader {
+    if replica.is_restored() && replica.applied_index() > 0 {
+        Ok(())
+    } else {
+        Err(CallError::NotLeader {
             shard: replica.shard,
             leader: replica.role().leader,
-        }),
+        })
     }
 }
 
@@ -94,16 +95,18 @@ impl NodeRequest for UpdateGroupOffsets {
         let change = match cursors {
             Some(cursors) => {
                 let at = service.admin()?.clock.now();
-                match service.router.level.get() >= Level::ROUTE_GROUP_SLOTS {
-                    true => ShardCommand::Commit { group, at, cursors },
-                    false => ShardCommand::Advance { group, at, cursors },
+                if service.router.level.get() >= Level::ROUTE_GROUP_SLOTS {
+                    ShardCommand::Commit { group, at, cursors }
+                } else {
+                    ShardCommand::Advance { group, at, cursors }
                 }
             }
             None => ShardCommand::DeleteGroup { group },
         };
-        Ok(match propose(&handle.group, &change).await? || is_deletion {
-            true => Ok(()),
-            false => Err(group_limit_reached()),
+        Ok(if propose(&handle.group, &change).await? || is_deletion {
+            Ok(())
+        } else {
+            Err(group_limit_reached())
         })
     }
 }

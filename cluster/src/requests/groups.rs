@@ -51,12 +51,13 @@ impl NodeRequest for SumGroups {
                 }
                 totals.groups.len() <= RULE_GROUPS_MAX
             })?;
-            match is_corrupt {
-                true => Err(std::io::Error::new(
+            if is_corrupt {
+                Err(std::io::Error::new(
                     std::io::ErrorKind::InvalidData,
                     "failed to decode the rule state of a device",
-                )),
-                false => Ok(totals),
+                ))
+            } else {
+                Ok(totals)
             }
         };
         service.scan(read).await

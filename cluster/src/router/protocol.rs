@@ -69,9 +69,10 @@ pub enum WireFormat {
 
 impl WireFormat {
     pub fn at(level: Level) -> Self {
-        match level >= Level::GOODBYE {
-            true => Self::Extended,
-            false => Self::Original,
+        if level >= Level::GOODBYE {
+            Self::Extended
+        } else {
+            Self::Original
         }
     }
 

@@ -124,9 +124,10 @@ impl DueSweeper {
         };
         let (mut found, mut last, mut skipped) = (Vec::new(), None, 0);
         view.scan(&from, &to, &mut |row, _| {
-            match keys::parse_index_tenant(row).is_some_and(|tenant| self.skipped.contains(&tenant)) {
-                true => skipped += 1,
-                false => found.extend(keys::parse_due(row).map(|due| due.device)),
+            if keys::parse_index_tenant(row).is_some_and(|tenant| self.skipped.contains(&tenant)) {
+                skipped += 1
+            } else {
+                found.extend(keys::parse_due(row).map(|due| due.device))
             }
             let full = found.len() >= limit || skipped >= SKIPPED_ROWS_MAX;
             last = full.then(|| row.to_vec());

@@ -380,13 +380,12 @@ impl ShardRuntime {
         let clock = self.env.clock.clone();
         tokio::task::spawn_local(seeded(attempt, async move {
             // Any committed entry serves as the barrier.
-            let barrier = match starts_metering {
-                true => {
-                    group
-                        .change_feeds(&feed::ShardCommand::EnableMetering(clock.now()))
-                        .await
-                }
-                false => group.barrier().await,
+            let barrier = if starts_metering {
+                group
+                    .change_feeds(&feed::ShardCommand::EnableMetering(clock.now()))
+                    .await
+            } else {
+                group.barrier().await
             };
             let ok = barrier.is_ok() && (!writes_feeds || feed::enable(&group).await);
             let ok = ok && super::renumbering::complete(&group, &*clock).await;

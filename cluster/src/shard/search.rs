@@ -264,9 +264,10 @@ impl RowBatch {
             }
             true
         })?;
-        match is_corrupt {
-            true => Err(invalid("failed to decode a twin section")),
-            false => Ok(is_complete),
+        if is_corrupt {
+            Err(invalid("failed to decode a twin section"))
+        } else {
+            Ok(is_complete)
         }
     }
 

@@ -27,9 +27,10 @@ impl StateView for ResolvingView {
             let mut result = Ok(true);
             self.0.scan(&from, to, &mut |key, value| {
                 next = keys::end_of_internal_rows(key);
-                result = match is_reference(key, value) {
-                    true => resolver.resolve(key, value).map(|value| each(key, &value)),
-                    false => Ok(next.is_none() && each(key, value)),
+                result = if is_reference(key, value) {
+                    resolver.resolve(key, value).map(|value| each(key, &value))
+                } else {
+                    Ok(next.is_none() && each(key, value))
                 };
                 matches!(result, Ok(true))
             })?;

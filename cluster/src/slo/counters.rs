@@ -20,9 +20,10 @@ pub struct EventCounts {
 
 impl EventCounts {
     pub fn of(is_good: bool, count: u64) -> Self {
-        match is_good {
-            true => Self { good: count, bad: 0 },
-            false => Self { good: 0, bad: count },
+        if is_good {
+            Self { good: count, bad: 0 }
+        } else {
+            Self { good: 0, bad: count }
         }
     }
 

@@ -91,15 +91,14 @@ impl CorruptionMarker {
     /// Repeated read errors lead to quarantine.
     pub fn record_read_error(&mut self, finding: &CorruptionFinding, now: Timestamp) {
         self.incidents.retain(|at| at.plus_millis(WINDOW_MS) >= now);
-        match self.is_disk_faulty(now) {
-            true => {
-                let reason = format!(
-                    "disk reads failed more than {INCIDENTS_MAX} times within an hour; last error: {}",
-                    finding.reason
-                );
-                self.quarantined = Some(CorruptionFinding::new(reason, now));
-            }
-            false => self.incidents.push(now),
+        if self.is_disk_faulty(now) {
+            let reason = format!(
+                "disk reads failed more than {INCIDENTS_MAX} times within an hour; last error: {}",
+                finding.reason
+            );
+            self.quarantined = Some(CorruptionFinding::new(reason, now));
+        } else {
+            self.incidents.push(now)
         }
     }
 

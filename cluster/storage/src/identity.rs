@@ -241,9 +241,10 @@ impl DirIdentity {
             }
             found => {
                 let dir = dir.to_owned();
-                Err(match found > FORMAT {
-                    true => IdentityError::Newer { dir, found },
-                    false => IdentityError::Older { dir, found },
+                Err(if found > FORMAT {
+                    IdentityError::Newer { dir, found }
+                } else {
+                    IdentityError::Older { dir, found }
                 })
             }
         }

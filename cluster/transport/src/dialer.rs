@@ -329,9 +329,10 @@ impl PingTimer {
     /// Whether to send a ping now. `is_idle` means that nothing else was sent recently.
     fn start(&self, now_ms: u64, is_idle: bool) -> bool {
         let elapsed_ms = now_ms.saturating_sub(self.sent_ms.load(Relaxed));
-        let is_due = match self.is_outstanding.load(Relaxed) {
-            true => elapsed_ms >= SUSPECT_AFTER_MS,
-            false => is_idle || elapsed_ms >= MEASURE_EVERY_MS,
+        let is_due = if self.is_outstanding.load(Relaxed) {
+            elapsed_ms >= SUSPECT_AFTER_MS
+        } else {
+            is_idle || elapsed_ms >= MEASURE_EVERY_MS
         };
         if is_due {
             self.sent_ms.store(now_ms, Relaxed);
@@ -381,9 +382,10 @@ async fn read(
 pub(super) async fn wait_for_silence(clock: &dyn Clock, received_ms: &AtomicU64, tick: impl Fn() + Send) {
     let mut suspected = false;
     loop {
-        match suspected {
-            true => tokio::time::sleep(SILENCE_RECHECK_DELAY).await,
-            false => cluster_base::aligned_tick::sleep(KEEP_ALIVE_TICK).await,
+        if suspected {
+            tokio::time::sleep(SILENCE_RECHECK_DELAY).await
+        } else {
+            cluster_base::aligned_tick::sleep(KEEP_ALIVE_TICK).await
         }
         tick();
         let silent = clock.monotonic_ms().saturating_sub(received_ms.load(Relaxed)) > SILENCE_MS_MAX;

@@ -254,9 +254,10 @@ async fn header<S: AsyncRead + AsyncWrite + Unpin>(
     }
     stream.write_all(&reply).await?;
     stream.flush().await?;
-    match is_supported {
-        true => Ok(id),
-        false => Err(AmqpConnectionError::UnsupportedProtocol),
+    if is_supported {
+        Ok(id)
+    } else {
+        Err(AmqpConnectionError::UnsupportedProtocol)
     }
 }
 

@@ -436,9 +436,10 @@ impl<T> AmqpSession<T> {
             };
             self.put(out, Performative::Disposition(response));
         }
-        let ids: Vec<u32> = match first <= last {
-            true => self.unsettled.range(first..=last).map(|(id, _)| *id).collect(),
-            false => Vec::new(),
+        let ids: Vec<u32> = if first <= last {
+            self.unsettled.range(first..=last).map(|(id, _)| *id).collect()
+        } else {
+            Vec::new()
         };
         ids.iter().filter_map(|id| self.unsettled.remove(id)).collect()
     }

@@ -31,9 +31,10 @@ pub(crate) fn views(counts: impl IntoIterator<Item = SkipCount>) -> Vec<Unevalua
 /// late readings in the devices' state, which survives restarts.
 pub async fn for_rule(client: TenantClient<'_>, rule: &str, stored_late: u64) -> Vec<UnevaluatedView> {
     let backend = client.backend;
-    let nodes: Vec<_> = match backend.level() >= Level::UNEVALUATED {
-        true => backend.catalog().nodes.keys().copied().collect(),
-        false => vec![backend.node()],
+    let nodes: Vec<_> = if backend.level() >= Level::UNEVALUATED {
+        backend.catalog().nodes.keys().copied().collect()
+    } else {
+        vec![backend.node()]
     };
     let timeout = NODE_TIMEOUT.min(client.remaining());
     let requests = nodes.into_iter().map(|node| {

@@ -118,9 +118,10 @@ impl DashboardPanel {
 }
 
 fn validate_title(title: &str) -> Result<(), String> {
-    match title.trim().is_empty() || title.chars().count() > TITLE_CHARS_MAX {
-        true => Err(format!("the title must have 1 to {TITLE_CHARS_MAX} characters")),
-        false => Ok(()),
+    if title.trim().is_empty() || title.chars().count() > TITLE_CHARS_MAX {
+        Err(format!("the title must have 1 to {TITLE_CHARS_MAX} characters"))
+    } else {
+        Ok(())
     }
 }
 

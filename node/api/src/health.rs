@@ -231,18 +231,20 @@ impl HealthInput<'_> {
         }
         if !what.is_empty() {
             let mut faults = catalog.iter().chain(&devices).flat_map(|shard| &shard.faults);
-            let advice = match faults.any(|(_, fault)| fault.starts_with("halted")) {
-                true => "recover the halted replicas; see replica_halted in docs/operations",
-                false => "start enough nodes to restore quorum; leader election then takes seconds",
+            let advice = if faults.any(|(_, fault)| fault.starts_with("halted")) {
+                "recover the halted replicas; see replica_halted in docs/operations"
+            } else {
+                "start enough nodes to restore quorum; leader election then takes seconds"
             };
             issues.serious(what.join("; "), advice);
         }
     }
 
     fn shard(&self, shard: &ShardRow, issues: &mut HealthIssueList) {
-        let name = match shard.is_catalog() {
-            true => "the catalog".to_owned(),
-            false => format!("shard {}", shard.id),
+        let name = if shard.is_catalog() {
+            "the catalog".to_owned()
+        } else {
+            format!("shard {}", shard.id)
         };
         for (node, lag) in shard
             .lags
@@ -250,9 +252,10 @@ impl HealthInput<'_> {
             .filter(|(_, lag)| *lag > LAG_THRESHOLD && shard.progress.is_none())
         {
             let runs = self.nodes.iter().any(|row| row.id == *node && !is_offline(row));
-            let advice = match runs {
-                true => "it catches up automatically; check in a minute that the lag is decreasing".to_owned(),
-                false => format!("it cannot catch up while node {node} is not running"),
+            let advice = if runs {
+                "it catches up automatically; check in a minute that the lag is decreasing".to_owned()
+            } else {
+                format!("it cannot catch up while node {node} is not running")
             };
             issues.warning(format!("{name} on node {node} is {lag} entries behind"), advice);
         }
@@ -389,9 +392,10 @@ impl HealthIssueList {
 
     fn unfit(&mut self, node: u64, unfit: &NodeHealthIssueView) {
         let NodeHealthIssueView { says, detail, .. } = unfit;
-        let detail = match detail.is_empty() {
-            true => String::new(),
-            false => format!(" ({detail})"),
+        let detail = if detail.is_empty() {
+            String::new()
+        } else {
+            format!(" ({detail})")
         };
         let impact = match (unfit.may_lead, unfit.devices.as_str()) {
             _ if unfit.reason == "disk_stalled" => {

@@ -135,9 +135,10 @@ fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, res
     let is_from_copy = (&theirs.id, theirs.restored_ms, restored_ms) == (&ours.id, ours.restored_ms, ours.restored_ms)
         && !ours.checkpoints.contains(name)
         && confirmed(own).is_none_or(|own| *name > own.name);
-    let positions = match is_from_copy {
-        true => confirmed(own).map(|own| &own.positions),
-        false => theirs.predecessors.get(&ours.restored_ms.unwrap_or(0)),
+    let positions = if is_from_copy {
+        confirmed(own).map(|own| &own.positions)
+    } else {
+        theirs.predecessors.get(&ours.restored_ms.unwrap_or(0))
     };
     stored.positions = positions.cloned().unwrap_or_default();
     stored

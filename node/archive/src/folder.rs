@@ -129,13 +129,14 @@ impl TenantFolder {
 
     async fn check_size(&self, file: &DataFile) -> Result<()> {
         let bytes = self.store.read(&self.object(&file.path)).await?.bytes;
-        match bytes == file.bytes {
-            true => Ok(()),
-            false => Err(self.damaged(
+        if bytes == file.bytes {
+            Ok(())
+        } else {
+            Err(self.damaged(
                 file,
                 bytes.min(file.bytes),
                 &format!("it has {bytes} bytes instead of {}", file.bytes),
-            )),
+            ))
         }
     }
 

@@ -153,9 +153,10 @@ impl TenantArchive {
     /// See [`ManifestHeader::restored_ms`].
     pub(crate) fn restored_ms(&self) -> Result<Option<u64>> {
         let restore = self.cluster().definitions().borrow().restore();
-        match self.cluster().caught_up() && restore.restored_to.is_some() == restore.started_at.is_some() {
-            true => Ok(restore.started_at.map(|at| at.0)),
-            false => Err(ArchiveError::Unavailable("this node's catalog is not current".into())),
+        if self.cluster().caught_up() && restore.restored_to.is_some() == restore.started_at.is_some() {
+            Ok(restore.started_at.map(|at| at.0))
+        } else {
+            Err(ArchiveError::Unavailable("this node's catalog is not current".into()))
         }
     }
 

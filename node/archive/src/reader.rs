@@ -67,9 +67,10 @@ impl ShardReader {
             return Ok(None);
         } else {
             let page = self.read(position.offset).await?;
-            match page.oldest > position.offset {
-                true => position = self.start_backfill(&position).await?,
-                false => records = advance(&mut position, &page, self.extent.end)?,
+            if page.oldest > position.offset {
+                position = self.start_backfill(&position).await?
+            } else {
+                records = advance(&mut position, &page, self.extent.end)?
             }
         }
         self.position = Some(position);
@@ -105,9 +106,10 @@ impl ShardReader {
             .telemetry_feed(self.tenant, self.shard, offset, PAGE_BYTES)
             .await;
         let page = page.map_err(ArchiveError::shard(self.shard))?;
-        match self.is_strict && page.oldest > offset.max(self.extent.oldest) {
-            true => Err(ArchiveError::Conflict),
-            false => Ok(page),
+        if self.is_strict && page.oldest > offset.max(self.extent.oldest) {
+            Err(ArchiveError::Conflict)
+        } else {
+            Ok(page)
         }
     }
 }

@@ -40,11 +40,12 @@ impl TaskOutput {
     /// Keeps a faulty worker from losing rows.
     pub fn expect_rows(&self, expected: u64) -> Result<()> {
         let written: u64 = self.files.iter().map(|file| file.stats.rows).sum();
-        match written == expected {
-            true => Ok(()),
-            false => Err(ArchiveError::Worker(format!(
+        if written == expected {
+            Ok(())
+        } else {
+            Err(ArchiveError::Worker(format!(
                 "it wrote {written} rows instead of {expected}"
-            ))),
+            )))
         }
     }
 }

@@ -75,9 +75,10 @@ impl TenantArchive {
 
     pub fn require_level(&self) -> Result<()> {
         let reason = "the archive and SQL need a finished upgrade; run `holdfast cluster upgrade --finish`";
-        match self.cluster().level() >= Level::ARCHIVE {
-            true => Ok(()),
-            false => Err(ArchiveError::Invalid(reason.into())),
+        if self.cluster().level() >= Level::ARCHIVE {
+            Ok(())
+        } else {
+            Err(ArchiveError::Invalid(reason.into()))
         }
     }
 
@@ -105,11 +106,12 @@ impl TenantArchive {
     /// Like [`Self::manifest`], but fails if an adoption has replaced only some of its records.
     pub async fn complete_manifest(&self) -> Result<Arc<Manifest>> {
         let manifest = self.manifest().await?;
-        match manifest.header.as_ref().is_some_and(|header| header.is_loading) {
-            true => Err(ArchiveError::Paused(
+        if manifest.header.as_ref().is_some_and(|header| header.is_loading) {
+            Err(ArchiveError::Paused(
                 "`holdfast archive adopt` has not finished; run it again".into(),
-            )),
-            false => Ok(manifest),
+            ))
+        } else {
+            Ok(manifest)
         }
     }
 

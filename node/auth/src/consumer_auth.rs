@@ -44,13 +44,14 @@ impl FeedPrincipal {
     /// # Errors
     /// Names the missing permission.
     pub fn authorize(&self, operation: Operation) -> Result<(), ConsumerRejection> {
-        match self.permissions.has(operation.permission()) {
-            true => Ok(()),
-            false => Err(access_denied(format!(
+        if self.permissions.has(operation.permission()) {
+            Ok(())
+        } else {
+            Err(access_denied(format!(
                 "the token needs the permission {} to {}",
                 operation.permission().name(),
                 operation.name()
-            ))),
+            )))
         }
     }
 
@@ -160,9 +161,10 @@ impl ConsumerAuthenticator {
     pub fn sign_in(&self, user: &str, password: &str) -> Result<FeedPrincipal, ConsumerRejection> {
         let password = password.trim();
         self.check_available()?;
-        let reader = match user == CONNECTION_STRING {
-            true => self.by_policy(password),
-            false => self.by_token(user, password),
+        let reader = if user == CONNECTION_STRING {
+            self.by_policy(password)
+        } else {
+            self.by_token(user, password)
         };
         self.check(reader.map_err(|denied| self.unless_overdue(denied))?)
     }
@@ -188,18 +190,20 @@ impl ConsumerAuthenticator {
 
     /// While catalog changes are overdue, credentials that are unknown here may be new ones.
     fn unless_overdue(&self, denied: ConsumerRejection) -> ConsumerRejection {
-        match self.backend.is_catalog_lease_healthy() {
-            true => denied,
-            false => ConsumerRejection::Unavailable,
+        if self.backend.is_catalog_lease_healthy() {
+            denied
+        } else {
+            ConsumerRejection::Unavailable
         }
     }
 
     /// # Errors
     /// `Unavailable`: this node is starting, has a stale catalog, or is isolated.
     pub fn check_available(&self) -> Result<(), ConsumerRejection> {
-        match self.backend.serves_consumers() {
-            true => Ok(()),
-            false => Err(ConsumerRejection::Unavailable),
+        if self.backend.serves_consumers() {
+            Ok(())
+        } else {
+            Err(ConsumerRejection::Unavailable)
         }
     }
 
@@ -243,12 +247,13 @@ impl ConsumerAuthenticator {
             }
             _ => false,
         };
-        match is_permitted {
-            true => Ok(()),
-            false => Err(access_denied(format!(
-                "the session of this client id belongs to {owner}; use another client id, or a token with that token's \
-                 name and permissions, or revoke that token, or delete the session with `holdfast group delete`"
-            ))),
+        if is_permitted {
+            Ok(())
+        } else {
+            Err(access_denied(format!(
+            "the session of this client id belongs to {owner}; use another client id, or a token with that token's \
+             name and permissions, or revoke that token, or delete the session with `holdfast group delete`"
+        )))
         }
     }
 
@@ -262,9 +267,10 @@ impl ConsumerAuthenticator {
     }
 
     fn check_enabled(&self, tenant: TenantId) -> Result<(), ConsumerRejection> {
-        match self.backend.tenants().borrow().is_enabled(tenant) {
-            true => Ok(()),
-            false => Err(access_denied("the tenant is disabled")),
+        if self.backend.tenants().borrow().is_enabled(tenant) {
+            Ok(())
+        } else {
+            Err(access_denied("the tenant is disabled"))
         }
     }
 
@@ -382,9 +388,10 @@ impl ConsumerAuthenticator {
     /// `Unavailable` on any other stamp.
     pub fn check_active(&self, tenant: TenantId) -> Result<(), ConsumerRejection> {
         let phase = self.backend.tenants().borrow().stamps().phase(tenant);
-        match phase.accepts_writes() || phase.is_source() {
-            true => Ok(()),
-            false => Err(ConsumerRejection::Unavailable),
+        if phase.accepts_writes() || phase.is_source() {
+            Ok(())
+        } else {
+            Err(ConsumerRejection::Unavailable)
         }
     }
 
@@ -414,9 +421,10 @@ impl ConsumerAuthenticator {
             ConsumerCredential::Token { id, expires } => *expires > now() && access.borrow().tokens.contains_key(id),
             ConsumerCredential::Policy(verified) => verified.is_valid(&access.borrow(), reader.tenant),
         };
-        match is_valid {
-            true => self.check_enabled(reader.tenant),
-            false => Err(access_denied("the token was revoked or has expired")),
+        if is_valid {
+            self.check_enabled(reader.tenant)
+        } else {
+            Err(access_denied("the token was revoked or has expired"))
         }
     }
 }

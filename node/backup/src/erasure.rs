@@ -150,9 +150,12 @@ pub async fn erasures(store: &BlobStore, history: &BackupHistory) -> Result<Eras
         let (partial, records): (Vec<_>, Vec<_>) = records
             .into_iter()
             .partition(|record| record.name.ends_with(PARTIAL_SUFFIX));
-        let record_applies = |recorded: &Lineage, at| match source_lineage.ancestors.is_empty() {
-            true => applies(recorded, at),
-            false => applies(&source_lineage, at),
+        let record_applies = |recorded: &Lineage, at| {
+            if source_lineage.ancestors.is_empty() {
+                applies(recorded, at)
+            } else {
+                applies(&source_lineage, at)
+            }
         };
         for record in partial {
             match store.get_json::<PartialErasure>(&record.name).await {

@@ -29,8 +29,9 @@ pub(crate) fn read(data_dir: &Path) -> Option<DrillReport> {
 
 /// Removes the file, unless another drill has replaced `report`.
 pub(crate) fn remove(data_dir: &Path, report: &DrillReport) -> io::Result<()> {
-    match read(data_dir).is_some_and(|pending| pending.at == report.at) {
-        true => fs::remove_file(data_dir.join(FILE)),
-        false => Ok(()),
+    if read(data_dir).is_some_and(|pending| pending.at == report.at) {
+        fs::remove_file(data_dir.join(FILE))
+    } else {
+        Ok(())
     }
 }

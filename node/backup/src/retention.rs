@@ -184,9 +184,10 @@ async fn expired_relatives(
             .any(|listed| listed.name.starts_with(&other.erasure_folder()));
         let is_needed =
             has_erasures && oldest_remaining.is_some_and(|older| other_lineage.has_replaced(older, last_write));
-        let cutoff = match is_needed {
-            true => Timestamp(0),
-            false => before(now, retention.max(own_retention)),
+        let cutoff = if is_needed {
+            Timestamp(0)
+        } else {
+            before(now, retention.max(own_retention))
         };
         let expired = RetentionCandidates::from_listing(&all).expire_all(&all, cutoff);
         if expired.objects.is_empty() {
@@ -194,9 +195,10 @@ async fn expired_relatives(
         }
         result.oldest_retained = result.oldest_retained.min(expired.oldest_retained);
         for name in expired.objects {
-            match name.ends_with(".json") {
-                true => result.metadata.push(name),
-                false => result.objects.push(name),
+            if name.ends_with(".json") {
+                result.metadata.push(name)
+            } else {
+                result.objects.push(name)
             }
         }
     }
@@ -251,15 +253,16 @@ impl RetentionCandidates {
     fn expire_all(self, all: &[BlobMetadata], cutoff: Timestamp) -> ExpiredBackupObjects {
         let is_expired = all.iter().all(|listed| listed.modified < cutoff);
         let firsts = self.bases.values().filter_map(|of_shard| Some(of_shard.first()?.0));
-        match is_expired {
-            true => ExpiredBackupObjects {
+        if is_expired {
+            ExpiredBackupObjects {
                 objects: all.iter().map(|listed| listed.name.clone()).collect(),
                 oldest_retained: Timestamp(u64::MAX),
-            },
-            false => ExpiredBackupObjects {
+            }
+        } else {
+            ExpiredBackupObjects {
                 objects: Vec::new(),
                 oldest_retained: firsts.min().unwrap_or_default(),
-            },
+            }
         }
     }
 

@@ -245,12 +245,13 @@ impl FlakyStore {
     }
 
     fn check(&self) -> Result<()> {
-        match self.is_unreachable.load(Ordering::Relaxed) {
-            true => Err(Error::Generic {
+        if self.is_unreachable.load(Ordering::Relaxed) {
+            Err(Error::Generic {
                 store: "memory",
                 source: "the network is down".into(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 }

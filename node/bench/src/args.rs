@@ -160,8 +160,8 @@ pub struct BenchArgs {
 
 impl BenchArgs {
     pub(crate) fn is_selected(&self, section: BenchSection) -> bool {
-        match self.sections.is_empty() {
-            true => !matches!(
+        if self.sections.is_empty() {
+            !matches!(
                 section,
                 BenchSection::Scale
                     | BenchSection::Sustained
@@ -171,8 +171,9 @@ impl BenchArgs {
                     | BenchSection::Encryption
                     | BenchSection::Payloads
                     | BenchSection::Sql
-            ),
-            false => self.sections.contains(&section),
+            )
+        } else {
+            self.sections.contains(&section)
         }
     }
 

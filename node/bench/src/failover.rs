@@ -147,9 +147,10 @@ impl WriteGaps {
             let Some(gap) = longest_gap_us(times, fault.from_us, fault.to_us) else {
                 continue;
             };
-            match fault.leaders.get(shard) == Some(&fault.victim) {
-                true => self.affected.push(gap as f64 / 1e3),
-                false => self.others.push(gap as f64 / 1e3),
+            if fault.leaders.get(shard) == Some(&fault.victim) {
+                self.affected.push(gap as f64 / 1e3)
+            } else {
+                self.others.push(gap as f64 / 1e3)
             }
         }
         self.longest

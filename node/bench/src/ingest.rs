@@ -83,12 +83,11 @@ pub fn measure(
     report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let mosquitto = match MosquittoBroker::is_installed() {
-        true => Some(MosquittoBroker::start(interrupt)?),
-        false => {
-            report.note("Mosquitto is not installed (apt-get install mosquitto), so there is no comparison");
-            None
-        }
+    let mosquitto = if MosquittoBroker::is_installed() {
+        Some(MosquittoBroker::start(interrupt)?)
+    } else {
+        report.note("Mosquitto is not installed (apt-get install mosquitto), so there is no comparison");
+        None
     };
     let mut servers = vec![BenchServer::for_cluster(cluster)?];
     servers.extend(mosquitto.as_ref().map(|mosquitto| BenchServer {

@@ -171,11 +171,12 @@ impl<'a> QueryRunner<'a> {
             }
         }
         let expected = (1..=self.devices).filter(|number| number % ONE_IN == 7).count();
-        match found == expected {
-            true => Ok(started.elapsed()),
-            false => Err(HarnessError::Failed(format!(
+        if found == expected {
+            Ok(started.elapsed())
+        } else {
+            Err(HarnessError::Failed(format!(
                 "{found} devices were found instead of {expected}"
-            ))),
+            )))
         }
     }
 
@@ -186,12 +187,13 @@ impl<'a> QueryRunner<'a> {
             by: vec!["tags.site".to_owned()],
             ..QueryBody::default()
         })?;
-        match count == u64::from(self.devices) {
-            true => Ok(started.elapsed()),
-            false => Err(HarnessError::Failed(format!(
+        if count == u64::from(self.devices) {
+            Ok(started.elapsed())
+        } else {
+            Err(HarnessError::Failed(format!(
                 "{count} devices were counted instead of {}",
                 self.devices
-            ))),
+            )))
         }
     }
 

@@ -82,9 +82,10 @@ fn definition(fields: &[(&str, &str)]) -> Map<String, Value> {
 fn set_rules(cluster: &LocalCluster, rules: &[NamedRule], is_present: bool) -> Result<(), HarnessError> {
     let (runtime, client) = (cluster.runtime(), &cluster.clients()[0]);
     for (name, rule) in rules {
-        let changed = match is_present {
-            true => runtime.block_on(client.put_rule(name, rule)).map(drop),
-            false => runtime.block_on(client.delete_rule(name)).map(drop),
+        let changed = if is_present {
+            runtime.block_on(client.put_rule(name, rule)).map(drop)
+        } else {
+            runtime.block_on(client.delete_rule(name)).map(drop)
         };
         changed.map_err(|error| HarnessError::new("failed to change a rule", error))?;
     }

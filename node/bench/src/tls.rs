@@ -76,12 +76,11 @@ fn connects(
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let (certificate, key) = certificate(cluster)?;
-    let mosquitto = match MosquittoBroker::is_installed() {
-        true => Some(MosquittoBroker::start_with(Some((&certificate, &key)), interrupt)?),
-        false => {
-            report.note("Mosquitto is not installed (apt-get install mosquitto), so there is no comparison");
-            None
-        }
+    let mosquitto = if MosquittoBroker::is_installed() {
+        Some(MosquittoBroker::start_with(Some((&certificate, &key)), interrupt)?)
+    } else {
+        report.note("Mosquitto is not installed (apt-get install mosquitto), so there is no comparison");
+        None
     };
     let secure = |mode| {
         let roots = roots.to_owned();

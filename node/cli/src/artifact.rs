@@ -81,9 +81,10 @@ pub struct ArtifactRefArgs {
 
 fn life(text: &str) -> Result<Duration, String> {
     let life = actors::wire::duration::parse(text)?;
-    match (Duration::from_secs(60)..=Duration::from_secs(90 * 24 * 3600)).contains(&life) {
-        true => Ok(life),
-        false => Err("must be between 1m and 90d".into()),
+    if (Duration::from_secs(60)..=Duration::from_secs(90 * 24 * 3600)).contains(&life) {
+        Ok(life)
+    } else {
+        Err("must be between 1m and 90d".into())
     }
 }
 

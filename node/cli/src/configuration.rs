@@ -135,9 +135,10 @@ fn print_explanation(device: &str, settings: &[SettingView]) {
 
 fn setting(setting: &SettingView) -> Vec<String> {
     // Keep the quotes: 30 and "30" are different values.
-    let value = match setting.overridden {
-        true => format!("{} (set by an operator)", setting.value),
-        false => setting.value.to_string(),
+    let value = if setting.overridden {
+        format!("{} (set by an operator)", setting.value)
+    } else {
+        setting.value.to_string()
     };
     vec![
         setting.path.clone(),

@@ -16,9 +16,10 @@ pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
     let cell = |value: &Value| {
         let text = cell_text(value);
         let text = if value.is_string() { escape_formula(&text) } else { text };
-        match text.contains([',', ';', '"']) {
-            true => format!("\"{}\"", text.replace('"', "\"\"")),
-            false => text,
+        if text.contains([',', ';', '"']) {
+            format!("\"{}\"", text.replace('"', "\"\""))
+        } else {
+            text
         }
     };
     cells.into_iter().map(cell).collect::<Vec<_>>().join(",") + "\n"
@@ -27,9 +28,10 @@ pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
 /// Formats text without replacing line breaks. Empty text is quoted, to distinguish it from NULL.
 pub fn multiline_cell(text: &str) -> String {
     let text = escape_formula(text);
-    match text.is_empty() || text.contains([',', ';', '"', '\t', '\n', '\r']) {
-        true => format!("\"{}\"", text.replace('"', "\"\"")),
-        false => text,
+    if text.is_empty() || text.contains([',', ';', '"', '\t', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text
     }
 }
 
@@ -45,9 +47,10 @@ fn is_formula(text: &str) -> bool {
 
 /// Prefixes an apostrophe to prevent formula injection.
 fn escape_formula(text: &str) -> String {
-    match is_formula(text) {
-        true => format!("'{text}"),
-        false => text.to_owned(),
+    if is_formula(text) {
+        format!("'{text}")
+    } else {
+        text.to_owned()
     }
 }
 

@@ -95,11 +95,12 @@ fn read_payload(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     const BYTES_MAX: u64 = 2 << 20;
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    match bytes.len() as u64 > BYTES_MAX {
-        true => Err(std::io::Error::other(
+    if bytes.len() as u64 > BYTES_MAX {
+        Err(std::io::Error::other(
             "it exceeds 2 MiB, the maximum of limits.http_body_bytes_max",
-        )),
-        false => Ok(bytes),
+        ))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -210,9 +211,10 @@ fn required_message_id(queue: &MessageQueueArgs) -> Result<&str, CliError> {
 
 /// The message id, or `None` for all messages.
 fn selected_message_id(queue: &MessageQueueArgs) -> Result<Option<&str>, CliError> {
-    match queue.all {
-        true => Ok(None),
-        false => required_message_id(queue).map(Some),
+    if queue.all {
+        Ok(None)
+    } else {
+        required_message_id(queue).map(Some)
     }
 }
 

@@ -108,9 +108,12 @@ pub fn render_full_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Opt
 fn escape_controls(cell: &mut String) {
     let is_unsafe = |c: char| c.is_control() && c != '\n';
     if cell.contains(is_unsafe) {
-        let escaped = |c: char| match is_unsafe(c) {
-            true => c.escape_default().to_string(),
-            false => c.to_string(),
+        let escaped = |c: char| {
+            if is_unsafe(c) {
+                c.escape_default().to_string()
+            } else {
+                c.to_string()
+            }
         };
         *cell = cell.chars().map(escaped).collect();
     }

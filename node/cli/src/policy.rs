@@ -118,9 +118,10 @@ pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliEr
         }
         PolicyCommand::Show { one, event_hub } => {
             let policy = client(&one.target)?.get_policy_keys(&one.name).await?;
-            let kind = match event_hub {
-                true => ConnectionStringKind::EventHub,
-                false => ConnectionStringKind::Primary,
+            let kind = if event_hub {
+                ConnectionStringKind::EventHub
+            } else {
+                ConnectionStringKind::Primary
             };
             print_connection_string(&policy, kind, output)?;
         }
@@ -198,9 +199,10 @@ const KEYS_BYTES_MAX: u64 = 64 * 1024;
 /// Reads two keys, one per line.
 fn read_keys(file: &Path) -> Result<[String; 2], CliError> {
     let mut bytes = Vec::new();
-    let read = match file == Path::new("-") {
-        true => std::io::stdin().take(KEYS_BYTES_MAX).read_to_end(&mut bytes),
-        false => std::fs::File::open(file).and_then(|file| file.take(KEYS_BYTES_MAX).read_to_end(&mut bytes)),
+    let read = if file == Path::new("-") {
+        std::io::stdin().take(KEYS_BYTES_MAX).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(file).and_then(|file| file.take(KEYS_BYTES_MAX).read_to_end(&mut bytes))
     };
     let name = file.display();
     let unreadable = || CliError::new(Exit::BadInput, format!("{name} cannot be read"));

@@ -92,8 +92,9 @@ async fn probe(args: &ProbeArgs, path: &str) -> Result<String, String> {
         .await
         .map_err(|error| node_api::client::root_cause(&error))?;
     let (status, text) = (response.status(), response.text().await.unwrap_or_default());
-    match status.is_success() {
-        true => Ok(text),
-        false => Err(format!("{status}: {text}")),
+    if status.is_success() {
+        Ok(text)
+    } else {
+        Err(format!("{status}: {text}"))
     }
 }

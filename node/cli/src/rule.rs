@@ -104,9 +104,10 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
             }
         }
         RuleCommand::Test { file, from, to, target } => {
-            let (name, rule) = match file.exists() || file.as_os_str() == "-" {
-                true => read(&file).map(|(name, rule)| (name.unwrap_or("rule".to_owned()), Some(rule)))?,
-                false => (file.display().to_string(), None),
+            let (name, rule) = if file.exists() || file.as_os_str() == "-" {
+                read(&file).map(|(name, rule)| (name.unwrap_or("rule".to_owned()), Some(rule)))?
+            } else {
+                (file.display().to_string(), None)
             };
             let params = BacktestParams {
                 from: Some(from),

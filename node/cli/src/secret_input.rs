@@ -17,9 +17,10 @@ pub fn read(what: &str, file: &Path) -> Result<String, CliError> {
         .because(cause)
     };
     let mut bytes = Vec::new();
-    let read = match file == Path::new("-") {
-        true => std::io::stdin().take(BYTES_MAX).read_to_end(&mut bytes),
-        false => std::fs::File::open(file).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)),
+    let read = if file == Path::new("-") {
+        std::io::stdin().take(BYTES_MAX).read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(file).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
     };
     read.map_err(|error| failed(error.to_string()))?;
     actors::wire::text::decode(&bytes).map_err(|error| failed(error.to_string()))

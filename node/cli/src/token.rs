@@ -138,9 +138,10 @@ async fn list(args: &ListApiTokensArgs, output: OutputMode) -> Result<(), CliErr
         return Ok(());
     }
     let row = |token: ApiTokenView| {
-        let scopes = match token.scopes.is_empty() {
-            true => "all".to_owned(),
-            false => token.scopes.join(" "),
+        let scopes = if token.scopes.is_empty() {
+            "all".to_owned()
+        } else {
+            token.scopes.join(" ")
         };
         let role = AccessRole::parse(&token.role).map_or(token.role, |known| known.display_name().to_owned());
         let tenant = token.tenant.unwrap_or_else(|| "-".to_owned());

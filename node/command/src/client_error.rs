@@ -185,13 +185,14 @@ fn from_response(response: &ErrorResponse) -> CliError {
     };
     let summary = format!("{method} {path} failed with status {}", response.status);
     let error = CliError::new(exit, summary);
-    match response.is_token_quoted {
-        true => error
+    if response.is_token_quoted {
+        error
             .because(format!(
                 "{reason}\nthe token that was sent starts and ends with a quotation mark"
             ))
-            .advise("remove the quotation marks from --token or HOLDFAST_TOKEN"),
-        false => error.because(reason).advise(advice),
+            .advise("remove the quotation marks from --token or HOLDFAST_TOKEN")
+    } else {
+        error.because(reason).advise(advice)
     }
 }
 

@@ -55,9 +55,10 @@ impl BackupLocation {
     pub fn parse(text: &str, base: &Path) -> Result<Self, String> {
         let text = text.trim();
         let Some((scheme, rest)) = text.split_once("://") else {
-            return match text.is_empty() {
-                true => Err("is empty; use a directory or s3://BUCKET/PREFIX".to_owned()),
-                false => Ok(Self::Directory(base.join(text))),
+            return if text.is_empty() {
+                Err("is empty; use a directory or s3://BUCKET/PREFIX".to_owned())
+            } else {
+                Ok(Self::Directory(base.join(text)))
             };
         };
         match scheme.to_ascii_lowercase().as_str() {

@@ -54,9 +54,10 @@ fn secret_files(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         ("oidc", "client_secret"),
     ];
     // Skip the permission check if the configuration has not been written to a file yet.
-    let permission_error = match config.file.exists() {
-        true => check_private(&config.file, 0o037).err(),
-        false => None,
+    let permission_error = if config.file.exists() {
+        check_private(&config.file, 0o037).err()
+    } else {
+        None
     };
     for (section, name) in inline {
         if let (Some(reason), ValueSource::Line(_)) = (&permission_error, reader.source(section, name)) {

@@ -106,9 +106,10 @@ pub fn parse_upstream(text: &str) -> Result<Vec<String>, &'static str> {
         let url = url.trim().trim_end_matches('/').to_ascii_lowercase();
         let host =
             super::stamp::host_of(&url).ok_or("must be https://HOST[:PORT]; separate several URLs with commas")?;
-        match url.starts_with("https://") || is_loopback(&host) {
-            true => Ok(url),
-            false => Err("must use https://; plain HTTP is allowed only on loopback"),
+        if url.starts_with("https://") || is_loopback(&host) {
+            Ok(url)
+        } else {
+            Err("must use https://; plain HTTP is allowed only on loopback")
         }
     });
     checked.collect()

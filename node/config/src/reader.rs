@@ -575,9 +575,10 @@ impl<'a> ConfigReader<'a> {
             (self.lines.line_of(start), key, hint)
         });
         for (line, key, reason) in reported.collect::<Vec<_>>() {
-            let key = match key.len() <= KEY_BYTES_MAX {
-                true => key,
-                false => quoted(&key).to_string(),
+            let key = if key.len() <= KEY_BYTES_MAX {
+                key
+            } else {
+                quoted(&key).to_string()
             };
             self.reject_line(line, &key, reason);
         }

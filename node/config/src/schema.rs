@@ -147,9 +147,10 @@ fn members_or_seeds(reader: &mut ConfigReader<'_>, me: Option<NodeId>) -> (Vec<C
         return (Vec::new(), join);
     }
     let members = members::read(reader);
-    match members.iter().any(|member| Some(member.id) == me) {
-        true => (members, Vec::new()),
-        false => (Vec::new(), join),
+    if members.iter().any(|member| Some(member.id) == me) {
+        (members, Vec::new())
+    } else {
+        (Vec::new(), join)
     }
 }
 

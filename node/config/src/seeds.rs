@@ -24,9 +24,10 @@ const HTTPS: &str = "https://";
 
 impl SeedNode {
     pub fn url(&self) -> String {
-        match self.tls {
-            true => self.to_string(),
-            false => format!("http://{}", self.address),
+        if self.tls {
+            self.to_string()
+        } else {
+            format!("http://{}", self.address)
         }
     }
 }

@@ -390,10 +390,9 @@ fn https_seed_requires_ca() {
     let dir = tempfile::tempdir().expect("temp dir");
     certificates(dir.path());
     let check = |lines: &str| {
-        let text = SMALL.lines().map(|line| match line.starts_with("members") {
-            true => lines,
-            false => line,
-        });
+        let text = SMALL
+            .lines()
+            .map(|line| if line.starts_with("members") { lines } else { line });
         let text = text.collect::<Vec<_>>().join("\n");
         let read = parse(&dir.path().join("node.toml"), &text, BTreeMap::new());
         read.map(|(config, _)| config.cluster).map_err(|e| e.to_string())

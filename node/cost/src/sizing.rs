@@ -59,9 +59,10 @@ impl SizingModel<'_> {
         let feed_bytes_per_sec = load.writes_per_sec() * row(machine.feed_row_bytes);
         // Disks are still sized for two copies, which a replica has after a move or a restore.
         let pack_bytes = load.payload_bytes * (load.messages_per_sec / load.devices).max(1.0);
-        let feed_growth = match pack_bytes >= SHARED_PACK_BYTES_MIN {
-            true => load.writes_per_sec() * machine.feed_row_bytes,
-            false => feed_bytes_per_sec,
+        let feed_growth = if pack_bytes >= SHARED_PACK_BYTES_MIN {
+            load.writes_per_sec() * machine.feed_row_bytes
+        } else {
+            feed_bytes_per_sec
         };
         let data_bytes = REPLICAS
             * (retained_messages * row(machine.telemetry_row_bytes)

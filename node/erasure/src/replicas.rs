@@ -43,9 +43,10 @@ pub(crate) fn voters(cluster: &Cluster, shard: ShardId) -> Result<Vec<NodeId>> {
         .unwrap_or_default();
     let leader = cluster.leader(shard);
     voters.sort_by_key(|node| Some(*node) != leader);
-    match voters.is_empty() {
-        true => Err(ErasureError::Unavailable(format!("shard {shard} has no replicas yet"))),
-        false => Ok(voters),
+    if voters.is_empty() {
+        Err(ErasureError::Unavailable(format!("shard {shard} has no replicas yet")))
+    } else {
+        Ok(voters)
     }
 }
 

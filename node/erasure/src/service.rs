@@ -286,11 +286,12 @@ impl ErasureService {
             only_unfinished: true,
             ..newest(tenant, UNFINISHED_MAX)
         };
-        match self.read(query).await?.len() < UNFINISHED_MAX as usize {
-            true => Ok(()),
-            false => Err(ErasureError::Conflict(format!(
+        if self.read(query).await?.len() < UNFINISHED_MAX as usize {
+            Ok(())
+        } else {
+            Err(ErasureError::Conflict(format!(
                 "{UNFINISHED_MAX} erasures are unfinished, so no further one was created; see `holdfast erase list`"
-            ))),
+            )))
         }
     }
 

@@ -79,9 +79,10 @@ pub fn millis(ms: f64) -> String {
             value if value >= 1.0 => format!("{value:.2}"),
             value => format!("{value:.3}"),
         };
-        match text.contains('.') {
-            true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-            false => text,
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text
         }
     };
     match ms {

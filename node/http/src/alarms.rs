@@ -163,9 +163,10 @@ pub async fn acknowledge(
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let input: AcknowledgeBody = match body.bytes.is_empty() {
-        true => AcknowledgeBody::default(),
-        false => body.object(&[JSON])?,
+    let input: AcknowledgeBody = if body.bytes.is_empty() {
+        AcknowledgeBody::default()
+    } else {
+        body.object(&[JSON])?
     };
     let (rule, device) = parse_id(&context, &id)?;
     let (by, note) = (caller_name(&context), input.note);
@@ -224,9 +225,10 @@ pub async fn clear(
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let input: AcknowledgeBody = match body.bytes.is_empty() {
-        true => AcknowledgeBody::default(),
-        false => body.object(&[JSON])?,
+    let input: AcknowledgeBody = if body.bytes.is_empty() {
+        AcknowledgeBody::default()
+    } else {
+        body.object(&[JSON])?
     };
     let (rule, device) = parse_id(&context, &id)?;
     if context.app.backend.level() < Level::ALARM_EDITS {
@@ -245,8 +247,9 @@ pub async fn clear(
 /// Returns the caller's display name.
 fn caller_name(context: &HttpRequestContext) -> String {
     let by = context.actor();
-    match by.name.is_empty() {
-        true => by.who,
-        false => by.name,
+    if by.name.is_empty() {
+        by.who
+    } else {
+        by.name
     }
 }

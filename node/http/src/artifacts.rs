@@ -106,9 +106,10 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
         .requested_timeout()
         .unwrap_or_else(|| context.app.live.deadline());
     let copies = wait_for_replication(&context.app, id, timeout).await;
-    let mut response = match existed {
-        true => HttpResponse::Ok(),
-        false => HttpResponse::Created(),
+    let mut response = if existed {
+        HttpResponse::Ok()
+    } else {
+        HttpResponse::Created()
     };
     Ok(response.json(view(id, &image, &copies)))
 }
@@ -252,9 +253,10 @@ pub async fn make_link(
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let LinkBody { ttl_secs } = match body.bytes.is_empty() {
-        true => LinkBody::default(),
-        false => body.object(&[JSON])?,
+    let LinkBody { ttl_secs } = if body.bytes.is_empty() {
+        LinkBody::default()
+    } else {
+        body.object(&[JSON])?
     };
     let secs = ttl_secs.unwrap_or(LINK_SECS);
     if !LINK_SECS_RANGE.contains(&secs) {
@@ -351,9 +353,10 @@ async fn next_chunk(app: &HttpAppState, download: &ImageDownload, left: std::ops
     }
     let bytes = usize::try_from(left.end - left.start).unwrap_or(usize::MAX);
     let chunk = download.read_chunk(left.start, bytes).await?;
-    match chunk.is_empty() {
-        true => Err(io::ErrorKind::UnexpectedEof.into()),
-        false => Ok(chunk),
+    if chunk.is_empty() {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    } else {
+        Ok(chunk)
     }
 }
 

@@ -199,9 +199,10 @@ fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
         .into_iter()
         .filter(|role| role.permissions().has(permission));
     let roles: Vec<&str> = roles.map(AccessRole::display_name).collect();
-    let scope_hint = match permission.is_tenant_scoped() {
-        true => "",
-        false => " (cluster tokens only; tenant tokens cannot have it)",
+    let scope_hint = if permission.is_tenant_scoped() {
+        ""
+    } else {
+        " (cluster tokens only; tenant tokens cannot have it)"
     };
     let detail = format!(
         "this request needs the permission {}, which the token does not have; roles with it: {}{scope_hint}",
@@ -228,9 +229,10 @@ async fn identify(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
             Err(problem)
                 if problem.kind == ProblemKind::Unauthenticated && stale_catalog::has_catalog_credential(request) =>
             {
-                match app.backend.caught_up() && app.backend.sync_catalog(SYNC_TIMEOUT).await {
-                    true => principal(request),
-                    false => Err(stale_catalog::not_current()),
+                if app.backend.caught_up() && app.backend.sync_catalog(SYNC_TIMEOUT).await {
+                    principal(request)
+                } else {
+                    Err(stale_catalog::not_current())
                 }
             }
             verdict => verdict,
@@ -286,9 +288,12 @@ fn authenticate_token(
         let text = std::str::from_utf8(presented).ok();
         let (id, secret) = text.and_then(access::parse).ok_or_else(unknown)?;
         let access = current_access(app, request)?;
-        let token = verify_token(&access, id, secret, now()).map_err(|error| match app.backend.caught_up() {
-            true => invalid_token(&error),
-            false => stale_catalog::not_current(),
+        let token = verify_token(&access, id, secret, now()).map_err(|error| {
+            if app.backend.caught_up() {
+                invalid_token(&error)
+            } else {
+                stale_catalog::not_current()
+            }
         })?;
         let who = Caller::Token {
             id: id.to_owned(),

@@ -34,17 +34,16 @@ pub async fn post(
 }
 
 fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -> Result<Rule, HttpProblem> {
-    let text = match body.bytes.is_empty() {
-        false => super::rules::rule_json(body)?,
-        true => {
-            let at = (context.tenant, DefinitionKind::Rule, name.to_owned());
-            let definitions = context.app.backend.definitions();
-            let known = definitions.get(&at).map(|definition| definition.text.clone());
-            known.ok_or_else(|| {
-                let detail = format!("there is no rule {name:?}; send the rule to test in the request body");
-                HttpProblem::new(ProblemKind::RuleNotFound, detail)
-            })?
-        }
+    let text = if !body.bytes.is_empty() {
+        super::rules::rule_json(body)?
+    } else {
+        let at = (context.tenant, DefinitionKind::Rule, name.to_owned());
+        let definitions = context.app.backend.definitions();
+        let known = definitions.get(&at).map(|definition| definition.text.clone());
+        known.ok_or_else(|| {
+            let detail = format!("there is no rule {name:?}; send the rule to test in the request body");
+            HttpProblem::new(ProblemKind::RuleNotFound, detail)
+        })?
     };
     let rule = super::rules::read(name, &text)?;
     rule.ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the rule is disabled: mode = \"off\""))

@@ -105,9 +105,10 @@ fn led_shard<'a>(context: &'a HttpRequestContext, shard: &str) -> Result<(&'a Ba
     let shard =
         shard.ok_or_else(|| HttpProblem::new(ProblemKind::ShardNotFound, "a shard must be a number or `catalog`"))?;
     let source = source(context)?;
-    match source.leads(shard) {
-        true => Ok((source, shard)),
-        false => Err(not_leader(shard)),
+    if source.leads(shard) {
+        Ok((source, shard))
+    } else {
+        Err(not_leader(shard))
     }
 }
 

@@ -67,9 +67,10 @@ pub async fn get(request: HttpRequest) -> HttpResponse {
             .and_then(|value| value.to_str().ok())
             .is_some_and(|value| value.contains(text))
     };
-    let mut response = match has(IF_NONE_MATCH, &page.etag) {
-        true => HttpResponse::NotModified(),
-        false => HttpResponse::Ok(),
+    let mut response = if has(IF_NONE_MATCH, &page.etag) {
+        HttpResponse::NotModified()
+    } else {
+        HttpResponse::Ok()
     };
     let control = request
         .app_data::<web::Data<HttpAppState>>()
@@ -89,11 +90,12 @@ pub async fn get(request: HttpRequest) -> HttpResponse {
         .insert_header((CONTENT_TYPE, "text/html; charset=utf-8"))
         .insert_header((REFERRER_POLICY, "no-referrer"))
         .insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff"));
-    match has(ACCEPT_ENCODING, "gzip") {
-        true => response
+    if has(ACCEPT_ENCODING, "gzip") {
+        response
             .insert_header((CONTENT_ENCODING, "gzip"))
-            .body(page.compressed.clone()),
-        false => response.body(PAGE),
+            .body(page.compressed.clone())
+    } else {
+        response.body(PAGE)
     }
 }
 

@@ -90,15 +90,17 @@ async fn import_all(
     options: &DeviceImportBody,
 ) -> Vec<Result<ImportOutcome, HttpProblem>> {
     let remaining = remaining_device_quota(context).await;
-    let guard = match remaining.is_some_and(|remaining| remaining < QUOTA_MARGIN) {
-        true => Some(context.app.import_near_quota.lock().await),
-        false => None,
+    let guard = if remaining.is_some_and(|remaining| remaining < QUOTA_MARGIN) {
+        Some(context.app.import_near_quota.lock().await)
+    } else {
+        None
     };
     let (mut records, mut outcomes) = (records.into_iter(), Vec::new());
     while records.len() > 0 {
-        let remaining = match guard.is_some() && !context.remaining().is_zero() {
-            true => remaining_device_quota(context).await,
-            false => None,
+        let remaining = if guard.is_some() && !context.remaining().is_zero() {
+            remaining_device_quota(context).await
+        } else {
+            None
         };
         // If the quota is exhausted, the cluster rejects each creation.
         let count = remaining
@@ -118,9 +120,10 @@ fn parse(json: &RawValue, ids: &mut HashSet<String>) -> Result<DeviceRecord, Htt
         return Err(invalid("a device must be a JSON object"));
     }
     let record: DeviceRecord = serde_json::from_str(json.get()).map_err(|error| invalid(error.to_string()))?;
-    match ids.insert(record.id.clone()) {
-        true => Ok(record),
-        false => Err(invalid("an earlier device of this request has the same id")),
+    if ids.insert(record.id.clone()) {
+        Ok(record)
+    } else {
+        Err(invalid("an earlier device of this request has the same id"))
     }
 }
 
@@ -173,9 +176,10 @@ async fn update(
     }: NewDevice,
     generate_keys: bool,
 ) -> Result<ImportOutcome, HttpProblem> {
-    let current = match record.has_credentials() || generate_keys {
-        true => read_unaudited(context, device).await?,
-        false => None,
+    let current = if record.has_credentials() || generate_keys {
+        read_unaudited(context, device).await?
+    } else {
+        None
     };
     let credentials =
         credentials(record, current.as_ref(), generate_keys)?.filter(|new| Some(&**new) != current.as_ref());

@@ -46,9 +46,10 @@ impl DeviceOrder {
         let (mut first, mut after, mut as_of) = (Vec::<(Value, SelectedFields)>::new(), None, None);
         loop {
             let page = crate::devices::search(context, filter, after, LIMIT_MAX, read.needs_twin()).await?;
-            let usage = match read.needs_usage() {
-                true => crate::usage::of_devices(context, &page.devices).await?,
-                false => Default::default(),
+            let usage = if read.needs_usage() {
+                crate::usage::of_devices(context, &page.devices).await?
+            } else {
+                Default::default()
             };
             for device in &page.devices {
                 let usage = usage.get(&device.view.id).copied().unwrap_or_default();

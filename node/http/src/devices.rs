@@ -225,9 +225,10 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
         // Check before deleting, so that the request is not left half done.
         backups::service(&context)?;
     }
-    let modules = match params.erase {
-        true => modules(&context, &device).await?,
-        false => Default::default(),
+    let modules = if params.erase {
+        modules(&context, &device).await?
+    } else {
+        Default::default()
     };
     let call = context.call(&device, Command::DeleteDevice { condition }, AccessKind::Write);
     let deleted = match call.await {
@@ -343,23 +344,25 @@ pub(super) async fn search(
 
 /// Hides individual enrollments from callers who may not read them.
 pub(super) fn restrict(context: &HttpRequestContext, filter: Expr) -> Expr {
-    match filter.names_identity_kind() && !context.principal.permissions.has(Permission::CredentialsManage) {
-        true => filter.and(
+    if filter.names_identity_kind() && !context.principal.permissions.has(Permission::CredentialsManage) {
+        filter.and(
             Expr::parse("identity != 'enrollment'", actors::expr::ExprDialect::Device)
                 .expect("the expression is valid"),
-        ),
-        false => filter,
+        )
+    } else {
+        filter
     }
 }
 
 /// Rejects an expression of this level while some node may be unable to parse it.
 pub(super) fn check_level(context: &HttpRequestContext, needed: Option<Level>) -> Result<(), HttpProblem> {
-    match needed.is_some_and(|needed| context.app.backend.level() < needed) {
-        true => Err(HttpProblem::new(
+    if needed.is_some_and(|needed| context.app.backend.level() < needed) {
+        Err(HttpProblem::new(
             ProblemKind::ClusterConflict,
             actors::expr::UPGRADE_NEEDED,
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -105,9 +105,10 @@ impl<T: AsyncRead + Unpin> AsyncRead for HeaderTimeoutStream<T> {
             return polled;
         }
         let is_late = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-        match is_late {
-            true => Poll::Ready(Ok(())),
-            false => Poll::Pending,
+        if is_late {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
         }
     }
 }

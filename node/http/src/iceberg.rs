@@ -86,12 +86,13 @@ pub async fn get_table(context: HttpRequestContext, path: web::Path<(String, Str
 
 pub async fn table_exists(context: HttpRequestContext, path: web::Path<(String, String)>) -> CatalogResponse {
     let (namespace, name) = &*path;
-    match table_names(&context, namespace).await?.contains(name) {
-        true => Ok(HttpResponse::NoContent().finish()),
-        false => Err(HttpProblem::new(
+    if table_names(&context, namespace).await?.contains(name) {
+        Ok(HttpResponse::NoContent().finish())
+    } else {
+        Err(HttpProblem::new(
             ProblemKind::NotFound,
             format!("the archive has no table {name}"),
-        )),
+        ))
     }
 }
 

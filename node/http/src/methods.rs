@@ -35,9 +35,10 @@ pub async fn post(
 ) -> Result<HttpResponse, HttpProblem> {
     let (id, name) = path.into_inner();
     let device = context.device(&id)?;
-    let request: MethodRequest = match body.bytes.is_empty() {
-        true => MethodRequest::default(),
-        false => body.object(&[JSON])?,
+    let request: MethodRequest = if body.bytes.is_empty() {
+        MethodRequest::default()
+    } else {
+        body.object(&[JSON])?
     };
     let timeout = timeout(request.timeout_ms, context.requested_timeout())?;
     let response = invoke(&context, &device, &name, request.payload, timeout).await?;

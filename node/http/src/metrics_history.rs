@@ -26,13 +26,14 @@ pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
     } else {
         Vec::new()
     };
-    let (tier, nodes) = match rollups
+    let (tier, nodes) = if rollups
         .iter()
         .filter_map(|node| node.samples.first())
         .any(|sample| is_expired(sample.load.at))
     {
-        true => (HistoryTier::Rollup, rollups),
-        false => (HistoryTier::Detail, read(HistoryTier::Detail).await),
+        (HistoryTier::Rollup, rollups)
+    } else {
+        (HistoryTier::Detail, read(HistoryTier::Detail).await)
     };
     Ok(HttpResponse::Ok().json(HistoryView {
         step_secs: tier.step_ms() / 1_000,

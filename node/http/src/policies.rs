@@ -34,9 +34,10 @@ pub async fn create(
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
-    let new: NewPolicy = match body.bytes.is_empty() {
-        true => NewPolicy::default(),
-        false => body.object(&[JSON])?,
+    let new: NewPolicy = if body.bytes.is_empty() {
+        NewPolicy::default()
+    } else {
+        body.object(&[JSON])?
     };
     let rights = rights(&new.rights, &name)?;
     require_rights(&context, &rights)?;

@@ -27,9 +27,10 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
     // Details may contain file names and peers, so only loopback clients see them.
     let local = is_local(request.peer_addr());
     for issue in app.backend.unready_reasons() {
-        reasons.push(match local && !issue.detail.is_empty() {
-            true => format!("{}: {}", issue.says, issue.detail),
-            false => issue.says,
+        reasons.push(if local && !issue.detail.is_empty() {
+            format!("{}: {}", issue.says, issue.detail)
+        } else {
+            issue.says
         });
     }
     if reasons.is_empty() && app.config.starting.load(Ordering::Acquire) {

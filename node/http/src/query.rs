@@ -103,9 +103,10 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
         }
         Some(selection) => {
             let mut items = Vec::with_capacity(page.devices.len());
-            let usage = match selection.needs_usage() {
-                true => crate::usage::of_devices(context, &page.devices).await?,
-                false => Default::default(),
+            let usage = if selection.needs_usage() {
+                crate::usage::of_devices(context, &page.devices).await?
+            } else {
+                Default::default()
             };
             for found in page.devices {
                 let twin: Option<TwinView> = match found.twin {
@@ -168,15 +169,14 @@ async fn wait_for_receipt(context: &HttpRequestContext, receipt: Option<&str>) -
     let bad = |expected: &str| bad_param("after", text, expected);
     let receipt: Receipt = text.parse().map_err(|error: InvalidReceipt| bad(&error.to_string()))?;
     loop {
-        let state = match usize::from(receipt.shard.0) < context.app.shard_count().await {
-            true => {
-                let state = context
-                    .app
-                    .backend
-                    .receipt(context.tenant, receipt, context.remaining());
-                context.finish(state, AccessKind::Read).await?
-            }
-            false => ReceiptState::Absent,
+        let state = if usize::from(receipt.shard.0) < context.app.shard_count().await {
+            let state = context
+                .app
+                .backend
+                .receipt(context.tenant, receipt, context.remaining());
+            context.finish(state, AccessKind::Read).await?
+        } else {
+            ReceiptState::Absent
         };
         match state {
             ReceiptState::Committed | ReceiptState::Recovered => return Ok(()),

@@ -30,15 +30,16 @@ impl FieldSelection {
             root: NameRoot::Id,
             steps: Vec::new(),
         });
-        match names.len() <= FIELDS_MAX {
-            true => Ok(Self {
+        if names.len() <= FIELDS_MAX {
+            Ok(Self {
                 names,
                 has_last_seen: false,
-            }),
-            false => Err(ExprParseError {
+            })
+        } else {
+            Err(ExprParseError {
                 position: 1,
                 reason: format!("more than {} fields cannot be selected", FIELDS_MAX - 1),
-            }),
+            })
         }
     }
 

@@ -123,9 +123,10 @@ fn names(text: &str) -> Result<Vec<FieldPath>, HttpProblem> {
     let names = FieldPath::parse_list(text, ExprDialect::Event).map_err(|_| bad_param("value", text, expected))?;
     let is_body =
         |name: &FieldPath| name.root == NameRoot::Event && name.steps.first().is_some_and(|step| step == "body");
-    match names.iter().all(is_body) {
-        true => Ok(names),
-        false => Err(bad_param("value", text, expected)),
+    if names.iter().all(is_body) {
+        Ok(names)
+    } else {
+        Err(bad_param("value", text, expected))
     }
 }
 

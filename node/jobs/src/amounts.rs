@@ -82,12 +82,13 @@ pub fn until(text: &str, now: Timestamp) -> Result<Timestamp, String> {
              \"2027-01-31T18:00:00Z\""
         )
     })?;
-    match ALLOWED_MS.contains(&at.0.saturating_sub(now.0)) {
-        true => Ok(at),
-        false => Err(format!(
+    if ALLOWED_MS.contains(&at.0.saturating_sub(now.0)) {
+        Ok(at)
+    } else {
+        Err(format!(
             "until is {}, but must be 1m to 90d from now",
             rfc3339::text(at)
-        )),
+        ))
     }
 }
 

@@ -294,9 +294,10 @@ fn twin(spec: &JobTwinSpec) -> Result<JobAction, InvalidJob> {
         tags: section(TwinSection::Tags, &spec.tags)?,
         desired: section(TwinSection::Desired, &spec.desired)?,
     };
-    match spec.tags.is_none() && spec.desired.is_none() {
-        true => Err(invalid("do.twin must contain tags, desired or both")),
-        false => Ok(work),
+    if spec.tags.is_none() && spec.desired.is_none() {
+        Err(invalid("do.twin must contain tags, desired or both"))
+    } else {
+        Ok(work)
     }
 }
 

@@ -61,9 +61,10 @@ impl BrokerDirectory {
         if let Some((_, answered)) = &*self.cached.borrow() {
             missing.retain(|node, _| !answered.contains_key(node));
         }
-        match 2 * missing.len() >= members {
-            true => brokers(missing, listener),
-            false => BTreeMap::new(),
+        if 2 * missing.len() >= members {
+            brokers(missing, listener)
+        } else {
+            BTreeMap::new()
         }
     }
 

@@ -243,9 +243,10 @@ impl KafkaClient {
     /// Rejects a request that lists more partitions than exist.
     pub fn check_partition_count(&self, count: usize) -> Result<(), MalformedKafkaRequest> {
         let all = FeedTopic::ALL.len() * usize::from(self.shared.backend.shard_count());
-        match count <= all {
-            true => Ok(()),
-            false => Err(MalformedKafkaRequest("partition count")),
+        if count <= all {
+            Ok(())
+        } else {
+            Err(MalformedKafkaRequest("partition count"))
         }
     }
 

@@ -220,9 +220,10 @@ async fn check_offset(client: &KafkaClient, group: &FeedGroupKey, part: FeedPart
         Err(_) => {
             let stored = backend.feed_group(group.clone(), DEADLINE).await.ok().flatten();
             let committed = stored.and_then(|stored| stored.cursors.get(&part).map(|cursor| cursor.next));
-            match committed.is_some_and(|committed| offset <= committed) {
-                true => KafkaErrorCode::None,
-                false => KafkaErrorCode::CoordinatorLoadInProgress,
+            if committed.is_some_and(|committed| offset <= committed) {
+                KafkaErrorCode::None
+            } else {
+                KafkaErrorCode::CoordinatorLoadInProgress
             }
         }
     }
@@ -241,9 +242,10 @@ fn may_commit(
     }
     let groups = &client.shared.groups;
     let is_from_member = identity.generation >= 0;
-    let operation = match is_from_member && !clears_offset {
-        true => Operation::ConsumeInGroup,
-        false => Operation::SetOffsets,
+    let operation = if is_from_member && !clears_offset {
+        Operation::ConsumeInGroup
+    } else {
+        Operation::SetOffsets
     };
     if let Err(code) = client.authorize_group(operation, group) {
         return code;

@@ -191,9 +191,10 @@ pub fn heartbeat(version: i16, reader: &mut KafkaReader<'_>) -> Parsed<(String, 
 /// Returns the group and the members. Before version 3, there is exactly one.
 pub fn leave_group(version: i16, reader: &mut KafkaReader<'_>) -> Parsed<(String, Vec<LeavingMember>)> {
     let group = reader.text()?;
-    let members = match version < 3 {
-        true => vec![(reader.text()?, None)],
-        false => reader.list(|reader| Ok((reader.text()?, reader.text_or_none()?)))?,
+    let members = if version < 3 {
+        vec![(reader.text()?, None)]
+    } else {
+        reader.list(|reader| Ok((reader.text()?, reader.text_or_none()?)))?
     };
     Ok((group, members))
 }

@@ -106,9 +106,10 @@ impl ServerCertVerifier for ServerCheck {
         _: &[u8],
         _: UnixTime,
     ) -> Verdict<ServerCertVerified> {
-        match self.0.as_ref().is_none_or(|expected| expected[..] == presented[..]) {
-            true => Ok(ServerCertVerified::assertion()),
-            false => Err(CertificateError::ApplicationVerificationFailure.into()),
+        if self.0.as_ref().is_none_or(|expected| expected[..] == presented[..]) {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::ApplicationVerificationFailure.into())
         }
     }
 

@@ -86,13 +86,12 @@ pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, 
             .map_err(|error| error.to_string())?,
     };
     socket.set_nodelay(true).map_err(|error| error.to_string())?;
-    let socket: Box<dyn ByteStream> = match is_tls {
-        true => {
-            let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-            let connected = TlsConnector::from(options.https.clone()).connect(name, socket).await;
-            Box::new(connected.map_err(|error| format!("the HTTPS handshake failed: {error}"))?)
-        }
-        false => Box::new(socket),
+    let socket: Box<dyn ByteStream> = if is_tls {
+        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+        let connected = TlsConnector::from(options.https.clone()).connect(name, socket).await;
+        Box::new(connected.map_err(|error| format!("the HTTPS handshake failed: {error}"))?)
+    } else {
+        Box::new(socket)
     };
     let limits = WebSocketConfig::default()
         .max_message_size(Some(CHUNK_BYTES))

@@ -288,9 +288,12 @@ impl Handler<PageFetched> for LiveHub {
             &page,
             &mut feed.term,
             &filters,
-            &mut |at, frame| match self.subscribers[recipients[at]].outbox.push(frame) {
-                true => delivered += 1,
-                false => missed += 1,
+            &mut |at, frame| {
+                if self.subscribers[recipients[at]].outbox.push(frame) {
+                    delivered += 1
+                } else {
+                    missed += 1
+                }
             },
         );
         counter!(LIVE_EVENTS).increment(delivered);

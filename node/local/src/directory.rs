@@ -327,9 +327,10 @@ impl ClusterDirectory {
     /// The development CA of this directory, created on first use.
     pub fn authority(&self) -> Result<CaDirectory, CliError> {
         let dir = self.path.join("ca");
-        match dir.exists() {
-            true => CaDirectory::open(&dir),
-            false => CaDirectory::init(&dir, &self.file.cluster_id, DAY * ROOT_DAYS),
+        if dir.exists() {
+            CaDirectory::open(&dir)
+        } else {
+            CaDirectory::init(&dir, &self.file.cluster_id, DAY * ROOT_DAYS)
         }
     }
 
@@ -425,9 +426,10 @@ impl ClusterDirectory {
     }
 
     fn root_key_toml(&self) -> &'static str {
-        match self.path.join(ROOT_KEY).exists() {
-            true => "root_key_file = \"../root_key\"\n",
-            false => "",
+        if self.path.join(ROOT_KEY).exists() {
+            "root_key_file = \"../root_key\"\n"
+        } else {
+            ""
         }
     }
 
@@ -542,9 +544,10 @@ fn listen_toml(node: &NodeEntry, peer_tls: bool) -> String {
     let postgres = node.postgres.map(|address| format!("postgres = \"{address}\"\n"));
     let plain = plain + &kafka.unwrap_or_default() + &amqp.unwrap_or_default() + &postgres.unwrap_or_default();
     let Some(tls) = &node.tls else { return plain };
-    let peers = match peer_tls {
-        true => "peer_mode = \"require\"\npeer_ca_file = \"../ca/ca.pem\"\n",
-        false => "",
+    let peers = if peer_tls {
+        "peer_mode = \"require\"\npeer_ca_file = \"../ca/ca.pem\"\n"
+    } else {
+        ""
     };
     let amqps = amqps(node).map(|address| format!("amqps = \"{address}\"\n"));
     let amqps = amqps.unwrap_or_default();
@@ -573,9 +576,10 @@ fn workers(nodes: usize) -> usize {
 
 /// Uses the former name of `cluster.bootstrap_file`, which released versions can read too.
 fn bootstrap_toml(node: &NodeEntry) -> String {
-    match node.dir.join(BOOTSTRAP_FILE).exists() {
-        true => format!("begin_file = \"{BOOTSTRAP_FILE}\"\n"),
-        false => String::new(),
+    if node.dir.join(BOOTSTRAP_FILE).exists() {
+        format!("begin_file = \"{BOOTSTRAP_FILE}\"\n")
+    } else {
+        String::new()
     }
 }
 
@@ -597,9 +601,10 @@ fn initial_member(path: &Path, plan: &LocalClusterPlan, number: u16) -> NodeEntr
 fn entry(path: &Path, base_port: u16, number: u16, own_addresses: bool) -> NodeEntry {
     let port = base_port + PORTS_PER_NODE * (number - 1);
     // At most 254 addresses; a cluster reaches its other limits long before that.
-    let host = match own_addresses {
-        true => Ipv4Addr::new(127, 0, 1, (number % 255) as u8),
-        false => Ipv4Addr::LOCALHOST,
+    let host = if own_addresses {
+        Ipv4Addr::new(127, 0, 1, (number % 255) as u8)
+    } else {
+        Ipv4Addr::LOCALHOST
     };
     let at = |offset: u16| SocketAddr::from((host, port + offset));
     let dir = path.join(format!("node-{number}"));

@@ -218,9 +218,10 @@ fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &s
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let outside: IpAddr = loopback.unwrap_or(any);
-    let begin = match plan.for_restore {
-        true => "bootstrap_file = \"begin\"      # absent, so the node refuses to start without data\n",
-        false => "",
+    let begin = if plan.for_restore {
+        "bootstrap_file = \"begin\"      # absent, so the node refuses to start without data\n"
+    } else {
+        ""
     };
     let at = |ip: IpAddr, port: u16| std::net::SocketAddr::new(ip, port);
     format!(

@@ -101,11 +101,12 @@ fn check(survey: &ClusterSurvey, id: u64) -> Result<Vec<String>, CliError> {
         at_risk.len(),
         shards.len()
     );
-    let advice =
-        match at_risk.iter().any(|shard| shard.has_earlier_leader()) && nodes.iter().all(|row| row.state == "up") {
-            true => EARLIER_LEADER_ADVICE,
-            false => "try again when `holdfast status` reports no serious issue",
-        };
+    let advice = if at_risk.iter().any(|shard| shard.has_earlier_leader()) && nodes.iter().all(|row| row.state == "up")
+    {
+        EARLIER_LEADER_ADVICE
+    } else {
+        "try again when `holdfast status` reports no serious issue"
+    };
     Err(CliError::new(Exit::Unavailable, summary)
         .because(Vec::from_iter(causes).join("; "))
         .advise(format!("{advice}, or accept the outage with --force")))

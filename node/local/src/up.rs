@@ -372,16 +372,17 @@ pub fn fail_if_exited(directory: &ClusterDirectory, started: &mut [StartedNode])
         let log = &directory.node(node.id)?.log;
         let dir = directory.path.display();
         let tail = process::log_tail(log);
-        let advice = match tail.contains(REMOVED_MARKER) {
-            true => format!(
+        let advice = if tail.contains(REMOVED_MARKER) {
+            format!(
                 "remove it from the local cluster: `holdfast cluster up --detach --dir {dir}` leaves the other nodes \
-                 running; then run `holdfast cluster remove {} --dir {dir}`",
+             running; then run `holdfast cluster remove {} --dir {dir}`",
                 node.id
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "fix the error in the log and run the command again; `holdfast cluster down --dir {dir}` stops the \
-                 other nodes"
-            ),
+             other nodes"
+            )
         };
         return Err(
             CliError::new(exit, format!("node {} exited during startup ({status})", node.id))

@@ -173,9 +173,10 @@ async fn wait_until_healthy(target: &ClusterAccess, progress: &mut ProgressLine)
                 .iter()
                 .flat_map(|node| &node.unfit)
                 .any(|issue| issue.reason == "catching_up");
-            let advice = match is_copying && shards.iter().any(ShardRow::has_earlier_leader) {
-                true => stop_check::EARLIER_LEADER_ADVICE,
-                false => &issue.advice,
+            let advice = if is_copying && shards.iter().any(ShardRow::has_earlier_leader) {
+                stop_check::EARLIER_LEADER_ADVICE
+            } else {
+                &issue.advice
             };
             return Err(CliError::new(Exit::Unavailable, message)
                 .because("stopping a node now could make devices unavailable")

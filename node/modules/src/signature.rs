@@ -53,17 +53,18 @@ pub(crate) fn verify(artifact: ImageId, signature: &str, keys_file: &Path) -> Re
         .ok()
         .filter(|bytes| bytes.len() == 64)
         .ok_or("the signature must be 64 bytes in Base64, as `holdfast edge sign` prints it")?;
-    match keys.iter().any(|key| {
+    if keys.iter().any(|key| {
         UnparsedPublicKey::new(&ED25519, key)
             .verify(signed_text(artifact).as_bytes(), &signature)
             .is_ok()
     }) {
-        true => Ok(()),
-        false => Err(format!(
+        Ok(())
+    } else {
+        Err(format!(
             "the signature matches none of the {} Ed25519 public keys in {}",
             keys.len(),
             keys_file.display()
-        )),
+        ))
     }
 }
 

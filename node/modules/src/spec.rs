@@ -80,9 +80,10 @@ impl ModuleSpec {
 
 /// The name becomes a directory.
 pub fn check_name(name: &str) -> Result<(), String> {
-    match (1..=32).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
-        true => Ok(()),
-        false => Err("the name of a module must have 1 to 32 letters, digits, - and _".to_owned()),
+    if (1..=32).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        Ok(())
+    } else {
+        Err("the name of a module must have 1 to 32 letters, digits, - and _".to_owned())
     }
 }
 

@@ -78,9 +78,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let devices = self.shared.devices.clone();
         actix_rt::spawn(async move {
             let key = DeviceKey::new(tenant, chunk.to.clone());
-            let allowed = match images.is_used_by_job(tenant, id) {
-                true => check_order(&*devices, &key).await,
-                false => Ok(()),
+            let allowed = if images.is_used_by_job(tenant, id) {
+                check_order(&*devices, &key).await
+            } else {
+                Ok(())
             };
             chunk.result = match allowed {
                 Ok(()) => images.read_chunk((tenant, id), request).await,
@@ -121,9 +122,10 @@ async fn check_order(devices: &dyn DevicePort, device: &DeviceKey) -> Result<(),
         })) => {
             let desired = &twin.sections[TwinSection::Desired as usize].json;
             let desired: Value = serde_json::from_str(desired).unwrap_or_default();
-            match desired["firmware"] == json!({}) {
-                true => Err(DownloadError::Withdrawn),
-                false => Ok(()),
+            if desired["firmware"] == json!({}) {
+                Err(DownloadError::Withdrawn)
+            } else {
+                Ok(())
             }
         }
         // A device without a twin has no order.

@@ -374,9 +374,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 break;
             }
         }
-        match self.processes_immediately() {
-            true => self.backlogged_since = None,
-            false => _ = self.backlogged_since.get_or_insert(self.now),
+        if self.processes_immediately() {
+            self.backlogged_since = None;
+        } else {
+            self.backlogged_since.get_or_insert(self.now);
         }
         Ok(())
     }
@@ -469,9 +470,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// # Errors
     /// The response exceeds the client's maximum packet size, so the client would wait for it forever.
     pub(super) fn ensure_fits(&self, fits: bool) -> Result<(), DisconnectCause> {
-        match fits {
-            true => Ok(()),
-            false => Err(self.protocol_violation(ProtocolViolation::PacketTooLarge)),
+        if fits {
+            Ok(())
+        } else {
+            Err(self.protocol_violation(ProtocolViolation::PacketTooLarge))
         }
     }
 

@@ -359,12 +359,15 @@ async fn open(
         return Err(denial);
     }
     // All failures look the same here, so that they do not reveal whether the device is connected.
-    let opened = opened.map_err(|rejection| match takes_over {
-        true => ConnectDenial {
-            entry: ConnectRejection::Busy,
-            ..rejection
-        },
-        false => rejection,
+    let opened = opened.map_err(|rejection| {
+        if takes_over {
+            ConnectDenial {
+                entry: ConnectRejection::Busy,
+                ..rejection
+            }
+        } else {
+            rejection
+        }
     })?;
     // If the tenant was disabled meanwhile, the task that closes its connections may have missed this one.
     if !tenants.borrow().is_enabled(tenant) {
@@ -417,9 +420,10 @@ fn policy_key(
 /// The rejection for a client that the catalog does not know. It is permanent only while the catalog leader is
 /// reachable; otherwise this node may have missed a recent change.
 fn unknown_client_rejection(shared: &GatewayContext) -> ConnectRejection {
-    match shared.devices.is_catalog_reachable() {
-        true => ConnectRejection::NotAuthorised,
-        false => ConnectRejection::Unavailable,
+    if shared.devices.is_catalog_reachable() {
+        ConnectRejection::NotAuthorised
+    } else {
+        ConnectRejection::Unavailable
     }
 }
 

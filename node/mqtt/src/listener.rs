@@ -156,9 +156,10 @@ impl MqttGateway {
             let Some(address) = address else { continue };
             let listener = listen(address)?;
             *bound = Some(listener.local_addr()?);
-            let (tls, rate_limiters) = match is_tls {
-                true => (secure.clone(), vec![all.clone(), secured.clone()]),
-                false => (None, vec![all.clone()]),
+            let (tls, rate_limiters) = if is_tls {
+                (secure.clone(), vec![all.clone(), secured.clone()])
+            } else {
+                (None, vec![all.clone()])
             };
             listeners.push((listener, MqttTransport { tls, websocket }, rate_limiters));
         }
@@ -513,9 +514,10 @@ async fn serve(guard: ConnectionGuard, stream: std::net::TcpStream, peer: Socket
     let Some(client_transport) = Box::pin(establish_transport(stream, &transport)).await else {
         return metrics::rejected("tls_failed");
     };
-    match transport.websocket {
-        true => Box::pin(upgrade_and_serve(guard, client_transport, peer)).await,
-        false => serve_mqtt(guard, ClientStream::Bare(client_transport), peer).await,
+    if transport.websocket {
+        Box::pin(upgrade_and_serve(guard, client_transport, peer)).await
+    } else {
+        serve_mqtt(guard, ClientStream::Bare(client_transport), peer).await
     }
 }
 
@@ -682,9 +684,10 @@ async fn watch_catalog(shared: Arc<GatewayContext>) {
         if shared.devices.caught_up() {
             current_at = tokio::time::Instant::now();
         } else if current_at.elapsed() >= CATALOG_GRACE {
-            match shared.devices.serves_devices() {
-                true => shared.registry.stop_revoked(|_, _| false, ConnectionStop::Draining),
-                false => shared.registry.stop(ConnectionStop::Draining),
+            if shared.devices.serves_devices() {
+                shared.registry.stop_revoked(|_, _| false, ConnectionStop::Draining)
+            } else {
+                shared.registry.stop(ConnectionStop::Draining)
             }
         }
     }

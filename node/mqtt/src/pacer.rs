@@ -109,9 +109,10 @@ impl PacerState {
             let floor = self.rate_min * overdue.unwrap_or_default().div_duration_f64(DOUBLING_TIME).exp2();
             let is_delaying =
                 latency.is_some_and(|latency| latency > SLOW_LATENCY_US.max(baseline * LATENCY_RATIO_MAX));
-            let rate = match is_delaying {
-                true => Some(self.rate.unwrap_or(RATE_MAX).min(demand) / 2.0),
-                false => self.rate.map(|rate| rate * 2.0),
+            let rate = if is_delaying {
+                Some(self.rate.unwrap_or(RATE_MAX).min(demand) / 2.0)
+            } else {
+                self.rate.map(|rate| rate * 2.0)
             };
             self.rate = rate.map(|rate| rate.max(floor));
         }

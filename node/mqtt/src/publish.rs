@@ -93,9 +93,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
         let Some(packet_id) = publish.packet_id else {
             // DUP is invalid without a packet ID [MQTT-3.3.1-2].
-            return match publish.dup {
-                true => Err(self.protocol_violation(ProtocolViolation::Malformed)),
-                false => Ok(PublishNovelty::First),
+            return if publish.dup {
+                Err(self.protocol_violation(ProtocolViolation::Malformed))
+            } else {
+                Ok(PublishNovelty::First)
             };
         };
         Ok(match self.inflight.publish_with(packet_id) {
@@ -168,9 +169,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let at_most_once = publish.packet_id.is_none();
         let may_be_lost = may_be_lost && at_most_once;
         let is_over_limit = may_be_lost && self.inflight.len() >= self.shared.limits.qos0_in_flight_max;
-        let admission = match is_over_limit {
-            true => CommandAdmission::NoCapacity,
-            false => self.session.admit(bytes),
+        let admission = if is_over_limit {
+            CommandAdmission::NoCapacity
+        } else {
+            self.session.admit(bytes)
         };
         if admission == CommandAdmission::Admitted {
             self.slot.meter().take(billable_messages(payload), self.now);

@@ -112,9 +112,12 @@ impl DpsConnection {
             Ok(ClientPacket::Subscribe(subscribe)) => {
                 let granted = |(filter, _): &(bytestring::ByteString, QoS)| **filter == *azure::REGISTRATION_FILTER;
                 self.is_subscribed |= subscribe.filters.iter().any(granted);
-                let status = subscribe.filters.iter().map(|asked| match granted(asked) {
-                    true => SubscribeAckReason::GrantedQos1,
-                    false => SubscribeAckReason::NotAuthorized,
+                let status = subscribe.filters.iter().map(|asked| {
+                    if granted(asked) {
+                        SubscribeAckReason::GrantedQos1
+                    } else {
+                        SubscribeAckReason::NotAuthorized
+                    }
                 });
                 let status = status.collect();
                 self.protocol.suback(&mut socket.output, subscribe.packet_id, status)

@@ -42,12 +42,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             }
         };
         // Bridges publish their state by default. This is not device data, so it is not recorded.
-        let after = match topic::is_bridge_state(&publish.topic) {
-            true => after,
-            false => {
-                self.log_rejection("MQTT PUBLISH", label, &publish.topic);
-                self.recording(after, message)
-            }
+        let after = if topic::is_bridge_state(&publish.topic) {
+            after
+        } else {
+            self.log_rejection("MQTT PUBLISH", label, &publish.topic);
+            self.recording(after, message)
         };
         if !matches!(after, CompletionAction::Nothing) {
             self.inflight
@@ -68,9 +67,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Records the publish before `after` is answered if its device rejects it.
     pub(super) fn recording_if_rejected(&self, after: CompletionAction, publish: &Publish) -> CompletionAction {
-        match self.records_rejections() {
-            true => after.or_rejected(sample(publish)),
-            false => after,
+        if self.records_rejections() {
+            after.or_rejected(sample(publish))
+        } else {
+            after
         }
     }
 

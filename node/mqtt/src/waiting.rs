@@ -80,9 +80,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 return Poll::Ready(());
             }
             let deadline = self.next_deadline();
-            match self.alarm.poll(deadline, cx) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if self.alarm.poll(deadline, cx) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         })
         .await;
@@ -145,9 +146,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Returns whether the socket should be read.
     fn should_read(&self) -> bool {
-        let reads = match self.processes_immediately() {
-            true => !self.defers_reads(),
-            false => self.reads_ahead(),
+        let reads = if self.processes_immediately() {
+            !self.defers_reads()
+        } else {
+            self.reads_ahead()
         };
         reads && self.ending.is_none() && !self.socket.ended
     }

@@ -65,9 +65,10 @@ impl ObjectStore for ChecksumNegotiator {
         location: &Path,
         options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        match self.required.load(Ordering::Relaxed) {
-            true => self.with_checksum.put_multipart_opts(location, options).await,
-            false => self.plain.put_multipart_opts(location, options).await,
+        if self.required.load(Ordering::Relaxed) {
+            self.with_checksum.put_multipart_opts(location, options).await
+        } else {
+            self.plain.put_multipart_opts(location, options).await
         }
     }
 

@@ -74,12 +74,11 @@ impl HttpService for S3HttpConnector {
         let url = url.map_err(|error| HttpError::new(HttpErrorKind::Unknown, io::Error::other(format!("{error}"))))?;
         let mut request = reqwest::Request::new(parts.method, url);
         *request.headers_mut() = parts.headers;
-        let client = match request.method() == http::Method::PUT {
-            true => {
-                *request.timeout_mut() = Some(upload_timeout(body.content_length()));
-                &self.uploads
-            }
-            false => &self.requests,
+        let client = if request.method() == http::Method::PUT {
+            *request.timeout_mut() = Some(upload_timeout(body.content_length()));
+            &self.uploads
+        } else {
+            &self.requests
         };
         *request.body_mut() = Some(match body.as_bytes() {
             Some(bytes) => bytes.clone().into(),

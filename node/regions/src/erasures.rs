@@ -56,13 +56,14 @@ impl StampService {
             finished_at: None,
             ..record
         });
-        match self
+        if self
             .cluster
             .apply_erasure_step(ShardId::CATALOG, ErasureStep::PutRecord(record))
             .await?
         {
-            true => Ok(false),
-            false => Err(CallError::Unknown.into()),
+            Ok(false)
+        } else {
+            Err(CallError::Unknown.into())
         }
     }
 }

@@ -193,8 +193,8 @@ impl StampService {
         let term = self.led_term();
         let decide = |request: &LeaseRequest| {
             let key = LeaseKey::new(request.tenant, [holder, &request.peer]);
-            let verdict = match stamps.name() == Some(&request.peer) {
-                true => match stamps
+            let verdict = if stamps.name() == Some(&request.peer) {
+                match stamps
                     .tenants
                     .get(&request.tenant)
                     .filter(|record| record.peer == holder)
@@ -207,11 +207,12 @@ impl StampService {
                         LeaseVerdict::Denied
                     }
                     _ => LeaseVerdict::Granted,
-                },
-                false => match stamps.claims.get(&key).filter(|claimed| **claimed > request.epoch) {
+                }
+            } else {
+                match stamps.claims.get(&key).filter(|claimed| **claimed > request.epoch) {
                     Some(claimed) => LeaseVerdict::Superseded(*claimed),
                     None => LeaseVerdict::Granted,
-                },
+                }
             };
             if verdict == LeaseVerdict::Granted {
                 grants.record(term, key, holder);

@@ -257,9 +257,10 @@ impl StampService {
         let nodes = catalog.members().filter_map(|(_, node)| node.http.parse().ok());
         Some(StampProfile {
             name: self.stamps().name()?.to_owned(),
-            urls: match self.settings.urls.is_empty() {
-                true => nodes.map(url_of).collect(),
-                false => self.settings.urls.clone(),
+            urls: if self.settings.urls.is_empty() {
+                nodes.map(url_of).collect()
+            } else {
+                self.settings.urls.clone()
             },
             mqtt: self.settings.mqtt.clone(),
             shards: self.cluster.shard_count(),

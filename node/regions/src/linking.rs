@@ -27,9 +27,10 @@ pub struct Invitation {
 
 fn check_name(name: &str) -> Result<()> {
     let rule = "it must have 1 to 32 characters from a-z, 0-9 and '-', start with a letter and not end with '-'";
-    match tenants::is_valid_name(name) {
-        true => Ok(()),
-        false => Err(StampError::Invalid(format!("invalid stamp name {name:?}; {rule}"))),
+    if tenants::is_valid_name(name) {
+        Ok(())
+    } else {
+        Err(StampError::Invalid(format!("invalid stamp name {name:?}; {rule}")))
     }
 }
 
@@ -220,11 +221,12 @@ impl StampService {
 
     fn check_capacity(&self, peer: &str) -> Result<()> {
         let stamps = self.stamps();
-        match stamps.peers.contains_key(peer) || stamps.peers.len() + 1 < STAMPS_MAX {
-            true => Ok(()),
-            false => Err(StampError::Conflict(format!(
+        if stamps.peers.contains_key(peer) || stamps.peers.len() + 1 < STAMPS_MAX {
+            Ok(())
+        } else {
+            Err(StampError::Conflict(format!(
                 "the limit of {STAMPS_MAX} linked stamps is reached"
-            ))),
+            )))
         }
     }
 }

@@ -170,9 +170,10 @@ impl StampService {
         let peer = &record.peer;
         let link_error = |stamp: &String| {
             let error = lock(&self.report).links.get(stamp)?.error.clone()?;
-            Some(match error.contains(&format!("stamp {stamp}")) {
-                true => error,
-                false => format!("the link to stamp {stamp} is down: {error}"),
+            Some(if error.contains(&format!("stamp {stamp}")) {
+                error
+            } else {
+                format!("the link to stamp {stamp} is down: {error}")
             })
         };
         if record.phase == ReplicationPhase::Active

@@ -183,13 +183,14 @@ impl StampService {
 
     /// Waits until this node has every change to the catalog that was committed before the call.
     pub(crate) async fn sync_catalog(&self) -> Result<()> {
-        match self.cluster.freshness().sync(DEADLINE).await {
-            true => Ok(()),
-            false => Err(CallError::NotLeader {
+        if self.cluster.freshness().sync(DEADLINE).await {
+            Ok(())
+        } else {
+            Err(CallError::NotLeader {
                 shard: ShardId::CATALOG,
                 leader: None,
             }
-            .into()),
+            .into())
         }
     }
 

@@ -110,12 +110,11 @@ impl StampService {
                 },
                 ..
             } => {
-                return match self.cluster.is_node_online(*node) {
-                    true => {
-                        self.send_to_node(*node, &NodeCall::Link(caller, request), DEADLINE)
-                            .await
-                    }
-                    false => respond(None::<()>),
+                return if self.cluster.is_node_online(*node) {
+                    self.send_to_node(*node, &NodeCall::Link(caller, request), DEADLINE)
+                        .await
+                } else {
+                    respond(None::<()>)
                 };
             }
             LinkRequest::Copy { target, .. } => self.cluster.shard_map().ancestor_of(*target),

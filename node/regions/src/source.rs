@@ -147,9 +147,10 @@ impl StampService {
         if actors::planted::is(actors::planted::Planted::FailbackSkipsTail) {
             return Ok(None);
         }
-        match offset < state.end.offset {
-            true => Ok(Some(replica.read_log(tenant, offset, RECOVERY_PAGE_BYTES).await?)),
-            false => Ok(None),
+        if offset < state.end.offset {
+            Ok(Some(replica.read_log(tenant, offset, RECOVERY_PAGE_BYTES).await?))
+        } else {
+            Ok(None)
         }
     }
 

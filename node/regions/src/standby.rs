@@ -348,9 +348,10 @@ impl StampService {
                 "stamp {here} offers the tenant no destination {name}; add it to the configuration of its nodes"
             ));
         }
-        match offer.has_feeds == self.cluster.has_feeds() {
-            true => Ok(()),
-            false => Err("feeds are disabled on only one of the stamps; see feed.retention".to_owned()),
+        if offer.has_feeds == self.cluster.has_feeds() {
+            Ok(())
+        } else {
+            Err("feeds are disabled on only one of the stamps; see feed.retention".to_owned())
         }
     }
 }

@@ -76,9 +76,10 @@ impl RecordRejections {
             return RejectionAction::Probe;
         }
         self.confirmations += 1;
-        match is_ambiguous && !self.is_suspect(device) && self.confirmations < CONFIRMATIONS {
-            true => RejectionAction::Retry,
-            false => RejectionAction::Skip,
+        if is_ambiguous && !self.is_suspect(device) && self.confirmations < CONFIRMATIONS {
+            RejectionAction::Retry
+        } else {
+            RejectionAction::Skip
         }
     }
 

@@ -253,11 +253,12 @@ fn name_of(tenants: &Tenants, tenant: TenantId) -> &str {
 fn destination(name: &str, tenant: &str, all: &Destinations, me: &RouteOwner) -> Result<Arc<Destination>, String> {
     let found = all.get(name);
     let found = found.ok_or_else(|| format!("the configuration of node {} has no destination {name}", me.node))?;
-    match found.allows_tenant(tenant) {
-        true => Ok(found.clone()),
-        false => Err(format!(
+    if found.allows_tenant(tenant) {
+        Ok(found.clone())
+    } else {
+        Err(format!(
             "on node {} the destination {name} is not available to this tenant",
             me.node
-        )),
+        ))
     }
 }

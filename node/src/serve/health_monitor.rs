@@ -58,10 +58,7 @@ pub fn watch(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<MqttGatewa
 fn check_certificate(fitness: &NodeHealth, reason: UnhealthyReason, facts: Option<&CertificateInfo>) {
     let found = facts.and_then(|facts| {
         let days = facts.days_left(SystemTime::now());
-        let verb = match days <= 0.0 {
-            true => "expired",
-            false => "expires",
-        };
+        let verb = if days <= 0.0 { "expired" } else { "expires" };
         (days <= EXPIRY_WARNING_DAYS).then(|| {
             format!(
                 "the certificate of {} {verb} at {}",
@@ -96,9 +93,12 @@ impl ResourceUsage {
 
     /// Updates the health state with hysteresis, because connection counts fluctuate.
     fn report(&self, fitness: &NodeHealth) {
-        let is_full = |reason| match fitness.has(reason) {
-            true => self.connections > self.connections_max / 8 * 7,
-            false => self.connections >= self.connections_max,
+        let is_full = |reason| {
+            if fitness.has(reason) {
+                self.connections > self.connections_max / 8 * 7
+            } else {
+                self.connections >= self.connections_max
+            }
         };
         let nearly_out = self.allowed.saturating_sub(self.open) < self.allowed / 32;
         let files = nearly_out || (self.lacks_files && is_full(UnhealthyReason::Files));

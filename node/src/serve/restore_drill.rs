@@ -87,9 +87,10 @@ async fn run_process(config: &Path, name: &str) -> Result<(), String> {
 /// child.
 fn executable() -> PathBuf {
     let program = program::current_binary();
-    match program.starts_with("/proc/self") {
-        true => PathBuf::from(format!("/proc/{}/exe", std::process::id())),
-        false => program,
+    if program.starts_with("/proc/self") {
+        PathBuf::from(format!("/proc/{}/exe", std::process::id()))
+    } else {
+        program
     }
 }
 

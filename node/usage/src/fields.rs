@@ -60,9 +60,10 @@ impl FieldChanges {
         let counts = self.fields.entry(path.to_owned()).or_default();
         if let Some(previous) = counts.previous.replace(value.clone()) {
             counts.samples += 1;
-            match previous == *value {
-                true => counts.repeated_bytes += bytes as u64,
-                false => counts.changes += 1,
+            if previous == *value {
+                counts.repeated_bytes += bytes as u64
+            } else {
+                counts.changes += 1
             }
         }
     }

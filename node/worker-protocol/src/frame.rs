@@ -64,9 +64,10 @@ fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> io::Result<T> {
 }
 
 fn checked(length: usize) -> io::Result<usize> {
-    match length <= FRAME_BYTES_MAX {
-        true => Ok(length),
-        false => Err(invalid(format!("a frame of {length} bytes is too large"))),
+    if length <= FRAME_BYTES_MAX {
+        Ok(length)
+    } else {
+        Err(invalid(format!("a frame of {length} bytes is too large")))
     }
 }
 

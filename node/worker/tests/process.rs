@@ -49,12 +49,13 @@ fn check_fits_in_memory(payloads: impl Iterator<Item = String>) {
     let expected = 32 * rows.len() as u64;
     let (mut schema, mut file, mut input) = (TableSchema::default(), DataFile::default(), Vec::new());
     for is_merge in [false, true] {
-        let task = match is_merge {
-            false => FileTask::Encode { schema: schema.clone() },
-            true => FileTask::Merge {
+        let task = if is_merge {
+            FileTask::Merge {
                 schema: schema.clone(),
                 inputs: vec![file.clone(); 32],
-            },
+            }
+        } else {
+            FileTask::Encode { schema: schema.clone() }
         };
         let (mut child, mut socket) = start(Command::new(WORKER), &task);
         let (socket, mut output) = (&mut socket, Vec::new());

@@ -334,9 +334,10 @@ async fn compare_device(
     let is_deleted = first_acked_us.is_some_and(|at_us| {
         registration.is_none_or(|registration| registration.created_us > at_us.saturating_add(CLOCK_SKEW_US))
     });
-    let mut first_seq = match scope.is_final {
-        true => first_retained_seq,
-        false => ledger.first_seq().unwrap_or(1).max(first_retained_seq),
+    let mut first_seq = if scope.is_final {
+        first_retained_seq
+    } else {
+        ledger.first_seq().unwrap_or(1).max(first_retained_seq)
     };
     let mut page = Vec::new();
     if registration.is_some() && !ledger.messages.is_empty() {
@@ -371,10 +372,11 @@ async fn compare_device(
         .iter()
         .chain(&ledger.reported)
         .any(|op| twin::is_write(op.kind));
-    let twins = match scope.is_final && wrote {
+    let twins = if scope.is_final && wrote {
         // Treat the twin of a deleted device as empty.
-        true => Some(source.twins(device_ref).await?.unwrap_or(EMPTY_TWIN)),
-        false => None,
+        Some(source.twins(device_ref).await?.unwrap_or(EMPTY_TWIN))
+    } else {
+        None
     };
     let sections = [
         ("desired", &ledger.desired, twins.map(|twins| twins.desired)),

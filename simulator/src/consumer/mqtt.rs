@@ -57,9 +57,10 @@ fn is_holdfast_group(context: &ConsumerContext) -> bool {
 fn filter(context: &ConsumerContext) -> String {
     let levels = context.scenario().target.topic.split('/');
     let levels = levels.map(|level| if level.contains("${") { "+" } else { level });
-    let filter = match context.is_broker() {
-        true => levels.collect::<Vec<_>>().join("/"),
-        false => "devices/+/telemetry/#".into(),
+    let filter = if context.is_broker() {
+        levels.collect::<Vec<_>>().join("/")
+    } else {
+        "devices/+/telemetry/#".into()
     };
     match context.spec.count {
         1 => filter,
@@ -70,9 +71,10 @@ fn filter(context: &ConsumerContext) -> String {
 /// MQTT 5 carries message IDs, but a broker whose devices all use 3.1.1 may not support it.
 fn version(context: &ConsumerContext) -> SimMqttVersion {
     let mut protocols = context.scenario().fleet.iter().flat_map(|fleet| &fleet.protocols);
-    match !context.is_broker() || protocols.any(|(protocol, weight)| protocol.is_v5() && *weight > 0) {
-        true => SimMqttVersion::V5,
-        false => SimMqttVersion::V311,
+    if !context.is_broker() || protocols.any(|(protocol, weight)| protocol.is_v5() && *weight > 0) {
+        SimMqttVersion::V5
+    } else {
+        SimMqttVersion::V311
     }
 }
 
@@ -178,9 +180,10 @@ impl MqttSubscriber {
                     message_id,
                     ..
                 }) => {
-                    let (source, member) = match self.context.is_broker() {
-                        true => (&*topic, (self.context.spec.count > 1).then_some(self.member)),
-                        false => (topic.split('/').nth(1).unwrap_or_default(), None),
+                    let (source, member) = if self.context.is_broker() {
+                        (&*topic, (self.context.spec.count > 1).then_some(self.member))
+                    } else {
+                        (topic.split('/').nth(1).unwrap_or_default(), None)
                     };
                     self.context
                         .receive(source.as_bytes(), message_id.as_deref(), &payload, member);

@@ -118,12 +118,13 @@ impl ConsumerResults {
             };
             let limit_ms = limit.as_secs_f64() * 1e3;
             let mut check = self.check("end-to-end p99", &limit.to_string(), millis(p99), p99 <= limit_ms);
-            let cause = match self.saturated_share > SATURATED_SHARE_MAX {
-                true => Some((
+            let cause = if self.saturated_share > SATURATED_SHARE_MAX {
+                Some((
                     ProblemCause::Generator,
                     "the simulated consumer was the bottleneck".to_owned(),
-                )),
-                false => conditions.non_server_cause(p99, conditions.lag.p99, limit_ms),
+                ))
+            } else {
+                conditions.non_server_cause(p99, conditions.lag.p99, limit_ms)
             };
             if let (true, Some((who, reason))) = (check.is_failed(), cause) {
                 (check.who, check.skip_reason) = (Some(who), Some(reason));

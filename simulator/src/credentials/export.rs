@@ -84,9 +84,10 @@ impl TryFrom<ExportedCredentials> for FleetCredentials {
             .collect::<Result<_, _>>()
             .map_err(|reason| format!("a device key {reason}"))?;
         Ok(Self {
-            source: match exported.certificates.is_empty() {
-                true => FleetSecretSource::PerDevice(Arc::new(keys)),
-                false => FleetSecretSource::Received(Arc::new(exported.certificates)),
+            source: if exported.certificates.is_empty() {
+                FleetSecretSource::PerDevice(Arc::new(keys))
+            } else {
+                FleetSecretSource::Received(Arc::new(exported.certificates))
             },
             present: exported.present,
             lifetime_secs: exported.lifetime_secs,

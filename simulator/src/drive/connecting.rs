@@ -36,12 +36,13 @@ impl SimDevice {
             Err(error) => return self.on_connection_lost(error, cx),
         };
         let source = cx.sources.of(self.plan.device);
-        let framing = match self.plan.protocol.is_ws() {
-            true => MqttFraming::ws(SeededRng::fork(
+        let framing = if self.plan.protocol.is_ws() {
+            MqttFraming::ws(SeededRng::fork(
                 u64::from(cx.run),
                 &[u64::from(self.plan.device), cx.now_us],
-            )),
-            false => MqttFraming::Plain,
+            ))
+        } else {
+            MqttFraming::Plain
         };
         let version = if self.plan.protocol.is_v5() {
             SimMqttVersion::V5
@@ -184,9 +185,10 @@ impl SimDevice {
             cx.tally.counts.tls_full += u64::from(handshake_code == HANDSHAKE_FULL);
             cx.tally.counts.tls_resumed += u64::from(handshake_code == HANDSHAKE_RESUMED);
         }
-        let kind = match self.is_rival {
-            true => ConnectionEventKind::RivalConnected,
-            false => ConnectionEventKind::Connected,
+        let kind = if self.is_rival {
+            ConnectionEventKind::RivalConnected
+        } else {
+            ConnectionEventKind::Connected
         };
         cx.note(self.plan.subject, kind, handshake_code);
         self.enter(SimDeviceState::Live { since_us: cx.now_us }, cx);
@@ -237,13 +239,14 @@ impl SimDevice {
         }
         // A rival (a client with a duplicate ID) is not counted as part of the fleet.
         if !self.is_rival {
-            let (kind, count, stage) = match was_live {
-                true => (ConnectionEventKind::Lost, &mut cx.tally.counts.lost, "lost"),
-                false => (
+            let (kind, count, stage) = if was_live {
+                (ConnectionEventKind::Lost, &mut cx.tally.counts.lost, "lost")
+            } else {
+                (
                     ConnectionEventKind::ConnectFailed,
                     &mut cx.tally.counts.connects_failed,
                     "connect",
-                ),
+                )
             };
             *count += 1;
             cx.tally.counts.tls_failed += u64::from(is_tls);
@@ -294,13 +297,13 @@ impl SimDevice {
         let run = &cx.plan.loaded.scenario.run;
         let max_us = run.backoff_max.micros();
         self.failures = self.failures.saturating_add(1);
-        let limit_us = match error.is_final() {
-            true => max_us,
-            false => run
-                .backoff
+        let limit_us = if error.is_final() {
+            max_us
+        } else {
+            run.backoff
                 .micros()
                 .saturating_mul(1 << (self.failures - 1).min(20))
-                .min(max_us),
+                .min(max_us)
         };
         (limit_us as f64 * self.rng.unit()) as u64
     }

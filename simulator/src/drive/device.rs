@@ -225,9 +225,10 @@ impl SimDevice {
                 at: self.plan.at,
                 clock_skew_ms: self.plan.habits.clock_skew_ms,
             };
-            let cursors = match self.from_us > self.plan.connect_us {
-                true => cx.plan.cursors_from(&self.plan, child, sender, self.from_us, steps),
-                false => cx.plan.cursors(&self.plan, child, sender),
+            let cursors = if self.from_us > self.plan.connect_us {
+                cx.plan.cursors_from(&self.plan, child, sender, self.from_us, steps)
+            } else {
+                cx.plan.cursors(&self.plan, child, sender)
             };
             for (at, cursor) in cursors.iter().enumerate() {
                 self.due.push(cursor.at_us, child as u16, at as u8);

@@ -110,9 +110,10 @@ fn client(endpoints: &Endpoints, url: &Url) -> Option<Client> {
         .timeout(RETRY_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none());
     // A TLS server name may resolve to an address outside the target.
-    let builder = match endpoint.tls.as_deref() == Some(host) && !endpoints.hosts.contains_key(&endpoint.address) {
-        true => builder.resolve(host, (endpoint.address.ip(), 0).into()),
-        false => builder,
+    let builder = if endpoint.tls.as_deref() == Some(host) && !endpoints.hosts.contains_key(&endpoint.address) {
+        builder.resolve(host, (endpoint.address.ip(), 0).into())
+    } else {
+        builder
     };
     let builder = match (url.scheme(), endpoints.trust().ok()?) {
         ("https", Some(trust)) => {

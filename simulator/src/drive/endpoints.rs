@@ -274,9 +274,10 @@ impl Endpoints {
     /// Fails if no CA certificates are configured or they cannot be read.
     pub fn trust(&self) -> Result<Option<TlsClientFactory>, TlsTrustError> {
         let mut all = self.mqtt.iter().chain(&self.ws).chain(&self.http);
-        match all.any(|endpoint| endpoint.tls.is_some()) {
-            true => TlsClientFactory::new(&self.tls).map(Some),
-            false => Ok(None),
+        if all.any(|endpoint| endpoint.tls.is_some()) {
+            TlsClientFactory::new(&self.tls).map(Some)
+        } else {
+            Ok(None)
         }
     }
 
@@ -386,9 +387,10 @@ fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoin
     };
     let wants_mqtt = target.kind == TargetKind::Holdfast || target.mqtt.is_empty();
     Ok(Endpoints {
-        mqtt: match wants_mqtt {
-            true => list("mqtt", &|node| [Some(node.mqtt), node.tls.map(|tls| tls.mqtts)])?,
-            false => Vec::new(),
+        mqtt: if wants_mqtt {
+            list("mqtt", &|node| [Some(node.mqtt), node.tls.map(|tls| tls.mqtts)])?
+        } else {
+            Vec::new()
         },
         ws: list("ws", &|node| [Some(node.ws), node.tls.map(|tls| tls.wss)])?,
         http: list("http", &|node| [Some(node.http), node.tls.map(|tls| tls.https)])?,

@@ -87,9 +87,10 @@ impl MqttFraming {
     ) -> Result<(), SimConnectionError> {
         match self {
             Self::Plain => {
-                match mqtt.is_empty() {
-                    true => std::mem::swap(raw, mqtt),
-                    false => mqtt.extend_from_slice(raw),
+                if mqtt.is_empty() {
+                    std::mem::swap(raw, mqtt)
+                } else {
+                    mqtt.extend_from_slice(raw)
                 }
                 raw.clear();
                 Ok(())
@@ -142,9 +143,10 @@ impl WebSocketFramer {
         let mut response = httparse::Response::new(&mut headers);
         let parsed = response.parse(raw).map_err(|error| protocol_error(error.to_string()))?;
         let httparse::Status::Complete(head) = parsed else {
-            return match raw.len() > HEAD_BYTES_MAX {
-                true => Err(protocol_error("WebSocket upgrade response too large")),
-                false => Ok(false),
+            return if raw.len() > HEAD_BYTES_MAX {
+                Err(protocol_error("WebSocket upgrade response too large"))
+            } else {
+                Ok(false)
             };
         };
         let status = response.code.unwrap_or(0);

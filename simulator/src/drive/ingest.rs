@@ -87,9 +87,10 @@ pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, S
     let mut response = httparse::Response::new(&mut headers);
     let parsed = response.parse(raw).map_err(|error| bad(error.to_string()))?;
     let httparse::Status::Complete(head) = parsed else {
-        return match raw.len() > HEAD_BYTES_MAX {
-            true => Err(bad("HTTP response headers too large".into())),
-            false => Ok(None),
+        return if raw.len() > HEAD_BYTES_MAX {
+            Err(bad("HTTP response headers too large".into()))
+        } else {
+            Ok(None)
         };
     };
     let header = |name: &str| {

@@ -135,9 +135,10 @@ fn roots(path: &Path) -> Result<RootCertStore, String> {
             .add(certificate)
             .map_err(|error| format!("contains a certificate that cannot be used as a root: {error}"))?;
     }
-    match roots.is_empty() {
-        true => Err("contains no PEM certificate".into()),
-        false => Ok(roots),
+    if roots.is_empty() {
+        Err("contains no PEM certificate".into())
+    } else {
+        Ok(roots)
     }
 }
 

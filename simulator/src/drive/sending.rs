@@ -118,9 +118,12 @@ impl SimDevice {
             sender,
             &self.twin.obeyed,
             stream,
-            |setting| match timed {
-                true => stepped.advance(setting),
-                false => stepped.advance_untimed(setting),
+            |setting| {
+                if timed {
+                    stepped.advance(setting)
+                } else {
+                    stepped.advance_untimed(setting)
+                }
             },
         );
         if timed {
@@ -442,12 +445,12 @@ impl SimDevice {
             return;
         };
         self.due.pop();
-        let intended_us = match is_awaited {
-            true => self
-                .offline_periods
+        let intended_us = if is_awaited {
+            self.offline_periods
                 .intended_us(cx.clock.real_us(at_us))
-                .min(cx.now_us.saturating_sub(1)),
-            false => cx.now_us,
+                .min(cx.now_us.saturating_sub(1))
+        } else {
+            cx.now_us
         };
         let dropped = &mut self.subjects[usize::from(subject)];
         dropped.n += 1;

@@ -90,9 +90,10 @@ impl TlsClientFactory {
     /// Creates the configuration of one device, with its own session cache.
     pub fn device(&self, identity: Option<SimClientIdentity>) -> Result<Arc<ClientConfig>, Error> {
         let mut config = self.client(self.verifier.clone(), identity)?;
-        config.resumption = match self.resume {
-            true => Resumption::store(Arc::new(ClientSessionMemoryCache::new(SESSION_CACHE_SERVERS))),
-            false => Resumption::disabled(),
+        config.resumption = if self.resume {
+            Resumption::store(Arc::new(ClientSessionMemoryCache::new(SESSION_CACHE_SERVERS)))
+        } else {
+            Resumption::disabled()
         };
         Ok(Arc::new(config))
     }

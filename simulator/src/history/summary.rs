@@ -154,9 +154,10 @@ impl HistorySummary {
         let is_abandoned = matches!(op.outcome, SimOpOutcome::Unknown | SimOpOutcome::Dropped) && !op.unconfirmed;
         let is_wait_known = op.outcome != SimOpOutcome::Dropped || op.done_us >= context.dropped_from_us;
         let is_unserved = is_abandoned && is_wait_known && op.done_us > op.intended_us;
-        let latency_us = match is_unserved {
-            true => Some(context.end_us.max(op.done_us) - op.intended_us),
-            false => is_acked.then(|| op.latency_us().max(1)),
+        let latency_us = if is_unserved {
+            Some(context.end_us.max(op.done_us) - op.intended_us)
+        } else {
+            is_acked.then(|| op.latency_us().max(1))
         };
         if is_acked {
             self.last_acked_us = self.last_acked_us.max(op.done_us);

@@ -94,9 +94,10 @@ fn blocks(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
 /// Lag-1 autocorrelation of the residuals.
 fn correlation(residuals: &[f64]) -> f64 {
     let all: f64 = residuals.iter().map(|r| r * r).sum();
-    match all > 0.0 {
-        true => residuals.windows(2).map(|pair| pair[0] * pair[1]).sum::<f64>() / all,
-        false => 0.0,
+    if all > 0.0 {
+        residuals.windows(2).map(|pair| pair[0] * pair[1]).sum::<f64>() / all
+    } else {
+        0.0
     }
 }
 

@@ -266,9 +266,12 @@ mod tests {
     #[test]
     fn a_restart_is_not_a_leak() {
         let samples: Vec<NodeSample> = (0..2_000u64)
-            .map(|at| match at < 1_000 {
-                true => sample(at, 1, 100.0 + (at % 3) as f64 * 0.01, at as f64),
-                false => sample(at, 1, 400.0 + (at % 3) as f64 * 0.01, (at - 1_000) as f64),
+            .map(|at| {
+                if at < 1_000 {
+                    sample(at, 1, 100.0 + (at % 3) as f64 * 0.01, at as f64)
+                } else {
+                    sample(at, 1, 400.0 + (at % 3) as f64 * 0.01, (at - 1_000) as f64)
+                }
             })
             .collect();
         let found = findings(&samples, &[]);

@@ -101,9 +101,10 @@ pub(super) fn checks(
     let failures = |tally: &RequestTally| (tally.outcomes.failed(), tally.outcomes.evaluated());
     let attempts = (counts.connects_failed, counts.connects_failed + counts.connects);
     // A simulated device returns errors because its profile says so, not because of the server or the load.
-    let method_cause = match methods.outcomes.failed() == methods.outcomes.device_errors {
-        true => ProblemCause::Unclear,
-        false => cause,
+    let method_cause = if methods.outcomes.failed() == methods.outcomes.device_errors {
+        ProblemCause::Unclear
+    } else {
+        cause
     };
     for (name, limit, share, cause) in [
         ("connection attempts", limits.connect_failed_share_max, attempts, cause),
@@ -168,13 +169,14 @@ fn check_p99(
     let Some(ms) = due_p99_ms(tally, waiting) else {
         return ThresholdCheck::not_evaluated(name, allowed, NO_REQUESTS);
     };
-    let value = match ms.is_finite() {
-        true => millis(ms),
-        false => format!(
+    let value = if ms.is_finite() {
+        millis(ms)
+    } else {
+        format!(
             "unbounded ({} of {} not served)",
             grouped(tally.outcomes.refused + tally.outcomes.unanswered),
             grouped(tally.outcomes.evaluated())
-        ),
+        )
     };
     ThresholdCheck::new(name, allowed, value, ms <= limit_ms, cause)
 }

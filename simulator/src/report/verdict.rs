@@ -291,13 +291,14 @@ fn memory(limit: f64, growth: &[GrowthFinding]) -> Vec<ThresholdCheck> {
         )
     };
     let found: Vec<ThresholdCheck> = memory.map(check).collect();
-    match found.is_empty() {
-        true => vec![ThresholdCheck::not_evaluated(
+    if found.is_empty() {
+        vec![ThresholdCheck::not_evaluated(
             "memory growth",
             allowed,
             "no node reported its memory usage",
-        )],
-        false => found,
+        )]
+    } else {
+        found
     }
 }
 

@@ -309,9 +309,10 @@ impl SimJobTask {
             note.required_ended = has_none && page["next"].is_null();
             has_changed |= note.required_ended;
         }
-        match has_changed {
-            true => self.dir.write_json(FILE, &self.notes),
-            false => Ok(()),
+        if has_changed {
+            self.dir.write_json(FILE, &self.notes)
+        } else {
+            Ok(())
         }
     }
 

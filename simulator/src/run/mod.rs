@@ -158,12 +158,11 @@ pub fn run(
     }
     let remote = RemoteWorker::prepare_all(&options.agents, &plan, &endpoints).map_err(SimRunError::Agents)?;
     let dir = RunDir(options.out.clone());
-    let mut previous = match options.resume {
-        true => Some(dir.read_json::<RunFile>("run.json").map_err(SimRunError::Disk)?),
-        false => {
-            dir.create(&plan.loaded.text).map_err(SimRunError::Disk)?;
-            None
-        }
+    let mut previous = if options.resume {
+        Some(dir.read_json::<RunFile>("run.json").map_err(SimRunError::Disk)?)
+    } else {
+        dir.create(&plan.loaded.text).map_err(SimRunError::Disk)?;
+        None
     };
     if previous.as_ref().is_some_and(RunFile::is_complete) {
         return Err(SimRunError::AlreadyFinished(options.out.clone()));

@@ -144,9 +144,10 @@ impl<'a> RunLoop<'a> {
             resume_us,
         };
         remote.iter().for_each(|worker| worker.start(start, dir.history()));
-        let worker_set = match remote.is_empty() {
-            true => workers(plan, options, &dir, &file, &endpoints, resume_us)?,
-            false => WorkerSet::Agents(remote),
+        let worker_set = if remote.is_empty() {
+            workers(plan, options, &dir, &file, &endpoints, resume_us)?
+        } else {
+            WorkerSet::Agents(remote)
         };
         let planned_us = file.planned_us;
         Ok(Self {

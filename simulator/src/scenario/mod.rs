@@ -232,9 +232,10 @@ fn syntax_error(text: &str, locator: &TomlLocator<'_>, error: &toml::de::Error) 
     let offset = error.span().map(|span| span.start);
     let key = offset.and_then(|at| locator.key_at(at).or_else(|| locate::key_by_text(text, at)));
     let message = error.message().lines().collect::<Vec<_>>().join("; ");
-    let reason = match message.contains("as i128") {
-        true => "is an integer far out of range".to_owned(),
-        false => message + &offset.and_then(|at| suggest_fix(text, at)).unwrap_or_default(),
+    let reason = if message.contains("as i128") {
+        "is an integer far out of range".to_owned()
+    } else {
+        message + &offset.and_then(|at| suggest_fix(text, at)).unwrap_or_default()
     };
     match key.as_ref().and_then(|key| offending_key(text, locator, key, error)) {
         Some(key) => FileValidationError {

@@ -18,10 +18,11 @@ pub fn read(path: &Path, bytes_max: u64) -> std::io::Result<String> {
     }
     // Special files such as pipes do not report their length.
     let mut bytes = Vec::new();
-    match path == Path::new("/dev/stdin") {
+    if path == Path::new("/dev/stdin") {
         // Standard input cannot be opened by name if it is a socket, as under Node.js or systemd.
-        true => std::io::stdin().take(bytes_max + 1).read_to_end(&mut bytes)?,
-        false => fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?,
+        std::io::stdin().take(bytes_max + 1).read_to_end(&mut bytes)?
+    } else {
+        fs::File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?
     };
     if bytes.len() as u64 > bytes_max {
         return Err(too_large(bytes.len() as u64));
@@ -45,9 +46,10 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
         })?,
     };
     let text = text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text);
-    Ok(match text.contains('\r') && !text.contains('\n') {
-        true => text.replace('\r', "\n"),
-        false => text,
+    Ok(if text.contains('\r') && !text.contains('\n') {
+        text.replace('\r', "\n")
+    } else {
+        text
     })
 }
 

@@ -52,9 +52,10 @@ impl GrantedPermissions {
             .filter(|(name, _)| !self.permissions.iter().any(|granted| granted == *name))
             .map(|(name, purpose)| format!("{name} (to {purpose})"))
             .collect();
-        match missing.is_empty() {
-            true => Ok(()),
-            false => Err(TokenError::Insufficient(missing.join(", "))),
+        if missing.is_empty() {
+            Ok(())
+        } else {
+            Err(TokenError::Insufficient(missing.join(", ")))
         }
     }
 }

@@ -28,13 +28,14 @@ impl AuditScope {
             first_run: state.earlier_runs,
             from_us: state.earlier_until_us,
             is_empty: state.deleted,
-            earlier: match state.deleted {
-                true => dir.read_json("audit.json").ok(),
+            earlier: if state.deleted {
+                dir.read_json("audit.json").ok()
+            } else {
                 // The new audit counts the same devices again.
-                false => state.earlier_findings.map(|findings| AuditFindings {
+                state.earlier_findings.map(|findings| AuditFindings {
                     subjects: 0,
                     ..findings
-                }),
+                })
             },
         })
     }

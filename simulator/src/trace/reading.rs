@@ -157,9 +157,10 @@ impl TraceColumns {
                 Some(date) if !date.is_empty() => format!("{date} {time}").into(),
                 _ => time.into(),
             },
-            payload: match has_decimal_comma {
-                true => payload.replace(',', ".").into(),
-                false => payload.into(),
+            payload: if has_decimal_comma {
+                payload.replace(',', ".").into()
+            } else {
+                payload.into()
             },
             has_decimal_comma,
         })
@@ -365,9 +366,12 @@ impl TraceSecondPass {
     }
 
     fn summary(&mut self, table: &CsvTable, first: &TraceFirstPass, lowest: i64, length_us: u64) -> TraceSummary {
-        let when = |at: i64| match first.clock.is_dated() {
-            true => date(at, first.clock.zone().is_some()),
-            false => format!("+{:.3} s", (at - lowest) as f64 / 1e6),
+        let when = |at: i64| {
+            if first.clock.is_dated() {
+                date(at, first.clock.zone().is_some())
+            } else {
+                format!("+{:.3} s", (at - lowest) as f64 / 1e6)
+            }
         };
         let mut preview = std::mem::take(&mut self.preview);
         preview
@@ -424,8 +428,9 @@ fn date(at_us: i64, has_zone: bool) -> String {
     let text = timestamp
         .and_then(|timestamp| timestamp.format(&Rfc3339).ok())
         .unwrap_or_default();
-    match has_zone {
-        true => text,
-        false => text.trim_end_matches('Z').to_owned(),
+    if has_zone {
+        text
+    } else {
+        text.trim_end_matches('Z').to_owned()
     }
 }

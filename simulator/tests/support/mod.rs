@@ -187,15 +187,17 @@ fn handle_packet(
             *v5 = body[6] == 5;
             let odd = packet.last().is_some_and(|last| last % 2 == 1);
             if let (Some(code), true) = (behavior.refuse_odd, odd) {
-                match *v5 {
-                    true => out.extend_from_slice(&[0x20, 3, 0, code, 0]),
-                    false => out.extend_from_slice(&[0x20, 2, 0, code]),
+                if *v5 {
+                    out.extend_from_slice(&[0x20, 3, 0, code, 0])
+                } else {
+                    out.extend_from_slice(&[0x20, 2, 0, code])
                 }
                 return true;
             }
-            match *v5 {
-                true => out.extend_from_slice(&[0x20, 3, 0, 0, 0]),
-                false => out.extend_from_slice(&[0x20, 2, 0, 0]),
+            if *v5 {
+                out.extend_from_slice(&[0x20, 3, 0, 0, 0])
+            } else {
+                out.extend_from_slice(&[0x20, 2, 0, 0])
             }
         }
         3 => {
@@ -213,9 +215,10 @@ fn handle_packet(
         }
         8 => {
             let id = [body[0], body[1]];
-            match *v5 {
-                true => out.extend_from_slice(&[0x90, 4, id[0], id[1], 0, 1]),
-                false => out.extend_from_slice(&[0x90, 3, id[0], id[1], 1]),
+            if *v5 {
+                out.extend_from_slice(&[0x90, 4, id[0], id[1], 0, 1])
+            } else {
+                out.extend_from_slice(&[0x90, 3, id[0], id[1], 1])
             }
         }
         12 => out.extend_from_slice(&[0xd0, 0]),

@@ -134,12 +134,13 @@ impl TestObjectStore {
             for entry in listed.json()["Entries"].as_array().into_iter().flatten() {
                 let full = entry["FullPath"].as_str().unwrap_or_default();
                 let name = full.trim_start_matches(&format!("/buckets/{BUCKET}/")).to_owned();
-                match is_folder(entry) {
-                    true => folders.push(name),
-                    false => found.push(TestStoreObject {
+                if is_folder(entry) {
+                    folders.push(name)
+                } else {
+                    found.push(TestStoreObject {
                         name,
                         bytes: entry["FileSize"].as_u64().unwrap_or(0),
-                    }),
+                    })
                 }
             }
         }

@@ -292,9 +292,12 @@ fn histogram() -> Histogram<u64> {
 }
 
 fn check(config: &FleetConfig) -> Result<(), FleetError> {
-    let range = |what, ok: bool, value: String, allowed| match ok {
-        true => Ok(()),
-        false => Err(FleetError::OutOfRange { what, value, allowed }),
+    let range = |what, ok: bool, value: String, allowed| {
+        if ok {
+            Ok(())
+        } else {
+            Err(FleetError::OutOfRange { what, value, allowed })
+        }
     };
     let devices = config.devices;
     range(

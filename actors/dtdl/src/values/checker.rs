@@ -160,9 +160,10 @@ impl ValueChecker {
                 Some(member) => self.value(member, value, &path)?,
                 None => self.report(&path, MismatchKind::Unknown, || {
                     let names = parent.members().iter().filter(|member| is_expected(member));
-                    let remark = match should_suggest {
-                        true => suggest(key, names.map(|member| member.name()), "check the name"),
-                        false => format!("found {}", type_name(value)),
+                    let remark = if should_suggest {
+                        suggest(key, names.map(|member| member.name()), "check the name")
+                    } else {
+                        format!("found {}", type_name(value))
                     };
                     format!("the model declares no such {noun}; {remark}")
                 })?,

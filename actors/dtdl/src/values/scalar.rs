@@ -46,9 +46,10 @@ pub(super) fn is_in_range(element: &LinkedElement, value: &Value) -> Option<bool
             values,
             by_value,
         } => {
-            let key = match is_integer {
-                true => (i64::try_from(as_integer(value)?).ok(), None),
-                false => (None, Some(value.as_str()?)),
+            let key = if *is_integer {
+                (i64::try_from(as_integer(value)?).ok(), None)
+            } else {
+                (None, Some(value.as_str()?))
             };
             Some(
                 by_value

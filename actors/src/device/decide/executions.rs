@@ -487,9 +487,10 @@ impl WorkingState<'_> {
             desired: Some(patch), ..
         } = &spec.action
         {
-            match !has_ended && generation == 0 && self.context.policy.active_jobs.level >= Level::JOB_CONTROL {
-                true => self.save_undo(execution.job, patch, &before),
-                false => self.protect(patch),
+            if !has_ended && generation == 0 && self.context.policy.active_jobs.level >= Level::JOB_CONTROL {
+                self.save_undo(execution.job, patch, &before)
+            } else {
+                self.protect(patch)
             }
         }
         if !has_ended {
@@ -666,12 +667,13 @@ impl WorkingState<'_> {
     /// Ends an execution. If it was unsuccessful, withdraws its firmware request or queued message.
     fn end(&mut self, spec: &ActiveJob, execution: JobExecution, reason: ExecutionReason, detail: &str) {
         // A device that follows the later write has not failed, and must not count towards the failure threshold.
-        let (reason, detail) = match reason == ExecutionReason::TimedOut && self.is_superseded(&spec.action) {
-            true => (
+        let (reason, detail) = if reason == ExecutionReason::TimedOut && self.is_superseded(&spec.action) {
+            (
                 ExecutionReason::ByOperator,
                 "a later write replaced the desired values of this job",
-            ),
-            false => (reason, detail),
+            )
+        } else {
+            (reason, detail)
         };
         if execution.started_at.is_some() && reason.state() != ExecutionState::Done {
             self.withdraw(execution.job, &spec.action);

@@ -62,9 +62,10 @@ impl DecisionContext<'_> {
             Some(TwinMatch::Section(section, expected)) => (expected, twin.section(section).version),
             Some(TwinMatch::Operators { tags, desired }) => {
                 let current = |section| twin.section(section).version;
-                match current(TwinSection::Tags) == tags {
-                    true => (desired, current(TwinSection::Desired)),
-                    false => (tags, current(TwinSection::Tags)),
+                if current(TwinSection::Tags) == tags {
+                    (desired, current(TwinSection::Desired))
+                } else {
+                    (tags, current(TwinSection::Tags))
                 }
             }
         };

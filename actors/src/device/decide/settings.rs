@@ -52,10 +52,10 @@ impl WorkingState<'_> {
         }
         let mut target: BTreeMap<&[String], (&CanonicalJson, &str)> = BTreeMap::new();
         for configuration in configurations {
-            let settings = match starting != Some(configuration.job) && self.keeps_previous_settings(configuration.job)
-            {
-                true => configuration.previous.as_ref(),
-                false => configuration.settings_for(self.context.key),
+            let settings = if starting != Some(configuration.job) && self.keeps_previous_settings(configuration.job) {
+                configuration.previous.as_ref()
+            } else {
+                configuration.settings_for(self.context.key)
             };
             let applies = |settings: &&crate::device::ConfigurationSettings| {
                 let condition = settings.condition.as_ref();

@@ -133,9 +133,10 @@ pub struct Configuration {
 impl Configuration {
     /// The settings for this device if it matches, given the rollout's progress.
     pub(in crate::device) fn settings_for(&self, key: &DeviceKey) -> Option<&ConfigurationSettings> {
-        match u64::from(rollout_position(self.job, key)) < self.opened {
-            true => self.current.as_ref(),
-            false => self.previous.as_ref(),
+        if u64::from(rollout_position(self.job, key)) < self.opened {
+            self.current.as_ref()
+        } else {
+            self.previous.as_ref()
         }
     }
 }

@@ -154,9 +154,10 @@ impl<'a> RuleEvaluator<'a> {
             let raised = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_some());
             let Some(mut alarm) = raised.cloned() else { continue };
             let before = std::mem::replace(&mut alarm.severity, rule.severity);
-            let mut notifications = match alarm.state() == AlarmState::Active && !rule.shadow {
-                true => self.notifications_for(&rule.name, &alarm, AlarmTransition::Raised),
-                false => Vec::new(),
+            let mut notifications = if alarm.state() == AlarmState::Active && !rule.shadow {
+                self.notifications_for(&rule.name, &alarm, AlarmTransition::Raised)
+            } else {
+                Vec::new()
             };
             let is_destination = |notifications: &PendingNotification| {
                 !notifications.to.is_empty() && !notifications.is_job() && !notifications.is_deferred()
@@ -174,9 +175,10 @@ impl<'a> RuleEvaluator<'a> {
             }
             let surplus = alarm.notified.len().saturating_sub(NOTIFIED_MAX);
             alarm.notified.drain(..surplus);
-            let note = match before == rule.severity {
-                true => "the rule has a new destination".to_owned(),
-                false => AlarmHistoryEntry::severity_note(before, rule.severity),
+            let note = if before == rule.severity {
+                "the rule has a new destination".to_owned()
+            } else {
+                AlarmHistoryEntry::severity_note(before, rule.severity)
             };
             let step = AlarmHistoryEntry {
                 at: self.now,

@@ -54,9 +54,10 @@ impl RuleEvaluator<'_> {
         for (index, rule) in rules.all.iter().enumerate().filter(|(_, rule)| rule.time.is_some()) {
             let mut sorted = Vec::new();
             for ((on, input), readings) in all.iter().zip(&readings) {
-                match rule.reads_fields && !readings.is_empty() {
-                    true => sorted.extend(readings.iter().map(|reading| (None, reading))),
-                    false => sorted.push((Some(*on), input)),
+                if rule.reads_fields && !readings.is_empty() {
+                    sorted.extend(readings.iter().map(|reading| (None, reading)))
+                } else {
+                    sorted.push((Some(*on), input))
                 }
             }
             sorted.sort_by_cached_key(|(_, input)| input.event_time(rule).ok().flatten().unwrap_or(self.now));

@@ -176,9 +176,10 @@ impl RuleEvaluator<'_> {
             None => raise == Some(true),
             Some(open) => clear || (open.over_at.is_some() && raise == Some(true)),
         };
-        let values = match changes_alarm {
-            true => self.buffered_values(rule, numbers)?,
-            false => String::new(),
+        let values = if changes_alarm {
+            self.buffered_values(rule, numbers)?
+        } else {
+            String::new()
         };
         Some(RuleVerdict {
             raise,

@@ -124,18 +124,18 @@ fn block(text: &str, line: usize) -> Result<(PemBlock, usize), InvalidPem> {
 
 /// Returns whether the headers mark the block as encrypted, and the base64 text.
 fn content(body: &str) -> (bool, String) {
-    let body = match body.contains('\\') {
-        true => body.replace("\\r", "\n").replace("\\n", "\n"),
-        false => body.to_owned(),
+    let body = if body.contains('\\') {
+        body.replace("\\r", "\n").replace("\\n", "\n")
+    } else {
+        body.to_owned()
     };
-    let (headers, body) = match body.contains(':') {
+    let (headers, body) = if body.contains(':') {
         // The headers end with the last line that contains a colon.
-        true => {
-            let last = body.rfind(':').unwrap_or_default();
-            let end = body[last..].find('\n').map_or(body.len(), |end| last + end);
-            body.split_at(end)
-        }
-        false => ("", &*body),
+        let last = body.rfind(':').unwrap_or_default();
+        let end = body[last..].find('\n').map_or(body.len(), |end| last + end);
+        body.split_at(end)
+    } else {
+        ("", &*body)
     };
     let encoded = body.chars().filter(|c| !c.is_whitespace()).collect();
     (headers.contains("ENCRYPTED"), encoded)

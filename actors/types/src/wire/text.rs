@@ -53,9 +53,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
         None => text,
     };
     // Classic Mac OS line endings.
-    Ok(match text.contains('\r') && !text.contains('\n') {
-        true => text.replace('\r', "\n"),
-        false => text,
+    Ok(if text.contains('\r') && !text.contains('\n') {
+        text.replace('\r', "\n")
+    } else {
+        text
     })
 }
 

@@ -93,11 +93,12 @@ pub fn parse_publish(own: &DeviceId, topic: &str) -> Result<PublishTopic, TopicE
         return Ok(PublishTopic::Telemetry { stream: String::new() });
     }
     if let Some(stream) = rest.strip_prefix("telemetry/") {
-        return match is_stream_name(stream) {
-            true => Ok(PublishTopic::Telemetry {
+        return if is_stream_name(stream) {
+            Ok(PublishTopic::Telemetry {
                 stream: stream.to_owned(),
-            }),
-            false => Err(TopicError::Invalid),
+            })
+        } else {
+            Err(TopicError::Invalid)
         };
     }
     match rest {

@@ -53,8 +53,9 @@ pub fn require_all<T, E: ToString>(results: Vec<Result<T, E>>) -> Result<Vec<T>,
         .iter()
         .filter_map(|result| result.as_ref().err().map(E::to_string))
         .collect();
-    match errors.is_empty() {
-        true => Ok(results.into_iter().flatten().collect()),
-        false => Err(errors.join("\n")),
+    if errors.is_empty() {
+        Ok(results.into_iter().flatten().collect())
+    } else {
+        Err(errors.join("\n"))
     }
 }

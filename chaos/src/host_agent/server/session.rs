@@ -193,9 +193,10 @@ impl<'a> ControllerSession<'a> {
     }
 
     fn require_drill(&self, lease: &HostLease) -> Result<(), &'static str> {
-        match lock(&self.state.controllers).contains_key(&lease.drill) {
-            true => Ok(()),
-            false => Err("the drill is not registered, or its session has ended"),
+        if lock(&self.state.controllers).contains_key(&lease.drill) {
+            Ok(())
+        } else {
+            Err("the drill is not registered, or its session has ended")
         }
     }
 

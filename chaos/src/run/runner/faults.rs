@@ -84,9 +84,12 @@ impl DrillRunner<'_> {
             Ok(mut targeted) => {
                 let per_node = self.stage.counts().1 / (self.view.nodes.len().max(1) as u32);
                 // A request to a paused node would block the schedule until its timeout.
-                let connections = |node: u64| match self.view.offline_nodes().contains(&node) {
-                    true => per_node,
-                    false => connections(&self.http, &self.environment.site, node).unwrap_or(per_node),
+                let connections = |node: u64| {
+                    if self.view.offline_nodes().contains(&node) {
+                        per_node
+                    } else {
+                        connections(&self.http, &self.environment.site, node).unwrap_or(per_node)
+                    }
                 };
                 record.predicted = predict(&targeted, &self.view, &connections);
                 if let Some(hosts) = &self.environment.hosts {

@@ -12,12 +12,14 @@ impl DrillRunner<'_> {
         let run = RunDir(self.options.out.join("run"));
         loop {
             let notes: Vec<SimJobRecord> = run.read_json(FILE).unwrap_or_default();
-            let is_running = |job: &SimJobRecord| match job.required.is_empty() {
-                true => job
-                    .status
-                    .as_ref()
-                    .is_some_and(|status| status.state != "stopped" && status.unfinished() > 0),
-                false => job.is_awaited(),
+            let is_running = |job: &SimJobRecord| {
+                if job.required.is_empty() {
+                    job.status
+                        .as_ref()
+                        .is_some_and(|status| status.state != "stopped" && status.unfinished() > 0)
+                } else {
+                    job.is_awaited()
+                }
             };
             if !notes.iter().any(is_running) || began.elapsed() >= bound {
                 return Ok(());

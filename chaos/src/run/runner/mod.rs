@@ -381,14 +381,15 @@ fn load_target(
     options: &DrillRunOptions,
 ) -> Result<LoadTarget, DrillError> {
     let nodes = environment.site.current_nodes();
-    let mqtt = match plan.iter().any(|planned| planned.entry.family == "clients") {
-        true => environment
+    let mqtt = if plan.iter().any(|planned| planned.entry.family == "clients") {
+        environment
             .agent
             .proxies()?
             .into_iter()
             .map(|(_, listen)| format!("mqtt://{listen}"))
-            .collect(),
-        false => nodes.iter().map(|node| node.mqtt.clone()).collect(),
+            .collect()
+    } else {
+        nodes.iter().map(|node| node.mqtt.clone()).collect()
     };
     Ok(LoadTarget {
         mqtt,

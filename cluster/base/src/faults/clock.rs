@@ -121,19 +121,19 @@ impl Clock for DrillClock {
     }
 
     fn monotonic_ms(&self) -> u64 {
-        match self.faults.has_faults(FaultArea::Drift) {
-            true => {
-                let shown = self.machine.monotonic_ms().saturating_add_signed(self.total_drift_ms());
-                self.last_ms.fetch_max(shown, Relaxed).max(shown)
-            }
-            false => self.machine.monotonic_ms(),
+        if self.faults.has_faults(FaultArea::Drift) {
+            let shown = self.machine.monotonic_ms().saturating_add_signed(self.total_drift_ms());
+            self.last_ms.fetch_max(shown, Relaxed).max(shown)
+        } else {
+            self.machine.monotonic_ms()
         }
     }
 
     fn steady_ms(&self) -> u64 {
-        match self.faults.has_faults(FaultArea::Drift) {
-            true => self.machine.steady_ms().saturating_add_signed(self.total_drift_ms()),
-            false => self.machine.steady_ms(),
+        if self.faults.has_faults(FaultArea::Drift) {
+            self.machine.steady_ms().saturating_add_signed(self.total_drift_ms())
+        } else {
+            self.machine.steady_ms()
         }
     }
 

@@ -90,9 +90,10 @@ impl PeerLinkFaults {
             None => {}
         }
         // A drop in either direction prevents the handshake.
-        match self.loses(|_| true) {
-            true => ConnectOutcome::Blackholed,
-            false => ConnectOutcome::Open,
+        if self.loses(|_| true) {
+            ConnectOutcome::Blackholed
+        } else {
+            ConnectOutcome::Open
         }
     }
 

@@ -52,14 +52,16 @@ impl MachineCore {
         if let Some(reason) = shared.halt.reason() {
             return Err(undecodable(reason));
         }
-        self.apply_payload(shared, id, payload)
-            .map_err(|error| match is_undecodable(&error) {
-                true => shared.halt.set(format!(
+        self.apply_payload(shared, id, payload).map_err(|error| {
+            if is_undecodable(&error) {
+                shared.halt.set(format!(
                     "log entry {} of shard {} cannot be decoded ({error}); use the version that wrote it",
                     id.index, shared.shard
-                )),
-                false => error,
-            })
+                ))
+            } else {
+                error
+            }
+        })
     }
 
     fn apply_payload(

@@ -126,9 +126,10 @@ impl HistoryGenerator {
             .machine
             .apply(RaftPosition { term: 1, index: 1 }, &entry.take(), rows)?;
         self.machine.drain(rows);
-        match applied.mismatched.is_empty() && applied.quarantined.is_empty() {
-            true => Ok(()),
-            false => Err(io::Error::other("the shard rejected a generated event")),
+        if applied.mismatched.is_empty() && applied.quarantined.is_empty() {
+            Ok(())
+        } else {
+            Err(io::Error::other("the shard rejected a generated event"))
         }
     }
 

@@ -192,9 +192,10 @@ fn replicas(nodes: &[StoppedNode], shard: ShardId) -> Result<Vec<(&StoppedNode, 
         }
     }
     let is_complete = |shared: &GroupShared| shared.meta().membership.voter_ids().count() == replicas.len();
-    match digests.len() == 1 && replicas.iter().all(|(_, shared)| is_complete(shared)) {
-        true => Ok(replicas),
-        false => Err(AgingError::Unsettled(shard)),
+    if digests.len() == 1 && replicas.iter().all(|(_, shared)| is_complete(shared)) {
+        Ok(replicas)
+    } else {
+        Err(AgingError::Unsettled(shard))
     }
 }
 

@@ -60,9 +60,10 @@ impl BackupSource {
         let group = self.group(shard).ok_or_else(no_replica)?;
         group.record_log_reader(after);
         let applied = group.applied_index();
-        match applied > after {
-            true => group.log_entries(after + 1, applied + 1, bytes_max),
-            false => Ok(Vec::new()),
+        if applied > after {
+            group.log_entries(after + 1, applied + 1, bytes_max)
+        } else {
+            Ok(Vec::new())
         }
     }
 

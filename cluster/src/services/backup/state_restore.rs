@@ -141,9 +141,10 @@ impl GroupRowWriter {
             self.background.clone(),
         )?;
         let shared = Arc::new(shared);
-        let machine = match shard == ShardId::CATALOG {
-            true => GroupMachine::new(shared.clone(), Box::new(CatalogApply::open(shared.clone())?.0)),
-            false => GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared)?.without_digests())),
+        let machine = if shard == ShardId::CATALOG {
+            GroupMachine::new(shared.clone(), Box::new(CatalogApply::open(shared.clone())?.0))
+        } else {
+            GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared)?.without_digests()))
         };
         Ok(GroupReplay {
             shared,
@@ -318,9 +319,10 @@ impl GroupReplay {
         // Otherwise the state machine would overwrite the new rows with its cached ones.
         drop(self.machine);
         finalize::clear_rows(&shared)?;
-        let devices = match shared.shard == ShardId::CATALOG {
-            true => crate::catalog::restore::pause(&shared, restored_to).map(|()| 0)?,
-            false => finalize::prepare_shard(&shared, all_erased, at.term)?,
+        let devices = if shared.shard == ShardId::CATALOG {
+            crate::catalog::restore::pause(&shared, restored_to).map(|()| 0)?
+        } else {
+            finalize::prepare_shard(&shared, all_erased, at.term)?
         };
         Ok(RestoredGroup {
             shard: shared.shard,

@@ -132,9 +132,10 @@ fn position((feed, shard): (FeedId, ShardId), from: FeedStart) -> FeedQuery {
 /// cluster.
 fn expired(next: u64, oldest: u64, has_gaps: bool) -> u64 {
     let distance = oldest.saturating_sub(next);
-    match has_gaps {
-        true => distance.min(FEED_GAP_MIN),
-        false => distance,
+    if has_gaps {
+        distance.min(FEED_GAP_MIN)
+    } else {
+        distance
     }
 }
 

@@ -197,9 +197,10 @@ async fn take_step(
             if opened >= POSITIONS_END && !may_open_all {
                 return;
             }
-            match is_new_wave {
-                true => JobChange::OpenWave { at, opened, now },
-                false => JobChange::Extend { at, opened },
+            if is_new_wave {
+                JobChange::OpenWave { at, opened, now }
+            } else {
+                JobChange::Extend { at, opened }
             }
         }
     };

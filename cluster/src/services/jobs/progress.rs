@@ -113,9 +113,10 @@ pub fn next(job: &JobRecord, tally: &JobTotals, (shards, now): (u16, Timestamp),
     if exceeds_threshold(job, tally) {
         return JobStep::SetStage(JobStage::Stopping(ExecutionReason::ByThreshold));
     }
-    match is_addressed {
-        true => wave_step(job, tally, now, level),
-        false => JobStep::Nothing,
+    if is_addressed {
+        wave_step(job, tally, now, level)
+    } else {
+        JobStep::Nothing
     }
 }
 

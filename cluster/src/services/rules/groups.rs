@@ -192,9 +192,10 @@ async fn evaluate(
     let has_event_time = rule.time.is_some() && cluster.level() >= Level::GROUP_EVENT_TIME;
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
-        let command = Command::Rules(match has_event_time {
-            true => RuleRequest::GroupAt(verdict, window.1),
-            false => RuleRequest::Group(verdict),
+        let command = Command::Rules(if has_event_time {
+            RuleRequest::GroupAt(verdict, window.1)
+        } else {
+            RuleRequest::Group(verdict)
         });
         cluster.call(&group, command, DEADLINE).await.map(drop)
     });

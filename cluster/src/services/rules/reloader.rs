@@ -110,9 +110,10 @@ impl RuleReloader {
         rule_set: &Arc<RuleSet>,
         checked: u64,
     ) -> Result<(), CallError> {
-        let request = match self.cluster.level() >= Level::ALARM_EDITS {
-            true => RuleRequest::ApplyEdits,
-            false => RuleRequest::Reevaluate,
+        let request = if self.cluster.level() >= Level::ALARM_EDITS {
+            RuleRequest::ApplyEdits
+        } else {
+            RuleRequest::Reevaluate
         };
         let mut after = None;
         loop {

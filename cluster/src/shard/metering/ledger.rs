@@ -107,9 +107,10 @@ impl UsageLedger {
 
     fn close_hour(&mut self, at: Timestamp, rows: &mut RowWriter<'_>) {
         let (space, previous) = (rows.space, self.current.at);
-        self.gap = match at > previous.plus_millis(DAY_MS) {
-            true => Some((self.current, at)),
-            false => self.gap.filter(|(_, to)| at < to.plus_millis(DAY_MS)),
+        self.gap = if at > previous.plus_millis(DAY_MS) {
+            Some((self.current, at))
+        } else {
+            self.gap.filter(|(_, to)| at < to.plus_millis(DAY_MS))
         };
         let expires = at.0 / DAY_MS != previous.0 / DAY_MS && self.gap.is_none_or(|(_, to)| to == at);
         for step in [HOUR_MS, DAY_MS]

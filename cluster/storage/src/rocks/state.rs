@@ -194,9 +194,10 @@ impl StateStore for RocksState {
         self.flush()?;
         self.db
             .compact_range_opt(Some(from), Some(next.as_deref().unwrap_or(to)), &options);
-        match errors()? == errors_before {
-            true => Ok(next),
-            false => Err(io::Error::other("a compaction of the state store failed")),
+        if errors()? == errors_before {
+            Ok(next)
+        } else {
+            Err(io::Error::other("a compaction of the state store failed"))
         }
     }
 

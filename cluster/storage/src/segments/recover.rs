@@ -42,9 +42,12 @@ pub fn recover(dir: &dyn SegmentDirectory, salt: u32) -> Result<Option<Recovered
     let mut scan = RecoveryScan::new(*first, salt);
     for segment in &segments {
         let bytes = dir.read(*segment).map_err(unreadable);
-        let bytes = bytes.map_err(|error| match is_corruption(&error) {
-            true => corrupt(error),
-            false => disk(error),
+        let bytes = bytes.map_err(|error| {
+            if is_corruption(&error) {
+                corrupt(error)
+            } else {
+                disk(error)
+            }
         })?;
         scan.segment(*segment, &bytes);
     }
@@ -64,9 +67,10 @@ pub fn check(files: &BTreeMap<u32, Arc<dyn SegmentFile>>, synced: SegmentPositio
     let mut scan = RecoveryScan::new(*first, salt);
     // Data beyond `synced` is being written concurrently, so a later write may be visible before an earlier one.
     for (segment, file) in files.range(..=synced.segment) {
-        let len = match *segment == synced.segment {
-            true => u64::from(synced.offset),
-            false => file.size()?,
+        let len = if *segment == synced.segment {
+            u64::from(synced.offset)
+        } else {
+            file.size()?
         };
         file.drop_page_cache(len);
         let mut bytes = vec![0; len as usize];
@@ -170,9 +174,10 @@ impl RecoveryScan {
     /// it could not write, and later syncs do not retry them.
     fn rewrite_unconfirmed_tail(&self, last: &dyn SegmentFile) -> io::Result<()> {
         let end = self.recovered.end.up_to;
-        let from = match self.confirmed_durable.segment == end.segment {
-            true => self.confirmed_durable.offset,
-            false => 0,
+        let from = if self.confirmed_durable.segment == end.segment {
+            self.confirmed_durable.offset
+        } else {
+            0
         };
         let mut bytes = vec![0; (end.offset - from) as usize];
         last.read_at(&mut bytes, from.into())?;

@@ -90,9 +90,10 @@ fn flipped_bits_are_detected_and_only_last_write_is_dropped() {
     // The first page holds only a header, and padding is not checksummed.
     let is_checksummed = |byte: &usize| byte % PAGE < if *byte < PAGE { 32 } else { 32 + 15 + 4 + 45 };
     for byte in (0..segment.bytes.len()).filter(is_checksummed) {
-        let expected = match byte < last {
-            true => ScanOutcome::Corrupt,
-            false => ScanOutcome::Torn(last),
+        let expected = if byte < last {
+            ScanOutcome::Corrupt
+        } else {
+            ScanOutcome::Torn(last)
         };
         for bit in 0..8 {
             let outcome = segment.outcome(|bytes| bytes[byte] ^= 1 << bit);
@@ -117,9 +118,10 @@ fn missing_page_is_torn_in_last_write_and_corrupt_earlier() {
     for page in 0..segment.bytes.len() / PAGE {
         let zeroed = page * PAGE..(page + 1) * PAGE;
         let outcome = segment.outcome(|bytes| bytes[zeroed.clone()].fill(0));
-        let expected = match zeroed.start >= segment.offsets[2] {
-            true => ScanOutcome::Torn(segment.offsets[2]),
-            false => ScanOutcome::Corrupt,
+        let expected = if zeroed.start >= segment.offsets[2] {
+            ScanOutcome::Torn(segment.offsets[2])
+        } else {
+            ScanOutcome::Corrupt
         };
         assert_eq!(outcome, expected, "page {page}");
     }

@@ -162,8 +162,9 @@ fn entries_to_relocate(state: &LogQueueState, segment_bytes: u64) -> RelocationQ
     let filled = state.index.live().div_ceil(segment_bytes);
     let too_many = state.files.len() as u64 > SEGMENT_SLACK + 2 * filled;
     let is_mostly_dead = state.files.len() > 2 && state.index.live_in(*oldest) <= segment_bytes / COMPACT_DIVISOR;
-    match too_many || is_mostly_dead {
-        true => state.index.entries_in(*oldest).into(),
-        false => RelocationQueue::new(),
+    if too_many || is_mostly_dead {
+        state.index.entries_in(*oldest).into()
+    } else {
+        RelocationQueue::new()
     }
 }

@@ -86,9 +86,10 @@ impl SegmentWriter {
     /// Writes `items`, or probes the disk if there is nothing to write.
     fn execute(&mut self, items: &[QueuedLogOp]) -> io::Result<WriteOutcome> {
         let is_idle = items.is_empty() && !self.queue.lock().is_rewriting();
-        match is_idle {
-            true => self.probe().map(|()| WriteOutcome::default()),
-            false => self.write_when_space_available(items),
+        if is_idle {
+            self.probe().map(|()| WriteOutcome::default())
+        } else {
+            self.write_when_space_available(items)
         }
     }
 

@@ -501,9 +501,10 @@ fn read_error_is_corruption_and_write_error_is_not() {
     struct EioInjector(&'static str, AtomicUsize);
     impl EioInjector {
         fn when(&self, what: &str) -> io::Result<()> {
-            match self.0 == what && self.1.load(Ordering::SeqCst) == 1 {
-                true => Err(io::Error::from_raw_os_error(libc::EIO)),
-                false => Ok(()),
+            if self.0 == what && self.1.load(Ordering::SeqCst) == 1 {
+                Err(io::Error::from_raw_os_error(libc::EIO))
+            } else {
+                Ok(())
             }
         }
     }

@@ -316,9 +316,10 @@ impl<T: Fn(BridgeEvent)> MqttBridge<T> {
                 let Some(packet_id) = NonZeroU16::new(packet) else {
                     return Ok(());
                 };
-                let reason_code = match accepted {
-                    true => v5::PublishAckReason::Success,
-                    false => v5::PublishAckReason::UnspecifiedError,
+                let reason_code = if accepted {
+                    v5::PublishAckReason::Success
+                } else {
+                    v5::PublishAckReason::UnspecifiedError
                 };
                 Packet::PublishAck(v5::PublishAck {
                     packet_id,

@@ -84,9 +84,10 @@ async fn partition_info(
     };
     let is_empty = page.end <= page.oldest;
     let last = page.end.saturating_sub(1);
-    let newest = match is_empty {
-        true => None,
-        false => backend.feed(query(FeedStart::Number(last)), 0).await.ok(),
+    let newest = if is_empty {
+        None
+    } else {
+        backend.feed(query(FeedStart::Number(last)), 0).await.ok()
     };
     let newest = newest.and_then(|page| {
         let (_, bytes) = page.records().next()?;

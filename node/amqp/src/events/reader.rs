@@ -305,9 +305,10 @@ async fn read(backend: &dyn FeedApi, query: FeedQuery, tracks_last_enqueued: boo
         }
         tokio::time::sleep(RETRY_DELAY).await;
     };
-    let last = match tracks_last_enqueued && !feed.runs.is_empty() {
-        true => Some(last_enqueued(backend, query, &feed).await),
-        false => None,
+    let last = if tracks_last_enqueued && !feed.runs.is_empty() {
+        Some(last_enqueued(backend, query, &feed).await)
+    } else {
+        None
     };
     Ok(PartitionPage { feed, last })
 }

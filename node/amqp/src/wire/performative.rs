@@ -152,9 +152,10 @@ impl Error {
     }
 
     pub fn value(&self) -> AmqpValue {
-        let info = match self.info.is_empty() {
-            true => AmqpValue::Null,
-            false => AmqpValue::Map(self.info.clone()),
+        let info = if self.info.is_empty() {
+            AmqpValue::Null
+        } else {
+            AmqpValue::Map(self.info.clone())
         };
         let fields = vec![
             AmqpValue::symbol(&self.condition),

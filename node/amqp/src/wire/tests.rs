@@ -72,9 +72,10 @@ fn corrupt_frames_never_cause_a_panic() {
         let mut bytes = frames[round % frames.len()].clone();
         for _ in 0..random.random_range(1..4) {
             let at = random.random_range(0..bytes.len());
-            bytes[at] = match random.random() {
-                true => random.random(),
-                false => NOTABLE_BYTES[random.random_range(0..NOTABLE_BYTES.len())],
+            bytes[at] = if random.random() {
+                random.random()
+            } else {
+                NOTABLE_BYTES[random.random_range(0..NOTABLE_BYTES.len())]
             };
         }
         accepted += usize::from(parse(bytes).is_some());

@@ -206,9 +206,10 @@ impl<'b> AmqpReader<'b> {
 
     /// Reads a one-byte or four-byte length or count.
     fn count(&mut self, is_long: bool) -> Result<usize, MalformedAmqp> {
-        match is_long {
-            true => self.array().map(|bytes| u32::from_be_bytes(bytes) as usize),
-            false => self.u8().map(usize::from),
+        if is_long {
+            self.array().map(|bytes| u32::from_be_bytes(bytes) as usize)
+        } else {
+            self.u8().map(usize::from)
         }
     }
 

@@ -165,9 +165,10 @@ impl<'a> SeriesBuilder<'a> {
         }
         if value.present == 0 {
             let known: Vec<&str> = self.suggestions.iter().map(String::as_str).collect();
-            return Some(match known.is_empty() {
-                true => format!("no message has {name}"),
-                false => format!("no message has {name}; messages have {}", known.join(", ")),
+            return Some(if known.is_empty() {
+                format!("no message has {name}")
+            } else {
+                format!("no message has {name}; messages have {}", known.join(", "))
             });
         }
         let (source, error) = self.query.time.as_ref().zip(self.time_error)?;

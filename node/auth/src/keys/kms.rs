@@ -70,11 +70,12 @@ impl Kms {
             }
             Self::Command(command) => {
                 let ciphertext = command.run("encrypt", plaintext.as_bytes()).await?;
-                match String::from_utf8_lossy(&ciphertext).contains(&plaintext) {
-                    true => Err(KmsError::Rejected(
+                if String::from_utf8_lossy(&ciphertext).contains(&plaintext) {
+                    Err(KmsError::Rejected(
                         "the command returned the key unencrypted".to_owned(),
-                    )),
-                    false => Ok(STANDARD.encode(ciphertext)),
+                    ))
+                } else {
+                    Ok(STANDARD.encode(ciphertext))
                 }
             }
         }

@@ -148,9 +148,10 @@ impl Registrar {
     }
 
     pub(super) fn hub_of(&self, registrant: &Registrant, tenant: TenantId) -> Option<String> {
-        match tenant == registrant.scope.tenant {
-            true => Some(registrant.scope.hub.clone()),
-            false => self.backend.tenants().borrow().get(tenant)?.hosts.first().cloned(),
+        if tenant == registrant.scope.tenant {
+            Some(registrant.scope.hub.clone())
+        } else {
+            self.backend.tenants().borrow().get(tenant)?.hosts.first().cloned()
         }
     }
 }

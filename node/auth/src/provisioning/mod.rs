@@ -378,9 +378,10 @@ impl Registrar {
         let enrollment = self
             .enrollment(registrant, now)
             .ok_or(RegistrationError::Unauthenticated)?;
-        let status = match enrollment.group.quarantine {
-            true => RegistrationStatus::Disabled,
-            false => RegistrationStatus::Enabled,
+        let status = if enrollment.group.quarantine {
+            RegistrationStatus::Disabled
+        } else {
+            RegistrationStatus::Enabled
         };
         let put = Command::PutDevice {
             status,

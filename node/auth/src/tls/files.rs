@@ -179,9 +179,10 @@ pub fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>, Strin
     let found = blocks(text).map_err(|bad| bad.to_string())?;
     let found = found.into_iter().filter(|block| block.label == "CERTIFICATE");
     let found: Vec<_> = found.map(|block| CertificateDer::from(block.der)).collect();
-    match found.is_empty() {
-        true => Err("holds no certificate in PEM form".to_owned()),
-        false => Ok(found),
+    if found.is_empty() {
+        Err("holds no certificate in PEM form".to_owned())
+    } else {
+        Ok(found)
     }
 }
 

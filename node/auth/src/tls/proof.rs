@@ -71,9 +71,10 @@ impl ClientCertVerifier for ProofOfPossession {
             .filter(|(scheme, _)| *scheme == signed.scheme)
             .flat_map(|(_, all)| *all);
         // In TLS 1.2, the key determines the curve rather than the signature scheme.
-        match fitting.any(|one| key.verify_signature(*one, message, signed.signature()).is_ok()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+        if fitting.any(|one| key.verify_signature(*one, message, signed.signature()).is_ok()) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
         }
     }
 

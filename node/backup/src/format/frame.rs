@@ -187,11 +187,12 @@ impl BackupFrameHeader {
             LZ4 => {
                 let content = lz4_flex::block::decompress(&stored, self.content);
                 let content = content.map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
-                match content.len() == self.content {
-                    true => Ok(content.into()),
-                    false => Err(BackupFormatError::new(
+                if content.len() == self.content {
+                    Ok(content.into())
+                } else {
+                    Err(BackupFormatError::new(
                         "the decompressed length does not match the header",
-                    )),
+                    ))
                 }
             }
             _ => Err(BackupFormatError::new("unknown compression type")),
@@ -226,9 +227,10 @@ impl FrameContentCursor {
     /// # Errors
     /// Fails if too few bytes remain.
     pub fn take(&mut self, bytes: usize) -> Result<Bytes, BackupFormatError> {
-        match bytes <= self.0.len() {
-            true => Ok(self.0.split_to(bytes)),
-            false => Err(BackupFormatError::new("truncated frame content")),
+        if bytes <= self.0.len() {
+            Ok(self.0.split_to(bytes))
+        } else {
+            Err(BackupFormatError::new("truncated frame content"))
         }
     }
 

@@ -111,9 +111,10 @@ pub fn decode_span(
     let (kind, content) = frame::open(frame, keys)?;
     let (shard, entries) = decode_entries(kind, content)?;
     let ends = entries.first().zip(entries.last());
-    match ends.map(|(first, last)| (shard, first.index, last.index)) == Some((span.shard, span.first, span.last)) {
-        true => Ok(entries),
-        false => Err(BackupFormatError::new("the entries do not match the footer")),
+    if ends.map(|(first, last)| (shard, first.index, last.index)) == Some((span.shard, span.first, span.last)) {
+        Ok(entries)
+    } else {
+        Err(BackupFormatError::new("the entries do not match the footer"))
     }
 }
 
@@ -187,11 +188,12 @@ impl LogObjectReader {
     pub async fn next(&mut self) -> Result<Option<(ShardId, Vec<PlainLogEntry>)>, BlobStoreError> {
         let Some(found) = self.frames.next().await? else {
             let contents = self.contents.as_ref().map(|contents| &contents.spans);
-            return match contents == Some(&self.seen) {
-                true => Ok(None),
-                false => Err(self
+            return if contents == Some(&self.seen) {
+                Ok(None)
+            } else {
+                Err(self
                     .frames
-                    .corruption_error(&BackupFormatError::new("the frames do not match the footer"))),
+                    .corruption_error(&BackupFormatError::new("the frames do not match the footer")))
             };
         };
         if found.kind == BackupFrameKind::LogEnd {

@@ -45,11 +45,12 @@ impl BackupFrameStream {
         if self.reader.bytes - self.offset <= TRAILER_BYTES as u64 {
             let end = super::frame::last_frame_bytes(&self.rest().await?);
             let end = end.map_err(|corruption| self.corruption_error(&corruption))?;
-            return match end == self.last {
-                true => Ok(None),
-                false => Err(self.corruption_error(&BackupFormatError::new(
+            return if end == self.last {
+                Ok(None)
+            } else {
+                Err(self.corruption_error(&BackupFormatError::new(
                     "the trailer does not match the length of the last frame",
-                ))),
+                )))
             };
         }
         self.fill(HEADER_BYTES).await?;

@@ -139,9 +139,10 @@ async fn an_erasure_survives_a_corrupt_record_or_manifest() {
             lineage: backup(&store, &restored.folder, &[original], (50, 0), Some(1)).await,
         };
         erase(&store, &restored, &erasure).await.unwrap();
-        let object = match damages_record {
-            true => format!("{}/{}", restored.erasure_folder(), erasure.file()),
-            false => restored.manifest(),
+        let object = if damages_record {
+            format!("{}/{}", restored.erasure_folder(), erasure.file())
+        } else {
+            restored.manifest()
         };
         store.put(&object, Vec::new()).await.unwrap();
         assert!(is_erased_in(&store, original).await, "{object}");

@@ -62,12 +62,11 @@ impl<'a> BackupLogCollector<'a> {
             let now = self.shared.groups.now().0;
             let to_flush = interval - now % interval;
             sleep(Duration::from_millis(to_flush.min(TICK_MS))).await;
-            match to_flush <= TICK_MS {
-                true => self.flush().await,
-                false => {
-                    self.sync_leadership().await;
-                    self.collect_entries(None).await;
-                }
+            if to_flush <= TICK_MS {
+                self.flush().await
+            } else {
+                self.sync_leadership().await;
+                self.collect_entries(None).await;
             }
             self.shared.update_metrics();
         }
@@ -254,8 +253,8 @@ impl<'a> BackupLogCollector<'a> {
         let mut bases = checkpoints.iter().filter_map(|checkpoint| checkpoint.base);
         let has_new_base = bases.any(|base| base.at.plus_millis(NEW_BASE_MS) >= self.sealed);
         let are_due = has_new_base || now.0.saturating_sub(self.sealed.0) >= WATERMARK_INTERVAL_MS;
-        let log = match self.open.has_unsealed_entries() || are_due && self.open.has_watermarks() {
-            true => match self.open.seal(me, now) {
+        let log = if self.open.has_unsealed_entries() || are_due && self.open.has_watermarks() {
+            match self.open.seal(me, now) {
                 Ok(log) => {
                     self.sealed = now;
                     Some(log)
@@ -264,8 +263,9 @@ impl<'a> BackupLogCollector<'a> {
                     tracing::error!(%error, "failed to encode a backup log object");
                     None
                 }
-            },
-            false => None,
+            }
+        } else {
+            None
         };
         let reached = NodeBackupProgress {
             node: me.0,

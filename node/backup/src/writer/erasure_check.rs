@@ -66,9 +66,10 @@ impl ErasureChecker {
                 }
             }
         }
-        match missing.len() > BATCH_MAX {
-            true => shared.lock().check_requested = true,
-            false => self.paused_until = Some(Instant::now() + pause),
+        if missing.len() > BATCH_MAX {
+            shared.lock().check_requested = true
+        } else {
+            self.paused_until = Some(Instant::now() + pause)
         }
         Ok(())
     }

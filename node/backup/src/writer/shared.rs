@@ -252,9 +252,10 @@ impl BackupWriterShared {
                 progress_only = Some(reached);
                 continue;
             };
-            let spooled = match has_disk_space {
-                true => inner.spool.store(&log),
-                false => Err(io::ErrorKind::StorageFull.into()),
+            let spooled = if has_disk_space {
+                inner.spool.store(&log)
+            } else {
+                Err(io::ErrorKind::StorageFull.into())
             };
             match spooled {
                 Ok(lost) => {

@@ -149,9 +149,10 @@ impl Spool {
             let _ = fs::remove_file(&new);
             return Err(error);
         }
-        match durable {
-            true => File::open(&self.dir)?.sync_all(),
-            false => Ok(()),
+        if durable {
+            File::open(&self.dir)?.sync_all()
+        } else {
+            Ok(())
         }
     }
 }

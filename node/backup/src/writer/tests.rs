@@ -234,9 +234,10 @@ async fn restarted_node_republishes_its_progress() {
         let published = progress_file::read_for_nodes(&store.blob_store(), &history(), &[1])
             .await
             .unwrap();
-        match published.iter().any(|reached| reached.boot == 2) {
-            true => Ok(()),
-            false => Err(format!("{published:?}")),
+        if published.iter().any(|reached| reached.boot == 2) {
+            Ok(())
+        } else {
+            Err(format!("{published:?}"))
         }
     })
     .await;
@@ -262,9 +263,10 @@ async fn store_outage_loses_no_data() {
         let taken = writer.shared.lock().spool.bytes();
         eventually("the entries in the spool", async || {
             let state = writer.state();
-            match state.spool_bytes > taken && state.failure.is_some() {
-                true => Ok(()),
-                false => Err(format!("{state:?}")),
+            if state.spool_bytes > taken && state.failure.is_some() {
+                Ok(())
+            } else {
+                Err(format!("{state:?}"))
             }
         })
         .await;

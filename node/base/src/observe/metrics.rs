@@ -522,9 +522,10 @@ impl MetricsExporter {
 fn escape_label(value: &str) -> String {
     let mut visible = String::with_capacity(value.len());
     for character in value.chars() {
-        match character.is_control() {
-            true => visible.extend(character.escape_unicode()),
-            false => visible.push(character),
+        if character.is_control() {
+            visible.extend(character.escape_unicode())
+        } else {
+            visible.push(character)
         }
     }
     visible.replace('\\', "\\\\").replace('"', "\\\"")

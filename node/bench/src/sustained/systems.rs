@@ -155,9 +155,10 @@ impl<'a> SystemLauncher<'a> {
             },
             self.interrupt,
         )?;
-        match archive && !cluster.file.archive {
-            true => Err(HarnessError::Failed("holdfast-worker is not installed".into())),
-            false => Ok(RunningSystem::Holdfast(Box::new(cluster))),
+        if archive && !cluster.file.archive {
+            Err(HarnessError::Failed("holdfast-worker is not installed".into()))
+        } else {
+            Ok(RunningSystem::Holdfast(Box::new(cluster)))
         }
     }
 }

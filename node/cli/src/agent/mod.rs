@@ -85,10 +85,11 @@ impl AgentsArg {
     /// As [`Self::reach_all`], or no agent allows load (65).
     pub fn for_load(&self) -> Result<Vec<Arc<dyn LoadAgent>>, CliError> {
         let agents = controller::load_agents(&self.reach_all()?);
-        match self.file.is_some() && agents.is_empty() {
-            true => Err(CliError::new(Exit::BadInput, "no agent allows load")
-                .advise("set `load = true` in the agent.toml of each load host, and restart its agent")),
-            false => Ok(agents),
+        if self.file.is_some() && agents.is_empty() {
+            Err(CliError::new(Exit::BadInput, "no agent allows load")
+                .advise("set `load = true` in the agent.toml of each load host, and restart its agent"))
+        } else {
+            Ok(agents)
         }
     }
 }

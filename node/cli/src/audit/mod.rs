@@ -130,9 +130,10 @@ async fn list(args: &AuditListArgs, output: OutputMode) -> Result<(), CliError> 
 
 fn row(record: RecordView) -> Vec<String> {
     let state = |state: Option<Box<RawValue>>| state.map(|json| truncate(json.get())).unwrap_or_default();
-    let actor = match record.name.is_empty() {
-        true => record.who,
-        false => format!("{} ({})", record.who, record.name),
+    let actor = if record.name.is_empty() {
+        record.who
+    } else {
+        format!("{} ({})", record.who, record.name)
     };
     let kind = match record.count {
         1 => record.kind,

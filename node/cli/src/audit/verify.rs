@@ -79,13 +79,14 @@ impl ChainConsumer for AuditVerifier {
         let verification = ChainVerification {
             head: chain.clone(),
             saved: (known.first().map_or(0, |(seq, _)| *seq), None),
-            unanchored: match known.is_empty() {
-                true => None,
-                false => Some(AuditChainVerifier::new(
+            unanchored: if known.is_empty() {
+                None
+            } else {
+                Some(AuditChainVerifier::new(
                     chain_id(&chain.chain)?,
                     head(chain)?,
                     Vec::new(),
-                )),
+                ))
             },
             checker: Some(AuditChainVerifier::new(chain_id(&chain.chain)?, head(chain)?, known)),
             records: 0,

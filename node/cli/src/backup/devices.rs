@@ -157,8 +157,9 @@ fn report_single(id: &DeviceId, outcome: &DeviceRestoreOutcome, at: &str, output
 }
 
 fn summary(failure: &CliError) -> String {
-    match failure.cause.is_empty() {
-        true => failure.message.clone(),
-        false => format!("{}: {}", failure.message, failure.cause),
+    if failure.cause.is_empty() {
+        failure.message.clone()
+    } else {
+        format!("{}: {}", failure.message, failure.cause)
     }
 }

@@ -37,9 +37,10 @@ pub async fn run(args: BackupDrillArgs, output: OutputMode) -> Result<(), CliErr
     let outcome = test_restore(&source, args.scratch.as_deref()).await?;
     let report = &outcome.report;
     print_report(&outcome, output);
-    match report.passed {
-        true => Ok(()),
-        false => Err(CliError::new(Exit::Violation, "the restore drill failed").because(report.problems.join("; "))),
+    if report.passed {
+        Ok(())
+    } else {
+        Err(CliError::new(Exit::Violation, "the restore drill failed").because(report.problems.join("; ")))
     }
 }
 

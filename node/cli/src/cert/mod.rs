@@ -270,9 +270,10 @@ fn describe(facts: &CertificateInfo, now: SystemTime) -> String {
     } else {
         format!("{:.0} days left", days.floor())
     };
-    let names = match facts.names.is_empty() {
-        true => "-".to_owned(),
-        false => facts.names.join(", "),
+    let names = if facts.names.is_empty() {
+        "-".to_owned()
+    } else {
+        facts.names.join(", ")
     };
     format!(
         "subject    {}{}\n\x20 issuer   {}\n\x20 names    {names}\n\x20 serial   {}\n\x20 until    {} ({left})\n\

@@ -138,9 +138,10 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         heal_leftovers(site)?;
         wait_until_healthy(site, &owner)?;
     }
-    let network_note = match spec.network && site.is_none() && !network::is_isolated() {
-        true => Some(network::enter(&current_binary())?),
-        false => None,
+    let network_note = if spec.network && site.is_none() && !network::is_isolated() {
+        Some(network::enter(&current_binary())?)
+    } else {
+        None
     };
     let soak = args.soak.options(site.is_none())?;
     let out = out(args, &loaded.drill.name)?;

@@ -70,9 +70,10 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
 fn faults(journal: &PendingCleanup) -> String {
     let open = journal.open.iter().filter(|(_, open)| !open.stays);
     let names: Vec<&str> = open.map(|(name, _)| name.as_str()).collect();
-    match names.is_empty() {
-        true => "no active fault".to_owned(),
-        false => names.join(", "),
+    if names.is_empty() {
+        "no active fault".to_owned()
+    } else {
+        names.join(", ")
     }
 }
 

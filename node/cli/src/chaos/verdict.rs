@@ -23,9 +23,10 @@ pub struct ChaosReportArgs {
 }
 
 pub fn report(args: &ChaosReportArgs, output: OutputMode) -> Result<u8, CliError> {
-    let dir = match args.dir.is_file() {
-        true => args.dir.parent().unwrap_or(Path::new(".")),
-        false => &args.dir,
+    let dir = if args.dir.is_file() {
+        args.dir.parent().unwrap_or(Path::new("."))
+    } else {
+        &args.dir
     };
     if let Some(soak) = chaos::soak::SoakResult::read(dir) {
         let written = soak.write_reports(dir, &[]);

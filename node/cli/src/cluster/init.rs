@@ -144,9 +144,10 @@ fn init_production(plan: &production::ProductionPlan<'_>, output: OutputMode) ->
          backups do not include them\n\x20 step-by-step guide, including a trial on one machine: docs/production.md",
         generated.nodes[0].https,
         dir = dir.display(),
-        restore = match plan.for_restore {
-            true => "  restore it  on each machine, as docs/backup.md describes\n",
-            false => "",
+        restore = if plan.for_restore {
+            "  restore it  on each machine, as docs/backup.md describes\n"
+        } else {
+            ""
         },
     ));
     if generated.nodes.len() < 3 {

@@ -24,8 +24,9 @@ fn format_changes(changes: &[ConfigChangeView]) -> String {
         .iter()
         .map(|change| format!("{}: {} → {}", change.key, change.from, change.to));
     let lines: Vec<String> = lines.collect();
-    match lines.is_empty() {
-        true => "nothing".to_owned(),
-        false => lines.join("\n"),
+    if lines.is_empty() {
+        "nothing".to_owned()
+    } else {
+        lines.join("\n")
     }
 }

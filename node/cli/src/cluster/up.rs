@@ -87,9 +87,10 @@ pub async fn up(args: UpArgs, output: OutputMode) -> Result<(), CliError> {
 
 /// Resolves on a stop signal. Never resolves for detached nodes.
 async fn stop_signal(detached: bool) {
-    match detached {
-        true => std::future::pending().await,
-        false => stop_requested().await,
+    if detached {
+        std::future::pending().await
+    } else {
+        stop_requested().await
     }
 }
 

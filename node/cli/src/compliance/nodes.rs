@@ -38,35 +38,33 @@ pub fn controls(view: &Result<ClusterSecurityView, CliError>, args: &ComplianceA
             "Clients on other hosts can connect only with TLS.",
             &client_tls,
         ),
-        control(
-            "tls-peers",
-            "Nodes communicate with mutual TLS.",
-            &|it| match is_alone {
-                true => vec![check(true, "it is the only node")],
-                false => either(
+        control("tls-peers", "Nodes communicate with mutual TLS.", &|it| {
+            if is_alone {
+                vec![check(true, "it is the only node")]
+            } else {
+                either(
                     it.settings.peer_tls,
                     "TLS is required",
                     "tls.peer_mode is not \"require\"",
-                ),
-            },
-        ),
+                )
+            }
+        }),
         control(
             "node-certificates",
             "Node certificates are valid for 14 more days.",
             &certificates,
         ),
-        control(
-            "storage-encryption",
-            "The log and the state are encrypted.",
-            &|it| match it.storage.enabled {
-                true => either(
+        control("storage-encryption", "The log and the state are encrypted.", &|it| {
+            if it.storage.enabled {
+                either(
                     it.storage.complete,
                     "all data is encrypted with AES-256",
                     "older data is not encrypted",
-                ),
-                false => vec![check(false, "storage.encryption is off")],
-            },
-        ),
+                )
+            } else {
+                vec![check(false, "storage.encryption is off")]
+            }
+        }),
         control(
             "backup-encryption",
             "New backup data is encrypted.",

@@ -299,9 +299,10 @@ impl RunObserver for DemoFaultDriver<'_> {
     fn note(&mut self, _: &str) {}
 
     fn control(&self) -> RunControl {
-        match self.failure.is_some() || self.interrupt.check().is_err() {
-            true => RunControl::Abort,
-            false => RunControl::Continue,
+        if self.failure.is_some() || self.interrupt.check().is_err() {
+            RunControl::Abort
+        } else {
+            RunControl::Continue
         }
     }
 

@@ -69,9 +69,10 @@ fn any_json(text: &str) -> Result<Value, String> {
 fn timeout(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs);
     let time = time.or_else(|_| actors::wire::duration::parse(text))?;
-    match (Duration::from_millis(1)..=Duration::from_secs(300)).contains(&time) {
-        true => Ok(time),
-        false => Err("must be 1ms to 300s".into()),
+    if (Duration::from_millis(1)..=Duration::from_secs(300)).contains(&time) {
+        Ok(time)
+    } else {
+        Err("must be 1ms to 300s".into())
     }
 }
 

@@ -164,8 +164,8 @@ pub fn format_event(event: &Value) -> String {
         event.kind
     );
     let number = |value: Option<u64>| value.map(|value| value.to_string());
-    let fields = match event.device.is_some() {
-        true => vec![
+    let fields = if event.device.is_some() {
+        vec![
             ("seq", number(event.seq)),
             ("stream", event.stream),
             ("section", event.section),
@@ -176,14 +176,15 @@ pub fn format_event(event: &Value) -> String {
             ("body", event.body.as_ref().map(display_value)),
             ("body_base64", event.body_base64),
             ("decoded", event.decoded.as_ref().map(display_value)),
-        ],
-        false => vec![
+        ]
+    } else {
+        vec![
             ("shard", number(event.shard.map(u64::from))),
             ("term", number(event.term)),
             ("leader", number(event.leader)),
             ("count", number(event.count)),
             ("reason", event.reason),
-        ],
+        ]
     };
     let tail: Vec<String> = fields
         .into_iter()

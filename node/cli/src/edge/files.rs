@@ -291,9 +291,10 @@ impl<'a> NewEdge<'a> {
                 enrollment.device_ca.as_ref().map(|_| "device-ca.pem")
             ),
             mode = if is_production { "production" } else { "development" },
-            artifacts = match self.args.hosts.is_empty() {
-                true => String::new(),
-                false => format!("[artifacts]\nurl = \"https://{}\"\n\n", self.advertised("https")),
+            artifacts = if self.args.hosts.is_empty() {
+                String::new()
+            } else {
+                format!("[artifacts]\nurl = \"https://{}\"\n\n", self.advertised("https"))
             },
             edge = line("upstream", &self.route.urls.join(","))
                 + &line("name", self.route.access.edge.device.as_str())

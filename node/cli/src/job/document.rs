@@ -37,13 +37,16 @@ pub fn read_as<T>(
     };
     let text = text::read(source, FILE_BYTES_MAX)
         .map_err(|error| CliError::new(Exit::BadInput, format!("{name} cannot be read")).because(error))?;
-    let locate = |(key, reason): (String, String)| match text.trim_start().starts_with('{') {
-        true => vec![FileValidationError {
-            line: line_of_key(&text, &key),
-            key,
-            reason,
-        }],
-        false => TomlLocator::new(&text).problems(vec![(key, reason)]),
+    let locate = |(key, reason): (String, String)| {
+        if text.trim_start().starts_with('{') {
+            vec![FileValidationError {
+                line: line_of_key(&text, &key),
+                key,
+                reason,
+            }]
+        } else {
+            TomlLocator::new(&text).problems(vec![(key, reason)])
+        }
     };
     parse(&text, schema)
         .and_then(|fields| convert(fields).map_err(locate))
@@ -54,9 +57,10 @@ pub fn read_as<T>(
 }
 
 fn parse(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<FileValidationError>> {
-    match text.trim_start().starts_with('{') {
-        true => parse_json(text, schema),
-        false => parse_toml(text, schema),
+    if text.trim_start().starts_with('{') {
+        parse_json(text, schema)
+    } else {
+        parse_toml(text, schema)
     }
 }
 
@@ -72,9 +76,10 @@ fn parse_toml(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<File
     })?;
     let mut found = shape::problems(&document, schema);
     let object = members(document, "", &mut found);
-    match found.is_empty() {
-        true => Ok(object),
-        false => Err(locator.problems(found)),
+    if found.is_empty() {
+        Ok(object)
+    } else {
+        Err(locator.problems(found))
     }
 }
 
@@ -136,9 +141,10 @@ fn parse_json(text: &str, schema: &Value) -> Result<Map<String, Value>, Vec<File
         key,
         reason,
     };
-    match found.is_empty() {
-        true => Ok(object),
-        false => Err(found.into_iter().map(problem).collect()),
+    if found.is_empty() {
+        Ok(object)
+    } else {
+        Err(found.into_iter().map(problem).collect())
     }
 }
 

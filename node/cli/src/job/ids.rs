@@ -36,9 +36,10 @@ pub fn read(path: &Path) -> Result<Vec<String>, CliError> {
             .because(reason)
             .advise("provide a text file with one device id per line, or a CSV file with a `device` column")
     };
-    let read = match path.as_os_str() == "-" {
-        true => spool_to_file(std::io::stdin().lock()).and_then(|file| entries(file.path())),
-        false => entries(path),
+    let read = if path.as_os_str() == "-" {
+        spool_to_file(std::io::stdin().lock()).and_then(|file| entries(file.path()))
+    } else {
+        entries(path)
     };
     let (ids, duplicates) = distinct(read.map_err(|error| invalid(error.to_string()))?).map_err(invalid)?;
     if ids.is_empty() {
@@ -55,17 +56,19 @@ fn spool_to_file(input: impl Read) -> Result<tempfile::NamedTempFile, CsvTableEr
     let mut file = tempfile::NamedTempFile::new()?;
     let copied = std::io::copy(&mut input.take(BYTES_MAX + 1), &mut file)?;
     file.flush()?;
-    match copied > BYTES_MAX {
-        true => Err(CsvTableError::new(format!("has more than {BYTES_MAX} bytes"))),
-        false => Ok(file),
+    if copied > BYTES_MAX {
+        Err(CsvTableError::new(format!("has more than {BYTES_MAX} bytes")))
+    } else {
+        Ok(file)
     }
 }
 
 fn entries(path: &Path) -> Result<Vec<(u64, String)>, CsvTableError> {
     let mut head = [0; 256];
-    let length = match path.is_file() {
-        true => File::open(path)?.read(&mut head)?,
-        false => 0,
+    let length = if path.is_file() {
+        File::open(path)?.read(&mut head)?
+    } else {
+        0
     };
     let first_char = head[..length].iter().find(|byte| byte.is_ascii_graphic());
     match first_char {
@@ -113,9 +116,10 @@ fn distinct(entries: Vec<(u64, String)>) -> Result<(Vec<String>, Vec<String>), S
                 text::quoted(&id)
             ));
         }
-        match seen.insert(id.clone()) {
-            true => ids.push(id),
-            false => duplicates.push(id),
+        if seen.insert(id.clone()) {
+            ids.push(id)
+        } else {
+            duplicates.push(id)
         }
     }
     Ok((ids, duplicates))

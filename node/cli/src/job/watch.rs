@@ -50,9 +50,10 @@ fn is_finished(job: &JobView) -> bool {
 }
 
 fn exit_code(job: &JobView) -> Exit {
-    match job.count("done") == job.targeted + job.unknown {
-        true => Exit::Success,
-        false => Exit::Violation,
+    if job.count("done") == job.targeted + job.unknown {
+        Exit::Success
+    } else {
+        Exit::Violation
     }
 }
 

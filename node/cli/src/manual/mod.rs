@@ -62,9 +62,10 @@ mod tests {
     fn leaves(command: &Command, path: &str, each: &mut impl FnMut(&str, &Command)) {
         for sub in command.get_subcommands() {
             let path = format!("{path} {}", sub.get_name());
-            match sub.has_subcommands() {
-                true => leaves(sub, &path, each),
-                false => each(path.trim_start(), sub),
+            if sub.has_subcommands() {
+                leaves(sub, &path, each)
+            } else {
+                each(path.trim_start(), sub)
             }
         }
     }

@@ -64,9 +64,10 @@ fn percentage(text: &str) -> Result<f64, String> {
 
 fn step_duration(text: &str) -> Result<Duration, String> {
     let duration = text.parse::<HumanDuration>().map_err(|error| error.to_string())?;
-    match (2.0..=3_600.0).contains(&duration.as_secs_f64()) {
-        true => Ok(duration.0),
-        false => Err("must be from 2s to 1h".into()),
+    if (2.0..=3_600.0).contains(&duration.as_secs_f64()) {
+        Ok(duration.0)
+    } else {
+        Err("must be from 2s to 1h".into())
     }
 }
 

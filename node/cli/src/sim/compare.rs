@@ -77,9 +77,10 @@ fn print(compared: &RunComparison) {
         ("build", &compared.build),
         ("machine", &compared.machine),
     ] {
-        match found.is_empty() {
-            true => output::line(&format!("{title}: the same")),
-            false => output::table(&[title, "A", "B"], found.iter().map(difference).collect()),
+        if found.is_empty() {
+            output::line(&format!("{title}: the same"))
+        } else {
+            output::table(&[title, "A", "B"], found.iter().map(difference).collect())
         }
     }
     output::table(

@@ -95,12 +95,13 @@ impl TestDevicesGuard {
 impl Drop for TestDevicesGuard {
     fn drop(&mut self) {
         let advice = format!("delete them with: holdfast sim clean {}", self.devices.dir().display());
-        output::warn(&match self.is_audit_pending || self.devices.is_kept() {
-            true => format!("the run's devices were kept; {advice}"),
-            false => match self.devices.delete(None) {
+        output::warn(&if self.is_audit_pending || self.devices.is_kept() {
+            format!("the run's devices were kept; {advice}")
+        } else {
+            match self.devices.delete(None) {
                 Ok(counts) => format!("deleted the run's {} devices", grouped(counts.deleted)),
                 Err(error) => format!("failed to delete the run's devices: {error}; {advice}"),
-            },
+            }
         });
         let _ = self.watchdog.kill();
         let _ = self.watchdog.wait();

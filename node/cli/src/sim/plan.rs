@@ -231,11 +231,12 @@ fn fleets(plan: &LoadPlan) -> Vec<(String, String, u32, f64)> {
 }
 
 pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
-    let text = match args.model.is_empty() {
-        true => args.scenario.to_owned(),
-        false => scenario::scenario_from_model(&*crate::model::files::local_model(&args.model)?).map_err(|reason| {
+    let text = if args.model.is_empty() {
+        args.scenario.to_owned()
+    } else {
+        scenario::scenario_from_model(&*crate::model::files::local_model(&args.model)?).map_err(|reason| {
             CliError::new(Exit::BadInput, "failed to derive a scenario from the model").because(reason)
-        })?,
+        })?
     };
     if args.file.as_os_str() == "-" {
         output::text(&text);

@@ -43,9 +43,10 @@ pub struct SimAuditArgs {
 
 impl SimReportArgs {
     fn directory(&self) -> &Path {
-        match self.dir.is_file() {
-            true => self.dir.parent().unwrap_or(Path::new(".")),
-            false => &self.dir,
+        if self.dir.is_file() {
+            self.dir.parent().unwrap_or(Path::new("."))
+        } else {
+            &self.dir
         }
     }
 }

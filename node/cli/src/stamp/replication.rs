@@ -213,12 +213,13 @@ async fn verify(client: &ApiClient, tenant: &str) -> Result<Status, CliError> {
     let was_complete = is_complete(&client.replication(tenant).await?.body);
     let started_at = client.verify_replication(tenant).await?.body.started_at;
     wait(client, tenant, Goal::Transfer, |it| {
-        match was_complete && it.peer_state.as_deref() == Some("copying") {
-            true => Err(
+        if was_complete && it.peer_state.as_deref() == Some("copying") {
+            Err(
                 CliError::new(Exit::Violation, "the standby differed from the active stamp")
                     .advise("it takes a new copy; see the log of its nodes"),
-            ),
-            false => Ok(it.verified_at.as_ref().is_some_and(|at| *at >= started_at)),
+            )
+        } else {
+            Ok(it.verified_at.as_ref().is_some_and(|at| *at >= started_at))
         }
     })
     .await
@@ -245,8 +246,8 @@ async fn switchover(one: &TenantNameArgs, to: Option<String>, force: bool) -> Re
         if it.active_stamp == to {
             return Ok(it.accepts_writes || it.state == "moved" || it.peer_state.as_deref() == Some("active"));
         }
-        match has_drained && !is_draining && is_unchanged && it.epoch == started.epoch {
-            true => Err(CliError::new(
+        if has_drained && !is_draining && is_unchanged && it.epoch == started.epoch {
+            Err(CliError::new(
                 Exit::Unavailable,
                 "the switchover was aborted, and the active stamp has not changed",
             )
@@ -255,8 +256,9 @@ async fn switchover(one: &TenantNameArgs, to: Option<String>, force: bool) -> Re
                     .as_deref()
                     .unwrap_or("the standby did not catch up in time, or an operator aborted it"),
             )
-            .advise("no write was lost; check `holdfast stamp status` and retry")),
-            false => Ok(false),
+            .advise("no write was lost; check `holdfast stamp status` and retry"))
+        } else {
+            Ok(false)
         }
     })
     .await

@@ -37,12 +37,13 @@ pub fn print_stamps(stamps: &StampsView) {
             or_dash(link.urls.first().cloned()),
         ]
     };
-    match stamps.links.is_empty() {
-        true => line("no stamp is linked; see `holdfast stamp invite --help`"),
-        false => output::table(
+    if stamps.links.is_empty() {
+        line("no stamp is linked; see `holdfast stamp invite --help`")
+    } else {
+        output::table(
             &["STAMP", "LINK", "ROUND TRIP", "LAST CONTACT", "SHARDS", "URL"],
             stamps.links.iter().map(row).collect(),
-        ),
+        )
     }
     stamps
         .invitations
@@ -73,9 +74,10 @@ pub fn print_tenants(tenants: &[ReplicationView]) {
         });
         vec![
             it.tenant.clone(),
-            match it.state == "active" && !it.accepts_writes {
-                true => "active (writes refused)".to_owned(),
-                false => it.state.clone(),
+            if it.state == "active" && !it.accepts_writes {
+                "active (writes refused)".to_owned()
+            } else {
+                it.state.clone()
             },
             or_dash(peer),
             it.epoch.to_string(),

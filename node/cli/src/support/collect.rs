@@ -151,12 +151,13 @@ async fn fetch(client: &reqwest::Client, url: &str, token: &str) -> Result<Vec<u
             return Err(format!("{url}: more than {DOCUMENT_BYTES_MAX} bytes"));
         }
     }
-    match status.is_success() {
-        true => Ok(bytes),
-        false => Err(format!(
+    if status.is_success() {
+        Ok(bytes)
+    } else {
+        Err(format!(
             "{url}: {status}: {}",
             String::from_utf8_lossy(&bytes[..bytes.len().min(300)])
-        )),
+        ))
     }
 }
 

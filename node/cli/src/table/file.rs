@@ -124,12 +124,13 @@ fn each_row(
 
 /// Keys stay text: firmware 1.10 is not 1.1.
 fn key(cell: &str) -> Result<Value, String> {
-    match number::is_scientific(cell) {
-        true => Err(format!(
+    if number::is_scientific(cell) {
+        Err(format!(
             "{cell:?} looks like a long number that a spreadsheet has rounded; format the column as text and save it \
-             again"
-        )),
-        false => Ok(Value::from(unescape_formula(cell))),
+         again"
+        ))
+    } else {
+        Ok(Value::from(unescape_formula(cell)))
     }
 }
 

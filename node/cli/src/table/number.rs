@@ -110,9 +110,10 @@ pub fn is_formatted(text: &str) -> bool {
 fn normalize(cell: &str) -> String {
     let cell = cell.replace('\u{2212}', "-");
     let mut groups = cell.split(['\u{a0}', '\u{202f}']).skip(1);
-    match groups.all(|group| group.chars().take_while(char::is_ascii_digit).count() == 3) {
-        true => cell.replace(['\u{a0}', '\u{202f}'], ""),
-        false => cell,
+    if groups.all(|group| group.chars().take_while(char::is_ascii_digit).count() == 3) {
+        cell.replace(['\u{a0}', '\u{202f}'], "")
+    } else {
+        cell
     }
 }
 

@@ -247,12 +247,11 @@ impl DestinationParser<'_, '_> {
             }
             return None;
         }
-        let from = match self.row.values.contains_key("from") {
-            true => self.text("from"),
-            false => {
-                self.reject("from", "is missing; set the sender address");
-                None
-            }
+        let from = if self.row.values.contains_key("from") {
+            self.text("from")
+        } else {
+            self.reject("from", "is missing; set the sender address");
+            None
         };
         let to = self.row.values.get("to").map(|(value, _)| value);
         let trimmed = |one: Option<&str>| one.unwrap_or_default().trim().to_owned();
@@ -331,12 +330,13 @@ impl DestinationParser<'_, '_> {
                 "header_files" => text.trim(),
                 _ => text::trim_token(&text),
             };
-            match (1..=SECRET_BYTES_MAX).contains(&token.len()) {
-                true => Ok(ClusterSecret(token.as_bytes().to_vec())),
-                false => Err(format!(
+            if (1..=SECRET_BYTES_MAX).contains(&token.len()) {
+                Ok(ClusterSecret(token.as_bytes().to_vec()))
+            } else {
+                Err(format!(
                     "{} does not contain a valid secret; it must be 1 to {SECRET_BYTES_MAX} bytes",
                     file.display()
-                )),
+                ))
             }
         });
         token.map_err(|reason| self.reject(field, reason)).ok()

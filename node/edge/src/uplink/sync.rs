@@ -38,9 +38,10 @@ impl EdgeUplink {
         let mut progress = SyncProgress::default();
         loop {
             let has_work = work.wait_for(SyncWork::is_due);
-            match progress.proposals.is_empty() && progress.failed.is_empty() {
-                true => drop(has_work.await),
-                false => drop(timeout_at(Instant::now() + PROPOSAL_INTERVAL, has_work).await),
+            if progress.proposals.is_empty() && progress.failed.is_empty() {
+                let _ = has_work.await;
+            } else {
+                let _ = timeout_at(Instant::now() + PROPOSAL_INTERVAL, has_work).await;
             }
             self.connected().await;
             let mut taken = SyncWork::default();

@@ -108,9 +108,10 @@ fn columns(row: &CsvTableRow, required: &[CsvColumnSpec]) -> Result<Vec<usize>, 
                 (0..names.len()).filter(|at| is_match(&names[*at])).collect()
             };
             let exact = indexes(&|name| name == column.name);
-            match exact.is_empty() {
-                true => indexes(&|name| column.aliases.contains(&name)),
-                false => exact,
+            if exact.is_empty() {
+                indexes(&|name| column.aliases.contains(&name))
+            } else {
+                exact
             }
         })
         .collect();

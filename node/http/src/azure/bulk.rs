@@ -63,9 +63,10 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         auth::require_permission(&context.principal, *permission)?;
     }
     let errors = apply_all(&context, all).await;
-    let mut response = match errors.is_empty() {
-        true => HttpResponse::Ok(),
-        false => HttpResponse::BadRequest(),
+    let mut response = if errors.is_empty() {
+        HttpResponse::Ok()
+    } else {
+        HttpResponse::BadRequest()
     };
     if !errors.is_empty() {
         // Some clients need this header to parse the body as a bulk result instead of an error.

@@ -91,9 +91,10 @@ pub struct DeviceWithCredentials {
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let view = read(&context, &device).await?;
-    let credentials = match context.principal.permissions.has(Permission::CredentialsManage) {
-        true => credentials(&context, &device).await?.0,
-        false => None,
+    let credentials = if context.principal.permissions.has(Permission::CredentialsManage) {
+        credentials(&context, &device).await?.0
+    } else {
+        None
     };
     Ok(to_response(&DeviceWithCredentials { view, credentials }))
 }
@@ -121,9 +122,10 @@ async fn list_response(context: &HttpRequestContext, views: &[DeviceView]) -> Re
     }
     let items = views.iter().map(|view| async {
         let device = DeviceKey::new(context.tenant, view.id.clone());
-        let credentials = match shows_keys && view.credentials != CredentialsKind::None {
-            true => read_unaudited(context, &device).await?,
-            false => None,
+        let credentials = if shows_keys && view.credentials != CredentialsKind::None {
+            read_unaudited(context, &device).await?
+        } else {
+            None
         };
         Ok::<_, HttpProblem>(device_json(view, credentials.as_ref()))
     });
@@ -260,9 +262,10 @@ pub(super) async fn update(
         }
         body.check(device)?;
         // A device without credentials gets none unless the request asks for them.
-        let credentials = match current.is_none() && !body.wants_credentials() {
-            true => None,
-            false => Some(body.credentials(current.as_ref())?),
+        let credentials = if current.is_none() && !body.wants_credentials() {
+            None
+        } else {
+            Some(body.credentials(current.as_ref())?)
         };
         let command = Command::PatchDevice {
             status: body.status.map(RegistrationStatus::from),
@@ -314,11 +317,12 @@ impl Authentication {
 impl AzureDeviceBody {
     fn check(&self, device: &DeviceKey) -> Result<(), HttpProblem> {
         check_module(device, self.module_id.as_deref())?;
-        match self.capabilities.as_ref().is_some_and(|can| can.iot_edge == Some(true)) {
-            true => Err(invalid_body(
+        if self.capabilities.as_ref().is_some_and(|can| can.iot_edge == Some(true)) {
+            Err(invalid_body(
                 "IoT Edge devices are not supported; omit capabilities.iotEdge",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -410,9 +414,10 @@ fn device_json(view: &DeviceView, credentials: Option<&DeviceCredentials>) -> Va
 }
 
 pub(super) fn connection_state(view: &DeviceView) -> &'static str {
-    match view.connection.as_ref().is_some_and(|connection| connection.connected) {
-        true => "Connected",
-        false => "Disconnected",
+    if view.connection.as_ref().is_some_and(|connection| connection.connected) {
+        "Connected"
+    } else {
+        "Disconnected"
     }
 }
 

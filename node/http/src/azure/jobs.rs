@@ -277,9 +277,10 @@ pub async fn query(context: HttpRequestContext) -> Result<HttpResponse, HttpProb
         .zip(&tallies)
         .map(|((_, job, original), tally)| job_json(job, original, tally))
         .collect();
-    Ok(HttpResponse::Ok().json(match expects_object(&context.request) {
-        true => json!({ "type": "jobResponse", "items": items }),
-        false => json!(items),
+    Ok(HttpResponse::Ok().json(if expects_object(&context.request) {
+        json!({ "type": "jobResponse", "items": items })
+    } else {
+        json!(items)
     }))
 }
 

@@ -53,9 +53,10 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         .chain(of_modules.then(|| Expr::of_kind(actors::id::IdentityKind::Module)))
         .reduce(Expr::and);
     if let Select::Groups { by, columns } = select {
-        let tally = match is_empty {
-            true => DeviceCount::default(),
-            false => query::count(&context, filter, by.clone()).await?,
+        let tally = if is_empty {
+            DeviceCount::default()
+        } else {
+            query::count(&context, filter, by.clone()).await?
         };
         let groups = groups(&by, &columns, tally)?;
         return Ok(HttpResponse::Ok().insert_header((ITEM_TYPE, "Raw")).json(groups));

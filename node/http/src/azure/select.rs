@@ -250,9 +250,10 @@ fn normalize_path(mut steps: Vec<String>) -> Vec<String> {
     ];
     const NESTED: [&str; 3] = ["desired", "reported", "iotEdge"];
     let canonical = |known: &[&str], step: &str| {
-        let step = match step.eq_ignore_ascii_case("statusUpdatedTime") {
-            true => "statusUpdateTime",
-            false => step,
+        let step = if step.eq_ignore_ascii_case("statusUpdatedTime") {
+            "statusUpdateTime"
+        } else {
+            step
         };
         let found = known.iter().find(|known| known.eq_ignore_ascii_case(step));
         found.map_or_else(|| step.to_owned(), |known| (*known).to_owned())

@@ -52,14 +52,13 @@ pub async fn post(
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    match is_patch(&context.request) {
-        true => patch(context, id, body).await,
-        false => {
-            let detail = "to update a twin, use PATCH, or POST with X-HTTP-Method-Override: PATCH";
-            let mut problem = HttpProblem::new(ProblemKind::MethodNotAllowed, detail);
-            problem.allow = Some("GET, PATCH, PUT".to_owned());
-            Err(problem)
-        }
+    if is_patch(&context.request) {
+        patch(context, id, body).await
+    } else {
+        let detail = "to update a twin, use PATCH, or POST with X-HTTP-Method-Override: PATCH";
+        let mut problem = HttpProblem::new(ProblemKind::MethodNotAllowed, detail);
+        problem.allow = Some("GET, PATCH, PUT".to_owned());
+        Err(problem)
     }
 }
 

@@ -51,13 +51,14 @@ pub fn check_route(request: &ServiceRequest) -> Result<(), HttpProblem> {
         .app_data::<web::Data<HttpAppState>>()
         .and_then(|app| app.config.data_services.as_ref());
     let is_local_write = services.is_some_and(|it| it.edges.uplink.is_some()) && !request.method().is_safe();
-    match is_local_write
+    if is_local_write
         && request
             .match_pattern()
             .is_some_and(|route| UPSTREAM_ROUTES.contains(&route.as_str()))
     {
-        true => Err(managed_upstream()),
-        false => Ok(()),
+        Err(managed_upstream())
+    } else {
+        Ok(())
     }
 }
 

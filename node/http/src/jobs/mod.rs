@@ -366,13 +366,14 @@ fn reasons(states: Option<&str>, reason_filter: Option<&str>) -> Result<Vec<Exec
             && (reason_filter.is_empty() || reason_filter.contains(&why.name()))
     };
     let fitting: Vec<ExecutionReason> = ExecutionReason::ALL.iter().filter(fits).copied().collect();
-    match fitting.is_empty() {
-        true => Err(bad_param(
+    if fitting.is_empty() {
+        Err(bad_param(
             "why",
             &reason_filter.join(","),
             "a reason that these states can have",
-        )),
-        false => Ok(fitting),
+        ))
+    } else {
+        Ok(fitting)
     }
 }
 
@@ -448,14 +449,16 @@ pub async fn retry(
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let input: JobRetryBody = match body.bytes.is_empty() {
-        true => JobRetryBody::default(),
-        false => body.object(&[JSON])?,
+    let input: JobRetryBody = if body.bytes.is_empty() {
+        JobRetryBody::default()
+    } else {
+        body.object(&[JSON])?
     };
     let (original, record) = find(&context, &id).await?;
-    let states = match input.states.is_empty() {
-        true => "missed,refused,failed,cancelled".to_owned(),
-        false => input.states.join(","),
+    let states = if input.states.is_empty() {
+        "missed,refused,failed,cancelled".to_owned()
+    } else {
+        input.states.join(",")
     };
     let reason_filter = reasons(Some(&states), None)?;
     if let Some(open) = reason_filter.iter().find(|why| !why.state().is_terminal()) {

@@ -26,9 +26,10 @@ pub async fn post(
     let request: ModelAssignmentBody = body.object(&[JSON])?;
     crate::devices::check_level(&context, Some(Level::INSIGHT))?;
     let filter = Expr::parse(&request.condition, ExprDialect::Device).map_err(crate::query::bad_filter)?;
-    let (model, filter) = match request.remove {
-        true => (None, filter.and(super::has_model(&id)?)),
-        false => (Some(super::resolve(&context, &id)?.id.clone()), filter),
+    let (model, filter) = if request.remove {
+        (None, filter.and(super::has_model(&id)?))
+    } else {
+        (Some(super::resolve(&context, &id)?.id.clone()), filter)
     };
     let read_cursor = |text: String| {
         cursor::read(context.tenant, Some(&filter), &text)

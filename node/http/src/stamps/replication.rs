@@ -242,9 +242,10 @@ pub fn view(service: &StampService, tenant: &TenantRecord) -> ReplicationView {
         state: phase.name().to_owned(),
         since: record.map(|record| rfc3339::text(record.since)),
         accepts_writes: phase.accepts_writes() && service.accepts_writes(tenant.id),
-        active_stamp: match phase.accepts_writes() {
-            true => own.clone(),
-            false => stamps.redirect(tenant.id).map(|stamp| stamp.name.clone()),
+        active_stamp: if phase.accepts_writes() {
+            own.clone()
+        } else {
+            stamps.redirect(tenant.id).map(|stamp| stamp.name.clone())
         },
         stamp: own,
         epoch: record.map_or(0, |record| record.epoch),

@@ -287,9 +287,10 @@ async fn send_request(
         None => {}
     }
     if let Some(body) = request.body {
-        let kind = match request.is_merge {
-            true => "application/merge-patch+json",
-            false => "application/json",
+        let kind = if request.is_merge {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
         };
         builder = builder.header("Content-Type", kind).body(body);
     }

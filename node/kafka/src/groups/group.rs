@@ -182,9 +182,10 @@ impl KafkaGroup {
             return Err(KafkaErrorCode::GroupMaxSizeReached);
         }
         // A member of the previous coordinator keeps its ID.
-        let id = match join.member.is_empty() {
-            true => format!("{}-{:032x}", join.client, rand::rng().random::<u128>()),
-            false => join.member.clone(),
+        let id = if join.member.is_empty() {
+            format!("{}-{:032x}", join.client, rand::rng().random::<u128>())
+        } else {
+            join.member.clone()
         };
         let (sender, receiver) = oneshot::channel();
         let is_unchanged = self

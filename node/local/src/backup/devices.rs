@@ -51,9 +51,10 @@ pub async fn restore_devices(
     let cluster = cluster.for_tenant(Some(tenant_name.clone()));
     // Check access first, so that an unreachable cluster or an invalid token is reported once instead of per device.
     cluster.list_devices(DeviceListParams::default(), 1).await?;
-    let running = match allow_unrelated_backup {
-        true => None,
-        false => Some(super::lineage::backup_name(&cluster).await?),
+    let running = if allow_unrelated_backup {
+        None
+    } else {
+        Some(super::lineage::backup_name(&cluster).await?)
     };
     let (request, node) = source.resolve(false, running.as_deref()).await?;
     if !allow_unrelated_backup {

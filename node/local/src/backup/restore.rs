@@ -54,9 +54,10 @@ pub async fn restore_cluster(
     let read = Arc::default();
     let restored = with_progress(request.restore(&restore_target.work_dir(), &read), &read, &mut progress).await?;
     let restored = reshard(restored, options.shards, &mut progress).await?;
-    let key = match options.without_root_key {
-        true => None,
-        false => root_key(&restored.roots, file, &request).await?,
+    let key = if options.without_root_key {
+        None
+    } else {
+        root_key(&restored.roots, file, &request).await?
     };
     progress.set_status("writing the new nodes' data");
     let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);

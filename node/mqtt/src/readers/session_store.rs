@@ -117,9 +117,10 @@ impl SessionStore {
         let (has_sessions, was_holder) = (self.has_sessions(), self.is_holder.get());
         let group = self.group.clone();
         let result = if has_sessions {
-            let action = match was_holder {
-                true => SessionAction::Renew,
-                false => SessionAction::Open,
+            let action = if was_holder {
+                SessionAction::Renew
+            } else {
+                SessionAction::Open
             };
             let ttl_secs = ttl_secs(self.expiry_secs).map(|secs| secs + LEASE_SECS);
             let commit = self.request(action, ttl_secs, cursors);

@@ -87,9 +87,10 @@ impl SubscriptionSource {
 
     /// Reconciles this source with the group's stored state. Partitions that are added or reset get the given epoch.
     pub fn reconcile(&mut self, me: u64, now: Timestamp, group: &FeedGroup, epoch: u64) -> ReconcileOutcome {
-        match self.is_shared {
-            true => self.reconcile_shared(me, now, group, epoch),
-            false => self.reconcile_exclusive(me, now, group, epoch),
+        if self.is_shared {
+            self.reconcile_shared(me, now, group, epoch)
+        } else {
+            self.reconcile_exclusive(me, now, group, epoch)
         }
     }
 

@@ -449,9 +449,10 @@ impl DevicePort for FakeDevices {
                 ended,
             }
         });
-        match self.hold.load(Ordering::SeqCst) {
-            true => inner.held_takes.push((reply, result)),
-            false => reply(result),
+        if self.hold.load(Ordering::SeqCst) {
+            inner.held_takes.push((reply, result))
+        } else {
+            reply(result)
         }
     }
 

@@ -22,9 +22,10 @@ const RESOLVE_REPEAT_MS: u64 = 15 * 60_000;
 
 fn truncated(text: &str, bytes_max: usize) -> String {
     let text = text.trim();
-    match text.len() <= bytes_max {
-        true => text.to_owned(),
-        false => format!("{}…", &text[..text.floor_char_boundary(bytes_max)]),
+    if text.len() <= bytes_max {
+        text.to_owned()
+    } else {
+        format!("{}…", &text[..text.floor_char_boundary(bytes_max)])
     }
 }
 
@@ -100,9 +101,10 @@ pub fn alerts(tenant: &str, due: &DueNotification, message: &AlarmEmail, now: Ti
         })
     };
     let is_cleared = notification.change == AlarmTransition::Cleared;
-    let ends_at = match is_cleared {
-        true => notification.at.min(now),
-        false => now.plus_millis(ALERT_LIFETIME_MS),
+    let ends_at = if is_cleared {
+        notification.at.min(now)
+    } else {
+        now.plus_millis(ALERT_LIFETIME_MS)
     };
     let superseded = alarm.steps.iter().filter_map(|step| {
         let former = step.previous_severity().filter(|former| *former != alarm.severity)?;

@@ -53,9 +53,10 @@ impl NotificationRejections {
             };
             selected.extend((!new.is_empty()).then(|| with(&new)));
             for dues in rejected.chunks(if one_by_one { 1 } else { usize::MAX }) {
-                match self.others_were_accepted(dues) {
-                    true => selected.push(with(dues)),
-                    false => waiting.push(with(dues)),
+                if self.others_were_accepted(dues) {
+                    selected.push(with(dues))
+                } else {
+                    waiting.push(with(dues))
                 }
             }
         }

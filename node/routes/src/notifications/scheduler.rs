@@ -298,9 +298,10 @@ fn batches(
             let key = (due.notification.rule.to_string(), index, due.notification.change.name());
             groups.entry(key).or_insert_with(|| (action, Vec::new())).1.push(due);
         } else if wait_ms == 0 || due.notification.at.plus_millis(wait_ms) <= now {
-            match is_record {
-                true => records.push(due),
-                false => batches.push(NotificationBatch::new(action, vec![due])),
+            if is_record {
+                records.push(due)
+            } else {
+                batches.push(NotificationBatch::new(action, vec![due]))
             }
         }
     }
@@ -335,9 +336,10 @@ fn batches(
 /// Whether a notification has been undelivered for too long. Clock corrections do not count, nor does the pause after
 /// a restore.
 fn has_timed_out(due: &DueNotification, pause_end: Timestamp, now: Timestamp, steps: &ClockSteps) -> bool {
-    let timeout_ms = match due.notification.to.is_empty() {
-        true => CALL_TIMEOUT_MS,
-        false => DELIVERY_TIMEOUT_MS,
+    let timeout_ms = if due.notification.to.is_empty() {
+        CALL_TIMEOUT_MS
+    } else {
+        DELIVERY_TIMEOUT_MS
     };
     let since = due.notification.at.max(pause_end);
     steps.has_elapsed(since, since.plus_millis(timeout_ms), now)

@@ -234,9 +234,10 @@ impl KafkaBrokerConnection {
         let mut response =
             response.map_err(|error| SinkError::Ambiguous(format!("the connection to the broker failed: {error}")))?;
         let rest = response.split_off(4);
-        match response == self.correlation.to_be_bytes() {
-            true => Ok(rest),
-            false => Err(unavailable_error("the broker's response has the wrong correlation id")),
+        if response == self.correlation.to_be_bytes() {
+            Ok(rest)
+        } else {
+            Err(unavailable_error("the broker's response has the wrong correlation id"))
         }
     }
 }

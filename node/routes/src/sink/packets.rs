@@ -40,9 +40,10 @@ pub enum BrokerPacket {
 
 impl PublisherCodec {
     pub fn new(is_v311: bool) -> Self {
-        match is_v311 {
-            true => Self::V311(v3::Codec::new(PACKET_BYTES_MAX)),
-            false => Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0)),
+        if is_v311 {
+            Self::V311(v3::Codec::new(PACKET_BYTES_MAX))
+        } else {
+            Self::V5(v5::Codec::new(PACKET_BYTES_MAX, 0))
         }
     }
 
@@ -144,15 +145,17 @@ fn complete_packet(input: &BytesMut) -> Result<Option<(usize, usize)>, String> {
         length |= usize::from(byte & 0x7f) << (7 * at);
         if byte & 0x80 == 0 {
             let head = at + 2;
-            return match length > PACKET_BYTES_MAX as usize {
-                true => Err("invalid MQTT from the broker: the packet is too long".to_owned()),
-                false => Ok((input.len() >= head + length).then_some((head, length))),
+            return if length > PACKET_BYTES_MAX as usize {
+                Err("invalid MQTT from the broker: the packet is too long".to_owned())
+            } else {
+                Ok((input.len() >= head + length).then_some((head, length)))
             };
         }
     }
-    match input.len() > 4 {
-        true => Err("invalid MQTT from the broker: malformed remaining length".to_owned()),
-        false => Ok(None),
+    if input.len() > 4 {
+        Err("invalid MQTT from the broker: malformed remaining length".to_owned())
+    } else {
+        Ok(None)
     }
 }
 

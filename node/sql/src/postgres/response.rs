@@ -44,9 +44,10 @@ impl<'a> ResponseWriter<'a> {
     }
 
     pub async fn flush_if_full(&mut self) -> Result<()> {
-        match self.buffer.len() < BUFFER_BYTES {
-            true => Ok(()),
-            false => self.flush().await,
+        if self.buffer.len() < BUFFER_BYTES {
+            Ok(())
+        } else {
+            self.flush().await
         }
     }
 

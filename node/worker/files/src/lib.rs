@@ -45,10 +45,13 @@ pub fn run(mut socket: UnixStream) -> io::Result<()> {
 fn execute(node: NodeConnection<'_>, task: FileTask) -> TaskResult<u64> {
     match task {
         FileTask::Encode { schema } => raw::encode(node, schema)?,
-        FileTask::Merge { schema, inputs } => match inputs.iter().any(|file| file.every_ms.is_some()) {
-            true => rollup_file::merge(node, &inputs)?,
-            false => raw::merge(node, &schema, &inputs)?,
-        },
+        FileTask::Merge { schema, inputs } => {
+            if inputs.iter().any(|file| file.every_ms.is_some()) {
+                rollup_file::merge(node, &inputs)?
+            } else {
+                raw::merge(node, &schema, &inputs)?
+            }
+        }
         FileTask::RollUp {
             schema,
             inputs,

@@ -119,12 +119,13 @@ impl<'a> FileReader<'a> {
             .ok_or("a column is missing")?
             .byte_range();
         let (start, _) = chunks[0].byte_range();
-        let chunk = match group == 0 && start >= self.tail.start {
-            true => self.tail.clone(),
-            false => FileChunk {
+        let chunk = if group == 0 && start >= self.tail.start {
+            self.tail.clone()
+        } else {
+            FileChunk {
                 start,
                 bytes: self.node.read(self.path, start..last_start + last_bytes)?,
-            },
+            }
         };
         let rows = self
             .row_bytes_max

@@ -91,9 +91,10 @@ async fn plan(
         .with_allow_dml(false)
         .with_allow_statements(false);
     options.verify_plan(&plan).map_err(|_| read_only_error())?;
-    let plan = match statement.is_describe {
-        true => catalog::describe(plan.schema().as_arrow(), &comments)?,
-        false => gapfill::fill_gaps(plan)?,
+    let plan = if statement.is_describe {
+        catalog::describe(plan.schema().as_arrow(), &comments)?
+    } else {
+        gapfill::fill_gaps(plan)?
     };
     Ok((state, plan))
 }

@@ -40,11 +40,12 @@ pub async fn servers(context: &ConsumerContext) -> io::Result<Vec<KafkaAddress>>
             Err(error) => reason = error.to_string(),
         }
     }
-    match servers.is_empty() {
-        true => Err(io::Error::other(format!(
+    if servers.is_empty() {
+        Err(io::Error::other(format!(
             "no Kafka listener was found, and `brokers` is not set: {reason}"
-        ))),
-        false => Ok(servers),
+        )))
+    } else {
+        Ok(servers)
     }
 }
 

@@ -108,9 +108,12 @@ fn overflow_is_unverified_and_never_a_violation() {
     for is_published_first in [true, false] {
         let mut tracker = DeliveryTracker::new(3);
         for publishes in [is_published_first, !is_published_first] {
-            (1..=5).for_each(|n| match publishes {
-                true => tracker.published(message(n)),
-                false => tracker.delivered(delivery(n, 6 * SECOND)),
+            (1..=5).for_each(|n| {
+                if publishes {
+                    tracker.published(message(n))
+                } else {
+                    tracker.delivered(delivery(n, 6 * SECOND))
+                }
             });
         }
         tracker.finish(9 * SECOND, true);

@@ -27,9 +27,10 @@ pub async fn start(context: &Arc<ConsumerContext>) -> io::Result<()> {
     let path = format!("/api/v1/destinations/{}/test", escape(name));
     let test = context.call(Method::POST, &path, None).await?;
     if !was_reached.get() {
-        let reason = match test.is_null() {
-            true => "the tenant has no such destination",
-            false => test["error"].as_str().unwrap_or("its URL points to another server"),
+        let reason = if test.is_null() {
+            "the tenant has no such destination"
+        } else {
+            test["error"].as_str().unwrap_or("its URL points to another server")
         };
         return Err(io::Error::other(format!(
             "destination {name:?} does not reach {address}: {reason}"

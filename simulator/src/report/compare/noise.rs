@@ -67,17 +67,19 @@ impl RunIntervals {
                 .map(|(seconds, tally)| metric(*seconds, tally).filter(|_| *seconds > 0.0));
             values.collect::<Vec<_>>()
         });
-        let estimate = match self.shape == other.shape {
-            true => paired_difference(&a, &b),
-            false => unpaired_difference(&a, &b),
+        let estimate = if self.shape == other.shape {
+            paired_difference(&a, &b)
+        } else {
+            unpaired_difference(&a, &b)
         };
         let Some((difference, variance)) = estimate else {
             return Significance::Unknown;
         };
         let matters = relative_difference(totals.0, totals.1).abs() > MIN_RELATIVE_DIFFERENCE;
-        match matters && difference.abs() > SIGNIFICANT_STANDARD_ERRORS * variance.sqrt() {
-            true => Significance::StandsOut,
-            false => Significance::WithinTheSpread,
+        if matters && difference.abs() > SIGNIFICANT_STANDARD_ERRORS * variance.sqrt() {
+            Significance::StandsOut
+        } else {
+            Significance::WithinTheSpread
         }
     }
 }

@@ -87,9 +87,10 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
             name: "never served, by due time".into(),
             class: "c4",
             fill: false,
-            points: match series.unserved.iter().any(|count| *count > 0) {
-                true => series.unserved.iter().enumerate().map(point).collect(),
-                false => Vec::new(),
+            points: if series.unserved.iter().any(|count| *count > 0) {
+                series.unserved.iter().enumerate().map(point).collect()
+            } else {
+                Vec::new()
             },
         }
     };
@@ -216,9 +217,10 @@ pub fn bands(report: &SimulatorReport, series: &ReportSeries) -> Vec<ChartBand> 
         from_us: span.start_us,
         to_us: span.end_us,
         class: if at % 2 == 0 { "b0" } else { "b1" },
-        title: match span.title == span.kind {
-            true => span.title.clone(),
-            false => format!("{} ({})", span.title, span.kind),
+        title: if span.title == span.kind {
+            span.title.clone()
+        } else {
+            format!("{} ({})", span.title, span.kind)
         },
     };
     let mut bands: Vec<ChartBand> = report.run.phases.iter().enumerate().map(phase).collect();

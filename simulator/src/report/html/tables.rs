@@ -192,14 +192,12 @@ fn tls(report: &SimulatorReport) -> String {
     }
     format!(
         "{}, sessions {}; {} full handshakes, {} resumed, {} failed",
-        match endpoints.tls.any_certificate {
-            true => "certificates NOT verified",
-            false => "certificates verified",
+        if endpoints.tls.any_certificate {
+            "certificates NOT verified"
+        } else {
+            "certificates verified"
         },
-        match endpoints.tls.resume {
-            true => "resumed",
-            false => "not resumed",
-        },
+        if endpoints.tls.resume { "resumed" } else { "not resumed" },
         grouped(counts.tls_full),
         grouped(counts.tls_resumed),
         grouped(counts.tls_failed)
@@ -270,8 +268,9 @@ fn check_status(check: &ThresholdCheck) -> String {
 }
 
 fn status_label(passed: bool) -> String {
-    match passed {
-        true => "<span class=\"ok\">passed</span>".into(),
-        false => "<span class=\"no\">failed</span>".into(),
+    if passed {
+        "<span class=\"ok\">passed</span>".into()
+    } else {
+        "<span class=\"no\">failed</span>".into()
     }
 }

@@ -88,9 +88,10 @@ impl NodeEnv for SimulatedEnv {
         files.complete_io();
         let (mut rng, latency_max_ms) = (self.seeds.rng("log writer"), self.disk_latency_max_ms);
         actix_rt::spawn(writer.run_async(async move || {
-            match files.is_syncing() {
-                true => condition.wait(rng.random_range(1..=latency_max_ms)).await,
-                false => condition.wait_while_hung().await,
+            if files.is_syncing() {
+                condition.wait(rng.random_range(1..=latency_max_ms)).await
+            } else {
+                condition.wait_while_hung().await
             }
             files.complete_io();
         }));

@@ -98,9 +98,10 @@ impl NetworkState {
 
     fn draw_latency_ms(&mut self, from: HostId, to: HostId) -> u64 {
         let injected = |host| self.faults.latency_ms.get(&host).copied().unwrap_or(0);
-        let injected = match from == CLIENT_HOST || to == CLIENT_HOST {
-            true => 0,
-            false => injected(from).max(injected(to)),
+        let injected = if from == CLIENT_HOST || to == CLIENT_HOST {
+            0
+        } else {
+            injected(from).max(injected(to))
         };
         injected + self.rng.random_range(0..=self.latency_max_ms)
     }
@@ -349,9 +350,10 @@ impl AsyncWrite for TcpStream {
         }
         socket.unread_bytes += count;
         // Splitting a write exposes readers that assume whole frames.
-        let split = match state.rng.random_ratio(1, 8) {
-            true => state.rng.random_range(0..=count),
-            false => count,
+        let split = if state.rng.random_ratio(1, 8) {
+            state.rng.random_range(0..=count)
+        } else {
+            count
         };
         for part in [&bytes[..split], &bytes[split..count]] {
             if !part.is_empty() {

@@ -58,9 +58,10 @@ pub(super) fn one_of<T: Clone, const N: usize>(rng: &mut SmallRng, values: [T; N
 
 impl Schedule {
     pub fn draw(seed: u64) -> Self {
-        match seed.is_multiple_of(AGED_EVERY) {
-            true => Self::draw_aged(seed),
-            false => Self::draw_new(seed),
+        if seed.is_multiple_of(AGED_EVERY) {
+            Self::draw_aged(seed)
+        } else {
+            Self::draw_new(seed)
         }
     }
 
@@ -229,14 +230,15 @@ fn draw_leader_isolation(rng: &mut SmallRng, cluster: &ClusterSettings, is_stabl
 }
 
 fn draw_fault(rng: &mut SmallRng, cluster: &ClusterSettings, kind: FaultKind, is_stable: bool) -> Fault {
-    let durations = match is_stable {
-        true => [
+    let durations = if is_stable {
+        [
             10..300,
             300..2_000,
             FAULT_PHASE_MS..FAULT_PHASE_MS + 1,
             FAULT_PHASE_MS..FAULT_PHASE_MS + 1,
-        ],
-        false => [10..300, 300..2_000, 2_000..6_000, 6_000..14_000],
+        ]
+    } else {
+        [10..300, 300..2_000, 2_000..6_000, 6_000..14_000]
     };
     let duration = one_of(rng, durations);
     let latest_ms = if is_stable { STABLE_FROM_MS } else { FAULT_PHASE_MS } - 2_000;

@@ -86,9 +86,10 @@ pub fn start(world: &Rc<World>, fleet: &Rc<Fleet>, ledger: &Rc<MessageLedger>) {
             _ => DeviceBehavior::Steady,
         };
         // MQTT 3.1.1 has neither message ids nor receipts, so its duplicates are detected by packet id.
-        let version = match behavior != DeviceBehavior::Contested && rng.random_ratio(1, 4) {
-            true => SimMqttVersion::V311,
-            false => SimMqttVersion::V5,
+        let version = if behavior != DeviceBehavior::Contested && rng.random_ratio(1, 4) {
+            SimMqttVersion::V311
+        } else {
+            SimMqttVersion::V5
         };
         if behavior == DeviceBehavior::Contested {
             actix_rt::spawn(world.track("rival client", rival::run(world.clone(), number)));
@@ -222,9 +223,10 @@ impl Device {
             if is_bedtime || phase == Phase::Audit {
                 return Ok(SessionEnd::Finished);
             }
-            match self.is_idle() {
-                true => self.fleet.busy.borrow_mut().remove(&self.number),
-                false => self.fleet.busy.borrow_mut().insert(self.number),
+            if self.is_idle() {
+                self.fleet.busy.borrow_mut().remove(&self.number)
+            } else {
+                self.fleet.busy.borrow_mut().insert(self.number)
             };
             let deadline_ms = last_progress_ms + self.timeout_ms();
             if now_ms() >= deadline_ms {

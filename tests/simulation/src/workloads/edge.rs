@@ -62,12 +62,13 @@ pub async fn run(world: &World) -> Result<(), Violation> {
     if missing > 0 {
         coverage::count("edge: messages were dropped");
     }
-    match (report.dropped, report.rejected) == (missing, 0) {
-        true => Ok(()),
-        false => Err(Violation::new(
+    if (report.dropped, report.rejected) == (missing, 0) {
+        Ok(())
+    } else {
+        Err(Violation::new(
             "acked_survive",
             format!("{missing} messages are missing, but the edge reports {report:?}"),
-        )),
+        ))
     }
 }
 
@@ -131,12 +132,13 @@ async fn set_up(world: &World) -> Result<(), Violation> {
 async fn caught_up(world: &World) -> Result<EdgeReport, Violation> {
     let check = async |_, control: Rc<NodeControl>| {
         let status = control.uplink.get().ok_or(CallError::Unknown)?.status().await?;
-        match status.is_connected && status.report.is_synchronized && status.report.backlog().records == 0 {
-            true => Ok(status.report),
-            false => Err(EdgeError::Unavailable(format!(
+        if status.is_connected && status.report.is_synchronized && status.report.backlog().records == 0 {
+            Ok(status.report)
+        } else {
+            Err(EdgeError::Unavailable(format!(
                 "{:?}, {:?}",
                 status.error, status.report
-            ))),
+            )))
         }
     };
     retry(world, (EDGE_NODE, "upload the backlog"), check).await

@@ -92,11 +92,10 @@ async fn join(world: &World) -> Result<(), Violation> {
 
 async fn await_stage(world: &World, node: NodeId, stage: NodeStage) -> Result<(), Violation> {
     let current = || world.catalog().and_then(|catalog| catalog.stage(node));
-    match world.wait_until(async || current() == Some(stage)).await {
-        true => Ok(()),
-        false => {
-            let detail = format!("node {node} is {:?} instead of {stage:?}", current());
-            Err(Violation::new("serves_again", detail))
-        }
+    if world.wait_until(async || current() == Some(stage)).await {
+        Ok(())
+    } else {
+        let detail = format!("node {node} is {:?} instead of {stage:?}", current());
+        Err(Violation::new("serves_again", detail))
     }
 }

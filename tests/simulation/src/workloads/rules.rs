@@ -146,15 +146,16 @@ async fn audit_detector(world: &World, key: &DeviceKey, stored: &[TelemetryRow])
             values: [Some(value), None, None, None],
         });
     }
-    match actual == detectors(&expected) {
-        true => Ok(()),
-        false => Err(Violation::new(
+    if actual == detectors(&expected) {
+        Ok(())
+    } else {
+        Err(Violation::new(
             "detectors_exact",
             format!(
                 "{}: the detector's state does not follow from the stored messages",
                 key.device
             ),
-        )),
+        ))
     }
 }
 

@@ -81,13 +81,14 @@ async fn retry<T>(
 /// A rejected command is not a violation.
 pub async fn operate(world: Rc<World>, fault: ActiveFault) -> Result<(), Violation> {
     let is_failover = fault.kind == FaultKind::Failover;
-    let command = async move |service: Arc<StampService>| match is_failover {
-        true => {
+    let command = async move |service: Arc<StampService>| {
+        if is_failover {
             service
                 .failover(TENANT, FailoverOptions::default(), AuditOrigin::default())
                 .await
+        } else {
+            service.switchover(TENANT, None, false, AuditOrigin::default()).await
         }
-        false => service.switchover(TENANT, None, false, AuditOrigin::default()).await,
     };
     while now_ms() < fault.until_ms && call(&world, fault.nodes[0], command).await.is_err() {
         sleep_ms(200).await;

@@ -13,12 +13,13 @@ pub async fn audit(world: &World) -> Result<(), Violation> {
     // A probe's last message may still be committed, so the devices are read before and after the usage.
     let read = async |node: Cluster| Ok((stored(&node).await?, metered(&node).await?, stored(&node).await?));
     let (before, metered, after) = world.retry("read usage", read).await?;
-    match (before..=after).contains(&metered) {
-        true => Ok(()),
-        false => Err(Violation::new(
+    if (before..=after).contains(&metered) {
+        Ok(())
+    } else {
+        Err(Violation::new(
             "usage_exact",
             format!("{metered} messages are metered, but {after} are stored"),
-        )),
+        ))
     }
 }
 

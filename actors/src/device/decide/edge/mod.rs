@@ -126,9 +126,10 @@ impl DecisionContext<'_> {
         let Some(session) = self.edge_session().filter(|session| session.connected) else {
             return Vec::new();
         };
-        let cause = match self.state.edge_identity().is_some_and(|it| it.revoked_at.is_some()) {
-            true => CloseCause::Graceful { expiry_secs: None },
-            false => CloseCause::GatewayLost,
+        let cause = if self.state.edge_identity().is_some_and(|it| it.revoked_at.is_some()) {
+            CloseCause::Graceful { expiry_secs: None }
+        } else {
+            CloseCause::GatewayLost
         };
         let mut events = self
             .change_identity(|it| it.last_contact = it.last_contact.max(last_contact))

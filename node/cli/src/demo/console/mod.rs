@@ -155,9 +155,10 @@ impl RunObserver for StopSignal<'_> {
     fn note(&mut self, _: &str) {}
 
     fn control(&self) -> RunControl {
-        match self.0.load(Ordering::Relaxed) {
-            true => RunControl::Abort,
-            false => RunControl::Continue,
+        if self.0.load(Ordering::Relaxed) {
+            RunControl::Abort
+        } else {
+            RunControl::Continue
         }
     }
 }

@@ -50,12 +50,13 @@ pub fn read(cell: &str, is_text_column: bool, notation: &Notation) -> Result<Val
 
 /// Rejects an identifier whose digits a spreadsheet has dropped, such as `8.9445E+18`.
 pub fn check_not_rounded(cell: &str) -> Result<(), String> {
-    match number::is_scientific(cell) && cell.contains("E+") {
-        true => Err(format!(
+    if number::is_scientific(cell) && cell.contains("E+") {
+        Err(format!(
             "{} looks like a long number that a spreadsheet has rounded; format the column as text and save it again",
             quoted(cell)
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -65,12 +65,11 @@ fn parse_name(name: &str) -> Option<DeviceColumn> {
                 .map(|(field, _)| DeviceColumn::Text(field));
         }
     };
-    let steps: Vec<String> = match path.contains('"') {
-        true => {
-            let paths = FieldPath::parse_list(&format!("{first}{path}"), ExprDialect::Device).ok()?;
-            paths.into_iter().next()?.steps
-        }
-        false => path.split('.').skip(1).map(|step| step.trim().to_owned()).collect(),
+    let steps: Vec<String> = if path.contains('"') {
+        let paths = FieldPath::parse_list(&format!("{first}{path}"), ExprDialect::Device).ok()?;
+        paths.into_iter().next()?.steps
+    } else {
+        path.split('.').skip(1).map(|step| step.trim().to_owned()).collect()
     };
     let is_valid = steps.iter().all(|step| !step.is_empty());
     is_valid.then_some(DeviceColumn::Twin(FieldPath { root, steps }))

@@ -130,9 +130,10 @@ pub(super) fn write_csv(mut input: impl BufRead + Seek, out: impl Write) -> Resu
         for (name, value) in twin_cells(record) {
             *twin_columns.entry(name).or_insert(true) &= value.is_string();
         }
-        match twin_columns.len() > COLUMNS_MAX {
-            true => Err(not_representable(format!("they need more than {COLUMNS_MAX} columns"))),
-            false => Ok(()),
+        if twin_columns.len() > COLUMNS_MAX {
+            Err(not_representable(format!("they need more than {COLUMNS_MAX} columns")))
+        } else {
+            Ok(())
         }
     })?;
     let fields: Vec<_> = TEXT_FIELDS.iter().filter_map(|(field, _)| fields.get(field)).collect();

@@ -123,9 +123,10 @@ impl DeviceImportArgs {
     fn prepare(DeviceLine { number, id, record }: DeviceLine) -> ImportLine {
         let json = record.and_then(|record| {
             let json = to_raw_value(&record).map_err(|error| error.to_string())?;
-            match json.get().len() > BATCH_BYTES {
-                true => Err(format!("the device is larger than {} KiB", BATCH_BYTES >> 10)),
-                false => Ok(json),
+            if json.get().len() > BATCH_BYTES {
+                Err(format!("the device is larger than {} KiB", BATCH_BYTES >> 10))
+            } else {
+                Ok(json)
             }
         });
         ImportLine {

@@ -104,9 +104,10 @@ fn open_json_lines(path: &Path) -> Result<DeviceFile, CsvTableError> {
 }
 
 fn json_line(number: u64, json: &str) -> DeviceLine {
-    let record = match json.starts_with('{') {
-        true => serde_json::from_str::<DeviceRecord>(json).map_err(|error| error.to_string().replace(" line 1", "")),
-        false => Err("is not a JSON object".to_owned()),
+    let record = if json.starts_with('{') {
+        serde_json::from_str::<DeviceRecord>(json).map_err(|error| error.to_string().replace(" line 1", ""))
+    } else {
+        Err("is not a JSON object".to_owned())
     };
     DeviceLine {
         number,
@@ -151,9 +152,10 @@ fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
                     text::quoted(cell)
                 ));
             }
-            match cells::is_text(cell, &notation) {
-                true => content[at].0 = content[at].0.or(Some(row.line)),
-                false => content[at].1 |= !cell.starts_with('"'),
+            if cells::is_text(cell, &notation) {
+                content[at].0 = content[at].0.or(Some(row.line))
+            } else {
+                content[at].1 |= !cell.starts_with('"')
             }
         }
     }
@@ -163,9 +165,10 @@ fn open_csv(path: &Path) -> Result<DeviceFile, CsvTableError> {
         let is_tag = matches!(column, DeviceColumn::Twin(path) if path.root == NameRoot::Tags);
         is_text_column.push(is_tag && first_text.is_some());
         if let (DeviceColumn::Twin(path), Some(line), true) = (column, first_text, has_others) {
-            warnings.push(match is_tag {
-                true => format!("all values of {path} are stored as text, because of line {line}"),
-                false => format!("{path} may mix text and numbers; check line {line}"),
+            warnings.push(if is_tag {
+                format!("all values of {path} are stored as text, because of line {line}")
+            } else {
+                format!("{path} may mix text and numbers; check line {line}")
             });
         }
     }
@@ -247,9 +250,10 @@ impl CsvLayout {
             }
         }
         let record: DeviceRecord = serde_json::from_value(record).map_err(|error| error.to_string())?;
-        match is_total(&self.table, &self.columns, row) {
-            true => Err("looks like a row of totals; remove it, or give it a status if it is a device".to_owned()),
-            false => Ok(record),
+        if is_total(&self.table, &self.columns, row) {
+            Err("looks like a row of totals; remove it, or give it a status if it is a device".to_owned())
+        } else {
+            Ok(record)
         }
     }
 

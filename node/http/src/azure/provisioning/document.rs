@@ -165,9 +165,10 @@ pub fn to_json(view: &EnrollmentGroupView, field: &str) -> Value {
         .zip(&view.authorities)
         .map(|(slot, pem)| (*slot, json!({ "info": certificate_info(pem) })));
     let keys = json!({ "primaryKey": view.primary_key, "secondaryKey": view.secondary_key });
-    let attestation = match view.authorities.is_empty() {
-        true => json!({ "type": "symmetricKey", "symmetricKey": keys }),
-        false => json!({ "type": "x509", "x509": { field: Value::from_iter(slots) } }),
+    let attestation = if view.authorities.is_empty() {
+        json!({ "type": "symmetricKey", "symmetricKey": keys })
+    } else {
+        json!({ "type": "x509", "x509": { field: Value::from_iter(slots) } })
     };
     json!({
         "attestation": attestation,

@@ -349,9 +349,10 @@ impl AdminApi for FakeBackend {
                         |known: &(TenantId, String)| known.0 == tenant && id.as_ref().is_none_or(|id| *id == known.1);
                     let found = state.groups.iter().filter(|(known, _)| matches(known));
                     let found: Vec<_> = found.map(|((_, id), group)| (id.clone(), group.clone())).collect();
-                    match id.is_some() && found.is_empty() {
-                        true => Err(missing()),
-                        false => Ok(AnyAdminResponse::Enrollments(found)),
+                    if id.is_some() && found.is_empty() {
+                        Err(missing())
+                    } else {
+                        Ok(AnyAdminResponse::Enrollments(found))
                     }
                 }
                 AnyAdminRequest::Remove(RemoveNode { node: 3, dead: true }) => {
@@ -468,9 +469,10 @@ impl CatalogReader for FakeBackend {
     }
 
     fn level(&self) -> Level {
-        match self.upgrading.load(Ordering::Relaxed) {
-            true => Level::FIRST,
-            false => Level::MAX_SUPPORTED,
+        if self.upgrading.load(Ordering::Relaxed) {
+            Level::FIRST
+        } else {
+            Level::MAX_SUPPORTED
         }
     }
 

@@ -165,11 +165,12 @@ fn join_group(out: &mut KafkaWriter, version: i16) {
 
 fn leave_group(out: &mut KafkaWriter, version: i16) {
     out.text(GROUP);
-    match version < 3 {
-        true => out.text(MEMBERS[0]),
-        false => out.list(MEMBERS, |out, member| {
+    if version < 3 {
+        out.text(MEMBERS[0])
+    } else {
+        out.list(MEMBERS, |out, member| {
             out.text(member);
             out.text_or_none(None); // instance ID
-        }),
+        })
     }
 }

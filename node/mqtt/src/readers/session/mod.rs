@@ -274,9 +274,10 @@ impl SubscriberSession<'_> {
                 return Err(DisconnectCause::ProtocolViolation(ProtocolViolation::UnexpectedPacket))
             }
         };
-        match is_encoded {
-            true => Ok(()),
-            false => Err(DisconnectCause::ProtocolViolation(ProtocolViolation::PacketTooLarge)),
+        if is_encoded {
+            Ok(())
+        } else {
+            Err(DisconnectCause::ProtocolViolation(ProtocolViolation::PacketTooLarge))
         }
     }
 
@@ -345,9 +346,10 @@ async fn io<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>, stalled_s
             }
         }
         // Stop reading from a client that does not read its responses.
-        match socket.output.len() < OUTPUT_BYTES {
-            true => socket.poll_fill(cx).map(drop),
-            false => Poll::Pending,
+        if socket.output.len() < OUTPUT_BYTES {
+            socket.poll_fill(cx).map(drop)
+        } else {
+            Poll::Pending
         }
     })
     .await;

@@ -52,9 +52,10 @@ impl SubscriberSession<'_> {
                 at_least_once: *qos != QoS::AtMostOnce,
                 id: NonZeroU32::new(request.identifier),
             };
-            let granted = match requested.at_least_once {
-                true => SubscribeAckReason::GrantedQos1,
-                false => SubscribeAckReason::GrantedQos0,
+            let granted = if requested.at_least_once {
+                SubscribeAckReason::GrantedQos1
+            } else {
+                SubscribeAckReason::GrantedQos0
             };
             status.push(match self.add(text, requested).await {
                 Ok(()) => granted,
@@ -71,9 +72,10 @@ impl SubscriberSession<'_> {
 
     async fn add(&mut self, text: &str, requested: SubscriptionFilter) -> Result<(), SubscribeError> {
         let (filter, share) = filter::read(text)?;
-        let operation = match share.is_some() || self.reading.is_persistent() {
-            true => Operation::ConsumeInGroup,
-            false => Operation::ReadFeed,
+        let operation = if share.is_some() || self.reading.is_persistent() {
+            Operation::ConsumeInGroup
+        } else {
+            Operation::ReadFeed
         };
         if self.reading.principal.authorize(operation).is_err() {
             return Err(SubscribeAckReason::NotAuthorized.into());
@@ -274,17 +276,17 @@ impl SubscriberSession<'_> {
         };
         let before = source.filters.len();
         source.filters.retain(|known| known.text != filter);
-        let status = match source.filters.len() < before {
-            true => UnsubscribeAckReason::Success,
-            false => none,
+        let status = if source.filters.len() < before {
+            UnsubscribeAckReason::Success
+        } else {
+            none
         };
-        match source.filters.is_empty() {
-            true => self.release_source(&source),
-            false => {
-                let needed = source.needed_partitions(|filter| self.partitions_of(filter));
-                source.parts.retain(|part, _| source.is_shared || needed.contains(part));
-                self.sources.insert(name.to_owned(), source);
-            }
+        if source.filters.is_empty() {
+            self.release_source(&source)
+        } else {
+            let needed = source.needed_partitions(|filter| self.partitions_of(filter));
+            source.parts.retain(|part, _| source.is_shared || needed.contains(part));
+            self.sources.insert(name.to_owned(), source);
         }
         status
     }

@@ -101,9 +101,10 @@ impl<'a, 'socket> PostgresSession<'a, 'socket> {
             self.out.error(&error);
             self.out.flush().await?;
         }
-        match ends_cycle {
-            true => self.ready().await,
-            false => self.out.flush_if_full().await,
+        if ends_cycle {
+            self.ready().await
+        } else {
+            self.out.flush_if_full().await
         }
     }
 

@@ -27,12 +27,13 @@ pub async fn await_in_sync(world: &World) -> Result<(), Violation> {
             .collect();
         in_sync.iter().all(|nodes| *nodes == world.node_ids())
     };
-    match world.wait_until(is_complete).await {
-        true => Ok(()),
-        false => Err(Violation::new(
+    if world.wait_until(is_complete).await {
+        Ok(())
+    } else {
+        Err(Violation::new(
             "catch_up_finishes",
             format!("the in-sync replicas of the shards are still {in_sync:?}"),
-        )),
+        ))
     }
 }
 

@@ -75,9 +75,12 @@ impl<'a> HistoryWriter<'a> {
             },
         };
         // Like a load balancer, skip nodes that are not ready.
-        let write = async move |node: Cluster| match node.unready().is_empty() {
-            true => node.call(&key, command, REQUEST_DEADLINE).await,
-            false => Err(CallError::Unknown),
+        let write = async move |node: Cluster| {
+            if node.unready().is_empty() {
+                node.call(&key, command, REQUEST_DEADLINE).await
+            } else {
+                Err(CallError::Unknown)
+            }
         };
         let response = self.world.call(self.world.random_node(&mut self.rng), write).await;
         if let Some(receipt) = response.ok().and_then(|response| response.receipt) {
@@ -128,12 +131,13 @@ impl<'a> HistoryWriter<'a> {
                 return violation("acked_survive", "missing");
             }
         }
-        match self.acknowledged.is_empty() {
-            true => Err(Violation::new(
+        if self.acknowledged.is_empty() {
+            Err(Violation::new(
                 "serves_again",
                 format!("no write of {} was acknowledged", key.device),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
