@@ -107,9 +107,6 @@ pub(crate) fn short_hex(hash: &[u8]) -> String {
 }
 
 /// Deserializes a recursive value with at most one level of nesting, so that untrusted input cannot nest without limit.
-///
-/// # Errors
-/// Fails if the value is nested within another one.
 pub fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
     thread_local! {
         static INSIDE: Cell<bool> = const { Cell::new(false) };

@@ -45,9 +45,6 @@ pub enum TimeError {
 
 impl TimeSource {
     /// Parses the `time` option of a rule or a series. `None` means the time at which the message was stored.
-    ///
-    /// # Errors
-    /// Fails on an invalid option; the message lists the valid ones.
     pub fn parse(text: &str) -> Result<Option<Self>, String> {
         match text.trim() {
             "stored" => return Ok(None),

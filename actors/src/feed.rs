@@ -87,8 +87,6 @@ pub enum DecodedFeedRecord {
 }
 
 impl DecodedFeedRecord {
-    /// # Errors
-    /// Fails if `bytes` is not a valid record of `topic`.
     pub fn decode(topic: FeedTopic, bytes: &[u8]) -> Result<Self, CodecError> {
         Ok(match topic {
             FeedTopic::Telemetry => Self::Telemetry(Box::new(codec::decode(bytes)?)),

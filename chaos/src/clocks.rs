@@ -12,9 +12,6 @@ use crate::preload::{self, PreloadError};
 const SOURCE: &str = include_str!("../clock/shim.c");
 
 /// Compiles the library into `dir` and returns the environment variables that preload it.
-///
-/// # Errors
-/// Fails if no compiler is available or on an I/O error.
 pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PreloadError> {
     let library = preload::compile(SOURCE, dir, "clock")?;
     let clocks = dir.join("clocks");

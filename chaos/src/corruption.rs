@@ -19,9 +19,6 @@ pub enum FileCorruption {
 }
 
 /// Corrupts the largest file in `store` and returns a description of the change.
-///
-/// # Errors
-/// Fails if there is no suitable file or on an I/O error.
 pub fn corrupt(store: &Path, corruption: FileCorruption) -> io::Result<String> {
     let (path, bytes) = largest(store)?;
     match corruption {

@@ -29,9 +29,6 @@ pub struct EdgeSite {
 
 impl EdgeSite {
     /// Creates, enrolls and starts an edge of `upstream`.
-    ///
-    /// # Errors
-    /// Fails with the output of the command that failed.
     pub fn start(
         (name, plan): (&'static str, LocalClusterOptions),
         upstream: &LocalCluster,
@@ -76,8 +73,6 @@ impl EdgeSite {
         })
     }
 
-    /// # Errors
-    /// The edge does not respond.
     pub fn status(&self) -> Result<EdgeView, HarnessError> {
         let response = self.node.runtime().block_on(self.node.clients()[0].edge(self.name));
         Ok(response

@@ -32,9 +32,6 @@ pub trait ClusterLauncher: Sync {
     }
 
     /// A base port from which all ports of `nodes` nodes are free.
-    ///
-    /// # Errors
-    /// Fails if there is none.
     fn free_base_port(&self, nodes: u16) -> Result<u16, HarnessError>;
 }
 
@@ -84,8 +81,6 @@ impl Interrupt {
         Ok(interrupt)
     }
 
-    /// # Errors
-    /// The user interrupted.
     pub fn check(&self) -> Result<(), HarnessError> {
         if self.0.load(Ordering::Relaxed) {
             Err(HarnessError::Interrupted)
@@ -95,9 +90,6 @@ impl Interrupt {
     }
 
     /// Sleeps, and returns early with an error when the user interrupts.
-    ///
-    /// # Errors
-    /// The user interrupted.
     pub fn sleep(&self, time: Duration) -> Result<(), HarnessError> {
         let end = Instant::now() + time;
         loop {
@@ -111,9 +103,6 @@ impl Interrupt {
 }
 
 /// Parses the duration of a run: `30s`, `2m`, `1500ms`, `1h`, or plain seconds.
-///
-/// # Errors
-/// Fails if the text is malformed or the duration is not between 1 s and 1 h.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs);
     let time = time.or_else(|_| actor_types::wire::duration::parse(text))?;

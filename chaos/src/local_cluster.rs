@@ -50,9 +50,6 @@ pub struct LocalClusterOptions {
 
 impl LocalCluster {
     /// Starts the nodes and waits until every shard has a leader.
-    ///
-    /// # Errors
-    /// Fails, after cleaning up, if no ports are free, the directory cannot be created, or the nodes do not start.
     pub fn up(
         launcher: &'static dyn ClusterLauncher,
         plan: LocalClusterOptions,
@@ -141,17 +138,12 @@ impl LocalCluster {
     }
 
     /// Creates an API client that contacts only `node`.
-    ///
-    /// # Errors
-    /// Fails if the HTTP client cannot be built.
     pub fn new_client(&self, node: &NodeEntry, deadline: Duration) -> Result<ApiClient, HarnessError> {
         let client = ApiClient::new(vec![format!("http://{}", node.http)], &self.file.token);
         let client = client.map_err(|e| HarnessError::new(format!("node {}", node.id), e))?;
         Ok(client.with_deadline(deadline))
     }
 
-    /// # Errors
-    /// Fails if the node is not running.
     pub fn process(&self, id: u64) -> Result<ProcessHandle, HarnessError> {
         let node = self.node(id)?;
         let pid = node
@@ -160,25 +152,17 @@ impl LocalCluster {
         ProcessHandle::from_pid(pid).map_err(|e| HarnessError::new(format!("node {id}"), e))
     }
 
-    /// # Errors
-    /// Fails if a node is not running.
     pub fn processes(&self) -> Result<Vec<ProcessHandle>, HarnessError> {
         self.file.nodes.iter().map(|node| self.process(node.id)).collect()
     }
 
     /// Restarts node `id` and waits until it is ready.
-    ///
-    /// # Errors
-    /// Fails if it does not start in time.
     pub fn start(&mut self, id: u64) -> Result<(), HarnessError> {
         self.nodes.launcher.start(id)?;
         self.reload()
     }
 
     /// Starts all stopped nodes and waits until every shard has a leader.
-    ///
-    /// # Errors
-    /// Fails if they do not start in time.
     pub fn start_all(&mut self) -> Result<(), HarnessError> {
         self.nodes.launcher.start_all()?;
         self.reload()
@@ -258,17 +242,11 @@ impl LocalCluster {
     }
 
     /// Total resident memory of all nodes, in bytes.
-    ///
-    /// # Errors
-    /// Fails if a node is not running.
     pub fn resident_bytes(&self) -> Result<u64, HarnessError> {
         Ok(self.processes()?.iter().filter_map(ProcessHandle::resident_bytes).sum())
     }
 
     /// Reads `cluster.json` again, because pids change.
-    ///
-    /// # Errors
-    /// It is missing or cannot be read.
     pub fn reload(&mut self) -> Result<(), HarnessError> {
         self.file = cluster_file(self.dir()).map_err(|error| HarnessError::Failed(error.to_string()))?;
         let clients = self
@@ -286,9 +264,6 @@ impl LocalCluster {
     }
 
     /// Runs `holdfast ARGUMENTS --dir DIR`.
-    ///
-    /// # Errors
-    /// Fails with the command's output.
     pub fn command(&self, arguments: &[&str]) -> Result<(), HarnessError> {
         Ok(self.nodes.launcher.run(arguments).map(drop)?)
     }

@@ -79,9 +79,6 @@ pub enum PowerCutError {
 
 /// Compiles the shim into `dir` and returns the environment variables that preload it. Mirrors are stored under
 /// `dir/mirror`.
-///
-/// # Errors
-/// Fails if no compiler is available or on an I/O error.
 pub fn prepare(dir: &Path) -> Result<Vec<(String, String)>, PowerCutError> {
     let (library, mirrors) = (preload::compile(SOURCE, dir, "shim")?, dir.join("mirror"));
     fs::create_dir(&mirrors)?;

@@ -39,8 +39,6 @@ pub struct ProcessHandle {
 }
 
 impl ProcessHandle {
-    /// # Errors
-    /// `Gone` if there is no such process.
     pub fn from_pid(pid: u32) -> Result<Self, ProcessError> {
         let stat = ProcStat::read(pid).ok_or(ProcessError::Gone { pid })?;
         Ok(Self {

@@ -58,9 +58,6 @@ fn conflict(owner: &FaultOwner, other: &str) -> CliError {
 
 /// Checks that no other drill on this machine is using the cluster, since it could be the cause of an unhealthy
 /// cluster.
-///
-/// # Errors
-/// Another drill is active (75).
 pub fn ensure_no_local_drill(site: &TargetCluster, owner: &FaultOwner) -> Result<(), CliError> {
     match cluster_conflict(&state_dir(), site, owner) {
         Some(other) => Err(conflict(owner, &other)),
@@ -110,9 +107,6 @@ pub fn existing(site: TargetCluster, log: &Path, owner: &FaultOwner) -> Result<D
 }
 
 /// Checks that no drill on another machine is using this cluster, waiting for the leases of a dead one to expire.
-///
-/// # Errors
-/// Another drill is active (75).
 pub fn ensure_no_remote_drill(site: &TargetCluster, marker: &str, is_alone: bool) -> Result<(), CliError> {
     let end = Instant::now() + LEASE_EXPIRY;
     loop {
@@ -356,9 +350,6 @@ pub fn register(agents: Option<&mut DrillAgents>, owner: &FaultOwner) -> Result<
 }
 
 /// Waits for a healthy cluster, because an existing outage would be attributed to the faults or to the product.
-///
-/// # Errors
-/// The cluster is unhealthy (75).
 pub fn wait_until_healthy(site: &TargetCluster, owner: &FaultOwner) -> Result<(), CliError> {
     let http = http(site)?;
     let end = Instant::now() + HEALTHY_TIMEOUT;

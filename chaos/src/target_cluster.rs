@@ -109,9 +109,6 @@ pub fn aged_retention() -> Option<(&'static str, String)> {
 }
 
 /// Reads `cluster.json`.
-///
-/// # Errors
-/// Fails if the file is missing or invalid.
 pub fn cluster_file(dir: &Path) -> Result<LocalClusterFile, TargetClusterError> {
     let path = dir.join("cluster.json");
     let bytes = fs::read(&path).map_err(|error| TargetClusterError::file(&path, error))?;
@@ -120,9 +117,6 @@ pub fn cluster_file(dir: &Path) -> Result<LocalClusterFile, TargetClusterError> 
 
 impl TargetCluster {
     /// Loads a local cluster from its directory.
-    ///
-    /// # Errors
-    /// Fails if the directory contains no cluster.
     pub fn local(program: &Path, dir: &Path, env: Vec<(String, String)>) -> Result<Self, TargetClusterError> {
         let dir = std::path::absolute(dir).map_err(|error| TargetClusterError::file(dir, error))?;
         let file = cluster_file(&dir)?;
@@ -194,9 +188,6 @@ impl TargetCluster {
     }
 
     /// The node's current entry in `cluster.json`.
-    ///
-    /// # Errors
-    /// Fails if there is no such node.
     pub fn entry(&self, id: u64) -> Result<NodeEntry, TargetClusterError> {
         let file = self.file()?;
         let found = file.nodes.into_iter().find(|node| node.id == id);
@@ -211,17 +202,12 @@ impl TargetCluster {
         }
     }
 
-    /// # Errors
-    /// Fails if there is no such node.
     pub fn node(&self, id: u64) -> Result<TargetNode, TargetClusterError> {
         let found = self.current_nodes().into_iter().find(|node| node.id == id);
         found.ok_or_else(|| TargetClusterError::Unknown(format!("there is no node {id}")))
     }
 
     /// The node's current process.
-    ///
-    /// # Errors
-    /// Fails if the node is not running or not on this host.
     pub fn process(&self, id: u64) -> Result<ProcessHandle, TargetClusterError> {
         if let Some(node) = &self.managed {
             return Ok(node.inspect()?.process);
@@ -240,9 +226,6 @@ impl TargetCluster {
     }
 
     /// Runs `holdfast ARGUMENTS --dir DIR`. Commands are serialized, because they lock the directory.
-    ///
-    /// # Errors
-    /// Fails with the command's output if it exits with an error or times out.
     pub fn command(&self, arguments: &[&str]) -> Result<String, TargetClusterError> {
         static COMMAND_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _guard = COMMAND_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);

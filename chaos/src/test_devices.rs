@@ -22,9 +22,6 @@ pub struct DrillDevices(TestDevices);
 
 impl DrillDevices {
     /// Checks the token and creates the devices, if the cluster requires credentials.
-    ///
-    /// # Errors
-    /// Fails if the token is insufficient, the deletion cannot be journaled, or a device cannot be created.
     pub fn create(
         loaded: &mut LoadedScenario,
         run_dir: &Path,

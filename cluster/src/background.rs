@@ -28,8 +28,6 @@ pub struct BackgroundWorker {
 }
 
 impl BackgroundWorker {
-    /// # Errors
-    /// Fails if the thread cannot be spawned.
     pub fn start(name: &str) -> io::Result<Self> {
         let (worker, mut jobs) = Self::without_thread();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {

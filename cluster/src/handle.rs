@@ -133,8 +133,6 @@ impl Cluster {
         self.execute(device, command, end).await
     }
 
-    /// # Errors
-    /// Fails if a new device would exceed the tenant's quota.
     pub async fn check_device_quota(&self, device: &DeviceKey, deadline: Duration) -> Result<(), CallError> {
         let quotas = &self.running.quotas;
         if quotas.admit_device(device.tenant).await {
@@ -238,9 +236,6 @@ impl Cluster {
     }
 
     /// Looks up the state of the write that a receipt identifies.
-    ///
-    /// # Errors
-    /// Any read error.
     pub async fn receipt(
         &self,
         tenant: TenantId,

@@ -68,8 +68,6 @@ impl ImageStore {
         Self::open(&SystemEnv, Some(dir), Arc::new(DiskGuard::read_only(dir.to_owned())))
     }
 
-    /// # Errors
-    /// Fails if the directory is unusable or a thread cannot be started.
     pub(crate) fn open(env: &dyn NodeEnv, data_dir: Option<&Path>, disk: Arc<DiskGuard>) -> io::Result<Self> {
         let (files, complete) = match data_dir.map(ImageFiles::open).transpose()? {
             Some((files, complete)) => (Some(files), complete),
@@ -125,9 +123,6 @@ impl ImageStore {
     }
 
     /// Starts an upload. `bytes` is its size, if known.
-    ///
-    /// # Errors
-    /// Returns the reason the upload is not accepted.
     pub async fn start_upload(self: &Arc<Self>, bytes: Option<u64>) -> Result<ImageUpload, ImageUploadError> {
         let files = self.files.clone().ok_or(ImageUploadError::Quarantined)?;
         if bytes.is_some_and(|bytes| bytes > IMAGE_BYTES_MAX) {

@@ -232,8 +232,6 @@ impl FleetCredentials {
         Ok(Some(SimClientIdentity { chain, key }))
     }
 
-    /// # Errors
-    /// Fails if the device has no key or usable certificate.
     pub fn registered_credential(&self, device: &str) -> Result<RegisteredCredential, String> {
         if let Some(identity) = self.certificate(device)? {
             let digest = Sha256::digest(&identity.chain[0]);

@@ -265,8 +265,6 @@ impl DeviceCredentials {
 }
 
 impl SecretKey {
-    /// # Errors
-    /// Fails if the key has an invalid length.
     pub fn check(&self) -> Result<(), Refusal> {
         let bytes = self.0.len();
         if (KEY_BYTES_MIN..=KEY_BYTES_MAX).contains(&bytes) || self.wrapped().is_some() {

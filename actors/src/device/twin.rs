@@ -20,9 +20,6 @@ const RAW_FACTOR: usize = 4;
 
 /// Validates a write's size, depth, type and keys, which needs no device state. The gateway checks before it sends the
 /// command, and the device checks again.
-///
-/// # Errors
-/// `SectionTooLarge`, `SectionTooDeep` or `SectionInvalid`.
 pub fn check_section_write(write: &SectionWrite, policy: &Policy) -> Result<(), Refusal> {
     parse_write(write, policy).map(drop)
 }

@@ -128,9 +128,6 @@ fn head(root: RootId, digest: &[u8; 32]) -> Vec<u8> {
 pub trait KeyWrapper: Send + Sync {
     /// Wraps a key with the current root key. The implementation supplies the randomness, so this is called only at the
     /// API layer and never by an actor.
-    ///
-    /// # Errors
-    /// Fails if the system provides no random bytes.
     fn wrap(&self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, RandomUnavailableError>;
 
     /// Returns `None` if the root key is unavailable or the key was wrapped for another owner.
@@ -235,9 +232,6 @@ impl SecretKey {
 
 impl DeviceCredentials {
     /// Returns the credentials with `change` applied to each key.
-    ///
-    /// # Errors
-    /// Propagates the errors of `change`.
     pub fn map_keys(&self, change: impl Fn(&SecretKey) -> Result<SecretKey, Refusal>) -> Result<Self, Refusal> {
         Ok(match self {
             DeviceCredentials::Keys { primary, secondary } => DeviceCredentials::Keys {

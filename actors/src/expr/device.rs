@@ -87,9 +87,6 @@ impl ExprSubject for DeviceFacts<'_> {
 }
 
 /// Resolves a name for a device. `documents` holds the loaded sections, in the order of [`TwinSection::ALL`].
-///
-/// # Errors
-/// Fails if the name refers to a section that has not been loaded.
 pub fn value_of<'a>(
     view: &'a DeviceView,
     documents: &'a [Option<Json>; 3],
@@ -155,9 +152,6 @@ impl<'a> DeviceFacts<'a> {
 
     /// Runs `evaluate`, loading twin sections on demand: each at most once, and only if the result depends on it.
     /// `read` returns null for a section that was never written.
-    ///
-    /// # Errors
-    /// Propagates the errors of `read`.
     pub fn evaluate_lazily<T: Default, E>(
         &mut self,
         read: &mut dyn FnMut(TwinSection) -> Result<Json, E>,
@@ -178,9 +172,6 @@ impl<'a> DeviceFacts<'a> {
 
 impl Expr {
     /// Whether the expression is true for the device. Sections are loaded as in [`DeviceFacts::evaluate_lazily`].
-    ///
-    /// # Errors
-    /// Propagates the errors of `read`.
     pub fn selects<E>(
         &self,
         view: &DeviceView,

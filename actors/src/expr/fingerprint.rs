@@ -109,9 +109,6 @@ impl Fingerprint {
     }
 
     /// Appends the fingerprints of a twin document, possibly with duplicates.
-    ///
-    /// # Errors
-    /// Fails if `json` is not a JSON object.
     pub fn of_document(
         section: TwinSection,
         json: &str,

@@ -34,9 +34,6 @@ impl AggregateInput {
     }
 
     /// The number that a message contributes, or `None` if its value is not numeric.
-    ///
-    /// # Errors
-    /// Fails if the value has not been loaded.
     pub fn value(&self, subject: &dyn ExprSubject) -> Result<Option<f64>, NotLoaded> {
         Ok(match self.expr.value(subject)? {
             ExprValue::Number(number) => Some(number.to_f64()),
@@ -65,8 +62,6 @@ impl Expr {
         }))
     }
 
-    /// # Errors
-    /// Fails if the result depends on data that has not been loaded.
     pub fn value<'a>(&'a self, subject: &'a dyn ExprSubject) -> Result<ExprValue<'a>, NotLoaded> {
         self.0.value(subject)
     }

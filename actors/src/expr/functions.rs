@@ -59,8 +59,6 @@ const AZURE: [(&str, Function); 3] = [
 ];
 
 impl Function {
-    /// # Errors
-    /// Fails for an unknown function; the message suggests a similar name.
     pub fn from_name(name: &str, dialect: ExprDialect) -> Result<Self, String> {
         let lower = name.to_ascii_lowercase();
         let found = |list: &[(&str, Self)]| list.iter().find(|(known, _)| *known == lower).map(|(_, is)| *is);

@@ -47,9 +47,6 @@ impl TwinProjection {
     }
 
     /// Parses a document, retaining only the needed members.
-    ///
-    /// # Errors
-    /// Fails if it is not a JSON object.
     pub fn read(&self, section: TwinSection, json: &[u8]) -> Result<Json, serde_json::Error> {
         parse_members(&self.0[section as usize], json)
     }

@@ -126,8 +126,6 @@ pub struct NotLoaded(pub NameRoot);
 
 /// Supplies the values of names during evaluation.
 pub trait ExprSubject {
-    /// # Errors
-    /// Fails if the value exists but has not been loaded.
     fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded>;
 
     /// The value of an aggregate over the input with this index.
@@ -145,9 +143,6 @@ impl FieldPath {
 
     /// The group label when devices are counted by this name: its value as JSON, with equal values formatted
     /// identically.
-    ///
-    /// # Errors
-    /// Fails if the value has not been loaded.
     pub fn label(&self, subject: &dyn ExprSubject) -> Result<String, NotLoaded> {
         subject.value(self).map(|value| value.to_json())
     }
@@ -169,8 +164,6 @@ impl FieldPath {
 }
 
 impl Expr {
-    /// # Errors
-    /// Reports the position of the first error, what was found there and what was expected.
     pub fn parse(text: &str, dialect: ExprDialect) -> Result<Self, ExprParseError> {
         parse::parse(text, dialect, parse::ParseLimits::USER_INPUT).map(Self)
     }
@@ -184,9 +177,6 @@ impl Expr {
     }
 
     /// Whether the expression is true, as opposed to false or NULL.
-    ///
-    /// # Errors
-    /// Fails if the result depends on data that has not been loaded.
     pub fn matches(&self, subject: &dyn ExprSubject) -> Result<bool, NotLoaded> {
         Ok(self.0.truth_value(subject)? == Some(true))
     }

@@ -191,9 +191,6 @@ impl ExprDialect {
     }
 
     /// Resolves a name in this dialect.
-    ///
-    /// # Errors
-    /// Fails for an invalid name; the message may suggest a similar one.
     pub(super) fn name(self, steps: &[String]) -> Result<ExprNode, String> {
         match self {
             Self::Device => resolve_device_name(steps),

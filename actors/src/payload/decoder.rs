@@ -45,9 +45,6 @@ pub struct DecoderSet(Vec<Arc<PayloadDecoder>>);
 
 impl PayloadDecoder {
     /// Compiles a [`DecoderSpec`].
-    ///
-    /// # Errors
-    /// Names the invalid key.
     pub fn parse(name: &str, text: &str) -> Result<Self, String> {
         let spec: DecoderSpec = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let codec = match spec

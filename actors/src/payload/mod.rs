@@ -75,9 +75,6 @@ impl PayloadFormat<'_> {
     }
 
     /// Relative times count from the message's device time, or else from `stored_at`.
-    ///
-    /// # Errors
-    /// Fails if the payload is malformed or exceeds a limit.
     pub fn decode(self, message: &TelemetryMessage, stored_at: Timestamp) -> Result<DecodedPayload, PayloadError> {
         let body = match self {
             Self::Json => parse_json(&message.body)?,

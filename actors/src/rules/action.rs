@@ -157,8 +157,6 @@ impl ActionSpec {
         self.job.is_some() || destinations.into_iter().any(Option::is_some)
     }
 
-    /// # Errors
-    /// Describes the invalid key or combination of keys.
     pub fn compile(self) -> Result<RuleAction, String> {
         let notifications = [
             self.webhook.map(NotificationTarget::Webhook),

@@ -173,9 +173,6 @@ pub struct Rule {
 }
 
 /// Parses a duration into milliseconds.
-///
-/// # Errors
-/// Fails if the text is not a duration or is out of range.
 pub(super) fn parse_duration_in_range(name: &str, text: &str, min: u64, max: u64) -> Result<u64, String> {
     let parsed = duration::parse(text.trim()).map_err(|error| format!("{name}: {error}"))?;
     let ms = u64::try_from(parsed.as_millis()).unwrap_or(u64::MAX);
@@ -247,9 +244,6 @@ fn expression(key: &str, text: &str, variables: &BTreeMap<String, Expr>) -> Resu
 
 impl Rule {
     /// Compiles a rule from its JSON definition. Returns `None` if its mode is `off`.
-    ///
-    /// # Errors
-    /// Describes the invalid part of the definition.
     pub fn compile(name: &str, revision: u64, text: &str) -> Result<Option<Self>, String> {
         let spec: RuleSpec = serde_json::from_str(text).map_err(|error| without_position(&error))?;
         let none = BTreeMap::new();

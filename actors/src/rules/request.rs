@@ -54,9 +54,6 @@ impl RuleRequest {
 }
 
 /// Returns the events for `request`. Timers are handled by [`follow`].
-///
-/// # Errors
-/// Fails if the alarm or the notification does not exist.
 pub fn decide(
     request: &RuleRequest,
     (key, state): (&DeviceKey, &DeviceState),

@@ -26,8 +26,6 @@ impl LookupTable {
     /// Maximum size as JSON without white space.
     pub const BYTES_MAX: usize = 4 << 20;
 
-    /// # Errors
-    /// Fails if `count` exceeds the row limit.
     pub fn check_rows(count: usize) -> Result<(), String> {
         if count > Self::ROWS_MAX {
             Err(format!("the table has more than the limit of {} rows", Self::ROWS_MAX))
@@ -36,8 +34,6 @@ impl LookupTable {
         }
     }
 
-    /// # Errors
-    /// Fails if `count` exceeds the size limit.
     pub fn check_bytes(count: usize) -> Result<(), String> {
         if count > Self::BYTES_MAX {
             Err(format!(
@@ -56,9 +52,6 @@ impl LookupTable {
     }
 
     /// Parses a JSON array of objects, or a single object.
-    ///
-    /// # Errors
-    /// Describes the invalid row or column.
     pub fn parse(text: &str) -> Result<Self, String> {
         let rows = match serde_json::from_str(text) {
             Ok(Json::Object(row)) => vec![Json::Object(row)],

@@ -83,9 +83,6 @@ static CHOSEN: OnceLock<Planted> = OnceLock::new();
 pub const ENV_VAR: &str = "HOLDFAST_PLANTED";
 
 /// Selects the bug named by the value of [`ENV_VAR`] for the lifetime of the process, and returns its name.
-///
-/// # Errors
-/// Fails if the name is missing or unknown; the error lists the valid names.
 pub fn choose(name: Option<&str>) -> Result<&'static str, String> {
     let found = Planted::ALL.iter().find(|(_, text)| Some(*text) == name);
     let Some((planted, text)) = found else {

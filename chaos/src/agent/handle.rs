@@ -62,9 +62,6 @@ pub struct AgentHandle {
 
 impl AgentHandle {
     /// Starts `program` with `arguments`, which must make it call [`super::serve`]. Its log is written to `log`.
-    ///
-    /// # Errors
-    /// Fails if the agent cannot be started or does not respond.
     pub fn start(
         program: &Path,
         arguments: &[&str],
@@ -129,9 +126,6 @@ impl AgentHandle {
     }
 
     /// Journals the cleanup of a resource that the drill is about to create. It runs at the latest when the agent exits.
-    ///
-    /// # Errors
-    /// Fails if the cleanup was not journaled.
     pub fn register_cleanup(&mut self, kind: &str, step: FaultStep) -> Result<(), AgentError> {
         self.cleanups_registered += 1;
         let name = format!("{kind}-{}", self.cleanups_registered);
@@ -225,9 +219,6 @@ impl AgentHandle {
     }
 
     /// Heals everything and waits for the agent to exit.
-    ///
-    /// # Errors
-    /// Fails on a timeout or if a cleanup failed.
     pub fn shutdown(mut self) -> Result<(), AgentError> {
         let _ = self.send(&AgentRequest::End);
         self.input = None;

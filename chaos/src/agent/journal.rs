@@ -303,9 +303,6 @@ impl FaultJournal {
     }
 
     /// Deletes the journal once no cleanup remains.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be removed.
     pub fn remove(self) -> io::Result<()> {
         fs::remove_file(&self.path)
     }

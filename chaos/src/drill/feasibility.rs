@@ -19,8 +19,6 @@ pub enum SkipPredictor<'a> {
 }
 
 impl SkipPredictor<'_> {
-    /// # Errors
-    /// Fails if the process is out of threads or descriptors.
     pub fn existing(site: &TargetCluster, http: &NodeHttpClient) -> std::io::Result<Self> {
         let rejecting = site.current_nodes().into_iter().filter(|node| {
             match http.call("GET", &node.http, "/api/v1/chaos/leases", None, Duration::from_secs(5)) {

@@ -34,8 +34,6 @@ pub enum TargetSelector {
     Devices(DeviceFilter),
 }
 
-/// # Errors
-/// Fails on an invalid selector; the message lists the valid forms.
 pub fn parse(text: &str) -> Result<TargetSelector, String> {
     if let Some(only) = devices(text) {
         return Ok(TargetSelector::Devices(only));
@@ -63,9 +61,6 @@ pub fn parse(text: &str) -> Result<TargetSelector, String> {
 }
 
 /// Parses a selector and checks that it fits the fault's scope.
-///
-/// # Errors
-/// Fails if the selector is invalid, or selects devices for a fault that targets nodes.
 pub fn parse_for(entry: &FaultSpec, text: &str) -> Result<TargetSelector, String> {
     match parse(text)? {
         TargetSelector::Devices(_) if entry.scope != FaultScope::Clients => Err(format!(
@@ -101,8 +96,6 @@ pub struct TargetedFault {
     pub nodes: Vec<u64>,
 }
 
-/// # Errors
-/// Fails if the cluster has no matching target.
 pub fn resolve_targets(planned: &PlannedFault, view: &ObservedCluster) -> Result<TargetedFault, String> {
     let mut rng = SeededRng::new(planned.seed);
     let nodes = targets(&planned.on, view, &mut rng)?;

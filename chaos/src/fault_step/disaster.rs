@@ -59,9 +59,6 @@ pub fn store_dir(site: &TargetCluster) -> Result<&Path, TargetClusterError> {
 }
 
 /// Kills all nodes.
-///
-/// # Errors
-/// Fails if a node could not be killed and may still be running.
 pub fn kill_all(site: &TargetCluster) -> Result<(), TargetClusterError> {
     let nodes = site.current_nodes();
     let processes: Vec<_> = nodes
@@ -102,9 +99,6 @@ pub fn lose_cluster(site: &TargetCluster) -> InjectionOutcome {
 }
 
 /// Replaces the lost cluster with one restored from backup, with the same ports and operator token.
-///
-/// # Errors
-/// Fails if the cluster could not be restored or started.
 pub fn restore(site: &TargetCluster) -> Result<(), TargetClusterError> {
     let (dir, store) = (site.directory()?, store_dir(site)?);
     let lost = lost(dir);
@@ -128,9 +122,6 @@ pub fn restore(site: &TargetCluster) -> Result<(), TargetClusterError> {
 }
 
 /// Kills a restore process left behind by a killed fault agent.
-///
-/// # Errors
-/// Fails if the process could not be killed.
 pub fn kill_pending_restore(dir: &Path) -> Result<(), TargetClusterError> {
     let Some((root, name)) = dir.parent().zip(dir.file_name().and_then(|name| name.to_str())) else {
         return Ok(());

@@ -50,8 +50,6 @@ pub struct HostPacketRules {
 }
 
 impl HostPacketRules {
-    /// # Errors
-    /// Fails if the traffic cannot be selected on this host.
     pub fn plan(lease: &str, traffic: &HostTraffic, effect: PacketEffect) -> Result<Self, String> {
         let own = traffic.listener.ip();
         if traffic.peers.len() > PEERS_MAX {
@@ -100,8 +98,6 @@ impl HostPacketRules {
         }
     }
 
-    /// # Errors
-    /// Fails if the rules may still be installed.
     pub fn remove(&self) -> Result<(), String> {
         if self.effect.nft_action().is_some() {
             return PacketRules::Table(self.table.clone()).remove();

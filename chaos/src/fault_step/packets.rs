@@ -191,9 +191,6 @@ impl PacketRules {
     }
 
     /// Removes the rules.
-    ///
-    /// # Errors
-    /// Fails if the rules are still installed.
     pub fn remove(&self) -> Result<(), String> {
         match self {
             // Add the table first, so that deleting it succeeds even if it no longer exists.

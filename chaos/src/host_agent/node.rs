@@ -109,9 +109,6 @@ impl ManagedNode {
     }
 
     /// Prevents systemd from restarting a killed node before the fault ends.
-    ///
-    /// # Errors
-    /// Fails if `systemctl` fails.
     pub fn suppress_restart(&self) -> Result<(), TargetClusterError> {
         match self.unit {
             Some(_) => self.systemctl(&["stop", "--no-block"]).map(drop),
@@ -120,9 +117,6 @@ impl ManagedNode {
     }
 
     /// Stops the node gracefully and waits for it to exit.
-    ///
-    /// # Errors
-    /// Fails if the node is not running or does not exit in time.
     pub fn stop(&self) -> Result<(), TargetClusterError> {
         let process = self.inspect()?.process;
         match self.unit {
@@ -133,9 +127,6 @@ impl ManagedNode {
     }
 
     /// Starts the node unless it is running, and waits until it listens.
-    ///
-    /// # Errors
-    /// Fails if the start command fails or the node does not start in time.
     pub fn start(&self) -> Result<(), TargetClusterError> {
         static STARTING: Mutex<()> = Mutex::new(());
         let _starting = super::lock(&STARTING);

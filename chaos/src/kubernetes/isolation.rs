@@ -22,8 +22,6 @@ impl KubernetesTarget {
         Ok(list.items.into_iter().map(|policy| policy.metadata.name).collect())
     }
 
-    /// # Errors
-    /// Fails if the policy may still exist.
     pub fn delete_policy(&self, name: &str) -> Result<(), KubernetesError> {
         match self
             .kubectl

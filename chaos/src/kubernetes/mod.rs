@@ -76,9 +76,6 @@ pub struct KubernetesTarget {
 
 impl KubernetesTarget {
     /// Uses the current kubeconfig context. Faults also require [`KubernetesTarget::match_pods`].
-    ///
-    /// # Errors
-    /// Fails if kubectl is missing or has no context.
     pub fn new(set: &StatefulSetName) -> Result<Self, KubernetesError> {
         Ok(Self {
             kubectl: Kubectl::from_environment()?,

@@ -51,8 +51,6 @@ impl ProbeClient {
         Ok(Self::Command(command, check))
     }
 
-    /// # Errors
-    /// Returns the reason why the sample failed.
     pub fn sample(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), String> {
         match self {
             Self::Http(endpoint, method, spec) => {
@@ -102,8 +100,6 @@ impl AlertClient {
         })
     }
 
-    /// # Errors
-    /// Fails if Prometheus does not list its alerts.
     pub fn sample(&self, is_cancelled: &dyn Fn() -> bool) -> Result<PrometheusAlertState, String> {
         let request = self.endpoint.request(Method::GET, "/api/v1/alerts");
         prometheus::alert_state(&self.endpoint.send(request, is_cancelled)?, &self.expected)

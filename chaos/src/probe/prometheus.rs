@@ -81,9 +81,6 @@ pub fn check_query(response: &ProbeResponse, spec: &PrometheusProbeSpec) -> Resu
 }
 
 /// The most advanced state among the alerts that match.
-///
-/// # Errors
-/// Fails if the response is not a list of alerts.
 pub fn alert_state(response: &ProbeResponse, expected: &ExpectedAlert) -> Result<PrometheusAlertState, String> {
     let list: ActiveAlertList = decode(response)?;
     let matching = list.alerts.iter().filter(|alert| {

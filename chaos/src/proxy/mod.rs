@@ -89,9 +89,6 @@ impl Proxies {
     }
 
     /// Opens a proxy for a node on an ephemeral port. With `ca`, the proxy connects to the node over TLS.
-    ///
-    /// # Errors
-    /// Fails if `ca` cannot be read or binding fails.
     pub fn open(&self, node: u64, upstream: &str, ca: Option<&Path>) -> io::Result<SocketAddr> {
         let upstream = ProxyUpstream::new(upstream, ca)?;
         let listener = self.runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;

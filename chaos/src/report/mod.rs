@@ -51,9 +51,6 @@ pub fn write(out: &Path, result: &DrillResult, facts: &HistoryStats) -> io::Resu
 }
 
 /// Regenerates `report.html` and `junit.xml` from the files in the directory and returns the stored result.
-///
-/// # Errors
-/// Fails if `out` is not a drill's output directory or on an I/O error.
 pub fn regenerate(out: &Path) -> io::Result<DrillResult> {
     let dir = RunDir(out.to_owned());
     let result: DrillResult = dir.read_json("result.json")?;
@@ -64,9 +61,6 @@ pub fn regenerate(out: &Path) -> io::Result<DrillResult> {
 
 /// Loads the evidence from a directory: the history and, if present, the audit, leader observations, digests and
 /// faults. Does not contact the cluster.
-///
-/// # Errors
-/// Fails if there is no history.
 pub fn evidence(dir: &Path) -> io::Result<DrillEvidence> {
     let verdict = RunDir(dir.to_owned());
     let run = if dir.join("run/history").is_dir() {

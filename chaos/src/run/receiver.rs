@@ -29,9 +29,6 @@ pub struct WebhookReceiver {
 
 impl WebhookReceiver {
     /// Starts listening and registers the webhook as a destination on every node of a local cluster.
-    ///
-    /// # Errors
-    /// Fails if no port can be bound or the nodes do not accept the configuration.
     pub fn start_for(site: &TargetCluster) -> Result<Self, TargetClusterError> {
         let receiver = Self::listen()
             .map_err(|error| TargetClusterError::Unknown(format!("failed to listen for notifications: {error}")))?;

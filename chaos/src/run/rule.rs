@@ -45,9 +45,6 @@ impl DrillRuleMonitor {
 
     /// Creates the rule for the devices whose IDs start with `prefix`. Without a receiver, the actions that notify the
     /// drill's webhook are removed.
-    ///
-    /// # Errors
-    /// Fails if no node accepts the rule.
     pub fn install(
         (http, nodes): (&NodeHttpClient, &[TargetNode]),
         rule: &toml::Table,
@@ -81,9 +78,6 @@ impl DrillRuleMonitor {
 
     /// Compares the raised alarms, notifications and patches with a backtest over the stored messages, and deletes the
     /// rule.
-    ///
-    /// # Errors
-    /// Fails if the comparison is not possible.
     pub fn finish(
         self,
         (http, nodes): (&NodeHttpClient, &[TargetNode]),

@@ -137,9 +137,6 @@ pub fn find(name: &str) -> Option<&'static ScriptedDrill> {
 }
 
 /// Runs the drill and writes its result files to `out`.
-///
-/// # Errors
-/// Fails if the clusters cannot be started and linked, or the files cannot be written.
 pub async fn run(drill: &'static ScriptedDrill, options: ScriptOptions, out: &Path) -> Result<DrillResult, CliError> {
     let failed = |error: HarnessError| CliError::new(Exit::Harness, "failed to start the drill").because(error);
     let (interrupt, dir) = (Interrupt::install().map_err(failed)?, out.to_owned());

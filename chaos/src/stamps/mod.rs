@@ -17,9 +17,6 @@ pub use proxy::NetworkState;
 pub const PORTS_PER_NODE: u16 = 10;
 
 /// A runtime for the proxies, which run until it is dropped.
-///
-/// # Errors
-/// Fails if its thread cannot be started.
 pub fn proxy_runtime() -> Result<Runtime, HarnessError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -29,9 +26,6 @@ pub fn proxy_runtime() -> Result<Runtime, HarnessError> {
 }
 
 /// Starts a cluster that other stamps reach through a proxy for each node.
-///
-/// # Errors
-/// Fails if a proxy or the cluster does not start.
 pub fn start(
     (name, mut plan): (&'static str, LocalClusterOptions),
     (runtime, network): (&Runtime, &watch::Sender<NetworkState>),
@@ -58,9 +52,6 @@ pub fn start(
 }
 
 /// Links the stamp `invitee`, which has the given name, to `inviter`.
-///
-/// # Errors
-/// Fails if either stamp refuses.
 pub fn link(inviter: &LocalCluster, invitee: &LocalCluster, name: &str) -> Result<(), HarnessError> {
     let failed = |error| HarnessError::new("failed to link the stamps", error);
     let body = CreateInvitationBody {

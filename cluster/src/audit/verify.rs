@@ -181,8 +181,6 @@ impl AuditChainVerifier {
         self.violation.get_or_insert(ChainViolation { chain, seq, kind });
     }
 
-    /// # Errors
-    /// Returns the first violation.
     pub fn finish(mut self) -> Result<(), ChainViolation> {
         let last = self.next.saturating_sub(1);
         if self.violation.is_none() && last < self.head.last {

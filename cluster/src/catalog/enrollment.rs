@@ -79,17 +79,11 @@ impl EnrollmentGroup {
     }
 
     /// Returns a copy with its keys in stored form.
-    ///
-    /// # Errors
-    /// Fails if a key is invalid or cannot be wrapped.
     pub fn with_wrapped_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
         self.map_keys(of, |key, owner| care.import(key, owner))
     }
 
     /// Returns a copy with plaintext keys.
-    ///
-    /// # Errors
-    /// Fails if the wrapping root key is not available on this node.
     pub fn with_plaintext_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
         self.map_keys(of, |key, owner| care.to_plaintext(key, owner))
     }
@@ -110,8 +104,6 @@ impl EnrollmentGroup {
         })
     }
 
-    /// # Errors
-    /// Describes the first invalid field.
     pub fn check(&self, id: &str) -> Result<(), String> {
         DeviceId::parse(id).map_err(|_| {
             "an enrollment group id must have 1 to 128 characters that are valid in a device id".to_owned()

@@ -89,9 +89,6 @@ impl PolicyChange {
     }
 
     /// Converts the change's keys to stored form.
-    ///
-    /// # Errors
-    /// Fails if a key is invalid or cannot be wrapped.
     pub fn with_wrapped_keys(self, care: KeyProtection) -> Result<Self, Refusal> {
         Ok(match self {
             Self::Create { tenant, name, policy } => {
@@ -124,9 +121,6 @@ impl PolicyChange {
 
 impl AccessPolicy {
     /// Returns a copy with plaintext keys.
-    ///
-    /// # Errors
-    /// Fails if the wrapping root key is not available on this node.
     pub fn with_plaintext_keys(&self, of: (TenantId, &str), care: KeyProtection) -> Result<Self, Refusal> {
         self.map_keys(of, |key, owner| care.to_plaintext(key, owner))
     }

@@ -26,9 +26,6 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// Reads one page from a local replica, waiting for new records if there are none. Store reads run on `reads`. If the
 /// page starts beyond the next offset, this replica does not know that offset.
-///
-/// # Errors
-/// `NotLeader` if the replica has stopped; `Unknown` if the disk read failed.
 pub async fn page(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker) -> Result<FeedPage, CallError> {
     let until = Instant::now() + Duration::from_millis(query.wait_ms).min(WAIT_MAX);
     let mut query = query.clone();

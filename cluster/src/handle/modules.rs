@@ -34,8 +34,6 @@ pub(super) fn revokes_access(command: &Command) -> bool {
 }
 
 impl Cluster {
-    /// # Errors
-    /// The shard does not respond until `end`.
     pub async fn modules(&self, device: &DeviceKey, end: Instant) -> Result<ModuleList, CallError> {
         if self.running.router.level.get() < Level::SECURITY || !device.device.is_device() {
             return Ok(ModuleList::default());

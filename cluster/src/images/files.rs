@@ -88,9 +88,6 @@ impl ImageFiles {
     }
 
     /// Reads `bytes` bytes from `offset`, or fewer at the end of the file.
-    ///
-    /// # Errors
-    /// The file does not exist, or the disk failed.
     pub fn read(&self, id: ImageId, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let file = File::open(self.path(id, ""))?;
         let left = file.metadata()?.len().saturating_sub(offset);
@@ -149,8 +146,6 @@ impl PartialImage {
         &self.path
     }
 
-    /// # Errors
-    /// The disk failed, or is full.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.digest.update(bytes);

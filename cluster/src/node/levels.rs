@@ -27,8 +27,6 @@ pub struct FeatureLevelTask {
 }
 
 impl FeatureLevelTask {
-    /// # Errors
-    /// Fails if the level cannot be recorded in the data directory.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut level = self.level.clone();
         loop {

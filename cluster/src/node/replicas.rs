@@ -86,9 +86,6 @@ pub struct OpenShard {
 }
 
 /// Runs a task on an arbiter and waits for its result.
-///
-/// # Errors
-/// The arbiter has stopped, or the task panicked.
 pub async fn run_on<T: Send + 'static>(
     arbiter: &actix_rt::ArbiterHandle,
     task: impl std::future::Future<Output = T> + Send + 'static,

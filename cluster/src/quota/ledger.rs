@@ -215,8 +215,6 @@ impl QuotaTracker {
         *last_poll = Some(now);
     }
 
-    /// # Errors
-    /// Fails if the catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut tenants = self.tenants.clone();
         let mut last = Instant::now();

@@ -73,8 +73,6 @@ struct GroupLogState {
 }
 
 impl GroupLog {
-    /// # Errors
-    /// Fails on a disk error or an invalid log.
     pub fn open(shard: ShardId, store: Arc<dyn LogStore>) -> io::Result<Self> {
         let vote = read_record(&*store, shard, LogRecord::Vote)?;
         let purged = read_record(&*store, shard, LogRecord::Purged)?;
@@ -219,9 +217,6 @@ impl GroupLog {
 }
 
 /// Reads a group's log watermark without opening the group.
-///
-/// # Errors
-/// Fails on a disk error or an invalid log.
 pub fn watermark(store: &dyn LogStore, shard: ShardId) -> io::Result<ShardWatermark> {
     let vote: Option<RaftVote> = read_record(store, shard, LogRecord::Vote)?;
     let committed: Option<LogId> = read_record::<Option<LogId>>(store, shard, LogRecord::Committed)?.flatten();

@@ -163,9 +163,6 @@ impl StateCache {
     }
 
     /// Runs `change` on the device, loading it if necessary. `change` returns whether it modified the device.
-    ///
-    /// # Errors
-    /// Loading the device failed.
     pub fn with<T>(
         &mut self,
         key: &DeviceKey,

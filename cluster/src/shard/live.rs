@@ -20,9 +20,6 @@ const BYTES_MAX: usize = 1 << 20;
 /// Maximum long-poll duration.
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Reads one page from a local replica, long-polling for new entries.
-///
-/// # Errors
-/// `Unknown` if reading the log failed.
 pub async fn page(group: &RaftGroup, query: &LiveQuery) -> Result<LivePage, CallError> {
     group.admit_reader().await;
     let Some(after) = query.after else {

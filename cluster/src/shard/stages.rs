@@ -30,9 +30,6 @@ pub fn sample() -> Option<Instant> {
 }
 
 /// [`decide`] with sampled timing and cloud-to-device message metrics.
-///
-/// # Errors
-/// As `decide`.
 pub fn timed_decide(
     key: &DeviceKey,
     state: &DeviceState,

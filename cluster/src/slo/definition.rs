@@ -103,8 +103,6 @@ impl Objective {
         })
     }
 
-    /// # Errors
-    /// Names the first invalid key.
     pub fn parse(fields: &Map<String, Value>) -> Result<Self, SloKeyError> {
         if let Some(key) = fields.keys().find(|key| !KEYS.contains(&key.as_str())) {
             return Err(invalid(

@@ -20,8 +20,6 @@ impl LogExtent {
         }
     }
 
-    /// # Errors
-    /// Describes the rule that `op` violates.
     pub fn apply(&mut self, op: &LogOp) -> Result<(), String> {
         match op {
             LogOp::Append {

@@ -196,9 +196,6 @@ impl DirIdentity {
     }
 
     /// Raises the directory's level, so that versions without support for it refuse to open the directory.
-    ///
-    /// # Errors
-    /// The file is corrupt, or the disk failed.
     pub fn mark_level(dir: &Path, level: Level) -> Result<(), IdentityError> {
         match Self::read(dir)? {
             Some(known) if known.level < level => Self { level, ..known }.save(dir),
@@ -206,8 +203,6 @@ impl DirIdentity {
         }
     }
 
-    /// # Errors
-    /// The file is corrupt, or the disk failed.
     pub fn mark_encrypted(dir: &Path, is_encrypted: bool) -> Result<(), IdentityError> {
         match Self::read(dir)? {
             Some(known) if known.is_encrypted != is_encrypted => Self { is_encrypted, ..known }.save(dir),

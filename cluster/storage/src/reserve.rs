@@ -46,9 +46,6 @@ pub fn disk_free(dir: &Path) -> io::Result<u64> {
 }
 
 /// Total size of the disk of `dir` in bytes.
-///
-/// # Errors
-/// `statvfs` failed.
 pub fn disk_size(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     Ok(disk.blocks().saturating_mul(disk.fragment_size()))
@@ -138,9 +135,6 @@ impl DiskReserve {
     }
 
     /// Deletes the file to free its space.
-    ///
-    /// # Errors
-    /// The file could not be removed.
     pub fn release(&self) -> io::Result<()> {
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -68,9 +68,6 @@ pub fn record(dir: &Path, watermarks: &ShardWatermarks) -> io::Result<()> {
 }
 
 /// Describes the first group whose log is behind its recorded watermark.
-///
-/// # Errors
-/// As [`read`], or the log cannot be read.
 pub fn detect_loss(dir: &Path, now: impl Fn(ShardId) -> io::Result<ShardWatermark>) -> io::Result<Option<String>> {
     for (shard, known) in read(dir)? {
         let found = now(shard)?;

@@ -89,9 +89,6 @@ impl TransportConfig {
     pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
     /// Validates the configuration.
-    ///
-    /// # Errors
-    /// `InvalidInput`, naming the field.
     pub(super) fn check(&self) -> std::io::Result<()> {
         let invalid = |text: &str| Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, text.to_owned()));
         if self.cluster_id.is_empty() || self.cluster_id.len() > 255 {

@@ -32,9 +32,6 @@ pub trait PeerConnector: Send + Sync + 'static {
     }
 
     /// Starts listening. Connections are no longer refused once this returns.
-    ///
-    /// # Errors
-    /// The address is in use or is not a local address.
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn PeerListener>>;
 }
 

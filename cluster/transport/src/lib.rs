@@ -373,9 +373,6 @@ impl Transport {
     }
 
     /// Sends a one-way message, which may be lost if the connection fails.
-    ///
-    /// # Errors
-    /// `NotSent` if it could not be queued.
     pub fn notify(&self, to: NodeId, class: TrafficClass, kind: u8, body: Bytes) -> Result<(), SendError> {
         let peer = self.shared.peer(to).ok_or(SendError::NotSent(to))?;
         match peer.route() {

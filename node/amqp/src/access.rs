@@ -73,9 +73,6 @@ impl AmqpClient {
     }
 
     /// Adds a token, or replaces the one for the same path.
-    ///
-    /// # Errors
-    /// The connection has too many tokens.
     pub fn grant(&mut self, grant: TokenGrant) -> Result<(), ConsumerRejection> {
         self.grants.retain(|known| known.path != grant.path);
         if self.grants.len() >= GRANTS_MAX {

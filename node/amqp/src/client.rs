@@ -200,8 +200,6 @@ impl AmqpClient {
         }
     }
 
-    /// # Errors
-    /// The client violated the protocol.
     pub fn on_frame(&mut self, frame: &AmqpFrame) -> Result<(), MalformedAmqp> {
         if frame.body.is_empty() || self.is_closing {
             return Ok(());

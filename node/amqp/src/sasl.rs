@@ -28,8 +28,6 @@ pub fn mechanisms(out: &mut Vec<u8>) {
     described(MECHANISMS, vec![AmqpValue::SymbolArray(names.collect())]).write(out);
 }
 
-/// # Errors
-/// The frame is not a `sasl-init`.
 pub fn init(body: &[u8]) -> Result<SaslCredentials, MalformedAmqp> {
     let Some((INIT, fields)) = fields(AmqpReader::new(body).value()?) else {
         return Err(MalformedAmqp("expected a sasl-init frame"));

@@ -56,8 +56,6 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// # Errors
-    /// Fails if the data directory cannot be resolved.
     pub fn start(cluster: Cluster, mut settings: ArchiveSettings) -> std::io::Result<Self> {
         settings.data_dir = settings.data_dir.canonicalize()?;
         let context = ArchiveContext {

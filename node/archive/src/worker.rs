@@ -38,8 +38,6 @@ impl WorkerProgram {
         Self { candidates }
     }
 
-    /// # Errors
-    /// `WorkerMissing` if it is not installed.
     pub fn path(&self) -> Result<&PathBuf> {
         self.candidates.iter().find(|path| path.is_file()).ok_or_else(|| {
             let expected = self.candidates.first().cloned().unwrap_or_else(|| NAME.into());
@@ -48,9 +46,6 @@ impl WorkerProgram {
     }
 
     /// `mode` is `files` or `sql`.
-    ///
-    /// # Errors
-    /// `WorkerMissing` if it cannot be executed.
     pub fn spawn(&self, mode: &str, memory_bytes: u64) -> Result<WorkerProcess> {
         let path = self.path()?;
         let start = || -> std::io::Result<WorkerProcess> {

@@ -40,9 +40,6 @@ pub struct FeedPrincipal {
 
 impl FeedPrincipal {
     /// Looks the operation up in the permission table.
-    ///
-    /// # Errors
-    /// Names the missing permission.
     pub fn authorize(&self, operation: Operation) -> Result<(), ConsumerRejection> {
         if self.permissions.has(operation.permission()) {
             Ok(())
@@ -125,9 +122,6 @@ impl ConsumerAuthenticator {
     }
 
     /// Like [`Self::authenticate`], but also succeeds on a standby.
-    ///
-    /// # Errors
-    /// See there.
     pub async fn authenticate_for_queries(
         &self,
         sign_in: impl Fn(&Self) -> Result<FeedPrincipal, ConsumerRejection>,
@@ -208,9 +202,6 @@ impl ConsumerAuthenticator {
     }
 
     /// Counts an authenticated connection; `pool` holds the protocol's connections on this node.
-    ///
-    /// # Errors
-    /// `TooManyConnections`.
     pub async fn admit(
         &self,
         tenant: TenantId,
@@ -396,9 +387,6 @@ impl ConsumerAuthenticator {
     }
 
     /// Like [`Self::revalidate`], but also succeeds on a standby with a complete copy.
-    ///
-    /// # Errors
-    /// See there.
     pub fn revalidate_for_queries(&self, reader: &FeedPrincipal) -> Result<(), ConsumerRejection> {
         if !self
             .backend

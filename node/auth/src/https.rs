@@ -23,9 +23,6 @@ const SYSTEM_CA_BUNDLES: [&str; 4] = [
 ];
 
 /// Loads CA certificates from a PEM file. Defaults to `SSL_CERT_FILE`, then to the system bundle.
-///
-/// # Errors
-/// Fails if the file is unreadable or no bundle exists.
 pub fn roots(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = match file {
         Some(file) => file.to_owned(),
@@ -45,9 +42,6 @@ fn default_ca_bundle() -> Option<PathBuf> {
 }
 
 /// Configures an HTTP client to trust only `roots`.
-///
-/// # Errors
-/// Fails if none of the certificates is usable.
 pub fn with_trusted_roots(
     builder: ClientBuilder,
     roots: Vec<CertificateDer<'static>>,
@@ -56,9 +50,6 @@ pub fn with_trusted_roots(
 }
 
 /// Builds a TLS client configuration that trusts only `roots`.
-///
-/// # Errors
-/// Fails if none of the certificates is usable.
 pub fn client(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, String> {
     let mut store = RootCertStore::empty();
     // System bundles usually contain some unusable certificates; skip them.
@@ -95,9 +86,6 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 /// A client that follows no redirects. It uses `HTTPS_PROXY`, except for a service on this host.
-///
-/// # Errors
-/// The CA certificates are unusable.
 pub fn service_client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> Result<reqwest::Client, String> {
     let mut builder = ClientBuilder::new()
         .redirect(reqwest::redirect::Policy::none())

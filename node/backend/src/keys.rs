@@ -27,9 +27,6 @@ pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Comm
 }
 
 /// Unwraps the keys in a response.
-///
-/// # Errors
-/// Fails if this node lacks the root key that wrapped one of them.
 pub fn unwrap_response(
     protection: KeyProtection,
     device: &DeviceKey,
@@ -80,9 +77,6 @@ pub fn key_owner(request: &AnyAdminRequest) -> (TenantId, String) {
 }
 
 /// Like [`unwrap_response`], for a tenant's enrollment groups or one of its policies.
-///
-/// # Errors
-/// Fails if this node lacks the root key that wrapped one of the keys.
 pub fn unwrap_admin_response(
     protection: KeyProtection,
     (tenant, name): (TenantId, &str),

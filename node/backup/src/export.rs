@@ -146,9 +146,6 @@ fn send(
 }
 
 /// Decodes the output of [`BackupExporter::entries`].
-///
-/// # Errors
-/// Fails if the data is truncated or corrupt.
 pub fn entries(shard: ShardId, response: &Bytes, keys: FrameKeys<'_>) -> io::Result<Vec<PlainLogEntry>> {
     if response.is_empty() {
         return Ok(Vec::new());

@@ -6,9 +6,6 @@ use rand::rngs::OsRng;
 use rand::TryRngCore as _;
 
 /// Fills `buffer` with random bytes.
-///
-/// # Errors
-/// Fails if the operating system's random number generator is unavailable.
 pub fn fill(buffer: &mut [u8]) -> Result<(), RandomUnavailableError> {
     OsRng.try_fill_bytes(buffer).map_err(|error| {
         tracing::error!(%error, "failed to get random bytes from the operating system");

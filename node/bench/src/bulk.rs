@@ -15,9 +15,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const PRECONDITION_FAILED: u16 = 412;
 
 /// Registers `{prefix}-1` to `{prefix}-{count}` over HTTP, spread over all nodes.
-///
-/// # Errors
-/// A registration failed after several attempts, or the user interrupted.
 pub fn register(cluster: &LocalCluster, prefix: &str, count: u32, interrupt: &Interrupt) -> Result<(), HarnessError> {
     send_each(cluster, count, interrupt, async |client, number| {
         let (id, body) = (format!("{prefix}-{number}"), DeviceUpdateBody::default());
@@ -30,9 +27,6 @@ pub fn register(cluster: &LocalCluster, prefix: &str, count: u32, interrupt: &In
 }
 
 /// Sends requests 1 to `count` concurrently, spread over all nodes.
-///
-/// # Errors
-/// A request failed after several attempts, or the user interrupted.
 pub fn send_each(
     cluster: &LocalCluster,
     count: u32,

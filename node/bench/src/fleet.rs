@@ -232,9 +232,6 @@ pub struct BenchFleet {
 
 impl BenchFleet {
     /// Starts the worker threads, which connect the devices.
-    ///
-    /// # Errors
-    /// The machine lacks the resources, or a thread or directory cannot be created.
     pub fn start(spec: &FleetSpec) -> Result<Self, HarnessError> {
         let failed = |e: &dyn std::fmt::Display| HarnessError::new("the fleet", e);
         let hold = match spec.publish_at {
@@ -282,9 +279,6 @@ impl BenchFleet {
     }
 
     /// Waits until every device is connected.
-    ///
-    /// # Errors
-    /// The wait timed out, or the user interrupted.
     pub fn wait_connected(&self, interrupt: &Interrupt) -> Result<(), HarnessError> {
         let end = Instant::now() + self.time_until_publish() + CONNECT_DEADLINE;
         loop {

@@ -47,9 +47,6 @@ struct ConsumerProgress {
 
 impl BenchConsumer {
     /// Starts consuming.
-    ///
-    /// # Errors
-    /// The shard leaders are unknown, or a node has no Kafka listener.
     pub fn start(cluster: &LocalCluster, start_at: ConsumerStart) -> Result<Self, HarnessError> {
         let leaders = cluster.leaders()?;
         let nodes = &cluster.file.nodes;
@@ -85,9 +82,6 @@ impl BenchConsumer {
     }
 
     /// Stops the threads.
-    ///
-    /// # Errors
-    /// A thread failed to read.
     pub fn stop(self) -> Result<(), HarnessError> {
         self.progress.is_stopped.store(true, Ordering::Relaxed);
         for thread in self.threads {

@@ -27,9 +27,6 @@ impl MosquittoBroker {
     }
 
     /// Starts the broker.
-    ///
-    /// # Errors
-    /// It did not start listening in time.
     pub fn start(interrupt: &Interrupt) -> Result<Self, HarnessError> {
         Self::start_with(None, interrupt)
     }

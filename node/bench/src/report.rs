@@ -152,9 +152,6 @@ impl BenchReport {
     }
 
     /// Prints the report as JSON.
-    ///
-    /// # Errors
-    /// The report cannot be serialised.
     pub fn print_json(&self) -> Result<(), HarnessError> {
         let text = serde_json::to_string_pretty(self).map_err(|e| HarnessError::new("the report", e))?;
         println!("{text}");

@@ -38,9 +38,6 @@ pub enum ConfigCommand {
 }
 
 /// Runs a config subcommand.
-///
-/// # Errors
-/// 65 if the file is invalid or unreadable.
 pub fn run(command: ConfigCommand, output: OutputMode) -> Result<(), CliError> {
     let ConfigCommand::Check { file, show_effective } = command;
     let checked = node_config::load(&file);

@@ -16,8 +16,6 @@ pub struct ConsoleArgs {
     target: ClusterTarget,
 }
 
-/// # Errors
-/// Fails if no node responds or the token is invalid.
 pub async fn run(args: ConsoleArgs, output: OutputMode) -> Result<(), CliError> {
     let link = client(&args.target)?.create_sign_in_link().await?;
     match output {

@@ -65,9 +65,6 @@ fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliErr
 }
 
 /// Prints one row per node, then fails if any node failed.
-///
-/// # Errors
-/// Returns the first failure with its exit code.
 pub fn report<T>(
     responses: NodeResponses<T>,
     output: OutputMode,

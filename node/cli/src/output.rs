@@ -22,9 +22,6 @@ pub enum Format {
 
 impl Format {
     /// Converts the format for commands that do not support CSV.
-    ///
-    /// # Errors
-    /// Fails if CSV was requested.
     pub fn plain(self) -> Result<OutputMode, CliError> {
         match self {
             Self::Table => Ok(OutputMode::Table),

@@ -3,9 +3,6 @@
 use super::failure::{CliError, Exit};
 
 /// Selects the planted bug named in the environment.
-///
-/// # Errors
-/// Fails if no bug or an unknown bug is named (65).
 pub fn choose() -> Result<(), CliError> {
     let named = std::env::var(actors::planted::ENV_VAR).ok();
     let chosen = actors::planted::choose(named.as_deref()).map_err(|reason| {

@@ -49,8 +49,6 @@ pub struct ProbeArgs {
     timeout_ms: u64,
 }
 
-/// # Errors
-/// Fails if the check fails or the node does not respond (69).
 pub async fn run(args: ProbeArgs, output: OutputMode) -> Result<(), CliError> {
     let path = match args.what {
         ProbeKind::Live => "/livez",

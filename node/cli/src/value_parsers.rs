@@ -20,9 +20,6 @@ pub fn token(text: &str) -> Result<String, Infallible> {
 }
 
 /// Trims a name or an address.
-///
-/// # Errors
-/// Never fails.
 pub fn trimmed(text: &str) -> Result<String, Infallible> {
     Ok(text.trim().to_owned())
 }

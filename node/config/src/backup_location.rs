@@ -49,9 +49,6 @@ impl BackupLocation {
     }
 
     /// Parses `s3://BUCKET/PREFIX`, `file:///DIRECTORY` or a path. Relative paths are resolved against `base`.
-    ///
-    /// # Errors
-    /// Returns a message that describes the expected format.
     pub fn parse(text: &str, base: &Path) -> Result<Self, String> {
         let text = text.trim();
         let Some((scheme, rest)) = text.split_once("://") else {
@@ -110,9 +107,6 @@ impl BucketLocation {
 }
 
 /// Parses an object store endpoint URL.
-///
-/// # Errors
-/// Returns a message that describes the expected format.
 pub fn endpoint(text: &str) -> Result<Url, String> {
     let is_valid = |url: &Url| {
         let bare = url.username().is_empty() && url.password().is_none() && url.query().is_none();

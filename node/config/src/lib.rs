@@ -410,9 +410,6 @@ pub fn load_with(file: &Path, more: &[(&str, &str)]) -> Result<NodeConfig, Confi
 }
 
 /// Reads a configuration file and decodes its text encoding.
-///
-/// # Errors
-/// Fails if the file is unreadable, too large or not text.
 pub fn read_text(file: &Path) -> Result<String, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable {
         file: file.to_owned(),

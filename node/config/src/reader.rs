@@ -102,8 +102,6 @@ pub struct ConfigTable {
 }
 
 impl<'a> ConfigReader<'a> {
-    /// # Errors
-    /// Returns the position and reason if `text` is not valid TOML.
     pub fn new(file: &'a Path, text: &'a str, environment: BTreeMap<String, String>) -> Result<Self, ConfigProblem> {
         let lines = LineIndex::new(text);
         match Document::parse(text) {

@@ -110,9 +110,6 @@ impl PriceList {
     }
 
     /// Converts a document that satisfies [`Self::schema`].
-    ///
-    /// # Errors
-    /// Names the first invalid value.
     pub fn from_fields(fields: Map<String, Value>) -> Result<Self, PriceError> {
         let require =
             |is_valid: bool, key: &str, reason: &str| is_valid.then_some(()).ok_or((key.to_owned(), reason.to_owned()));

@@ -34,9 +34,6 @@ pub async fn read_state(cluster: &Cluster, key: &DeviceKey) -> Result<DeviceStat
 }
 
 /// The devices of an edge including its own, sorted by id.
-///
-/// # Errors
-/// Fails if a shard does not respond.
 pub async fn edge_scope(cluster: &Cluster, edge: &DeviceKey) -> Result<EdgeScope, CallError> {
     let definitions = cluster.policy().get().rules.definitions_version;
     let request = |shard| ScanEdgeScope {

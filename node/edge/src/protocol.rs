@@ -181,8 +181,6 @@ impl EdgeRequest {
         codec::encode(&(VERSION, self)).into()
     }
 
-    /// # Errors
-    /// The request is malformed or of an unsupported version.
     pub fn decode(bytes: &[u8]) -> Result<Self, EdgeError> {
         let request = bytes
             .strip_prefix(&[VERSION])
@@ -195,8 +193,6 @@ impl EdgeRequest {
     }
 }
 
-/// # Errors
-/// The error in the response, or `Invalid` if it is malformed.
 pub fn decode_response<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EdgeError> {
     codec::decode(bytes)
         .map_err(|error| EdgeError::Invalid(format!("failed to decode a response from upstream: {error}")))?

@@ -24,9 +24,6 @@ impl DeviceCaSummary {
 }
 
 /// The devices whose newest certificate is valid for less than `secs`, including expired ones.
-///
-/// # Errors
-/// A shard does not respond in time.
 pub async fn count(backend: &dyn Backend, tenant: TenantId, secs: u64, timeout: Duration) -> Result<u64, CallError> {
     let text = format!(
         "status = 'enabled' and certificate.days_left < {:.8}",

@@ -36,8 +36,6 @@ pub fn validate(context: &HttpRequestContext, spec: AllocationSpec) -> Result<Al
     checked.map(|()| allocation).map_err(|error| invalid(error.0))
 }
 
-/// # Errors
-/// Fails if the catalog cannot be changed.
 pub async fn store(
     context: &HttpRequestContext,
     group: &str,

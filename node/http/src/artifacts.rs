@@ -272,9 +272,6 @@ pub async fn make_link(
 }
 
 /// Creates a download link for an image of the request's tenant.
-///
-/// # Errors
-/// Fails if the tenant has no such image.
 pub(super) fn link(context: &HttpRequestContext, id: ImageId, until: Timestamp) -> Result<LinkView, HttpProblem> {
     let images = image_server(&context.app)?;
     let image = images.images().get(context.tenant, id).cloned();

@@ -185,8 +185,6 @@ fn permit(requirement: AuthRequirement, request: &ServiceRequest) -> Result<(), 
     }
 }
 
-/// # Errors
-/// Returns 403 with the name of the missing permission.
 pub(super) fn require_permission(principal: &Principal, permission: Permission) -> Result<(), HttpProblem> {
     if principal.permissions.has(permission) {
         return Ok(());

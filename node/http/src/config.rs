@@ -189,8 +189,6 @@ impl HttpConfig {
         }
     }
 
-    /// # Errors
-    /// Returns the first setting that is out of range.
     pub fn check(&self) -> Result<(), BadHttpConfig> {
         check_count("workers", self.workers, 1, 16)?;
         check_count("connections_max", self.connections_max, 1, 65_536)?;

@@ -146,9 +146,6 @@ pub(super) fn until(app: &HttpAppState, request: &HttpRequest, requested_timeout
 }
 
 /// Parses the query parameters.
-///
-/// # Errors
-/// Returns 400 with the name of an unknown or invalid parameter.
 pub fn params<T: DeserializeOwned>(request: &HttpRequest) -> Result<T, HttpProblem> {
     let query = web::Query::<T>::from_query(request.query_string());
     query.map(web::Query::into_inner).map_err(|e| bad_query(&e))

@@ -10,8 +10,6 @@ use actors::id::DeviceId;
 /// Maximum length of a filter in bytes.
 pub const FILTER_BYTES_MAX: usize = 512;
 
-/// # Errors
-/// Returns the position of the first syntax error.
 pub fn parse(text: &str) -> Result<DeviceFilters, ExprParseError> {
     let fail = |at: usize, reason: String| ExprParseError {
         position: text[..at].chars().count() + 1,

@@ -12,9 +12,6 @@ use crate::problem::{HttpProblem, ProblemKind};
 const CONNECTIONS_MAX: usize = 64;
 
 /// Responds to everything except `/livez` with 503 and the current reason.
-///
-/// # Errors
-/// The address is in use.
 pub fn serve_not_ready(listen: SocketAddr, reason: watch::Receiver<String>) -> io::Result<ServerHandle> {
     let app = move || {
         let reason = reason.clone();

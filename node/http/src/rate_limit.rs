@@ -46,8 +46,6 @@ impl RouteLimit {
             .map(Self)
     }
 
-    /// # Errors
-    /// 429 if the caller exceeds the limit.
     pub fn check(self, request: &ServiceRequest) -> Result<(), HttpProblem> {
         let app = request
             .app_data::<web::Data<HttpAppState>>()

@@ -28,8 +28,6 @@ pub fn limit(text: Option<&str>, default: u32) -> Result<u32, HttpProblem> {
     }
 }
 
-/// # Errors
-/// Returns 400 unless the text is a whole number.
 pub fn number(name: &str, text: Option<&str>) -> Result<Option<u64>, HttpProblem> {
     text.map(|text| text.parse().map_err(|_| bad_param(name, text, "a whole number")))
         .transpose()

@@ -21,9 +21,6 @@ pub struct FieldSelection {
 
 impl FieldSelection {
     /// Parses a field list. The id is always included, so that items can be identified.
-    ///
-    /// # Errors
-    /// Returns the position of the first syntax error.
     pub fn parse(text: &str) -> Result<Self, ExprParseError> {
         let mut names = FieldPath::parse_list(text, ExprDialect::Device)?;
         names.push(FieldPath {

@@ -34,9 +34,6 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HANDSHAKES_MAX: usize = 256;
 
 /// Starts serving the plain listener and the optional TLS listener.
-///
-/// # Errors
-/// A listener cannot be registered.
 pub fn server(
     config: &HttpConfig,
     app: &web::Data<HttpAppState>,

@@ -21,9 +21,6 @@ fn longest() -> u32 {
 
 impl ImageChunkRequest {
     /// Parses `{"offset":0,"length":65536}`. An empty payload requests the first chunk.
-    ///
-    /// # Errors
-    /// Describes why the request is invalid.
     pub fn parse(payload: &[u8]) -> Result<Self, String> {
         let payload: &[u8] = if payload.is_empty() { b"{}" } else { payload };
         let request: Self = serde_json::from_slice(payload)

@@ -242,9 +242,6 @@ impl ImageServer {
     }
 
     /// Acquires a download slot.
-    ///
-    /// # Errors
-    /// No slot is available.
     pub fn start_download(
         self: &Arc<Self>,
         (tenant, id, bytes): (TenantId, ImageId, u64),
@@ -292,9 +289,6 @@ pub struct ImageDownload {
 
 impl ImageDownload {
     /// Reads a chunk, subject to the rate limit. It may be shorter than `bytes`.
-    ///
-    /// # Errors
-    /// The image was deleted, or the disk read failed.
     pub async fn read_chunk(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
         let left = self.bytes.saturating_sub(offset);
         let bytes = bytes

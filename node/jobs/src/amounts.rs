@@ -28,9 +28,6 @@ pub fn fraction_ppm(input: &Value) -> Result<u32, String> {
 }
 
 /// Parses a rate such as `500/min`, `10/s` or `10/h`.
-///
-/// # Errors
-/// Describes the expected format.
 pub fn rate(text: &str) -> Result<Rate, String> {
     let per_hour = text.split_once('/').and_then(|(number, unit)| {
         let number = number.trim().parse::<u64>().ok()?;
@@ -47,9 +44,6 @@ pub fn rate(text: &str) -> Result<Rate, String> {
 }
 
 /// Parses a duration into seconds.
-///
-/// # Errors
-/// Describes the expected format or the allowed range.
 pub fn secs(name: &str, text: &str, allowed: std::ops::RangeInclusive<u64>) -> Result<u32, String> {
     let secs = duration::parse(text.trim())
         .map_err(|error| format!("{name}: {error}"))?
@@ -67,9 +61,6 @@ pub fn secs(name: &str, text: &str, allowed: std::ops::RangeInclusive<u64>) -> R
 }
 
 /// Parses a timestamp, or a duration from `now`.
-///
-/// # Errors
-/// Describes the expected format or the allowed range.
 pub fn until(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     const ALLOWED_MS: std::ops::RangeInclusive<u64> = 60_000..=90 * 86_400_000;
     let at = match duration::parse(text.trim()) {

@@ -13,9 +13,6 @@ use super::{plan_job, ImageLinkFn, InvalidJob};
 const UNTIL: &str = "1d";
 
 /// Builds the job as if it started at `now`. The caller must set its target.
-///
-/// # Errors
-/// Fails if `text`, the content of [`actors::rules::NotificationTarget::Job`], is not a valid job.
 pub fn job_for_rule(
     (tenant, rule): (TenantId, &str),
     text: &str,

@@ -61,9 +61,6 @@ impl LiveFilter {
 
     /// Adds the IDs and prefixes of a comma-separated list. An ID that contains commas or ends with an asterisk also
     /// matches literally.
-    ///
-    /// # Errors
-    /// Names the invalid item.
     pub fn add_devices(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let bad = |reason: String| InvalidLiveFilter::Device {
@@ -89,9 +86,6 @@ impl LiveFilter {
     }
 
     /// Adds the stream names of a comma-separated list.
-    ///
-    /// # Errors
-    /// Names the invalid item.
     pub fn add_streams(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             if !actors::wire::topic::is_stream_name(part) {
@@ -105,8 +99,6 @@ impl LiveFilter {
         self.check_name_limit()
     }
 
-    /// # Errors
-    /// Names the invalid item.
     pub fn add_kinds(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let kind = LiveEventKind::named(part).ok_or_else(|| InvalidLiveFilter::Kind { given: part.to_owned() })?;

@@ -32,9 +32,6 @@ pub struct IssuedCertFiles {
 
 impl CaDirectory {
     /// Creates a CA for the named cluster.
-    ///
-    /// # Errors
-    /// A CA file already exists (65), or a write fails (74).
     pub fn init(dir: &Path, cluster: &str, validity: Duration) -> Result<Self, CliError> {
         for name in [ROOT, BUNDLE] {
             let file = dir.join(name);
@@ -116,9 +113,6 @@ impl CaDirectory {
     }
 
     /// Writes a new certificate to `stem.pem` and its key to `stem.key` in `out`, replacing existing files.
-    ///
-    /// # Errors
-    /// A name is invalid (65), or a write fails (74).
     pub fn issue(
         &self,
         subject: CertificateSubject<'_>,

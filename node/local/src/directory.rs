@@ -188,9 +188,6 @@ impl ClusterDirectory {
 
     /// Plans a new cluster in memory. Nothing is written until [`Self::save`], so a port conflict leaves no files
     /// behind.
-    ///
-    /// # Errors
-    /// The path cannot be resolved, or random bytes are unavailable.
     pub fn plan_new(path: &Path, plan: LocalClusterPlan) -> Result<Self, CliError> {
         let path = absolute(path)?;
         Ok(Self {
@@ -394,9 +391,6 @@ impl ClusterDirectory {
     }
 
     /// Plans a joining node without writing anything.
-    ///
-    /// # Errors
-    /// Its ports would be out of range (65).
     pub fn plan_joining_node(&self, id: u64, zone: Option<&str>) -> Result<NodeEntry, CliError> {
         let number = u16::try_from(id).ok().filter(|number| {
             let last = u32::from(self.base_port()) + u32::from(PORTS_PER_NODE) * u32::from(*number);

@@ -12,9 +12,6 @@ pub fn is_https(url: &str) -> bool {
 }
 
 /// Creates an API client for the given node URLs.
-///
-/// # Errors
-/// The token is malformed, or a URL is HTTPS and no root certificates are found.
 pub fn api_client(urls: Vec<String>, token: &str, ca: Option<&Path>) -> Result<ApiClient, CliError> {
     Ok(ApiClient::with_tls(urls.clone(), token, |builder| {
         add_roots(builder, &urls, ca)
@@ -22,9 +19,6 @@ pub fn api_client(urls: Vec<String>, token: &str, ca: Option<&Path>) -> Result<A
 }
 
 /// Builds a generic HTTP client for these URLs.
-///
-/// # Errors
-/// A URL is HTTPS and no root certificates are found.
 pub fn build(builder: ClientBuilder, urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, CliError> {
     let built = add_roots(builder, urls, ca)?.build();
     Ok(built.map_err(|error| ClientError::Setup {

@@ -16,9 +16,6 @@ use crate::directory::{ClusterDirectory, NodeEntry};
 use crate::process;
 
 /// Creates a client that contacts each of these nodes only while it runs from this directory.
-///
-/// # Errors
-/// Fails if the token is not a valid header value.
 pub fn client<'a>(
     directory: &ClusterDirectory,
     nodes: impl IntoIterator<Item = &'a NodeEntry>,

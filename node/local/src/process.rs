@@ -84,9 +84,6 @@ fn runs_config(pid: u32, config: &Path) -> bool {
 }
 
 /// Checks that the node's ports are free.
-///
-/// # Errors
-/// A port is in use (69).
 pub fn check_ports(node: &NodeEntry) -> Result<(), CliError> {
     for (listener, address) in node.addresses() {
         if let Err(error) = TcpListener::bind(address) {

@@ -248,8 +248,6 @@ async fn ensure_replacement(path: &Path, node: &NodeEntry, progress: &mut Progre
     add_one(&mut ClusterDirectory::open(path)?, Some(&node.zone), Some(node.id)).await
 }
 
-/// # Errors
-/// Fails if the cluster keeps rejecting the removal or no node responds.
 pub async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliError> {
     let deadline = Instant::now() + REMOVE_DEADLINE;
     loop {

@@ -32,9 +32,6 @@ type ShardKey = (bool, u16, String);
 
 impl ClusterSurvey {
     /// Queries every node of a local cluster, or the node at a URL, which queries the others.
-    ///
-    /// # Errors
-    /// Fails if the directory has no cluster or the URL does not respond.
     pub async fn collect(target: &ClusterAccess) -> Result<Self, CliError> {
         if let Some(url) = &target.url {
             let view = rebalance::fetch_view(&client(target)?).await?;

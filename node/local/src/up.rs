@@ -108,9 +108,6 @@ pub async fn start_all(
 }
 
 /// Starts one stopped node, optionally with another binary, and waits until it responds.
-///
-/// # Errors
-/// Same as `cluster start`.
 pub async fn start_quietly(path: &Path, id: u64, program: Option<&Path>) -> Result<(), CliError> {
     let (lock, mut directory) = lock_and_open(path, id)?;
     directory.binary = program.map(Path::to_owned);

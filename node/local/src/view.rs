@@ -30,25 +30,17 @@ pub fn own_address(view: &ClusterView) -> Option<String> {
     Some(own.http.clone())
 }
 
-/// # Errors
-/// Fails if the token is not a valid header value.
 pub fn client(directory: &ClusterDirectory, node: &NodeEntry) -> Result<ApiClient, CliError> {
     listener_check::client(directory, [node], None)
 }
 
 /// Queries all nodes concurrently. Results are in the order of `cluster.json`, with `None` for a node that does not
 /// respond.
-///
-/// # Errors
-/// Fails if the token is not a valid header value.
 pub async fn fetch_all(directory: &ClusterDirectory) -> Result<Vec<Option<ClusterView>>, CliError> {
     fetch_each(directory, &directory.file.nodes).await
 }
 
 /// Like [`fetch_all`], for the given nodes.
-///
-/// # Errors
-/// Fails if the token is not a valid header value.
 pub async fn fetch_each(
     directory: &ClusterDirectory,
     nodes: &[NodeEntry],

@@ -28,8 +28,6 @@ pub fn sign(artifact: ImageId, key_file: &Path) -> Result<String, String> {
     Ok(STANDARD.encode(key.sign(signed_text(artifact).as_bytes())))
 }
 
-/// # Errors
-/// The file is neither a Linux binary nor a script that Linux can start.
 pub fn check_format(file: &Path) -> Result<(), String> {
     let mut head = Vec::new();
     let read = std::fs::File::open(file).and_then(|file| file.take(256).read_to_end(&mut head));

@@ -449,8 +449,6 @@ impl GatewayChild {
         self.shared.devices.submit(self.key.clone(), command, reply);
     }
 
-    /// # Errors
-    /// The session was rejected.
     fn opened(&mut self, result: CallResult, now: Instant) -> Result<(), Refusal> {
         let ChildSessionState::Opening {
             requested,

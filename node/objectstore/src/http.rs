@@ -27,8 +27,6 @@ pub struct S3HttpConnector {
 }
 
 impl S3HttpConnector {
-    /// # Errors
-    /// Fails if the CA certificates are unusable.
     pub fn new(roots: Option<&std::path::Path>, encrypted: bool) -> Result<Self, String> {
         let build = |builder: reqwest::ClientBuilder| -> Result<reqwest::Client, String> {
             let mut builder = builder

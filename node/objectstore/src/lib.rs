@@ -68,18 +68,12 @@ pub struct BlobMetadata {
 
 impl BlobStore {
     /// Like [`Self::open`], but creates a missing directory. For writers.
-    ///
-    /// # Errors
-    /// `Settings` if the settings are invalid.
     pub fn create(settings: &BlobStoreSettings) -> Result<Self, BlobStoreError> {
         open::create_directory(settings)?;
         Self::open(settings)
     }
 
     /// Opens an existing directory, or creates a bucket client without sending a request.
-    ///
-    /// # Errors
-    /// `Settings` if the settings are invalid.
     pub fn open(settings: &BlobStoreSettings) -> Result<Self, BlobStoreError> {
         let opened = open::open(settings)?;
         Ok(Self {

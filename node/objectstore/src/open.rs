@@ -27,9 +27,6 @@ pub(super) struct OpenedBlobStore {
 }
 
 /// Sends no request to a bucket.
-///
-/// # Errors
-/// `Settings` if the settings are invalid.
 pub(super) fn open(settings: &BlobStoreSettings) -> Result<OpenedBlobStore, BlobStoreError> {
     let location = settings.location.trim();
     if let Some(rest) = location.strip_prefix("s3://") {

@@ -23,9 +23,6 @@ impl StampService {
     }
 
     /// The retained part of the replication log that has the device's writes.
-    ///
-    /// # Errors
-    /// Fails if the shard does not respond.
     pub async fn retained_log(&self, device: &DeviceKey) -> Result<(u64, LogPosition)> {
         let status = self.read_shard(self.cluster.shard_of(device)).await?;
         Ok(status

@@ -82,9 +82,6 @@ impl StampService {
     }
 
     /// Without `own_name` or `stamp.name`, a stamp that has no name yet is named after its cluster.
-    ///
-    /// # Errors
-    /// Fails if a name is invalid or taken, or the catalog cannot be changed.
     pub async fn invite(&self, invitee: &str, own_name: Option<&str>, by: AuditOrigin) -> Result<Invitation> {
         check_name(invitee)?;
         self.sync_catalog().await?;
@@ -128,9 +125,6 @@ impl StampService {
     }
 
     /// Idempotent. Linking a stamp again replaces its key and addresses.
-    ///
-    /// # Errors
-    /// Fails if the inviter is unreachable or rejects the invitation.
     pub async fn link(&self, invitation: Invitation, by: AuditOrigin) -> Result<()> {
         let Invitation {
             mut inviter,

@@ -99,8 +99,6 @@ pub(crate) fn environment() -> Environment<'static> {
     environment
 }
 
-/// # Errors
-/// Describes the template's syntax error.
 pub fn check(template: &str) -> Result<(), String> {
     template_check::check(&environment(), template, &VARIABLES, Captures::Allowed)
 }

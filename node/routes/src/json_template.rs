@@ -22,9 +22,6 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 const DELIMITER: char = '\0';
 
 /// Checks the syntax and the names. A template without statements always has the same structure, so its JSON is checked too.
-///
-/// # Errors
-/// Describes the first error.
 pub fn check(template: &str, variables: &[&str]) -> Result<(), String> {
     if template.len() > TEMPLATE_BYTES_MAX {
         return Err(format!("the template is larger than {TEMPLATE_BYTES_MAX} bytes"));

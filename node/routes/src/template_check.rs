@@ -13,9 +13,6 @@ pub enum Captures {
 }
 
 /// `variables`: the names in the template's context.
-///
-/// # Errors
-/// Describes the first syntax error or unknown name.
 pub fn check<'a>(
     environment: &'a Environment<'a>,
     source: &'a str,

@@ -29,9 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const INHERITED_ENV_VARS: [&str; 5] = ["PATH", "HOME", "TMPDIR", "XDG_STATE_HOME", "HOLDFAST_WARDEN_STATE"];
 
 /// Lists the built-in drills in their recommended order.
-///
-/// # Errors
-/// Fails if the binary cannot be executed.
 pub fn builtin_drills() -> io::Result<&'static [ShippedDrill]> {
     #[derive(Deserialize)]
     struct DrillListOutput {

@@ -12,9 +12,6 @@ use node_config::control::Control;
 use super::ServeError;
 
 /// Returns `None` if no AMQP listener is configured.
-///
-/// # Errors
-/// `Listen` if the address is in use.
 pub fn start(
     control: &Control,
     tls: Option<&Arc<ServerTls>>,

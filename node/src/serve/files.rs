@@ -47,8 +47,6 @@ pub fn budget(config: &NodeConfig) -> DescriptorBudget {
     DescriptorBudget::new(allowed(), limits.connections_max, limits.http_connections_max)
 }
 
-/// # Errors
-/// Fails if the open file limit is too low to start.
 pub fn check() -> Result<(), ServeError> {
     let files = allowed();
     if files >= FILES_MIN {

@@ -17,9 +17,6 @@ use tracing::warn;
 use super::ServeError;
 
 /// Returns `None` if no Kafka listener is configured.
-///
-/// # Errors
-/// `Listen` if the address is in use.
 pub fn start(
     control: &Control,
     cluster: &Cluster,

@@ -58,9 +58,6 @@ fn lock_with_retry(data_dir: &Path) -> Result<DataLock, LockError> {
 }
 
 /// Detects ports in use before the slower shard startup.
-///
-/// # Errors
-/// Reports the first port that is in use.
 pub fn check_ports(listen: &Listen) -> Result<(), ServeError> {
     for (what, addr) in listen.plain().into_iter().chain(listen.encrypted()) {
         TcpListener::bind(addr).map_err(|source| ServeError::Listen { what, addr, source })?;

@@ -55,9 +55,6 @@ pub struct LifecycleHooks {
 }
 
 /// Runs the node until SIGTERM or SIGINT. Blocks, and owns the actix `System`, logging and metrics of this process.
-///
-/// # Errors
-/// Fails if the node cannot start or an essential component fails.
 pub fn run(config: NodeConfig, events: LifecycleHooks) -> Result<(), ServeError> {
     let log = logs::LogConfig {
         format: config.log.format,

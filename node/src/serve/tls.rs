@@ -19,9 +19,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub const EXPIRY_WARNING_DAYS: f64 = 14.0;
 
 /// Returns `None` if no certificate is configured.
-///
-/// # Errors
-/// `Internal` if the system's random number generator fails.
 pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeError> {
     let Some(identity) = control.start().tls.identity.clone() else {
         return Ok(None);

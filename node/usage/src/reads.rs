@@ -76,9 +76,6 @@ pub async fn tenant_usage(
 }
 
 /// The recent usage of a page of one tenant's devices.
-///
-/// # Errors
-/// A shard did not respond.
 pub async fn device_usage(
     cluster: &Cluster,
     devices: Vec<DeviceKey>,

@@ -10,8 +10,6 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 /// Large enough for the longest file list.
 pub const FRAME_BYTES_MAX: usize = 128 << 20;
 
-/// # Errors
-/// Fails on an I/O error, or if the message is too large.
 pub fn write<T: Serialize>(to: &mut impl Write, message: &T) -> io::Result<()> {
     to.write_all(&encode(message)?)
 }

@@ -87,8 +87,6 @@ pub struct HttpAuditSource {
 }
 
 impl HttpAuditSource {
-    /// # Errors
-    /// Fails if no API client can be created for `endpoints`.
     pub fn new(endpoints: &Endpoints, deadline: Duration) -> Result<Self, SimApiError> {
         Ok(Self {
             api: SimApiClient::new(endpoints)?,

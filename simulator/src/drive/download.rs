@@ -46,8 +46,6 @@ struct ImageDownloadRequest {
 pub struct ImageDownloader(Sender<ImageDownloadRequest>);
 
 impl ImageDownloader {
-    /// # Errors
-    /// Fails if the thread cannot be spawned.
     pub fn start(endpoints: &Endpoints) -> std::io::Result<Self> {
         let (sender, requests) = channel(QUEUED_MAX);
         let endpoints = endpoints.clone();

@@ -128,9 +128,6 @@ pub struct ParsedEndpoint<'a> {
 }
 
 /// Parses a `host:port` or `scheme://host:port` entry of the endpoint list `list`.
-///
-/// # Errors
-/// Returns a message to show after the key name if `text` is invalid.
 pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a>, String> {
     let schemes = SCHEMES
         .iter()
@@ -269,9 +266,6 @@ impl Endpoints {
     }
 
     /// Returns the TLS trust configuration; `None` if no endpoint uses TLS.
-    ///
-    /// # Errors
-    /// Fails if no CA certificates are configured or they cannot be read.
     pub fn trust(&self) -> Result<Option<TlsClientFactory>, TlsTrustError> {
         let mut all = self.mqtt.iter().chain(&self.ws).chain(&self.http);
         if all.any(|endpoint| endpoint.tls.is_some()) {

@@ -76,9 +76,6 @@ impl MqttFraming {
     }
 
     /// Extracts MQTT bytes from `raw`. Control frame replies are appended to `wire`.
-    ///
-    /// # Errors
-    /// Fails if the server violates the WebSocket protocol or closes the connection.
     pub fn unwrap(
         &mut self,
         raw: &mut BytesMut,

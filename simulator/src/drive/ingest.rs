@@ -78,9 +78,6 @@ pub struct SimIngestResponse {
 }
 
 /// Consumes one complete response from `raw`. Returns `None` if more bytes are needed.
-///
-/// # Errors
-/// Fails if the response is not HTTP or is too large.
 pub fn parse_response(raw: &mut BytesMut) -> Result<Option<SimIngestResponse>, SimConnectionError> {
     let bad = |text: String| SimConnectionError::Protocol(SimProtocolError::Decode(text));
     let mut headers = [httparse::EMPTY_HEADER; 64];

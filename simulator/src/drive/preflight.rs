@@ -42,9 +42,6 @@ pub enum SimPreflightError {
 }
 
 /// Raises the file descriptor limit as needed and checks that the fleet fits.
-///
-/// # Errors
-/// Returns the insufficient resource, with advice.
 pub fn check(plan: &LoadPlan, endpoints: &Endpoints, sources: &SourceAddresses) -> Result<(), SimPreflightError> {
     check_share(plan, endpoints, sources, 1)
 }

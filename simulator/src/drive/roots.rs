@@ -45,8 +45,6 @@ fn file_version(path: &Path) -> Option<CaFileVersion> {
 }
 
 impl ReloadingCaVerifier {
-    /// # Errors
-    /// Fails if the file cannot be read or contains no CA certificates.
     pub fn read(path: &Path, provider: Arc<CryptoProvider>) -> Result<Self, String> {
         // Stat the file before reading it, so that a change in between is detected by the next check.
         let version = file_version(path);

@@ -40,9 +40,6 @@ pub struct DeviceSocket {
 
 impl DeviceSocket {
     /// Starts connecting. The socket becomes writable when the attempt completes.
-    ///
-    /// # Errors
-    /// Fails if no descriptor or port is available, or the connection is refused immediately.
     pub fn connect(
         to: SocketAddr,
         from: Option<Ipv4Addr>,
@@ -133,9 +130,6 @@ impl DeviceSocket {
     }
 
     /// Writes as much as the socket accepts.
-    ///
-    /// # Errors
-    /// Fails if the connection is lost.
     pub fn write(&mut self) -> Result<(), SimConnectionError> {
         if !self.is_connected {
             return Ok(());

@@ -66,8 +66,6 @@ pub fn of(texts: &[String], devices: u32, endpoints: &Endpoints) -> Result<Sourc
     })
 }
 
-/// # Errors
-/// Returns a message to show after the key name if an entry is invalid or there are too many addresses.
 pub fn parse(texts: &[String]) -> Result<SourceAddresses, String> {
     let (mut ranges, mut total) = (Vec::new(), 0u64);
     for text in texts {

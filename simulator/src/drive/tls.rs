@@ -56,8 +56,6 @@ pub struct TlsClientFactory {
 }
 
 impl TlsClientFactory {
-    /// # Errors
-    /// Fails if no roots are configured or they cannot be read.
     pub fn new(spec: &TlsSpec) -> Result<Self, TlsTrustError> {
         let provider = Arc::new(ring::default_provider());
         let verifier: Arc<dyn ServerCertVerifier> = match (&spec.roots_file, spec.any_certificate) {
@@ -99,9 +97,6 @@ impl TlsClientFactory {
     }
 
     /// Creates the configuration for an HTTP client that connects to an address and expects a certificate for `name`.
-    ///
-    /// # Errors
-    /// Fails if `name` is not a valid server name.
     pub fn http(&self, name: &str) -> Result<ClientConfig, Error> {
         let verifier = Arc::new(FixedNameVerifier {
             name: server_name(name)?,
@@ -128,9 +123,6 @@ impl TlsClientFactory {
     }
 
     /// Performs one handshake to check whether the server is trusted.
-    ///
-    /// # Errors
-    /// Fails if the server does not respond in time or its certificate is not trusted.
     pub fn try_handshake(&self, address: &SocketAddr, name: &str, timeout: Duration) -> Result<(), EndpointProbeError> {
         let mut socket = TcpStream::connect_timeout(address, timeout)?;
         socket.set_read_timeout(Some(timeout))?;
@@ -177,8 +169,6 @@ impl fmt::Display for EndpointProbeError {
     }
 }
 
-/// # Errors
-/// Fails if `name` is neither a DNS name nor an IP address.
 pub fn server_name(name: &str) -> Result<ServerName<'static>, Error> {
     let parsed = ServerName::try_from(name.to_owned());
     parsed.map_err(|_| Error::General(format!("{name:?} is not a valid server name")))

@@ -25,8 +25,6 @@ pub struct TlsSession {
 }
 
 impl TlsSession {
-    /// # Errors
-    /// Fails if `name` is not a valid server name.
     pub fn new(config: Arc<ClientConfig>, name: &str) -> Result<Self, SimConnectionError> {
         let connection = ClientConnection::new(config, tls::server_name(name)?)?;
         Ok(Self { connection })

@@ -53,9 +53,6 @@ pub enum HistoryReadError {
 }
 
 /// Lists the parts of a history directory, sorted by name.
-///
-/// # Errors
-/// Fails if the directory cannot be read or contains no history.
 pub fn parts(dir: &Path) -> Result<Vec<HistoryPartFiles>, HistoryReadError> {
     let io = |source| HistoryReadError::Io {
         path: dir.to_owned(),

@@ -73,8 +73,6 @@ pub struct PayloadInputs<'a> {
 }
 
 impl PayloadTemplate {
-    /// # Errors
-    /// Fails if the template is malformed or uses an unknown variable.
     pub fn parse(text: &str, variables: &BTreeMap<String, PayloadVariable>) -> Result<Self, PayloadTemplateError> {
         let mut parts = Vec::new();
         let mut rest = text;

@@ -98,9 +98,6 @@ pub struct SimApiNode {
 }
 
 /// Creates a client for each HTTP endpoint. With TLS, each expects a certificate for its endpoint's name.
-///
-/// # Errors
-/// Fails if a client cannot be built.
 pub fn nodes(endpoints: &Endpoints, request_timeout: Duration) -> Result<Vec<SimApiNode>, SimApiError> {
     let trust = endpoints.trust()?;
     let builder = || reqwest::Client::builder().timeout(request_timeout).no_proxy();
@@ -136,8 +133,6 @@ const INITIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const AVOID_DURATION: Duration = Duration::from_secs(20);
 
 impl SimApiClient {
-    /// # Errors
-    /// Fails if there is no HTTP endpoint or a client cannot be built.
     pub fn new(endpoints: &Endpoints) -> Result<Self, SimApiError> {
         if endpoints.http.is_empty() {
             return Err(SimApiError::NoEndpoint);
@@ -289,9 +284,6 @@ impl<'a> TenantApi<'a> {
     }
 
     /// Sends a GET request, retrying on other nodes. Returns `None` for 404.
-    ///
-    /// # Errors
-    /// Fails if no node responds within `deadline`, or the token is rejected.
     pub async fn get<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<Option<T>, SimApiError> {
         let read =
             |bytes: Vec<u8>| serde_json::from_slice(&bytes).map_err(|error| format!("invalid response body: {error}"));
@@ -300,9 +292,6 @@ impl<'a> TenantApi<'a> {
     }
 
     /// Retries an idempotent request on successive nodes until one succeeds. Returns `None` for 404.
-    ///
-    /// # Errors
-    /// Fails if no node succeeds within `deadline`, or the token is rejected.
     pub async fn send_with_retries<T>(
         &self,
         method: reqwest::Method,
@@ -356,9 +345,6 @@ impl<'a> TenantApi<'a> {
 }
 
 /// Creates a single-threaded runtime for callers that have none.
-///
-/// # Errors
-/// Fails if the runtime cannot be built.
 pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }

@@ -181,9 +181,6 @@ impl RunDir {
     }
 
     /// Removes a file if it exists.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be removed.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.file(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

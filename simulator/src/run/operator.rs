@@ -54,9 +54,6 @@ pub struct SimOperator {
 
 impl SimOperator {
     /// Returns `None` if the scenario has no operator actions. `from_us` is the start or resume time, in real µs.
-    ///
-    /// # Errors
-    /// Fails if the thread, its API client or its history part cannot be created.
     pub fn start(
         plan: &LoadPlan,
         endpoints: &Endpoints,
@@ -134,9 +131,6 @@ impl SimOperator {
     }
 
     /// Waits for in-flight requests and returns the number of records written.
-    ///
-    /// # Errors
-    /// Fails if the operator's history part could not be written.
     pub fn finish(mut self) -> std::io::Result<u64> {
         self.stop();
         match self.thread.take() {

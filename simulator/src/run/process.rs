@@ -66,8 +66,6 @@ pub struct WorkerProcess {
 }
 
 impl WorkerProcess {
-    /// # Errors
-    /// Fails if the process cannot be started or the first message cannot be sent.
     pub fn start(command: &[OsString], text: &str, path: &Path, spec: &WorkerSpec) -> io::Result<Self> {
         let (binary, arguments) = command
             .split_first()

@@ -44,9 +44,6 @@ fn registers_credentials(fleet: &ScenarioFleet) -> bool {
 
 /// Registers the devices, except the run's test devices, and counts progress in `done`. An existing device is replaced
 /// only on a development cluster.
-///
-/// # Errors
-/// Fails if a registration is rejected permanently or no node responds.
 pub async fn provision(plan: &LoadPlan, api: &SimApiClient, done: &AtomicU64) -> Result<(), SimApiError> {
     let is_protected = is_production(api).await != Some(false);
     let is_created =
@@ -73,9 +70,6 @@ pub fn tenants(plan: &LoadPlan) -> BTreeSet<&str> {
 }
 
 /// Checks that every tenant used by a fleet exists, before any device connects.
-///
-/// # Errors
-/// Fails if a tenant does not exist, the token has no access to it, or no node responds.
 pub async fn check_tenants(plan: &LoadPlan, api: &SimApiClient) -> Result<(), SimApiError> {
     for tenant in tenants(plan) {
         let path = "/api/v1/devices?limit=1";

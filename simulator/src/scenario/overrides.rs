@@ -37,9 +37,6 @@ pub struct ScenarioOverrides {
 
 impl ScenarioOverrides {
     /// Returns the scenario text with the overrides applied and its paths made absolute.
-    ///
-    /// # Errors
-    /// Fails if the text is not valid TOML.
     pub fn apply(&self, text: &str, path: &Path) -> Result<String, toml_edit::TomlError> {
         let mut document: DocumentMut = text.parse()?;
         let base = path.parent().unwrap_or(Path::new("."));

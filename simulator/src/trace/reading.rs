@@ -68,9 +68,6 @@ const COLUMNS: [CsvColumnSpec; 3] = [
 ];
 
 /// `time_format` is the scenario's hint for the timestamps.
-///
-/// # Errors
-/// Fails if the file is not a valid trace, is ambiguous, or is too large.
 pub fn read(path: &Path, time_format: Option<TraceTimeFormat>) -> Result<ReplayTrace, CsvTableError> {
     let table = CsvTable::open(path, &COLUMNS)?;
     let [device, time, payload] = table.columns[..] else {

@@ -22,8 +22,6 @@ const REQUIRED: [&str; 5] = [
     "stored_once",
 ];
 
-/// # Errors
-/// The first violated invariant.
 pub fn check(evidence: &DrillEvidence) -> Result<(), Violation> {
     for result in check_all(evidence, &NOT_APPLICABLE.map(String::from)) {
         let name = &result.invariant;

@@ -120,9 +120,6 @@ impl KubernetesControlPlane {
     }
 
     /// Runs kubectl as the administrator in the namespace `holdfast`.
-    ///
-    /// # Errors
-    /// Returns the output if kubectl fails.
     pub fn try_kubectl(&self, arguments: &str) -> Result<String, String> {
         match deploy::run(&mut self.command("kubectl", &format!("--kubeconfig=admin -n holdfast {arguments}"))) {
             (true, output) => Ok(output),

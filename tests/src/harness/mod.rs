@@ -308,9 +308,6 @@ impl TestCluster {
     }
 
     /// Like [`Self::start_all`], for a cluster that may legitimately fail to start.
-    ///
-    /// # Errors
-    /// The command's output.
     pub fn try_start_all(&mut self) -> Result<(), String> {
         let started = self.try_command(&["cluster", "up", "--detach"]);
         self.reload();
@@ -342,8 +339,6 @@ impl TestCluster {
         self.supervised.push(node.expect("the binary starts"));
     }
 
-    /// # Errors
-    /// The command's exit status and output.
     pub fn try_command(&self, arguments: &[&str]) -> Result<(), String> {
         let out = self.dir().with_extension("out");
         let stdout = File::create(&out).expect("the test's directory can be written");
@@ -399,9 +394,6 @@ impl TestCluster {
     }
 
     /// The cluster as node `id` sees it.
-    ///
-    /// # Errors
-    /// Fails if the node does not respond.
     pub fn status_of(&self, id: u64) -> Result<HarnessClusterStatus, String> {
         self.get(id, "/api/v1/cluster")
     }

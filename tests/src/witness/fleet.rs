@@ -200,9 +200,6 @@ pub struct WitnessFleet {
 
 impl WitnessFleet {
     /// Starts the threads. Devices connect, then wait for [`WitnessFleet::publish`].
-    ///
-    /// # Errors
-    /// Fails if a value is out of range or a thread cannot be started.
     pub fn start(config: FleetConfig) -> Result<WitnessFleet, FleetError> {
         check(&config)?;
         let progress = Arc::new(WitnessProgress::new(config.shards));

@@ -47,9 +47,6 @@ pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
 }
 
 /// Validates the properties of a telemetry or cloud-to-device message.
-///
-/// # Errors
-/// Returns a description of the violated limit.
 pub(in crate::device) fn check_properties(
     properties: &[(String, String)],
     content_type: Option<&str>,

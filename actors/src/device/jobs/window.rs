@@ -28,9 +28,6 @@ pub enum WindowTimeZone {
 
 impl WindowTimeZone {
     /// Parses an IANA time zone name, or a twin path that holds one, such as `tags.timezone`.
-    ///
-    /// # Errors
-    /// Fails if `text` is neither.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut steps = text.split('.').map(str::to_owned);
         let first = steps.next().unwrap_or_default();

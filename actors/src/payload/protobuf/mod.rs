@@ -28,9 +28,6 @@ impl From<prost::DecodeError> for PayloadError {
 
 impl ProtobufSchema {
     /// `message` may omit its package if it is unambiguous, and may be absent if the set has only one type.
-    ///
-    /// # Errors
-    /// Fails if the descriptor set is invalid or incomplete, or lacks the message type.
     pub fn new(descriptor_set: &[u8], message: Option<&str>) -> Result<Self, String> {
         // prost-reflect panics while it reports an unknown syntax.
         let files = FileDescriptorSet::decode(descriptor_set).unwrap_or_default().file;

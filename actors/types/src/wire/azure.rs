@@ -15,9 +15,6 @@ const METHOD_CALL: &str = "$iothub/methods/POST/";
 const METHOD_RESPONSE: &str = "$iothub/methods/res/";
 
 /// Parses the topic of a message published by the device `own`.
-///
-/// # Errors
-/// Fails if it is not an Azure topic of this device.
 pub fn parse_publish(own: &DeviceId, name: &str) -> Result<PublishTopic, TopicError> {
     if name.contains(['+', '#']) {
         return Err(TopicError::Wildcard);
@@ -53,9 +50,6 @@ pub fn parse_publish(own: &DeviceId, name: &str) -> Result<PublishTopic, TopicEr
 }
 
 /// Checks that `own` may subscribe to `filter`: one of the IoT Hub filters, or the calls of a single method.
-///
-/// # Errors
-/// Fails for any other filter.
 pub fn check_filter(own: &DeviceId, filter: &str) -> Result<(), TopicError> {
     let known = [TWIN_RESPONSE, DESIRED, METHOD_CALL];
     match filter.strip_suffix('#') {

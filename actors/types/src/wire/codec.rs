@@ -97,17 +97,11 @@ impl bincode::enc::write::Writer for AppendingWriter<'_> {
 }
 
 /// Decodes plain bincode from the start of `bytes`, and returns the number of bytes consumed.
-///
-/// # Errors
-/// `Body` if the bytes do not start with a value of this type.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     read(bytes).map_err(|e| CodecError::Body(e.to_string()))
 }
 
 /// Decodes plain bincode.
-///
-/// # Errors
-/// `Body` if the bytes are not exactly one value of this type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = decode_prefix(bytes)?;
     if used != bytes.len() {

@@ -27,9 +27,6 @@ impl TextDecodeError {
 }
 
 /// Decodes UTF-8, or UTF-16 as written by PowerShell, and strips the byte order mark.
-///
-/// # Errors
-/// Fails with the line number if the bytes are valid in neither encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextDecodeError> {
     let text = match utf16(bytes) {
         Some(units) => String::from_utf16(&units).map_err(|_| TextDecodeError::Utf16 {

@@ -43,8 +43,6 @@ pub struct AgentConnection {
 }
 
 impl AgentConnection {
-    /// # Errors
-    /// Fails if the agent is unreachable, either certificate is rejected, or the protocol versions differ.
     pub fn open(endpoint: &AgentEndpoint) -> Result<Self, AgentCallError> {
         let unreachable = |reason| AgentCallError::Unreachable {
             agent: endpoint.name.clone(),

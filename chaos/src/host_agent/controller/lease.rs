@@ -47,9 +47,6 @@ pub fn hits(agent: &AgentEndpoint, lease: &str) -> Option<u64> {
 }
 
 /// Heals one lease, or all, and waits for the cleanup. Returns the leases that needed it.
-///
-/// # Errors
-/// Fails if the agent is unreachable or a cleanup failed.
 pub fn heal(agent: &AgentEndpoint, lease: Option<&str>) -> Result<Vec<String>, AgentCallError> {
     let mut connection = AgentConnection::open(agent)?;
     let before = connection.status()?;

@@ -51,8 +51,6 @@ impl HostFaultPolicy {
         }
     }
 
-    /// # Errors
-    /// Returns the reason for denying the lease.
     pub fn authorize(&self, lease: &HostLease) -> Result<InjectionRequest, String> {
         let kind = lease.fault.kind();
         if !self.config.allowed_faults().contains(&kind) {

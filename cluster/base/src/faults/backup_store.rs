@@ -8,9 +8,6 @@ use super::table::Faults;
 
 impl Faults {
     /// Called before each request to the backup store.
-    ///
-    /// # Errors
-    /// Returns the injected error.
     pub async fn before_backup_request(&self, is_write: bool) -> io::Result<()> {
         if !self.has_faults(FaultArea::BackupStore) {
             return Ok(());

@@ -33,8 +33,6 @@ pub struct LeaseRequest {
 }
 
 impl LeaseRequest {
-    /// # Errors
-    /// Names the first key that is missing, unknown, of the wrong type or out of range.
     pub fn parse(body: &Value) -> Result<Self, InvalidFault> {
         let body = body
             .as_object()

@@ -91,9 +91,6 @@ impl BufferedOps {
 
 impl RowWriter<'_> {
     /// Collects the changes made by `write` into one batch.
-    ///
-    /// # Errors
-    /// Returns the error of `write`.
     pub fn collect(
         space: KeySpace,
         write: impl FnOnce(&mut RowWriter<'_>) -> io::Result<()>,

@@ -117,9 +117,6 @@ impl GroupShared {
     }
 
     /// Writes rows of this group.
-    ///
-    /// # Errors
-    /// Fails on a disk error or if the replica has been closed.
     pub fn write(&self, batch: StateBatch) -> io::Result<()> {
         self.unless_closed(|| self.store.write(batch))
     }

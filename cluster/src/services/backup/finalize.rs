@@ -100,9 +100,6 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
 
 impl GroupReplay {
     /// Removes the messages that a partial erasure selects.
-    ///
-    /// # Errors
-    /// Fails on a disk error, corrupt data or an invalid condition.
     pub fn erase_messages(&mut self, subject: ErasureSubject) -> io::Result<()> {
         self.end_replication()?;
         self.erase_sections(subject, &searched_sections(RowGroup::Shard))

@@ -118,9 +118,6 @@ impl GroupRowWriter {
     }
 
     /// Finishes writing rows and starts the log replay.
-    ///
-    /// # Errors
-    /// Fails on a disk error, or if the rows are not valid for this kind of group.
     pub fn complete(self) -> io::Result<GroupReplay> {
         let shard = self.header.shard;
         let meta = GroupMeta {

@@ -132,9 +132,6 @@ impl Cluster {
     }
 
     /// Reads a group's committed offsets. `None` if the group does not exist.
-    ///
-    /// # Errors
-    /// `NotLeader` or `Unknown` if the shard did not respond in time.
     pub async fn feed_group(&self, group: FeedGroupKey, deadline: Duration) -> Result<Option<FeedGroup>, CallError> {
         let shard = self.shard_of_group(&group);
         let request = ListGroups {
@@ -233,9 +230,6 @@ impl Cluster {
 
     /// A node with a voting replica of the shard: this one if it is current, or else a connected one.
     /// A stale local replica is the last resort.
-    ///
-    /// # Errors
-    /// `NotLeader`: there is none.
     pub(super) fn replica_of(&self, shard: ShardId, attempt: usize) -> Result<NodeId, CallError> {
         let running = &self.running;
         let me = running.me.node;

@@ -45,8 +45,6 @@ pub struct FeedRetentionTask {
 }
 
 impl FeedRetentionTask {
-    /// # Errors
-    /// Fails if the catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut level = self.level.clone();
         let mut trim_at = tokio::time::Instant::now() + RETENTION_INTERVAL;

@@ -52,8 +52,6 @@ enum ImageFetchError {
 }
 
 impl ImageSyncTask {
-    /// # Errors
-    /// Fails if the catalog is closed.
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         let mut registered = self.registered.clone();
         let mut last_logged = None;

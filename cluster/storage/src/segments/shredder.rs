@@ -29,9 +29,6 @@ pub struct SegmentDeleter {
 
 impl SegmentDeleter {
     /// Starts the thread for the log in `dir`.
-    ///
-    /// # Errors
-    /// The thread could not be spawned.
     pub fn start(dir: &Path) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let (dir, spent_dir) = (dir.to_owned(), dir.join(SPENT));

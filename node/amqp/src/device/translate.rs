@@ -69,9 +69,6 @@ pub enum AmqpTwinRequest {
 }
 
 /// `rid` is the request ID that the response will carry.
-///
-/// # Errors
-/// The operation or resource is unknown.
 pub fn twin(message: AmqpMessage, rid: u64) -> Result<AmqpTwinRequest, MalformedAmqp> {
     let annotated = |name: &str| {
         message

@@ -27,9 +27,6 @@ const FRAME_HEADER_BYTES: usize = 8;
 
 impl AmqpFrame {
     /// Removes one complete frame from the front of `bytes`. Returns `None` if more input is needed.
-    ///
-    /// # Errors
-    /// The frame is too large or malformed.
     pub fn take(bytes: &mut Vec<u8>, bytes_max: usize) -> Result<Option<Self>, MalformedAmqp> {
         let Some(length) = bytes.first_chunk::<4>() else {
             return Ok(None);

@@ -145,9 +145,6 @@ impl AmqpMessage {
 
 impl AmqpBody {
     /// Converts a binary or scalar body to bytes.
-    ///
-    /// # Errors
-    /// The body is a compound value, such as a list or map.
     pub fn into_bytes(self) -> Result<Vec<u8>, MalformedAmqp> {
         match self {
             Self::Data(bytes) | Self::Value(AmqpValue::Binary(bytes)) => Ok(bytes),

@@ -233,9 +233,6 @@ impl PerformativeFields {
 
 impl Performative {
     /// Decodes the performative of a frame body. The payload remains in `reader`.
-    ///
-    /// # Errors
-    /// The performative is unknown or lacks a mandatory field.
     pub fn read(reader: &mut AmqpReader<'_>) -> Result<Self, MalformedAmqp> {
         let (code, list) = fields(reader.value()?).ok_or(MalformedAmqp("frame without a performative"))?;
         let mut fields = PerformativeFields(list);

@@ -133,17 +133,11 @@ impl<'a> From<ApiRequest<'a>> for EncodedRequest<'a> {
 
 impl ApiClient {
     /// Creates a plain HTTP client for the given node URLs.
-    ///
-    /// # Errors
-    /// The token is malformed, or the HTTP client cannot be built.
     pub fn new(urls: Vec<String>, token: &str) -> Result<Self, ClientError> {
         Self::with_tls(urls, token, Ok)
     }
 
     /// Like [`Self::new`], but `add_roots` configures the root certificates that HTTPS trusts.
-    ///
-    /// # Errors
-    /// As [`Self::new`], or `add_roots` fails.
     pub fn with_tls(
         urls: Vec<String>,
         token: &str,
@@ -215,9 +209,6 @@ impl ApiClient {
     }
 
     /// Opens a server-sent event stream on the node with index `base`, resuming after `last_id`.
-    ///
-    /// # Errors
-    /// The node is unreachable, or it does not respond with a stream.
     pub async fn open(&self, base: usize, path: &str, last_id: Option<&str>) -> Result<reqwest::Response, ClientError> {
         let node = &self.endpoints[base];
         let base = &node.url;
@@ -258,9 +249,6 @@ impl ApiClient {
     }
 
     /// Sends a GET request.
-    ///
-    /// # Errors
-    /// No node responded, or the response is an error.
     pub async fn get(&self, path: &str) -> Result<ApiResponse, ClientError> {
         let request = ApiRequest {
             path,
@@ -309,9 +297,6 @@ impl ApiClient {
     }
 
     /// Posts a streaming body, which is reopened for each attempt.
-    ///
-    /// # Errors
-    /// As [`Self::send`], or `open` fails.
     pub async fn upload<B, E>(&self, path: &str, open: impl Fn() -> Result<B, E>) -> Result<ApiResponse, E>
     where
         E: From<ClientError>,
@@ -352,9 +337,6 @@ impl ApiClient {
     }
 
     /// Returns the first response of any node, whatever its status, as converted by `read`.
-    ///
-    /// # Errors
-    /// No node responded.
     async fn send_unchecked<T, F: Future<Output = Result<T, reqwest::Error>>>(
         &self,
         method: &Method,

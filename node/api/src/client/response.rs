@@ -63,9 +63,6 @@ impl ApiResponse {
     }
 
     /// Parses the body. Use `()` for an empty body.
-    ///
-    /// # Errors
-    /// The body is not a `T`.
     pub fn parse<T: DeserializeOwned>(self) -> Result<ApiResponse<T>, ClientError> {
         // `raw` preserves the digits in user documents, but a quoted number does not parse as an `f64` field.
         let body = serde_json::from_value(self.body).or_else(|error| match &self.original {
@@ -108,9 +105,6 @@ impl<T> ApiResponse<T> {
 }
 
 /// Converts an error response into an error.
-///
-/// # Errors
-/// The status is not 2xx.
 pub(super) fn check_status(response: ApiResponse, method: &Method, path: &str) -> Result<ApiResponse, ClientError> {
     if (200..300).contains(&response.status) {
         return Ok(response);

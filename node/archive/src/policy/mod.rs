@@ -35,8 +35,6 @@ pub struct RetentionPolicy {
 }
 
 impl RetentionPolicy {
-    /// # Errors
-    /// Names the invalid key.
     pub fn parse(name: &str, spec: &RetentionPolicySpec) -> Result<Self, String> {
         // The name becomes a folder.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);

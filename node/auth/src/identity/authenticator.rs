@@ -75,9 +75,6 @@ impl Certificate {
     }
 
     /// Checks the validity period, which applies however the certificate is trusted: by an authority or by thumbprint.
-    ///
-    /// # Errors
-    /// The certificate has expired or is not valid yet.
     pub fn check_validity(&self, now: Timestamp) -> Result<(), AuthFailure> {
         if now >= self.validity.end {
             Err(AuthFailure::CertificateExpired)
@@ -127,8 +124,6 @@ pub enum IdentityRejection {
 }
 
 impl Authenticator {
-    /// # Errors
-    /// Fails if the CONNECT does not identify a device, or its credentials are unusable.
     pub fn identify(&self, claim: &ConnectClaim<'_>, tenants: &Tenants) -> Result<ClaimedIdentity, IdentityRejection> {
         let loopback = claim.peer.ip().to_canonical().is_loopback();
         if self.mode == SecurityMode::Development && !loopback {

@@ -30,8 +30,6 @@ pub enum TwinOutcome<'a> {
 }
 
 impl Dialect {
-    /// # Errors
-    /// Fails if the topic is not valid for this dialect and device.
     pub fn parse_publish(self, own: &DeviceId, name: &str) -> Result<PublishTopic, TopicError> {
         match self {
             Dialect::Native => topic::parse_publish(own, name),
@@ -39,8 +37,6 @@ impl Dialect {
         }
     }
 
-    /// # Errors
-    /// The device may not subscribe to this.
     pub fn check_filter(self, own: &DeviceId, filter: &str) -> Result<(), TopicError> {
         match self {
             Dialect::Native => topic::check_filter(own, filter),

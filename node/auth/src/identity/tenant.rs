@@ -27,9 +27,6 @@ pub enum ClaimedTenant {
 }
 
 /// Parses `{device}@{tenant}`, where the tenant is given by name or host name. Other user names claim no tenant.
-///
-/// # Errors
-/// Fails if the tenant does not exist.
 pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Result<ClaimedTenant, IdentityRejection> {
     let named = username.and_then(|name| name.strip_prefix(client_id)?.strip_prefix('@'));
     let Some(named) = named else {

@@ -63,8 +63,6 @@ impl IndividualSettings {
 }
 
 impl IndividualEnrollment {
-    /// # Errors
-    /// The shard does not respond in time.
     pub async fn read(backend: &dyn Backend, key: &DeviceKey, timeout: Duration) -> Result<Option<Self>, CallError> {
         if backend.level() < Level::SECURITY {
             return Ok(None);

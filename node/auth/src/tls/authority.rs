@@ -21,8 +21,6 @@ impl fmt::Debug for DeviceTrustStore {
     }
 }
 
-/// # Errors
-/// Fails if a certificate is not usable as a CA certificate.
 pub fn check_roots(roots: &[CertificateDer<'static>]) -> Result<(), String> {
     verifier(roots).map(drop)
 }

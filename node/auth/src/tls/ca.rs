@@ -73,9 +73,6 @@ pub enum CaError {
 
 impl RootCa {
     /// Creates a root for the named cluster.
-    ///
-    /// # Errors
-    /// Fails if the name is not valid in a certificate, or no randomness is available.
     pub fn new(cluster: &str, validity: Validity) -> Result<Self, CaError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let serial = serial();
@@ -90,9 +87,6 @@ impl RootCa {
     }
 
     /// Parses the output of [`Self::pem`].
-    ///
-    /// # Errors
-    /// `InvalidRoot` if the text is not a CA certificate with its key.
     pub fn parse(pem: &str) -> Result<Self, CaError> {
         let invalid = |reason: &str| CaError::InvalidRoot(reason.to_owned());
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes())

@@ -35,8 +35,6 @@ pub struct CertificateInfo {
 }
 
 impl CertificateInfo {
-    /// # Errors
-    /// Fails if `der` is not an X.509 certificate.
     pub fn read(der: &[u8]) -> Result<Self, String> {
         let (rest, certificate) =
             X509Certificate::from_der(der).map_err(|_| "is not an X.509 certificate".to_owned())?;

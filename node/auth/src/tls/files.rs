@@ -127,9 +127,6 @@ fn order_chain(facts: &[CertificateInfo], leaf: usize) -> (Vec<usize>, Option<St
 }
 
 /// Reads at least one certificate from a file, in file order.
-///
-/// # Errors
-/// Names the file and describes the problem.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = bundle(file, FILE_BYTES_MAX)?;
     if found.len() > CERTIFICATES_MAX {
@@ -247,9 +244,6 @@ fn not_pem_error(file: &Path, kind: &str) -> String {
 }
 
 /// Checks that none of the permission bits in `mask` is set.
-///
-/// # Errors
-/// Fails with advice on fixing the permissions.
 pub fn check_private(file: &Path, mask: u32) -> Result<(), String> {
     let found = std::fs::metadata(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let mode = found.permissions().mode() & 0o777;

@@ -22,8 +22,6 @@ pub struct ServerTls {
 }
 
 impl ServerTls {
-    /// # Errors
-    /// Fails if session ticket keys cannot be generated.
     pub fn new(identity: TlsIdentity) -> Result<Self, Error> {
         let current = Arc::new(ReloadableCertResolver(RwLock::new(identity)));
         let provider = provider();

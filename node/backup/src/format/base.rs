@@ -26,15 +26,11 @@ pub struct FullBackupWriter {
 }
 
 impl FullBackupWriter {
-    /// # Errors
-    /// Fails if the header is too large.
     pub fn head(&self, head: &FullBackupHeader) -> Result<Bytes, BackupFormatError> {
         let text = serde_json::to_vec(head).map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
         frame::seal(BackupFrameKind::BaseHead, &text, None)
     }
 
-    /// # Errors
-    /// Fails if the rows do not fit in one frame.
     pub fn rows(&mut self, rows: &[BackupRow], keys: FrameKeys<'_>) -> Result<Bytes, BackupFormatError> {
         let bytes: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
         let mut content = Vec::with_capacity(bytes + 8 * rows.len());
@@ -52,9 +48,6 @@ impl FullBackupWriter {
     }
 
     /// Returns the footer frame and trailer, and the footer's content.
-    ///
-    /// # Errors
-    /// Fails if the digest is too long.
     pub fn end(self, digest: String) -> Result<([Bytes; 2], FullBackupFooter), BackupFormatError> {
         let end = FullBackupFooter { digest, ..self.end };
         let text = serde_json::to_vec(&end).map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
@@ -73,8 +66,6 @@ pub struct FullBackupReader {
 }
 
 impl FullBackupReader {
-    /// # Errors
-    /// `Missing`, `Damaged` or another store error.
     pub async fn open(store: &BlobStore, object: &str) -> Result<Self, BlobStoreError> {
         let mut frames = BackupFrameStream::open(store, object).await?;
         let first = frames

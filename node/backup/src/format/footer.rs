@@ -8,8 +8,6 @@ use super::frame::{self, BackupFrameKind};
 /// Bytes read from the end of the object. The footer is a single line of JSON.
 const TAIL_BYTES: u64 = 4096;
 
-/// # Errors
-/// `Missing`, `Damaged` or another store error.
 pub async fn read_footer(store: &BlobStore, object: &str) -> Result<FullBackupFooter, BlobStoreError> {
     let (tail, size) = store.tail(object, TAIL_BYTES).await?;
     let damaged = |reason: &dyn ToString| BlobStoreError::damaged(object, size, reason.to_string());

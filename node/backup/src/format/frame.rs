@@ -63,9 +63,6 @@ impl BackupFormatError {
 }
 
 /// Encodes a frame, and encrypts it if there are keys.
-///
-/// # Errors
-/// Fails if the content is too large.
 pub fn seal(kind: BackupFrameKind, content: &[u8], keys: FrameKeys<'_>) -> Result<Bytes, BackupFormatError> {
     if content.len() > CONTENT_BYTES_MAX {
         let bytes = content.len();
@@ -117,9 +114,6 @@ pub fn trailer(last_frame_bytes: usize) -> Bytes {
 }
 
 /// Reads the length of the last frame from the trailer.
-///
-/// # Errors
-/// Fails if the object is truncated or not a backup object.
 pub fn last_frame_bytes(object: &[u8]) -> Result<usize, BackupFormatError> {
     let end = object.len().checked_sub(TRAILER_BYTES).map(|from| &object[from..]);
     let end = end.filter(|end| end[4..] == END_MAGIC);
@@ -172,9 +166,6 @@ impl BackupFrameHeader {
     }
 
     /// Verifies and decompresses the bytes that follow the header.
-    ///
-    /// # Errors
-    /// Fails if they are corrupt.
     pub fn open(&self, mut stored: Bytes, keys: FrameKeys<'_>) -> Result<Bytes, BackupFormatError> {
         if stored.len() != self.stored || checksum(&self.head, &stored) != self.sum {
             return Err(BackupFormatError::new("the checksum does not match"));
@@ -224,8 +215,6 @@ impl FrameContentCursor {
         self.0.is_empty()
     }
 
-    /// # Errors
-    /// Fails if too few bytes remain.
     pub fn take(&mut self, bytes: usize) -> Result<Bytes, BackupFormatError> {
         if bytes <= self.0.len() {
             Ok(self.0.split_to(bytes))

@@ -61,9 +61,6 @@ pub struct BackupWatermark {
 }
 
 /// Encodes one or more consecutive entries as a frame.
-///
-/// # Errors
-/// Fails if they do not fit in one frame.
 pub fn encode_entries(
     shard: ShardId,
     entries: &[PlainLogEntry],
@@ -89,9 +86,6 @@ pub fn encode_entries(
 }
 
 /// Encodes the footer frame and trailer.
-///
-/// # Errors
-/// Fails if there are too many spans.
 pub fn encode_footer(contents: &LogObjectFooter) -> Result<[Bytes; 2], BackupFormatError> {
     let text = serde_json::to_vec(contents).map_err(|error| BackupFormatError::Invalid(error.to_string()))?;
     let last = frame::seal(BackupFrameKind::LogEnd, &text, None)?;
@@ -100,9 +94,6 @@ pub fn encode_footer(contents: &LogObjectFooter) -> Result<[Bytes; 2], BackupFor
 }
 
 /// Decodes the frame that `span` points to.
-///
-/// # Errors
-/// Fails if the frame is corrupt or does not match the span.
 pub fn decode_span(
     span: &LogEntrySpan,
     frame: &Bytes,
@@ -154,9 +145,6 @@ pub async fn contents(store: &BlobStore, object: &str) -> Result<LogObjectFooter
 }
 
 /// Parses the footer from the last bytes of an object.
-///
-/// # Errors
-/// Fails if `tail` does not contain a valid footer.
 pub fn parse_footer(tail: &Bytes) -> Result<LogObjectFooter, BackupFormatError> {
     let needed = frame::last_frame_bytes(tail)? + TRAILER_BYTES;
     let from = tail.len().checked_sub(needed);

@@ -74,9 +74,6 @@ impl BackupInventory {
     }
 
     /// Plans a restore to `to`, or to the latest restore point.
-    ///
-    /// # Errors
-    /// Fails if that time cannot be restored.
     pub fn plan(&self, to: Option<Timestamp>) -> Result<RestorePlan, RestorePlanError> {
         if self.shard_count == 0 {
             return Err(RestorePlanError::NoBackup);

@@ -54,8 +54,6 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// # Errors
-    /// Fails if the spool directory is unusable or the thread cannot be spawned.
     pub fn start(
         groups: Arc<dyn BackupShardSource>,
         store: BlobStore,
@@ -86,9 +84,6 @@ impl BackupWriter {
 
     /// Records that a device must be excluded from all restores. The record is written to local disk immediately and
     /// uploaded asynchronously.
-    ///
-    /// # Errors
-    /// Fails if the record cannot be stored locally.
     pub fn erase(&self, device: DeviceKey, at: Timestamp) -> io::Result<()> {
         self.shared.erase(&self.erasure(device, at))
     }

@@ -65,9 +65,6 @@ impl OpenLogObject {
     }
 
     /// Appends consecutive entries and returns their encoded size.
-    ///
-    /// # Errors
-    /// Fails if an entry is too large.
     pub fn append(
         &mut self,
         shard: ShardId,

@@ -116,8 +116,6 @@ pub fn init(config: &LogConfig) -> Result<LogHandle, LogError> {
     Ok(LogHandle { filter: handle, recent })
 }
 
-/// # Errors
-/// `Filter` if the filter is invalid.
 pub fn parse(filter: &str) -> Result<EnvFilter, LogError> {
     let bad = |reason: String| LogError::Filter {
         filter: filter.to_owned(),

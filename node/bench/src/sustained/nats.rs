@@ -34,9 +34,6 @@ impl NatsCluster {
     }
 
     /// Uses nine ports from `base_port`.
-    ///
-    /// # Errors
-    /// The servers did not accept MQTT clients in time.
     pub fn start(
         parent: &Path,
         base_port: u16,

@@ -70,8 +70,6 @@ pub struct SystemLauncher<'a> {
 }
 
 impl<'a> SystemLauncher<'a> {
-    /// # Errors
-    /// The baseline is not a `holdfast` binary.
     pub fn new(
         args: &'a BenchArgs,
         current: &'static dyn ClusterLauncher,

@@ -190,9 +190,6 @@ pub fn read_heads(path: &Path) -> Result<SavedHeads, CliError> {
 }
 
 /// Replaces the heads file atomically.
-///
-/// # Errors
-/// `Disk`.
 pub fn write_heads(path: &Path, heads: &SavedHeads) -> Result<(), CliError> {
     let written = (|| {
         let mut file = NamedTempFile::new_in(directory(path))?;

@@ -24,9 +24,6 @@ pub trait ChainConsumer {
 }
 
 /// Returns the chain heads from the leaders, or from the replicas on `node`.
-///
-/// # Errors
-/// No node responds, or the caller lacks permission.
 pub async fn heads(client: &ApiClient, node: Option<u64>) -> Result<Vec<ChainView>, CliError> {
     let params = ChainsParams {
         node: node.map(|node| node.to_string()),
@@ -36,9 +33,6 @@ pub async fn heads(client: &ApiClient, node: Option<u64>) -> Result<Vec<ChainVie
 }
 
 /// Streams a complete chain from its leader to `reader` and returns the matching head.
-///
-/// # Errors
-/// As [`heads`], or an error from the reader.
 pub async fn chain(
     client: &ApiClient,
     mut head: ChainView,
@@ -61,9 +55,6 @@ pub async fn chain(
 
 /// Passes the records covered by `head` to `each`. Stops and returns the current head if any have since expired or been
 /// redacted.
-///
-/// # Errors
-/// As [`heads`], or an error from `each`.
 pub async fn records(
     client: &ApiClient,
     head: &ChainView,

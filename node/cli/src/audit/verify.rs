@@ -144,9 +144,6 @@ impl AuditVerifier {
     }
 
     /// Fetches the chain heads of every node. Must run before the leaders are read.
-    ///
-    /// # Errors
-    /// No node responds, or the caller lacks permission.
     pub async fn fetch_replica_heads(&mut self, client: &ApiClient) -> Result<ComparedNodes, CliError> {
         let mut nodes = ComparedNodes::default();
         for (node, is_up) in source::nodes(client).await? {

@@ -115,9 +115,6 @@ pub struct CertRotateArgs {
 }
 
 /// Runs a cert subcommand.
-///
-/// # Errors
-/// Exit code 64, 65, 69 or 74; see each command.
 pub fn run(command: CertCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
         CertCommand::Init(args) => init(&args, output),

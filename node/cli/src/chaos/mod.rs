@@ -80,9 +80,6 @@ pub enum ChaosCommand {
 }
 
 /// Runs a chaos subcommand and returns its exit code.
-///
-/// # Errors
-/// 65 for an invalid drill, 69 if no node responds, 74 for a disk error, 75 for a harness failure.
 pub fn run(command: ChaosCommand, output: OutputMode) -> Result<u8, CliError> {
     if !matches!(
         command,

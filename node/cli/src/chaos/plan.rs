@@ -37,9 +37,6 @@ pub struct ChaosInitArgs {
 }
 
 /// Loads and validates a drill.
-///
-/// # Errors
-/// The drill is unreadable or invalid (65).
 pub fn load(path: &Path) -> Result<LoadedDrill, CliError> {
     drill::load(path).map_err(|error| {
         let advice = match error {

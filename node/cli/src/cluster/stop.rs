@@ -45,9 +45,6 @@ pub async fn stop(args: StopArgs, output: OutputMode) -> Result<(), CliError> {
 }
 
 /// Asks for confirmation on a terminal. Without a terminal, only prints a warning.
-///
-/// # Errors
-/// Fails if the user declines.
 fn confirm(node: u64, lost: usize) -> Result<(), CliError> {
     if lost == 0 {
         return Ok(());

@@ -265,8 +265,6 @@ impl<'a> DemoFaultDriver<'a> {
         }
     }
 
-    /// # Errors
-    /// Fails if the user interrupted the demo or a node could not be killed or restarted.
     fn finish(mut self) -> Result<(), HarnessError> {
         let joined = self.join();
         self.interrupt.check()?;

@@ -15,9 +15,6 @@ use crate::failure::{CliError, Exit};
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads a file and checks its keys against a schema; `-` is standard input.
-///
-/// # Errors
-/// Fails if the file is unreadable or invalid; the error gives the line and key.
 pub fn read(path: &Path, schema: &Value) -> Result<Map<String, Value>, CliError> {
     read_as(path, schema, Ok)
 }

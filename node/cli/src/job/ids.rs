@@ -26,9 +26,6 @@ const COLUMN: CsvColumnSpec = CsvColumnSpec {
 };
 
 /// Returns the distinct ids in file order and warns about duplicates. `-` is standard input.
-///
-/// # Errors
-/// Fails if the file is not a valid device list; the error gives the line.
 pub fn read(path: &Path) -> Result<Vec<String>, CliError> {
     let shown = path.display();
     let invalid = |reason: String| {

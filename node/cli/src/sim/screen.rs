@@ -89,9 +89,6 @@ impl SimulatorDisplay {
     }
 
     /// Serves the run's metrics for Prometheus.
-    ///
-    /// # Errors
-    /// Fails if the address is invalid or in use.
     pub fn expose(&mut self, address: &str) -> Result<(), CliError> {
         let parsed: SocketAddr = address.parse().map_err(|error| {
             CliError::new(Exit::BadInput, format!("{address:?} is not a valid ip:port")).because(error)

@@ -65,9 +65,6 @@ pub fn audit(args: &SimAuditArgs, output: OutputMode) -> Result<u8, CliError> {
 }
 
 /// Streams the history as one JSON object per line.
-///
-/// # Errors
-/// Fails if DIR is not a run directory or its history is corrupt.
 pub fn history(args: &SimReportArgs) -> Result<u8, CliError> {
     let dir = args.directory();
     let loaded = scenario::load_without_files(&dir.join("scenario.toml"));

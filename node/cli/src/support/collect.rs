@@ -99,9 +99,6 @@ fn status(directory: &ClusterDirectory, format: &str) -> Result<Vec<u8>, std::io
 type NodeDocuments = Vec<(&'static str, Result<Vec<u8>, String>)>;
 
 /// Builds an HTTP client for these URLs with [`http_client::build`].
-///
-/// # Errors
-/// Same as that function.
 pub fn client(urls: &[String], ca: Option<&Path>) -> Result<reqwest::Client, CliError> {
     let builder = reqwest::Client::builder()
         .no_proxy()

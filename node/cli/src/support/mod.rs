@@ -67,8 +67,6 @@ pub struct SupportArgs {
     target: ClusterTarget,
 }
 
-/// # Errors
-/// Fails if the archive cannot be written or there is no cluster to collect from.
 pub async fn run(args: SupportArgs, output: OutputMode) -> Result<(), CliError> {
     let now = SystemTime::now();
     let stamp = node_base::diagnostics::format_rfc3339(now).unwrap_or_default();

@@ -194,9 +194,6 @@ impl EdgeHub {
     }
 
     /// Whether a device must not authenticate upstream, because it is an edge or must connect to one.
-    ///
-    /// # Errors
-    /// The device could not be read.
     pub async fn excludes(&self, device: &DeviceKey) -> Result<bool, CallError> {
         if self
             .cluster

@@ -76,9 +76,6 @@ impl CsvRowReader {
     }
 
     /// Reads the next non-empty row. Returns `false` at the end of the file.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read or its quoting is invalid.
     pub fn next(&mut self, row: &mut CsvTableRow) -> Result<bool, CsvTableError> {
         loop {
             self.raw.clear();

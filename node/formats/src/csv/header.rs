@@ -61,8 +61,6 @@ pub fn find(source: CsvTextFile, required: &[CsvColumnSpec]) -> Result<CsvTable,
     Err(nearest.map_or_else(|| CsvTableError::new("is empty"), |(_, error)| error))
 }
 
-/// # Errors
-/// Fails if no row has several cells.
 pub fn find_any(source: CsvTextFile) -> Result<CsvTable, CsvTableError> {
     let mut found = Vec::new();
     for separator in SEPARATORS {

@@ -69,16 +69,11 @@ pub struct CsvTable {
 }
 
 impl CsvTable {
-    /// # Errors
-    /// Fails if the file is not a text table, or a requested column is missing or ambiguous.
     pub fn open(path: &Path, required: &[CsvColumnSpec]) -> Result<Self, CsvTableError> {
         header::find(source::CsvTextFile::inspect(path)?, required)
     }
 
     /// Opens a table with unknown columns. The first row with several cells is the header.
-    ///
-    /// # Errors
-    /// Fails if the file is not a text table.
     pub fn open_any(path: &Path) -> Result<Self, CsvTableError> {
         header::find_any(source::CsvTextFile::inspect(path)?)
     }
@@ -88,9 +83,6 @@ impl CsvTable {
     }
 
     /// Returns a reader for the rows after the header.
-    ///
-    /// # Errors
-    /// Fails if the file can no longer be read.
     pub fn rows(&self) -> Result<CsvRowReader, CsvTableError> {
         let mut rows = CsvRowReader::new(self.source.lines()?, self.separator);
         rows.skip(self.header_line)?;
@@ -98,9 +90,6 @@ impl CsvTable {
     }
 
     /// The rows above the header, except those with invalid quoting.
-    ///
-    /// # Errors
-    /// Fails if the file can no longer be read.
     pub fn preamble(&self) -> Result<Vec<CsvTableRow>, CsvTableError> {
         let mut rows = CsvRowReader::new(self.source.lines()?, self.separator);
         let (mut row, mut preamble) = (CsvTableRow::default(), Vec::new());
@@ -113,9 +102,6 @@ impl CsvTable {
     }
 
     /// Checks that a row has no more cells than the header. Extra cells indicate an unquoted separator.
-    ///
-    /// # Errors
-    /// Fails if the row has too many cells.
     pub fn check_width(&self, row: &CsvTableRow) -> Result<(), CsvTableError> {
         if row.width() <= self.names.len() {
             return Ok(());

@@ -25,8 +25,6 @@ pub struct CsvTextFile {
 }
 
 impl CsvTextFile {
-    /// # Errors
-    /// Fails if the file cannot be read, is too large, or is not text.
     pub fn inspect(path: &Path) -> Result<Self, CsvTableError> {
         let metadata = fs::metadata(path)?;
         if !metadata.is_file() {
@@ -71,8 +69,6 @@ impl CsvTextFile {
         self.encoding.map_or("UTF-8", Encoding::name)
     }
 
-    /// # Errors
-    /// Fails if the file can no longer be opened.
     pub fn lines(&self) -> io::Result<CsvLineReader> {
         Ok(CsvLineReader {
             text: BufReader::with_capacity(CHUNK, self.open()?),
@@ -101,9 +97,6 @@ pub struct CsvLineReader {
 
 impl CsvLineReader {
     /// Appends the next line, including its terminator. Returns `false` at the end of the file.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read or the row exceeds the size limit.
     pub fn next(&mut self, out: &mut String) -> Result<bool, CsvTableError> {
         self.bytes.clear();
         let remaining = (ROW_BYTES_MAX + 1).saturating_sub(out.len()) as u64;

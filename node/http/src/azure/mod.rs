@@ -26,9 +26,6 @@ use super::middleware::OtherDialect;
 use super::problem::{HttpProblem, ProblemKind};
 
 /// Middleware that converts problem documents to Azure's error format.
-///
-/// # Errors
-/// Propagates the handler's errors.
 pub async fn convert_errors(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,

@@ -61,8 +61,6 @@ struct QueryClauses<'a> {
     group: Option<(usize, &'a str)>,
 }
 
-/// # Errors
-/// Describes the invalid or unsupported part of the query.
 pub fn read(query: &str) -> Result<AzureDeviceQuery, String> {
     let parts = parts(query)?;
     let source = parts.source.trim();

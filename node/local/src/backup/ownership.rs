@@ -24,9 +24,6 @@ impl FileOwner {
     }
 
     /// Changes the owner of `path` only.
-    ///
-    /// # Errors
-    /// `lchown` fails.
     pub fn assign(self, path: &Path) -> io::Result<()> {
         lchown(path, Some(self.uid), Some(self.gid))
     }

@@ -53,9 +53,6 @@ impl RestoreTarget {
     }
 
     /// Writes all files of the new cluster. `root_key` is the content of a root key file.
-    ///
-    /// # Errors
-    /// A write fails, or the ports are out of range.
     pub fn finish(
         self,
         restored: RestoredBackupState,

@@ -118,9 +118,6 @@ impl ScratchNode {
     }
 
     /// Waits until every shard has a leader.
-    ///
-    /// # Errors
-    /// The node exited, or did not become ready in time (69).
     pub async fn wait_ready(&mut self, client: &ApiClient, shards: u16) -> Result<(), CliError> {
         let deadline = Instant::now() + START_TIMEOUT;
         let summary = loop {

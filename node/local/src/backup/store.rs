@@ -32,9 +32,6 @@ pub struct BackupStoreOptions {
 
 impl BackupStoreOptions {
     /// Opens the store at `location`, falling back to that of `--config` and then that of the local cluster in `dir`.
-    ///
-    /// # Errors
-    /// No location is given, or it is invalid (64, 65).
     pub fn open(&self, location: Option<&str>, dir: Option<&Path>) -> Result<OpenedBackupStore, CliError> {
         let configured = self.configured(dir.filter(|_| location.is_none()))?;
         let from_config = configured.as_ref().and_then(configured::store_settings);

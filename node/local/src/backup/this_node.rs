@@ -90,9 +90,6 @@ impl NodeRestore {
     }
 
     /// Writes the node's data and returns its directory.
-    ///
-    /// # Errors
-    /// A write fails, or the configuration does not match the backup.
     pub fn finish(
         self,
         restored: RestoredBackupState,
@@ -148,9 +145,6 @@ impl Drop for NodeRestore {
 }
 
 /// Checks that the directory contains no data, without modifying it.
-///
-/// # Errors
-/// The directory contains anything but the files of an interrupted restore (65).
 fn ensure_no_data(dir: &Path) -> Result<(), CliError> {
     let disk = |error: io::Error| CliError::disk(format!("cannot read {}", dir.display()), &error);
     let entries = match fs::read_dir(dir) {

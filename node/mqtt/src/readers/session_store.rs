@@ -110,9 +110,6 @@ impl SessionStore {
 
     /// Commits offsets and renews the lease; the first commit opens the session. Returns `false` if the tenant has too
     /// many groups, or if the connection is fenced.
-    ///
-    /// # Errors
-    /// The shard did not respond in time.
     pub async fn commit(&self, cursors: Cursors) -> Result<bool, CallError> {
         let (has_sessions, was_holder) = (self.has_sessions(), self.is_holder.get());
         let group = self.group.clone();

@@ -56,8 +56,6 @@ pub fn describe(recipients: &[(String, SinkError)]) -> Option<String> {
 }
 
 impl Mailer {
-    /// # Errors
-    /// The destination's addresses or certificates are invalid.
     pub fn new(destination: Arc<Destination>) -> Result<Self, String> {
         let (DestinationTarget::Mail { server, tls }, Some(mail)) = (&destination.target, &destination.mail) else {
             return Err("the destination is not a mail server".to_owned());

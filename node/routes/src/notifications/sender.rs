@@ -39,8 +39,6 @@ pub enum NotificationTransport {
 }
 
 impl NotificationTransport {
-    /// # Errors
-    /// The destination's certificates or addresses are unusable.
     pub fn new(destination: &Arc<Destination>) -> Result<Self, String> {
         let identity = RouteIdentity {
             cluster: String::new(),
@@ -68,9 +66,6 @@ impl NotificationTransport {
     }
 
     /// Returns the email recipients that were rejected while others were accepted.
-    ///
-    /// # Errors
-    /// The destination did not accept the batch.
     pub async fn send(
         &self,
         backend: &dyn Backend,

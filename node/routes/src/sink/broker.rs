@@ -117,8 +117,6 @@ impl KafkaBrokerConnection {
         }
     }
 
-    /// # Errors
-    /// The topic does not exist or has no leader.
     pub async fn topic(&mut self, name: &str) -> Result<KafkaTopicMetadata, SinkError> {
         let response = self.send_request(METADATA, |out| {
             out.list([name], KafkaWriter::text);

@@ -23,9 +23,6 @@ impl<T: AsyncRead + AsyncWrite + Unpin> BrokerIo for T {}
 pub type BrokerStream = Box<dyn BrokerIo>;
 
 /// Returns the TLS client configuration if TLS is `enabled`.
-///
-/// # Errors
-/// No usable CA certificates were found.
 pub fn tls(destination: &Destination, enabled: bool) -> Result<Option<Arc<ClientConfig>>, String> {
     if !enabled {
         return Ok(None);
@@ -37,8 +34,6 @@ pub fn tls(destination: &Destination, enabled: bool) -> Result<Option<Arc<Client
     https::client(roots).map(|config| Some(Arc::new(config)))
 }
 
-/// # Errors
-/// The host is unreachable, or the TLS handshake failed.
 pub async fn dial(host: &str, port: u16, tls: Option<&Arc<ClientConfig>>) -> Result<BrokerStream, SinkError> {
     let address = format!("{host}:{port}");
     let connect = async {

@@ -141,9 +141,6 @@ pub enum Sink {
 impl Sink {
     /// Returns once the destination has accepted all records. Records accepted before a failure are marked in the
     /// batch.
-    ///
-    /// # Errors
-    /// Some records were not accepted.
     pub async fn send(&mut self, batch: &mut RouteBatch) -> Result<(), SinkError> {
         self.close_idle();
         let was_open = self.is_open();

@@ -104,9 +104,6 @@ impl PublisherCodec {
     }
 
     /// Returns `None` if the packet is incomplete.
-    ///
-    /// # Errors
-    /// The input is not valid MQTT.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<BrokerPacket>, String> {
         let Some((head, length)) = complete_packet(input)? else {
             return Ok(None);

@@ -33,8 +33,6 @@ pub struct ServerVerifier {
 }
 
 impl Scram {
-    /// # Errors
-    /// The operating system provides no random numbers.
     pub fn new(hash: ScramHash, user: &str) -> Result<Self, String> {
         let mut nonce = [0; 24];
         let filled = SystemRandom::new().fill(&mut nonce);
@@ -99,8 +97,6 @@ impl Scram {
 }
 
 impl ServerVerifier {
-    /// # Errors
-    /// The server's final message has no valid signature.
     pub fn verify(&self, server_final: &[u8]) -> Result<(), String> {
         let first = server_final.split(|byte| *byte == b',').next().unwrap_or_default();
         let signature = first.strip_prefix(b"v=").and_then(|text| STANDARD.decode(text).ok());

@@ -42,8 +42,6 @@ pub struct Webhook {
 }
 
 impl Webhook {
-    /// # Errors
-    /// No usable CA certificates were found.
     pub fn new(url: Url, destination: Arc<Destination>, identity: RouteIdentity) -> Result<Self, String> {
         let builder = Client::builder()
             .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")))
@@ -122,9 +120,6 @@ impl Webhook {
     }
 
     /// `id` is the same for every retry of the same content.
-    ///
-    /// # Errors
-    /// The destination did not confirm the request.
     pub async fn post(&self, id: &str, body: String) -> Result<(), SinkError> {
         let (at, body) = (clock::now().0 / 1_000, self.with_routing_key(body)?);
         let mut request = self

@@ -112,9 +112,6 @@ impl RowBuffer {
     }
 
     /// Converts all rows. `schema` may be newer than the buffer's; `projection` selects columns of [`raw_schema`].
-    ///
-    /// # Errors
-    /// Fails if the projection is out of range.
     pub fn to_batch(&self, schema: &TableSchema, projection: Option<&[usize]>) -> Result<RecordBatch, ArrowError> {
         let all = || (0..FIXED_COLUMNS.len() + schema.columns.len()).collect();
         let layout = self.layout(schema, projection.map_or_else(all, <[usize]>::to_vec))?;

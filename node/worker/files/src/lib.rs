@@ -32,9 +32,6 @@ type TaskError = Box<dyn std::error::Error>;
 type TaskResult<T> = Result<T, TaskError>;
 
 /// Runs one task and reports its outcome to the node.
-///
-/// # Errors
-/// Fails if the connection to the node is lost.
 pub fn run(mut socket: UnixStream) -> io::Result<()> {
     let task = frame::read(&mut socket)?;
     let node = NodeConnection(&socket);

@@ -114,9 +114,6 @@ pub struct RunComparison {
 }
 
 /// Compares the runs in two directories.
-///
-/// # Errors
-/// Fails if a directory does not contain a run, or if the runs are not comparable.
 pub fn compare(a: &Path, b: &Path) -> Result<RunComparison, CompareError> {
     let read = |dir: &Path| {
         ComparedRun::read(dir).map_err(|source| CompareError::Run {

@@ -81,8 +81,6 @@ impl ShareWorker {
         Ok(worker)
     }
 
-    /// # Errors
-    /// Fails if the load was already started or a thread cannot be created.
     pub fn start(&mut self, start: ShareStart) -> Result<(), String> {
         if self.sender.is_some() {
             return Err("the load has already started".into());

@@ -72,8 +72,6 @@ fn days(year: i32, month: u8, day: u8) -> Option<i64> {
     Some(i64::from(date.to_julian_day()) - 2_440_588)
 }
 
-/// # Errors
-/// Returns the reason why `text` is not a timestamp, to be shown after the cell's text.
 pub fn read(text: &str) -> Result<TraceTimestamp<'_>, &'static str> {
     const UNKNOWN: &str = "is not a valid time";
     let mut parts = TimestampComponents::default();

@@ -53,9 +53,6 @@ impl RunOutcome {
 }
 
 /// Runs a schedule in a child process.
-///
-/// # Errors
-/// The process could not be started.
 pub fn spawn(schedule: &Schedule, options: &RunOptions) -> io::Result<RunOutcome> {
     let dir = tempfile::tempdir_in(Path::new(MEMORY_FILE_SYSTEM)).or_else(|_| tempfile::tempdir())?;
     // Unlike `current_exe`, this still refers to the running executable after a rebuild.
@@ -113,8 +110,6 @@ pub fn main() -> io::Result<()> {
     io::stdout().flush()
 }
 
-/// # Errors
-/// There is no such bug in this build.
 pub fn select_planted_bug(name: Option<&str>) -> Result<(), String> {
     match name {
         None => Ok(()),

@@ -34,9 +34,6 @@ pub struct Batch {
 
 impl Batch {
     /// Prints one line per schedule, in order. Returns whether all passed.
-    ///
-    /// # Errors
-    /// A process could not be started, or the output was closed.
     pub fn run(&self, schedules: impl Iterator<Item = NamedSchedule> + Send) -> io::Result<bool> {
         let queue = Mutex::new(schedules.enumerate());
         let mut summary = BatchSummary::default();

@@ -10,9 +10,6 @@ use crate::world::Violation;
 const RUNS_MAX: usize = 60;
 
 /// Returns the smallest failing schedule that was found, and its violation.
-///
-/// # Errors
-/// A process could not be started.
 pub fn shrink(schedule: &Schedule, violation: Violation, options: &RunOptions) -> io::Result<(Schedule, Violation)> {
     let quiet = RunOptions {
         trace: None,

@@ -18,8 +18,6 @@ fn check(field: &str, value: u64, allowed: RangeInclusive<u64>) -> Result<(), St
 }
 
 impl Schedule {
-    /// # Errors
-    /// Names the first invalid field.
     pub fn validate(&self) -> Result<(), String> {
         let (cluster, machines, load) = (&self.cluster, &self.machines, &self.load);
         for (field, value, allowed) in [

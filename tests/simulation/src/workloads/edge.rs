@@ -33,8 +33,6 @@ const STREAMS: [&str; 3] = ["high", "normal", "low"];
 const RULE: &str = r#"{"run_at": "edge", "raise": "body.hot = true",
     "then": [{"twin": {"desired": {"valve": -1}}}], "after": [{"twin": {"desired": {"valve": -2}}}]}"#;
 
-/// # Errors
-/// The first violated invariant.
 pub async fn run(world: &World) -> Result<(), Violation> {
     set_up(world).await?;
     world.faults_from_ms.set(now_ms());

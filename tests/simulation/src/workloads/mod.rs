@@ -143,9 +143,6 @@ impl Workloads {
 }
 
 /// Takes a run through its phases.
-///
-/// # Errors
-/// The cluster did not start or recover, or a check of the simulation's own failed.
 pub async fn run(workloads: Rc<Workloads>) -> Result<DrillEvidence, Violation> {
     let world = &workloads.world;
     workloads.set_up().await?;

@@ -96,8 +96,6 @@ pub async fn operate(world: Rc<World>, fault: ActiveFault) -> Result<(), Violati
     Ok(())
 }
 
-/// # Errors
-/// The first violated invariant.
 pub async fn run(world: Rc<World>, layout: StampLayout) -> Result<(), Violation> {
     set_up(&world, layout).await?;
     world.faults_from_ms.set(now_ms());

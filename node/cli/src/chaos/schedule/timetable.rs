@@ -32,8 +32,6 @@ pub struct Timetable {
 }
 
 impl Timetable {
-    /// # Errors
-    /// The pattern, window or time zone is invalid (64).
     pub fn new(args: &TimetableArgs, is_once: bool, now: Timestamp) -> Result<Self, CliError> {
         let hours = args
             .cron

@@ -27,8 +27,6 @@ pub enum DeviceColumn {
     Unnamed,
 }
 
-/// # Errors
-/// Names a column that is unknown or occurs twice.
 pub fn parse_header(names: &[String]) -> Result<Vec<DeviceColumn>, String> {
     let mut columns = Vec::new();
     for name in names {

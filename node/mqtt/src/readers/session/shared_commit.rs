@@ -39,9 +39,6 @@ impl CommitCondition {
 }
 
 /// Commits the `cursors` that meet the condition. Returns `false` if every attempt was rejected.
-///
-/// # Errors
-/// The shard did not respond in time.
 pub(super) async fn commit(
     backend: &dyn Backend,
     group: FeedGroupKey,
