@@ -90,7 +90,10 @@ impl Flusher {
             }
             if since_shed >= SHED_MEMORY_INTERVAL {
                 since_shed = Duration::ZERO;
-                self.peers.groups().iter().for_each(|group| group.shed_memory());
+                for group in self.peers.groups() {
+                    group.shared.evict_caches();
+                    group.evict_log_cache();
+                }
             }
             let buffered: usize = self.peers.groups().iter().map(|g| g.shared.buffered_bytes()).sum();
             let unflushed = self.state.unflushed_bytes().saturating_add(buffered as u64);

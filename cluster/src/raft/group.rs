@@ -383,9 +383,8 @@ impl RaftGroup {
         }
     }
 
-    /// Evicts cached data that has not been used since the previous call.
-    pub fn shed_memory(&self) {
-        self.shared.evict_unused();
+    /// Evicts cached log entries that have not been used since the previous call.
+    pub fn evict_log_cache(&self) {
         self.log.evict_unused();
     }
 

@@ -257,7 +257,7 @@ impl GroupReplay {
     /// Evicts the devices that were not used since the last call. Call it periodically.
     pub fn evict_idle(&self) -> io::Result<()> {
         self.shared.write_back()?;
-        self.shared.evict_unused();
+        self.shared.evict_caches();
         Ok(())
     }
 

@@ -55,7 +55,7 @@ impl GroupShared {
     }
 
     /// Evicts cached data that has not been used since the previous call.
-    pub fn evict_unused(&self) {
+    pub fn evict_caches(&self) {
         self.with_application(|shard: &mut ShardApply| {
             shard.tables.cache.evict_idle();
             shard.tables.feeds.release_stored_batches();
