@@ -1,9 +1,8 @@
 //! Compiles on demand the libraries that are preloaded into the nodes of a drill's own cluster.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, io};
 
 pub const VARIABLE: &str = "LD_PRELOAD";
 

@@ -3,9 +3,8 @@
 //! A process is identified by its PID *and* its start time, because PIDs are reused. The caller supplies a closure that
 //! restarts a killed process.
 
-use std::fs;
-use std::io;
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;

@@ -6,13 +6,11 @@
 mod export;
 
 use std::collections::BTreeMap;
-use std::env;
-use std::fmt;
-use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{env, fmt, fs};
 
 use actor_types::wire::{pem, text};
 use base64::engine::general_purpose::STANDARD;

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use holdfast_tests::clients::dev::{binary, free_ports, DevCluster};
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpClient;
-use holdfast_tests::clients::lab;
 use holdfast_tests::clients::store::{TestObjectStore, KEY_ID, SECRET};
+use holdfast_tests::clients::{eventually, lab};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use serde_json::Value;

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
-use super::Refusal;
-use super::{IssuedCredentials, VALID_CERTIFICATES_MAX};
+use super::{IssuedCredentials, Refusal, VALID_CERTIFICATES_MAX};
 use crate::audit::short_hex;
 use crate::time::Timestamp;
 

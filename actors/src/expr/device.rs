@@ -4,8 +4,7 @@ use serde_json::Value as Json;
 
 use super::number::ExprNumber;
 use super::{Expr, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
-use crate::device::CredentialsKind;
-use crate::device::{DeviceView, RegistrationStatus, TwinSection, MODEL};
+use crate::device::{CredentialsKind, DeviceView, RegistrationStatus, TwinSection, MODEL};
 use crate::time::Timestamp;
 use crate::usage::DeviceUsage;
 

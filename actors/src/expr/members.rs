@@ -7,8 +7,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Vis
 use serde_json::{Map, Value as Json};
 
 use super::{Expr, ExprNode, FieldPath, NameRoot};
-use crate::device::TelemetryMessage;
-use crate::device::{TwinSection, MODEL};
+use crate::device::{TelemetryMessage, TwinSection, MODEL};
 use crate::payload::{without_bom, DecodedPayload, PayloadFormat};
 use crate::time::Timestamp;
 

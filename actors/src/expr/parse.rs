@@ -6,10 +6,9 @@ use super::cast::CastType;
 use super::functions::Function;
 use super::math::ArithmeticOp;
 use super::names::StaticType;
-use super::path;
 use super::token::{fail, tokens, ExprToken};
 use super::{
-    Aggregate, ComparisonOp, ExprDialect, ExprNode, ExprNumber, ExprParseError, FieldPath, IsPredicate, Literal,
+    path, Aggregate, ComparisonOp, ExprDialect, ExprNode, ExprNumber, ExprParseError, FieldPath, IsPredicate, Literal,
     Pattern, DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX,
 };
 

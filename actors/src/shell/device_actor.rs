@@ -4,9 +4,7 @@
 //! with the reply callback, and takes the next message. It never waits for disk I/O and never reports success itself;
 //! the journal replies after the commit.
 
-use crate::device::{FailoverMark, RecoveryCommand};
 use crate::edge;
-use crate::id::TenantId;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -18,9 +16,10 @@ use super::downlink::{downlinks, notify_edges};
 use super::live_policy::LivePolicy;
 use super::spawn::{DeviceSpawner, DeviceTask};
 use crate::device::{
-    answer, apply, decide, Command, CommandResponse, DeviceState, Event, Policy, Refusal, VersionFloor,
+    answer, apply, decide, Command, CommandResponse, DeviceState, Event, FailoverMark, Policy, RecoveryCommand,
+    Refusal, VersionFloor,
 };
-use crate::id::DeviceKey;
+use crate::id::{DeviceKey, TenantId};
 use crate::ports::{Downlink, EventJournal, ReplyTo, Submission, Ticket};
 use crate::rules::{self, RecentOutages, RuleEvalCache, RuleRequest, TenantRules};
 use crate::time::{Clock, Timestamp};

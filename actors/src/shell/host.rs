@@ -7,9 +7,8 @@
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
-use std::io;
-use std::mem;
 use std::rc::Rc;
+use std::{io, mem};
 
 use actix::dev::SendError;
 use actix::Addr;

@@ -2,9 +2,8 @@
 //! the node.
 
 use std::error::Error;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 /// An error that requires the node to exit.
 #[derive(Clone, Debug, PartialEq, Eq)]

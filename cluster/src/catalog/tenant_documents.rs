@@ -1,13 +1,12 @@
 //! Everything that the catalog stores for one tenant, as a set of documents that can be compared by hash and copied to
 //! another stamp. The types are exchanged and logged, so only append variants.
 
-use actors::id::ImageId;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use actors::device::JobId;
-use actors::id::{DeviceId, ShardMap, TenantId};
+use actors::id::{DeviceId, ImageId, ShardMap, TenantId};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;

@@ -9,9 +9,8 @@ use actors::time::Timestamp;
 use actors::wire::codec;
 use tokio::time::{timeout_at, Instant};
 
-use super::trimming;
 use super::writing::BatchIndexEntry;
-use super::FeedEnd;
+use super::{trimming, FeedEnd};
 use crate::api::{FeedPage, FeedQuery, FeedRun, FeedStart};
 use crate::background::BackgroundWorker;
 use crate::keys::{self, KeyRange, KeySpace};

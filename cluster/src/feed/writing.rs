@@ -4,13 +4,12 @@
 //! boundaries depend on when a replica flushed, but offsets and records are identical on all replicas, which the digest
 //! in the feed head verifies.
 
-use actors::id::TenantId;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use actors::device::Event;
 use actors::feed::{self, FeedId, FeedTopic};
-use actors::id::DeviceKey;
+use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};

@@ -21,8 +21,6 @@ use crate::disk::DiskGuard;
 use crate::env::NodeEnv;
 use crate::fatal::{FatalError, FatalKind, OnFatal};
 use crate::faults::DiskFaults;
-use crate::images;
-use crate::raft;
 use crate::shared_packs::SharedPackState;
 use crate::storage::corruption::{self, CorruptionFinding, CorruptionMarker};
 use crate::storage::corruption_detection::{CorruptionDetectingLog, CorruptionDetectingState};
@@ -35,6 +33,7 @@ use crate::storage::restore_marker::RestoreMarker;
 use crate::storage::rocks::{BlockCache, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
+use crate::{images, raft};
 
 pub struct OpenedDataDir {
     pub lock: DirLock,

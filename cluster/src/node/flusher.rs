@@ -15,10 +15,9 @@ use crate::aligned_tick;
 use crate::background::BackgroundWorker;
 use crate::disk::DiskGuard;
 use crate::raft::log::watermarks;
-use crate::storage::disk_space;
 use crate::storage::reserve::DiskLevel;
 use crate::storage::shard_watermarks::{self, ShardWatermarks};
-use crate::storage::{log_watermark, LogStore, StateStore};
+use crate::storage::{disk_space, log_watermark, LogStore, StateStore};
 use crate::transport::{HandshakeRejection, Transport};
 
 const TICK: Duration = Duration::from_secs(1);

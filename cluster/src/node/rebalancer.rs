@@ -11,8 +11,7 @@ use tokio::sync::watch;
 
 use super::peers::PeerRegistry;
 use crate::catalog::moves::{self, IncomingTransfers, RebalanceAction, RebalanceContext};
-use crate::catalog::write_catalog;
-use crate::catalog::{Catalog, CatalogCommand, NodeStage, Placement};
+use crate::catalog::{write_catalog, Catalog, CatalogCommand, NodeStage, Placement};
 use crate::raft::group::{seeded, RaftGroup};
 use crate::raft::membership::{GroupMembership, MembershipStep};
 use crate::requests::protocol::RequestRejection;

@@ -19,9 +19,8 @@ use openraft::{OptionalSend, RaftLogReader};
 use super::tail::LogTailCache;
 use super::types::{payload_len, EntryPayload, LogId, RaftEntry, RaftMembership, RaftPayload, RaftVote, TypeConfig};
 use crate::background::BackgroundWorker;
-use crate::storage::compression;
 use crate::storage::shard_watermarks::{ShardWatermark, ShardWatermarks};
-use crate::storage::{LogOp, LogRecord, LogStore};
+use crate::storage::{compression, LogOp, LogRecord, LogStore};
 
 /// Event loop turns between the first queued append and waking the writer: enough for a peer's append to trigger and
 /// queue this node's own proposal round.

@@ -3,8 +3,7 @@
 //! Nodes of two versions communicate during a rolling upgrade, so variants are only appended, never reordered.
 //! `protocol.txt` records the bytes that other versions send.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::{ImageId, NodeId};
 use actors::ports::CallError;
@@ -23,12 +22,10 @@ use super::catalog::{
 use super::consumer_sessions::{CommitSession, ReadSessionOwner, SessionOwner};
 use super::dead_letters::{ChangeDeadLetters, CountDeadLetters, ListDeadLetters};
 use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryError};
-use super::devices::ReadTenantReceipt;
 use super::devices::{
-    CountDevices, FindDevices, ListDevices, ReadDeviceMessages, ReadFeedback, ReadLiveEvents, ReadReceipt,
-    ReadTelemetry, TakeDeviceMessages,
+    CountDevices, FindDevices, ListDevices, ListModules, ModuleList, ReadDeviceMessages, ReadFeedback, ReadLiveEvents,
+    ReadReceipt, ReadTelemetry, ReadTenantReceipt, TakeDeviceMessages,
 };
-use super::devices::{ListModules, ModuleList};
 use super::edges::{
     EdgeLinkList, EdgeMethodResult, EdgeScope, FormerDevices, InvokeThroughEdge, ListEdgeLinks, ListFormerDevices,
     ScanEdgeScope,
@@ -56,12 +53,11 @@ use super::usage::{
 use super::{NodeRequest, RequestService};
 use crate::admin::{AdminRejection, AnyAdminResponse};
 use crate::api::{
-    AlarmPage, DeviceCount, DevicePage, FeedPage, FeedbackPage, FoundPage, GroupAggregates, JobExecutionPage,
-    ListenerAddresses, LivePage, MessagePage, MessagesTaken, NotificationPage, ReceiptState, ReplicaStateDigest,
-    RuleNodeStats, ScrubReport, TelemetryPage, UsageReport,
+    AlarmPage, DeadLetterCounts, DeadLetterPage, DeviceCount, DevicePage, ErasureRecord, ErasureSearchPage, FeedExtent,
+    FeedPage, FeedbackPage, FoundPage, GroupAggregates, JobExecutionPage, ListenerAddresses, LivePage, ManifestPage,
+    MessagePage, MessagesTaken, NotificationPage, PurgeStatus, ReceiptState, ReplicaStateDigest, RuleNodeStats,
+    ScrubReport, TelemetryPage, TelemetryScanPage, UsageReport,
 };
-use crate::api::{DeadLetterCounts, DeadLetterPage, FeedExtent, ManifestPage, TelemetryScanPage};
-use crate::api::{ErasureRecord, ErasureSearchPage, PurgeStatus};
 use crate::audit::AuditReadResponse;
 use crate::catalog::jobs::JobTotals;
 use crate::freshness::FreshnessReport;

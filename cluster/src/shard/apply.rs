@@ -1,8 +1,6 @@
 //! The shard state machine: applies log entries to devices, deterministically on every replica.
 
-use super::metering;
 use super::replication::ReplicationRecord;
-use crate::api::term_in_epoch;
 use crate::background::BackgroundWorker;
 use crate::state_kinds::RowKind;
 use std::collections::BTreeMap;
@@ -17,16 +15,14 @@ use actors::time::Timestamp;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use super::alarms;
 use super::batch::ShardBatchItem;
 use super::batch_reader::BatchReader;
 use super::cache::CachedDeviceState;
-use super::job_executions;
-use super::messages;
 use super::packs::{self, OpenPack};
 use super::rows::{self, DeviceIndexEntries};
 use super::tallies::Tallies;
-use crate::api::{DeadLetterChange, ErasureStep, RouteKey};
+use super::{alarms, job_executions, messages, metering};
+use crate::api::{term_in_epoch, DeadLetterChange, ErasureStep, RouteKey};
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::{erase_offsets, FeedWriter, ShardCommand};
 use crate::keys::{KeyRange, KeySpace};

@@ -1,13 +1,11 @@
 //! Timers of devices that may not be in memory. The leader scans the due index and sends a command to each due device.
 
-use actors::id::TenantId;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 
 use actors::device::Command;
-use actors::id::DeviceKey;
+use actors::id::{DeviceKey, TenantId};
 use actors::rules::RuleRequest;
 use actors::time::Timestamp;
 

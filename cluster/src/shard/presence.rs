@@ -1,12 +1,10 @@
 //! Finds devices whose gateway has been lost, using the gateway index, and closes their sessions.
 
-use actors::id::TenantId;
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use actors::device::{CloseCause, Command};
-use actors::id::{DeviceKey, GatewayId};
+use actors::id::{DeviceKey, GatewayId, TenantId};
 
 use crate::keys::{self, KeyRange};
 use crate::raft::machine::{GroupMeta, GroupShared};

@@ -23,15 +23,13 @@ use actors::time::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::due;
 use super::expiry::TelemetryExpiry;
 use super::fence::CatalogFence;
 use super::journal::{BarrierCallback, ShardJournal};
 use super::outages::OutageTracker;
 use super::presence::{GatewayLiveness, GatewayLossDetector};
 use super::proposal_scheduler::ProposalScheduler;
-use super::rows;
-use super::stages;
+use super::{due, rows, stages};
 use crate::config::ClusterConfig;
 use crate::fatal::{FatalError, OnFatal};
 use crate::freshness::Freshness;

@@ -2,9 +2,8 @@
 //!
 //! This module maintains the marker and moves a corrupt store aside. It makes no repair decisions.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use actor_types::time::Timestamp;
 use actor_types::wire::codec;

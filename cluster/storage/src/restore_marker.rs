@@ -3,9 +3,8 @@
 //! The marker alone does not prove that a restore was interrupted: the restore drill of release 85a7ab0b created it in
 //! the directories of running nodes. A restore never counts a start, so the identity file tells the two cases apart.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use super::identity::{DirIdentity, RESTORE_IN_PROGRESS};
 

@@ -6,12 +6,11 @@
 //! runs on first use of a stream, so the peer handshake's timeout covers it.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::task::{ready, Context, Poll};
+use std::{fmt, io};
 
 use actor_types::id::NodeId;
 use futures::future::BoxFuture;

@@ -1,15 +1,13 @@
 //! `archive adopt`: makes this cluster the writer of a folder, with the files that the folder's checkpoint lists.
 
-use crate::manifest::ShardPosition;
 use actors::id::{ShardId, ShardMap};
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::api::ManifestRecords;
 use node_objectstore::BlobStoreError;
 
 use crate::error::{ArchiveError, Result};
-use crate::manifest::{ConfirmedCheckpoint, Manifest, ManifestHeader};
+use crate::manifest::{ConfirmedCheckpoint, Manifest, ManifestHeader, ShardPosition};
 use crate::ownership::confirmed;
 use crate::tenant::{random_hex, TenantArchive};
 

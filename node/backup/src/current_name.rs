@@ -2,9 +2,8 @@
 //!
 //! Commands on the same machine use it to select that backup among several under one prefix.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use crate::layout::BackupHistory;
 

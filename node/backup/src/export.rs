@@ -1,9 +1,8 @@
 //! Backup export for clusters without a configured backup store. A node serves its shards' data, and the CLI decodes it
 //! and writes the backup itself.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use actors::id::ShardId;
 use actors::time::Timestamp;

@@ -2,9 +2,8 @@
 //!
 //! The command writes it, and the node's [drill monitor](crate::drill_monitor) reads and removes it.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 

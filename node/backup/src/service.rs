@@ -20,12 +20,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::drill_monitor::DrillMonitor;
 use crate::drills::{self, DrillReport};
-use crate::erasure;
 use crate::layout::{BackupHistory, FullBackupName};
 use crate::settings::BackupWriterSettings;
 use crate::store_faults::with_faults;
 use crate::writer::{BackupShardSource, BackupStoreFailure, BackupWriter, BackupWriterStatus};
-use crate::{full_backup_request, progress_file, retention};
+use crate::{erasure, full_backup_request, progress_file, retention};
 
 /// Timeout for backup store operations made on behalf of an API request.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,12 +1,11 @@
 //! Test fixtures for this crate: a fake cluster without Raft, and a backup store that fails on demand.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
 use actors::id::{NodeId, ShardId};
 use actors::level::Level;

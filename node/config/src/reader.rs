@@ -14,9 +14,8 @@ use actors::wire::text::quoted;
 use toml_edit::{Document, Item, Key, TableLike, Value};
 
 use super::aliases::{self, KeyAlias};
-use super::bytes;
 use super::hints::{expected_integer, typography_hint, unknown_name_message, LineIndex};
-use super::variables;
+use super::{bytes, variables};
 
 /// Maximum number of problems reported.
 pub const PROBLEMS_MAX: usize = 50;

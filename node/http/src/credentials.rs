@@ -8,10 +8,8 @@ use actors::id::DeviceKey;
 use actors::ports::{CallError, CallReply};
 use base64::Engine as _;
 use cluster::catalog::token;
-use node_api::credentials::IssuedCertificateView;
-use node_api::credentials::{CredentialsBody, RotateBody, RotatedKey};
-use node_base::random;
-use node_base::rfc3339;
+use node_api::credentials::{CredentialsBody, IssuedCertificateView, RotateBody, RotatedKey};
+use node_base::{random, rfc3339};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{unexpected_reply, HttpRequestContext};

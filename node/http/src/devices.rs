@@ -2,8 +2,7 @@
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
-use actors::device::Refusal;
-use actors::device::{Command, CommandResponse, DeviceView, Precondition, TwinView};
+use actors::device::{Command, CommandResponse, DeviceView, Precondition, Refusal, TwinView};
 use actors::expr::Expr;
 use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::level::Level;

@@ -17,11 +17,10 @@ use serde_json::value::RawValue;
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
 use super::device_order::DeviceOrder;
-use super::devices;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, LIMIT_MAX};
 use super::selection::FieldSelection;
-use super::{cursor, filter};
+use super::{cursor, devices, filter};
 
 /// Interval for polling a write that has not been applied yet.
 const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);

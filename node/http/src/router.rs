@@ -3,8 +3,6 @@
 
 use super::azure::provisioning::{groups, individuals, registrations};
 use super::rate_limit::RouteLimit;
-use super::stamps;
-use super::{ca, est, individual_enrollments, oidc, security, uploads};
 use actix_web::body::BoxBody;
 use actix_web::dev::ServiceRequest;
 use actix_web::http::Method;
@@ -15,15 +13,14 @@ use node_auth::access::permission::Permission::*;
 use utoipa::OpenApi;
 
 use super::auth::{authenticate, guard, AuthRequirement};
-use super::dead_letters;
-use super::destinations;
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
-    alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, cluster, configurations, console,
-    credentials, dashboards, decoders, deliveries, device_exports, device_imports, devices, dps, drills, edges,
-    enrollments, erasures, events, fault_leases, feed_routes, feeds, iceberg, ingest, jobs, membership, messages,
-    methods, metrics_history, models, node, policies, probes, query, rejections, restore, retention, rewrap, rules,
-    series, session, slos, sql, telemetry, tenants, tokens, twin, usage,
+    alarms, archive, artifacts, audit, azure, backtest, backup_export, backups, ca, cluster, configurations, console,
+    credentials, dashboards, dead_letters, decoders, deliveries, destinations, device_exports, device_imports, devices,
+    dps, drills, edges, enrollments, erasures, est, events, fault_leases, feed_routes, feeds, iceberg,
+    individual_enrollments, ingest, jobs, membership, messages, methods, metrics_history, models, node, oidc, policies,
+    probes, query, rejections, restore, retention, rewrap, rules, security, series, session, slos, sql, stamps,
+    telemetry, tenants, tokens, twin, uploads, usage,
 };
 
 macro_rules! resources {

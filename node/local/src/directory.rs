@@ -22,8 +22,7 @@ use crate::ca::{CaDirectory, DAY, NODE_DAYS, ROOT_DAYS};
 use crate::location::{self, NodeFileSettings, PreviousLocation};
 use crate::node_settings::{parse_generated, read_document};
 
-pub use actors::wire::cluster::FILE;
-pub use actors::wire::cluster::{LocalClusterFile, NodeEntry, TlsEntry};
+pub use actors::wire::cluster::{LocalClusterFile, NodeEntry, TlsEntry, FILE};
 
 /// Ports of one node: MQTT +0, HTTP +1, peers +2, MQTT over WebSocket +3; over TLS MQTT +4, HTTP +5,
 /// MQTT over WebSocket +6; Kafka +7, AMQP +8 and +9. The PostgreSQL port is outside this block.

@@ -20,7 +20,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::alias::TopicAliases;
 use super::children::GatewayChildren;
-use super::closer;
 use super::denial::Denial;
 use super::desired::DesiredVersionTracker;
 use super::downlink::{match_subscriptions, DownlinkQueue};
@@ -30,7 +29,6 @@ use super::input_queue::InputQueue;
 use super::mailbox::{ConnectionStop, InFlightResponse, OWN_CHANNEL};
 use super::messages::{self, MessageDeliveryState};
 use super::methods::ConnectionMethodCalls;
-use super::metrics;
 use super::oversized::OversizedPublish;
 use super::proto::{ClientPacket, MqttProtocol, OutgoingPublish};
 use super::reasons::{self, DisconnectCause, ProtocolViolation};
@@ -38,6 +36,7 @@ use super::session::SessionGuard;
 use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 use super::waiting::{ConnectionTimer, ReadThrottle};
+use super::{closer, metrics};
 
 /// The number that identifies the response to an announcement. Commands count from 1.
 const ANNOUNCEMENT: u64 = 0;

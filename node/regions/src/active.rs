@@ -10,8 +10,7 @@ use crate::exchange::TenantPair;
 use crate::protocol::TenantShards;
 use crate::report::FAILOVERS;
 use crate::roles::settled;
-use crate::rollback;
-use crate::{Result, StampService};
+use crate::{rollback, Result, StampService};
 
 /// Digests are computed again after this time if one of the stamps has lost its result, as in a restart.
 const DIGEST_RETRY_MS: u64 = 600_000;

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 
 use actors::audit::AuditOrigin;
-use actors::device::Command;
-use actors::device::{DeviceRegistration, RootId};
-use actors::id::DeviceKey;
-use actors::id::{DeviceId, ImageId, ShardId, TenantId};
+use actors::device::{Command, DeviceRegistration, RootId};
+use actors::id::{DeviceId, DeviceKey, ImageId, ShardId, TenantId};
 use cluster::api::{CopyProgress, ErasureRecord, LogPosition, ReplicationPage, TenantShard};
 use cluster::audit::mirror::SegmentStart;
 use cluster::audit::{AuditChainKind, AuditHash};

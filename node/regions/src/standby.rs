@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
 use actors::expr::Expr;
-use actors::id::IdentityKind;
-use actors::id::{ShardId, ShardMap, TenantId};
+use actors::id::{IdentityKind, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::api::{LogPosition, ShardRole, TenantShard};

@@ -1,11 +1,10 @@
 //! Resolves the endpoints that a fleet connects to, from the scenario's lists or a `cluster.json`.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fmt, fs};
 
 use actor_types::wire::cluster::{self, LocalClusterFile, NodeEntry};
 use serde::{Deserialize, Serialize};

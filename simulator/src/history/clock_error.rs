@@ -1,9 +1,8 @@
 //! The clock error of history parts that were recorded on other hosts, stored as `PART.clock` next to their segments.
 //! A checker must not assume an order between operations of different hosts that are closer together than this.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 const EXTENSION: &str = "clock";
 

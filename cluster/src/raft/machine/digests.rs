@@ -5,8 +5,7 @@ use std::io;
 use super::application::CanonicalScan;
 use super::shared::GroupShared;
 use crate::raft::key_space::KeySpace;
-use crate::storage::keys;
-use crate::storage::StateView;
+use crate::storage::{keys, StateView};
 
 /// Number of digests retained per group.
 const DIGESTS_MAX: usize = 8;

@@ -18,8 +18,7 @@ use super::write_back::{lock, MachineCore};
 use crate::background::BackgroundWorker;
 use crate::raft::key_space::KeySpace;
 use crate::raft::types::{LogId, StoredMembership};
-use crate::storage::keys;
-use crate::storage::{StateBatch, StateOp, StateStore, StateView};
+use crate::storage::{keys, StateBatch, StateOp, StateStore, StateView};
 
 /// The shared view of a replica, updated after each chunk of entries.
 pub struct GroupShared {

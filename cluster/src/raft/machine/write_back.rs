@@ -15,9 +15,7 @@ use super::meta::{GroupMeta, RaftPosition};
 use super::shared::GroupShared;
 use crate::raft::key_space::KeySpace;
 use crate::raft::types::{term_of, ApplyResult, EntryPayload, LogId, RaftPayload, StoredMembership};
-use crate::storage::compression;
-use crate::storage::keys;
-use crate::storage::{StateBatch, StateOp};
+use crate::storage::{compression, keys, StateBatch, StateOp};
 
 /// The applied state, including changes that are not in the store yet.
 pub(super) struct MachineCore {

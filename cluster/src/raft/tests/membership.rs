@@ -9,9 +9,8 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 
 use crate::raft::log::decode_entry;
 use crate::raft::membership::{GroupMembership, MembershipStep, StepError};
-use crate::raft::retire;
-use crate::raft::rpc;
 use crate::raft::types::{RaftVote, TypeConfig};
+use crate::raft::{retire, rpc};
 use crate::storage::{LogRecord, LogStore, StateStore};
 use crate::testing::fleet::TestFleet;
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};

@@ -1,10 +1,9 @@
 //! Creates the data directories of a new cluster's nodes from a restored state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use actors::device::next_era;
 use actors::id::{NodeId, ShardId};

@@ -2,7 +2,6 @@
 //! dedicated threads.
 
 use crate::data_keys::DataKeyStore;
-use crate::payload::PAYLOAD_REPLICATION;
 use crate::shard::replication::ReplicationCommand;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +21,7 @@ use crate::api::DeviceQuery;
 use crate::background::BackgroundWorker;
 use crate::catalog::{command_time, CatalogApply};
 use crate::keys::{self, KeySpace};
-use crate::payload::{PAYLOAD_APP, PAYLOAD_FEED};
+use crate::payload::{PAYLOAD_APP, PAYLOAD_FEED, PAYLOAD_REPLICATION};
 use crate::raft::log::log_id;
 use crate::raft::machine::{hash_rows, GroupMachine, GroupMeta, GroupShared, PAYLOAD_BARRIER};
 use crate::shard::apply::ShardApply;

@@ -2,10 +2,9 @@
 //!
 //! It reads hard links, so the store can continue to run and delete files.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use cluster_base::faults::DiskFaults;
 use rocksdb::checkpoint::Checkpoint;

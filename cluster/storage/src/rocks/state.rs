@@ -18,10 +18,10 @@ use self_cell::self_cell;
 
 use super::on_disk::{self, CheckpointView};
 use super::space::{DeletedRanges, LevelSizes};
-use super::table_keys;
 use super::table_load::{unfinished_files, TableLoad};
 use super::{
-    base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io, BlockCache,
+    base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io,
+    table_keys, BlockCache,
 };
 use crate::bulk_load::BulkLoad;
 use crate::disk_space::{self, HasSpace};

@@ -5,8 +5,7 @@
 
 use super::{Kms, KmsError};
 use std::fmt;
-use std::sync::OnceLock;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use actors::device::KeyProtection;
 use actors::device::{KeyOwner, KeyWrapper, RandomUnavailableError, RootId, SecretKey, WrappedKey, NONCE_BYTES};

@@ -12,8 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use actors::device::KeyProtection;
-use actors::device::RootId;
+use actors::device::{KeyProtection, RootId};
 use actors::id::{DeviceKey, ShardId, ShardMap};
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;

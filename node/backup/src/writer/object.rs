@@ -8,8 +8,7 @@ use bytes::Bytes;
 use cluster::services::backup::PlainLogEntry;
 
 use crate::format::log::{encode_entries, encode_footer, BackupWatermark, LogEntrySpan, LogObjectFooter};
-use crate::format::BackupFormatError;
-use crate::format::FrameKeys;
+use crate::format::{BackupFormatError, FrameKeys};
 use crate::layout::LogObjectName;
 
 /// Size at which a new object is started.

@@ -1,11 +1,10 @@
 //! A node's simulated disk: the log's files, the state store, and a directory for the small files that are always
 //! synced when they are written.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::{fs, io};
 
 use cluster::storage::memory::MemoryState;
 use cluster::storage::reserve::DiskSpace;

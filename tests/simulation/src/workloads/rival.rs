@@ -9,8 +9,7 @@ use simulator::protocol::SimMqttVersion;
 use tokio::time::timeout;
 
 use super::device::record_event;
-use super::device_key;
-use super::mqtt;
+use super::{device_key, mqtt};
 use crate::machine::time::sleep_ms;
 use crate::world::{Phase, Violation, World};
 

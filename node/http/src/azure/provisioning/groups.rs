@@ -12,8 +12,7 @@ use crate::body::{HttpRequestBody, JSON};
 use crate::context::HttpRequestContext;
 use crate::enrollments::{self as native, group_view};
 use crate::membership::admin;
-use crate::problem::HttpProblem;
-use crate::problem::ProblemKind;
+use crate::problem::{HttpProblem, ProblemKind};
 
 const CERTIFICATES: &str = "signingCertificates";
 
