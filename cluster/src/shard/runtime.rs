@@ -580,8 +580,9 @@ impl ShardRuntime {
                             what: crate::disk::DISK_FULL_MESSAGE.into(),
                         }));
                     }
-                    let (edge, outbox) = (self.env.config.edge.as_ref(), &self.group.shared.published().outbox);
-                    if let Some(what) = edge.and_then(|edge| edge.rejection(&key.device, &command, &outbox.borrow())) {
+                    let edge = self.env.config.edge.as_ref();
+                    let outbox = || self.group.shared.published().outbox.borrow();
+                    if let Some(what) = edge.and_then(|edge| edge.rejection(&key.device, &command, &outbox())) {
                         return reply.send(Err(CallError::Overloaded { what: what.into() }));
                     }
                     let full = self.env.memory_full.load(std::sync::atomic::Ordering::Relaxed);

@@ -4,7 +4,7 @@
 //! changes bypass the actors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(60);
 pub struct TenantGate {
     shared: Arc<GroupShared>,
     freshness: Arc<Freshness>,
-    /// [`GroupShared::role_changes`] when `tenants` was read.
+    role_changes: Arc<AtomicU64>,
+    /// `role_changes` when `tenants` was read.
     version: Option<u64>,
     tenants: BTreeMap<TenantId, TenantShard>,
     activated: BTreeMap<TenantId, Instant>,
@@ -37,6 +38,7 @@ pub struct TenantGate {
 impl TenantGate {
     pub fn new(shared: Arc<GroupShared>, freshness: Arc<Freshness>) -> Self {
         Self {
+            role_changes: shared.published().role_changes.clone(),
             shared,
             freshness,
             version: None,
@@ -47,7 +49,7 @@ impl TenantGate {
 
     /// Returns whether a tenant has become active with rows that its device actors have not seen.
     pub fn refresh(&mut self) -> bool {
-        let version = Some(self.shared.published().role_changes.load(Ordering::Acquire));
+        let version = Some(self.role_changes.load(Ordering::Acquire));
         let Some(previous) = Some(self.version).filter(|previous| *previous != version) else {
             return false;
         };

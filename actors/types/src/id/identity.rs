@@ -71,6 +71,7 @@ impl DeviceId {
         self.kind() == IdentityKind::Device
     }
 
+    #[inline]
     pub fn is_enrollment(&self) -> bool {
         self.0.starts_with(ENROLLMENT_PREFIX)
     }

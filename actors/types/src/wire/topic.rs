@@ -202,6 +202,7 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
 }
 
 /// Whether `text` has 1 to 64 of the characters allowed in device ids.
+#[inline]
 pub fn is_stream_name(text: &str) -> bool {
     text.len() <= STREAM_LEN_MAX && DeviceId::parse(text).is_ok()
 }

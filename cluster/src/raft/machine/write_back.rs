@@ -145,8 +145,8 @@ fn assert_within(batch: &StateBatch, space: KeySpace) {
     let own = space.all();
     for op in &batch.ops {
         let is_own = match op {
-            StateOp::Put { key, .. } | StateOp::Delete { key } => own.contains(key),
-            StateOp::DeleteRange { from, to } => own.contains(from) && *to <= own.to,
+            StateOp::Put { key, .. } | StateOp::Delete { key } => key.starts_with(&own.from),
+            StateOp::DeleteRange { from, to } => from.starts_with(&own.from) && *to <= own.to,
         };
         assert!(is_own, "an entry changed rows outside of {space:?}");
     }
