@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::time::Timestamp;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,11 @@ pub enum DefinitionChange {
     },
     Remove {
         at: DefinitionKey,
+    },
+    /// Requires [`Level::CONDITIONAL_REMOVAL`].
+    RemoveRevision {
+        at: DefinitionKey,
+        revision: u64,
     },
 }
 
@@ -115,7 +121,12 @@ impl Definitions {
     pub fn validate(&self, change: &DefinitionChange) -> Result<(), DefinitionRefusal> {
         let known = self.get(change.key());
         match change {
-            DefinitionChange::Remove { .. } => known.map(drop).ok_or(DefinitionRefusal::Missing),
+            DefinitionChange::RemoveRevision { revision, .. } if known.map_or(0, |it| it.revision) != *revision => {
+                Err(DefinitionRefusal::Stale)
+            }
+            DefinitionChange::Remove { .. } | DefinitionChange::RemoveRevision { .. } => {
+                known.map(drop).ok_or(DefinitionRefusal::Missing)
+            }
             DefinitionChange::Put {
                 at, text, if_revision, ..
             } => {
@@ -166,7 +177,7 @@ impl Definitions {
         self.validate(&change).ok()?;
         self.version += 1;
         match change {
-            DefinitionChange::Remove { at } => {
+            DefinitionChange::Remove { at } | DefinitionChange::RemoveRevision { at, .. } => {
                 self.by_key.remove(&at);
                 Some(at)
             }
@@ -228,9 +239,17 @@ impl DefinitionChange {
         }
     }
 
+    /// Below [`Level::CONDITIONAL_REMOVAL`], only the caller can check the revision.
+    pub fn remove(at: DefinitionKey, if_revision: Option<u64>, level: Level) -> Self {
+        match if_revision {
+            Some(revision) if level >= Level::CONDITIONAL_REMOVAL => Self::RemoveRevision { at, revision },
+            _ => Self::Remove { at },
+        }
+    }
+
     pub fn key(&self) -> &DefinitionKey {
         match self {
-            Self::Put { at, .. } | Self::Remove { at } => at,
+            Self::Put { at, .. } | Self::Remove { at } | Self::RemoveRevision { at, .. } => at,
         }
     }
 }
@@ -255,7 +274,10 @@ mod tests {
         assert!(all.apply(put(at(1, "a"), Some(1))).is_some());
         assert_eq!(all.get(&at(1, "a")).unwrap().revision, 2);
         let remove = DefinitionChange::Remove { at: at(1, "a") };
-        assert!(all.apply(remove.clone()).is_some());
+        let remove_if = |revision, level| DefinitionChange::remove(at(1, "a"), Some(revision), Level(level));
+        assert_eq!(remove_if(1, 2), remove, "level 2 cannot decode a conditional removal");
+        assert_eq!(all.validate(&remove_if(1, 3)), Err(DefinitionRefusal::Stale));
+        assert!(all.apply(remove_if(2, 3)).is_some());
         assert_eq!(all.validate(&remove), Err(DefinitionRefusal::Missing));
         all.apply(put(at(1, "a"), None)).unwrap();
         assert_eq!(all.get(&at(1, "a")).unwrap().revision, 4, "a revision was reused");

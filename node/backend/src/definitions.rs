@@ -69,11 +69,11 @@ impl DefinitionWriter<'_> {
         Ok(StoredDefinition::new(self.client.tenant, &name, record.into()))
     }
 
-    /// The log entry of a removal has no revision, so a write between the check and the removal is not detected.
     pub async fn remove<T: DefinitionType>(&self, name: &str) -> Result<(), DefinitionError> {
-        self.check::<T>(name).await?;
+        let if_revision = self.check::<T>(name).await?;
         let at = T::key(self.client.tenant, name);
-        self.change(DefinitionChange::Remove { at }).await.map(drop)
+        let change = DefinitionChange::remove(at, if_revision, self.client.backend.level());
+        self.change(change).await.map(drop)
     }
 
     async fn check_key(&self, at: DefinitionKey) -> Result<Option<u64>, DefinitionError> {
