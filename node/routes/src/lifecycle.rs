@@ -1,21 +1,25 @@
 //! Creates, replaces and deletes routes, together with their offsets and dead letters.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actors::id::ShardMap;
-use cluster::api::{FeedCursor, FeedStart};
+use cluster::api::{ConditionalCommit, FeedCursor, FeedGroup, FeedPartition, FeedStart};
 use cluster::catalog::{DefinitionDraft, DefinitionKind, Definitions, StoredDefinition};
 use cluster::quota::{Resource, ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
-use node_backend::DefinitionError::{self, Conflict, Invalid};
+use node_backend::DefinitionError::{self, Conflict, Invalid, PreconditionFailed};
 use node_backend::{DefinitionWriter, TenantCallError, TenantClient};
 use node_config::destinations::Destinations;
+use tracing::warn;
 
 use crate::dead_letter_client;
 use crate::definition::{group, ParsedRoute, RouteDefinition, RouteStartOffset, ROUTES_MAX};
 use crate::validation::DeliveryValidator;
 
-/// An existing route of the same feed continues from its offsets.
+type Cursors = BTreeMap<FeedPartition, FeedCursor>;
+
+/// An existing route of the same feed continues from its offsets. No offset is replaced until the route is stored.
 pub async fn put(
     writer: &DefinitionWriter<'_>,
     destinations: &Destinations,
@@ -30,7 +34,6 @@ pub async fn put(
         let reason = "feeds are disabled: feed.retention is 0s, or a node has not been upgraded yet";
         return Err(Conflict(reason.to_owned()));
     }
-    // A request with a stale condition must not reset the offsets.
     let if_revision = writer.check::<ParsedRoute>(name).await?;
     let definitions = client.backend.definitions();
     let previous = definitions.find::<ParsedRoute>(client.tenant, name);
@@ -40,10 +43,26 @@ pub async fn put(
         dead_letter_client::remove_list(client, name, definitions.version).await?;
     }
     let previous = previous.and_then(|stored| stored.fields::<RouteDefinition>().ok());
-    if previous.is_none_or(|previous| previous.feed != requested.feed) {
-        init_offsets(client, name, &route).await?;
+    if previous.is_some_and(|previous| previous.feed == requested.feed) {
+        return writer.commit(draft, if_revision).await;
     }
-    writer.commit(draft, if_revision).await
+    let start = start_offsets(client, &route).await?;
+    // Before the route is stored, so that no later record is missed.
+    let is_initialized = create_offsets(client, name, start.clone()).await?;
+    let result = writer.commit(draft, if_revision).await;
+    if result.is_ok() && !is_initialized {
+        let reset = client
+            .backend
+            .set_group_offsets(group(client.tenant, name), Some(start), client.remaining());
+        let reset = client.finish(reset).await.map_err(TenantCallError::Write)?;
+        reset.map_err(|refused| Conflict(refused.0))?;
+    }
+    if matches!(result, Ok(_) | Err(PreconditionFailed(_))) {
+        if let Err(error) = clear_other_feeds(client, name).await {
+            warn!(route = name, %error, "failed to clear the route's offsets in other feeds");
+        }
+    }
+    result
 }
 
 /// The leader of each shard removes the dead letters when it sees the change.
@@ -69,8 +88,7 @@ fn check_capacity(client: TenantClient<'_>, definitions: &Definitions) -> Result
     Ok(())
 }
 
-/// Commits a route's start offsets before the route is created, so that no later record is missed.
-async fn init_offsets(client: TenantClient<'_>, name: &str, route: &ParsedRoute) -> Result<(), DefinitionError> {
+async fn start_offsets(client: TenantClient<'_>, route: &ParsedRoute) -> Result<Cursors, TenantCallError> {
     let backend = client.backend;
     let from = match route.definition.from {
         RouteStartOffset::End => FeedStart::End,
@@ -82,11 +100,63 @@ async fn init_offsets(client: TenantClient<'_>, name: &str, route: &ParsedRoute)
         let metadata = String::new();
         Ok::<_, TenantCallError>((partition, FeedCursor { next, metadata }))
     });
-    let cursors = try_join_all(requests).await?;
-    for cursors in [None, Some(cursors.into_iter().collect())] {
-        let moved = backend.set_group_offsets(group(client.tenant, name), cursors, client.remaining());
-        let moved = client.finish(moved).await.map_err(TenantCallError::Write)?;
-        moved.map_err(|refused| Conflict(refused.0))?;
+    Ok(try_join_all(requests).await?.into_iter().collect())
+}
+
+/// Returns `false` if the feed has offsets already. They are either stale or those of a concurrent request.
+async fn create_offsets(client: TenantClient<'_>, name: &str, start: Cursors) -> Result<bool, DefinitionError> {
+    let has_offsets = |stored: &FeedGroup| start.keys().any(|partition| stored.cursors.contains_key(partition));
+    let stored = read_offsets(client, name).await?;
+    if has_offsets(&stored) {
+        return Ok(false);
     }
-    Ok(())
+    let result = commit_offsets(client, name, ConditionalCommit::new(&stored, start.clone())).await;
+    if matches!(result, Err(Conflict(_))) && has_offsets(&read_offsets(client, name).await?) {
+        return Ok(false);
+    }
+    result.map(|()| true)
+}
+
+/// Offsets in a feed that the stored route does not read would count as lag.
+async fn clear_other_feeds(client: TenantClient<'_>, name: &str) -> Result<(), DefinitionError> {
+    let stored = read_offsets(client, name).await?;
+    let topic = |partition: &FeedPartition| partition.0;
+    if stored.cursors.keys().map(topic).min() == stored.cursors.keys().map(topic).max() {
+        return Ok(());
+    }
+    if !client.backend.sync_catalog(client.remaining()).await {
+        return Err(DefinitionError::StaleCatalog);
+    }
+    let route = client.backend.definitions().find::<ParsedRoute>(client.tenant, name);
+    let Some(route) = route.and_then(|route| route.read_or_skip()) else {
+        return Ok(());
+    };
+    let unset = FeedCursor {
+        next: FeedCursor::UNSET,
+        metadata: String::new(),
+    };
+    let others = stored.cursors.keys().filter(|partition| partition.0 != route.topic);
+    let cursors = others.map(|partition| (*partition, unset.clone())).collect();
+    commit_offsets(client, name, ConditionalCommit::new(&stored, cursors)).await
+}
+
+async fn read_offsets(client: TenantClient<'_>, name: &str) -> Result<FeedGroup, TenantCallError> {
+    let read = client
+        .backend
+        .feed_group(group(client.tenant, name), client.remaining());
+    let stored = client.finish(read).await.map_err(TenantCallError::Read)?;
+    Ok(stored.unwrap_or_default())
+}
+
+async fn commit_offsets(
+    client: TenantClient<'_>,
+    name: &str,
+    commit: ConditionalCommit,
+) -> Result<(), DefinitionError> {
+    let key = group(client.tenant, name);
+    let call = client
+        .backend
+        .commit_offsets_if_unchanged(key, commit, client.remaining());
+    let committed = client.finish(call).await.map_err(TenantCallError::Write)?;
+    committed.map_err(|refused| Conflict(refused.0))
 }
