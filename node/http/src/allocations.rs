@@ -64,6 +64,10 @@ pub fn read(context: &HttpRequestContext, group: &str) -> Result<Option<Allocati
     Ok(find(context, group).ok().map(|stored| stored.read()).transpose()?)
 }
 
+pub fn read_or_skip(context: &HttpRequestContext, group: &str) -> Option<Allocation> {
+    find::<Allocation>(context, group).ok()?.read_or_skip()
+}
+
 pub fn view(allocation: Allocation) -> AllocationSpec {
     let targets = allocation.targets.into_iter().map(|(tenant, weight)| AllocationTarget {
         tenant,

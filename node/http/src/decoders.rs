@@ -2,7 +2,7 @@
 
 use actix_web::{web, HttpResponse};
 use actors::payload::PayloadDecoder;
-use cluster::catalog::{DefinitionDraft, DefinitionKind, InvalidDefinition, StoredDefinition};
+use cluster::catalog::{DefinitionDraft, DefinitionKind, InvalidDefinition, StoredDefinition, UnreadableDefinition};
 use node_analytics::decoder_test;
 use node_api::decoders::{DecoderBody, DecoderList, DecoderTestView, DecoderView};
 use node_api::models::SampleParams;
@@ -10,12 +10,12 @@ use node_base::rfc3339;
 
 use crate::body::HttpRequestBody;
 use crate::context::HttpRequestContext;
-use crate::definitions::{all, find, not_found, remove, tagged, writer, ConditionHeaders};
+use crate::definitions::{all, find, not_found, or_skip, remove, tagged, writer, ConditionHeaders};
 use crate::problem::HttpProblem;
 
 const KIND: DefinitionKind = DefinitionKind::Decoder;
 
-fn view(stored: &StoredDefinition<PayloadDecoder>) -> Result<DecoderView, HttpProblem> {
+fn view(stored: &StoredDefinition<PayloadDecoder>) -> Result<DecoderView, UnreadableDefinition> {
     Ok(DecoderView {
         name: stored.name.clone(),
         decoder: stored.fields()?,
@@ -26,10 +26,10 @@ fn view(stored: &StoredDefinition<PayloadDecoder>) -> Result<DecoderView, HttpPr
 
 #[utoipa::path(get, path = "/api/v1/decoders", tag = "telemetry", operation_id = "listDecoders",
     responses((status = 200, description = "All decoders of the tenant", body = DecoderList)))]
-pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    let mut items = all(&context).iter().map(view).collect::<Result<Vec<_>, _>>()?;
+pub async fn list(context: HttpRequestContext) -> HttpResponse {
+    let mut items: Vec<_> = all(&context).iter().map(view).filter_map(or_skip).collect();
     items.iter_mut().for_each(|item| item.decoder.descriptor = None);
-    Ok(HttpResponse::Ok().json(DecoderList { items }))
+    HttpResponse::Ok().json(DecoderList { items })
 }
 
 #[utoipa::path(get, path = "/api/v1/decoders/{name}", tag = "telemetry", operation_id = "getDecoder",

@@ -57,6 +57,11 @@ pub fn all<T: DefinitionType>(context: &HttpRequestContext) -> Vec<StoredDefinit
     context.app.backend.definitions().list(context.tenant).collect()
 }
 
+/// Logs and omits an unreadable definition, so that it does not fail a whole list.
+pub fn or_skip<V>(view: Result<V, UnreadableDefinition>) -> Option<V> {
+    view.inspect_err(UnreadableDefinition::log).ok()
+}
+
 pub async fn remove<T: DefinitionType>(context: &HttpRequestContext, name: &str) -> Result<HttpResponse, HttpProblem> {
     find::<T>(context, name)?;
     writer(context)?.remove::<T>(name).await?;

@@ -99,8 +99,8 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let groups = admin(&context, ReadEnrollments { tenant, id: None }).await?;
     let items = groups
         .iter()
-        .map(|(id, group)| Ok(group_view(id.clone(), group, allocations::read(&context, id)?)));
-    let items = items.collect::<Result<_, HttpProblem>>()?;
+        .map(|(id, group)| group_view(id.clone(), group, allocations::read_or_skip(&context, id)))
+        .collect();
     Ok(HttpResponse::Ok()
         .insert_header((CACHE_CONTROL, HeaderValue::from_static("no-store")))
         .json(EnrollmentGroupList { items }))
@@ -115,7 +115,10 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
         id: Some(id.to_string()),
     };
     context.app.backend.sync_catalog(SYNC_TIMEOUT).await;
-    one(admin(&context, request).await?, allocations::read(&context, &id)?)
+    one(
+        admin(&context, request).await?,
+        allocations::read_or_skip(&context, &id),
+    )
 }
 
 #[utoipa::path(delete, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "deleteEnrollment",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actix_web::{web, HttpResponse};
 use actors::time::Timestamp;
 use cluster::api::FeedGroup;
-use cluster::catalog::{DefinitionKind, StoredDefinition};
+use cluster::catalog::{DefinitionKind, StoredDefinition, UnreadableDefinition};
 use node_api::routes::{RouteList, RouteSpecBody, RouteStartPosition, RouteView};
 use node_auth::access::permission::Permission;
 use node_base::rfc3339;
@@ -16,7 +16,7 @@ use node_routes::{dead_letter_client, lifecycle};
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
-use super::definitions::{all, find, tagged, writer, ConditionHeaders};
+use super::definitions::{all, find, or_skip, tagged, writer, ConditionHeaders};
 use super::feeds::{ends, EffectiveEndOffsets};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
@@ -32,7 +32,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         let totals = dead_letter_client::totals(context.client()).await;
         for stored in &routes {
             let group = groups.get(&definition::group(context.tenant, &stored.name));
-            items.push(view(stored, group, &ends, totals.as_ref())?);
+            items.extend(or_skip(view(stored, group, &ends, totals.as_ref())));
         }
     }
     Ok(HttpResponse::Ok().json(RouteList { items }))
@@ -102,7 +102,7 @@ fn view(
     group: Option<&FeedGroup>,
     ends: &EffectiveEndOffsets,
     dead_letters: Option<&BTreeMap<String, (u64, u64)>>,
-) -> Result<RouteView, HttpProblem> {
+) -> Result<RouteView, UnreadableDefinition> {
     let (dead_letters, dead_letters_dropped) = dead_letters
         .map(|all| all.get(&stored.name).copied().unwrap_or_default())
         .unzip();

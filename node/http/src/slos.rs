@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use crate::auth::Principal;
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{params, HttpAppState, HttpRequestContext};
-use crate::definitions::{find, remove, tagged, writer, ConditionHeaders};
+use crate::definitions::{find, or_skip, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
 
 /// Parts of routes whose duration the caller determines. Only their failures are bad.
@@ -47,7 +47,7 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     for tenant in &tenants {
         for stored in definitions.list(tenant.id) {
             let status = statuses.get(&(tenant.id, stored.name.clone()));
-            items.push(view(&tenant.name, &stored, status, cluster.clock().now())?);
+            items.extend(or_skip(view(&tenant.name, &stored, status, cluster.clock().now())));
         }
     }
     Ok(HttpResponse::Ok().json(SloList { items }))

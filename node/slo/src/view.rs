@@ -22,7 +22,7 @@ pub fn view(
         name: stored.name.clone(),
         tenant: tenant.to_owned(),
         spec: stored.fields()?,
-        since: rfc3339::text(stored.read()?.since),
+        since: rfc3339::text(stored.read_or_skip().map_or(stored.record.changed, |it| it.since)),
         updated_at: rfc3339::text(stored.record.changed),
         by: stored.record.changed_by.clone(),
         state: "stale".to_owned(),

@@ -5,6 +5,7 @@ mod grafana;
 use actix_web::{web, HttpResponse};
 use cluster::catalog::{
     DefinitionDraft, DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition, StoredDefinition,
+    UnreadableDefinition,
 };
 use node_api::dashboards::{DashboardList, DashboardSpec, DashboardView};
 use node_base::rfc3339;
@@ -12,7 +13,7 @@ use serde_json::json;
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::HttpRequestContext;
-use crate::definitions::{all, find, remove, tagged, writer, ConditionHeaders};
+use crate::definitions::{all, find, or_skip, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{HttpProblem, ProblemKind};
 
 struct Dashboard(DashboardSpec);
@@ -29,7 +30,7 @@ impl DefinitionType for Dashboard {
     responses((status = 200, description = "The tenant's dashboards, ordered by name", body = DashboardList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     context.reserve_page().await?;
-    let items = all(&context).iter().map(view).collect::<Result<_, _>>()?;
+    let items = all(&context).iter().map(view).filter_map(or_skip).collect();
     Ok(HttpResponse::Ok().json(DashboardList { items }))
 }
 
@@ -78,7 +79,7 @@ fn respond(stored: &StoredDefinition<Dashboard>) -> Result<HttpResponse, HttpPro
     Ok(tagged(stored).json(view(stored)?))
 }
 
-fn view(stored: &StoredDefinition<Dashboard>) -> Result<DashboardView, HttpProblem> {
+fn view(stored: &StoredDefinition<Dashboard>) -> Result<DashboardView, UnreadableDefinition> {
     let DashboardSpec { title, panels } = stored.read()?.0;
     Ok(DashboardView {
         name: stored.name.clone(),

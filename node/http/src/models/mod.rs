@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{params, HttpRequestContext};
-use crate::definitions::{find, not_found, remove, tagged, writer, ConditionHeaders};
+use crate::definitions::{find, not_found, or_skip, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{HttpProblem, ProblemKind};
 use crate::respond::bad_param;
 
@@ -140,11 +140,12 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let list = blocking(move || {
         let mut items = Vec::new();
         for stored in definitions.list(tenant) {
-            items.extend(installed(&rules, &definitions, &stored)?.map(|model| view(&model, &stored.record)));
+            let model = or_skip(installed(&rules, &definitions, &stored)).flatten();
+            items.extend(model.map(|model| view(&model, &stored.record)));
         }
-        Ok::<_, UnreadableDefinition>(ModelList { items })
+        ModelList { items }
     });
-    Ok(HttpResponse::Ok().json(list.await??))
+    Ok(HttpResponse::Ok().json(list.await?))
 }
 
 #[utoipa::path(get, path = "/api/v1/models/{id}", tag = "models", operation_id = "getModel",

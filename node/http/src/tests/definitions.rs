@@ -65,6 +65,9 @@ async fn unreadable_definitions_are_reported_and_can_be_replaced_or_deleted() {
             let text = server.get(&path).await.expect(status).text;
             assert!(text.contains("replace or delete it"), "{path}: {text}");
         }
+        if matches!(kind, Rule | Decoder | Dashboard | Table | Model) {
+            server.get(collection).await.expect(200);
+        }
         if let Some(body) = replacement {
             server.send_json("PUT", &path, body).await.expect(200);
             server.get(&path).await.expect(200);
