@@ -9,7 +9,7 @@ use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::admin::{AdminRejection, AdminRejectionKind, AnyAdminRequest, PutEnrollment};
 use cluster::catalog::policy::WhichKey;
-use cluster::catalog::{PolicyChange, UnreadableDefinition};
+use cluster::catalog::PolicyChange;
 use cluster::state_kinds::{InRewrap, RowKind};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use futures::TryFutureExt as _;
@@ -23,7 +23,7 @@ const CONCURRENCY: usize = 32;
 enum RewrapOutcome {
     Wrapped,
     Unchanged,
-    RootKeyMissing,
+    OutOfReach,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -47,8 +47,6 @@ pub enum RewrapError {
     /// The catalog rejected the change to a policy or to the device CA.
     #[error(transparent)]
     Rejected(AdminRejection),
-    #[error(transparent)]
-    Unreadable(#[from] UnreadableDefinition),
     #[error(transparent)]
     Call(#[from] TenantCallError),
 }
@@ -128,9 +126,7 @@ impl<'a> KeyRewrap<'a> {
                     CommandResponse::Credentials { credentials, etag, .. } => (credentials, etag),
                     other => return Err(TenantCallError::UnexpectedReply(other.into()).into()),
                 },
-                Err(CallError::Refused(Refusal::RootKeyUnavailable { .. })) => {
-                    return Ok(RewrapOutcome::RootKeyMissing)
-                }
+                Err(CallError::Refused(Refusal::RootKeyUnavailable { .. })) => return Ok(RewrapOutcome::OutOfReach),
                 // The device was deleted concurrently.
                 Err(CallError::Refused(Refusal::NotRegistered)) => return Ok(RewrapOutcome::Unchanged),
                 Err(error) => return Err(TenantCallError::Read(error).into()),
@@ -152,8 +148,14 @@ impl<'a> KeyRewrap<'a> {
     }
 
     async fn device_ca(&mut self) -> Result<(), RewrapError> {
-        let Some((mut ca, revision)) = DeviceCa::read(&self.client.backend.definitions(), self.client.tenant)? else {
-            return Ok(());
+        let (mut ca, revision) = match DeviceCa::read(&self.client.backend.definitions(), self.client.tenant) {
+            Ok(Some(stored)) => stored,
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                error.log();
+                self.count(error.to_string(), RewrapOutcome::OutOfReach);
+                return Ok(());
+            }
         };
         let outcome = match ca.rewrap(self.client.tenant, self.roots) {
             Ok(true) => {
@@ -162,7 +164,7 @@ impl<'a> KeyRewrap<'a> {
                 RewrapOutcome::Wrapped
             }
             Ok(false) => RewrapOutcome::Unchanged,
-            Err(_) => RewrapOutcome::RootKeyMissing,
+            Err(_) => RewrapOutcome::OutOfReach,
         };
         self.count("device CA".to_owned(), outcome);
         Ok(())
@@ -180,7 +182,7 @@ impl<'a> KeyRewrap<'a> {
                 continue;
             }
             let Ok(plain) = group.with_plaintext_keys((self.client.tenant, id), self.roots) else {
-                self.count(name, RewrapOutcome::RootKeyMissing);
+                self.count(name, RewrapOutcome::OutOfReach);
                 continue;
             };
             let request = PutEnrollment {
@@ -200,7 +202,7 @@ impl<'a> KeyRewrap<'a> {
         let access = self.client.backend.access().borrow().clone();
         for (name, policy) in access.policies_of(self.client.tenant) {
             let Ok(plain) = policy.with_plaintext_keys((self.client.tenant, name), self.roots) else {
-                self.count(format!("policy {name}"), RewrapOutcome::RootKeyMissing);
+                self.count(format!("policy {name}"), RewrapOutcome::OutOfReach);
                 continue;
             };
             let keys = [
@@ -247,7 +249,7 @@ impl<'a> KeyRewrap<'a> {
         match outcome {
             RewrapOutcome::Wrapped => self.report.wrapped += 1,
             RewrapOutcome::Unchanged => {}
-            RewrapOutcome::RootKeyMissing => self.report.out_of_reach.push(name),
+            RewrapOutcome::OutOfReach => self.report.out_of_reach.push(name),
         }
     }
 }

@@ -92,7 +92,6 @@ impl From<RewrapError> for HttpProblem {
             RewrapError::Contended(_) => ProblemKind::Overloaded,
             RewrapError::GroupRejected(cause) => return membership::problem(cause, ProblemKind::EnrollmentNotFound),
             RewrapError::Rejected(cause) => return membership::problem(cause, ProblemKind::RouteNotFound),
-            RewrapError::Unreadable(error) => return error.into(),
             RewrapError::Call(error) => return error.into(),
         };
         Self::new(kind, error.to_string())
