@@ -34,9 +34,12 @@ const SHARED_FILES: [(&str, &str); 12] = [
     ("oidc", "ca_file"),
 ];
 /// Keys that are specific to the template node and are not copied.
-const NODE_SPECIFIC_KEYS: [(&str, &str); 4] = [
+const NODE_SPECIFIC_KEYS: [(&str, &str); 7] = [
     ("cluster", "advertised_host"),
     ("cluster", "announce"),
+    ("kafka", "advertised"),
+    ("listen", "kafkas"),
+    ("listen", "postgres_tls"),
     ("tls", "peer_cert_file"),
     ("tls", "peer_key_file"),
 ];
@@ -68,6 +71,7 @@ impl ClusterDirectory {
         let mut copier = FileCopier {
             from: &template.dir,
             to: &node.dir,
+            prefix: &node.dir,
             result: Ok(()),
         };
         for (section, key) in SHARED_KEYS {
@@ -103,6 +107,8 @@ pub fn read_document(file: &Path) -> Result<DocumentMut, CliError> {
 struct FileCopier<'a> {
     from: &'a Path,
     to: &'a Path,
+    /// Replaces `from` in absolute paths.
+    prefix: &'a Path,
     /// The first failure.
     result: Result<(), CliError>,
 }
@@ -136,7 +142,7 @@ impl VisitMut for FileCopier<'_> {
         };
         self.result = self.copy(&relative).map_err(failed);
         if Path::new(text.value()).is_absolute() {
-            *text = Formatted::new(self.to.join(relative).to_string_lossy().into_owned());
+            *text = Formatted::new(self.prefix.join(relative).to_string_lossy().into_owned());
         }
     }
 }
@@ -149,12 +155,13 @@ impl VisitMut for FileCopier<'_> {
 pub fn configure_invited(directory: &ClusterDirectory, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
     let template = &directory.file.nodes[0];
     let text = node_config::read_text(&template.config).map_err(bad_config)?;
-    let mut document = directory.with_shared_settings(node, to_join_config(&text, join, true)?)?;
+    let mut document = to_join_config(&text, join, true)?;
     for (section, key) in NODE_SPECIFIC_KEYS {
         if let Some(section) = document.get_mut(section).and_then(Item::as_table_like_mut) {
             section.remove(key);
         }
     }
+    copy_own_files(&mut document, &template.dir, &node.dir)?;
     for (section, key) in SHARED_FILES {
         if let Some(file) = string_value(&document, section, key).map(|file| template.dir.join(file)) {
             let name = key.trim_end_matches("_file");
@@ -181,6 +188,28 @@ pub fn configure_invited(directory: &ClusterDirectory, node: &NodeEntry, join: &
         let _ = fs::remove_file(&node.config);
         bad_config(error)
     })
+}
+
+/// Copies the files of the shared settings, except for [`SHARED_FILES`]. Paths become relative, because `to` is moved.
+fn copy_own_files(document: &mut DocumentMut, from: &Path, to: &Path) -> Result<(), CliError> {
+    let mut copier = FileCopier {
+        from,
+        to,
+        prefix: Path::new("."),
+        result: Ok(()),
+    };
+    for (section, item) in document.iter_mut() {
+        let Some(table) = item.as_table_like_mut() else {
+            copier.visit_item_mut(item);
+            continue;
+        };
+        for (key, item) in table.iter_mut() {
+            if !NODE_SECTIONS.contains(&section.get()) && !SHARED_FILES.contains(&(section.get(), key.get())) {
+                copier.visit_item_mut(item);
+            }
+        }
+    }
+    copier.result
 }
 
 fn string_value<'a>(document: &'a DocumentMut, section: &str, key: &str) -> Option<&'a str> {
@@ -291,6 +320,20 @@ mod tests {
             !written.contains_key("devices") && !written.contains_key("kafka"),
             "{written}"
         );
+    }
+
+    #[test]
+    fn invitation_has_relative_paths_and_no_second_root_key() {
+        let from = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
+        let token = from.path().join("token");
+        fs::write(&token, "1").unwrap();
+        fs::write(from.path().join("keys"), "2").unwrap();
+        let text = format!("security.root_key_file = 'keys'\nother.file = '{}'", token.display());
+        let mut document = parse_generated(&text);
+        copy_own_files(&mut document, from.path(), to.path()).unwrap();
+        assert_eq!(string_value(&document, "other", "file"), Some("./token"));
+        assert!(to.path().join("token").exists() && !to.path().join("keys").exists());
     }
 
     #[test]
