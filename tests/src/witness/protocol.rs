@@ -118,9 +118,11 @@ impl<'a> PacketReader<'a> {
                 packet_id: if first & 0x06 == 0 { None } else { Some(self.u16()?) },
                 payload: self.properties().map(|_| self.rest.to_vec())?,
             },
+            0x40 if self.version != MQTT_5 && self.rest.len() != 2 => return None,
             0x40 => match (self.u16()?, self.byte().unwrap_or(0)) {
                 (id, code @ 0x80..) => WitnessPacket::Puback(id, PubackOutcome::Refused(code)),
-                (id, _) => WitnessPacket::Puback(id, PubackOutcome::Stored(self.properties()?.receipt)),
+                (id, 0 | 0x10) => WitnessPacket::Puback(id, PubackOutcome::Stored(self.properties()?.receipt)),
+                _ => return None,
             },
             0x90 => WitnessPacket::Suback(*self.rest.last()?),
             0xd0 => WitnessPacket::Pingresp,
@@ -192,9 +194,13 @@ mod tests {
             (&full[..], stored(Some(WitnessReceipt { index: 3, seq: 4 }))),
             (&full[..33], Ok(None)),
             (&b"\x40\x02\0\x07"[..], stored(None)),
+            (&b"\x40\x03\0\x07\x10"[..], stored(None)),
+            (&b"\x40\x03\0\x07\x01"[..], Err(WitnessProtocolError)),
             (&b"\x40\x04\0\x07\0\x01"[..], Err(WitnessProtocolError)),
         ] {
             assert_eq!(read(MQTT_5, &mut bytes.into()), expected, "{bytes:?}");
         }
+        let too_long = &b"\x40\x03\0\x07\0"[..];
+        assert_eq!(read(MQTT_311, &mut too_long.into()), Err(WitnessProtocolError));
     }
 }
