@@ -69,15 +69,19 @@ impl Archive {
             tenants: Arc::default(),
             thread: Arbiter::new().handle(),
         };
-        let scheduled = archive.clone();
-        archive.thread.spawn_fn(move || {
+        archive.thread.spawn_fn(|| {
             if let Err(error) = rustix::process::nice(NICE) {
                 tracing::warn!(%error, "failed to lower the priority of the archive thread");
             }
-            if scheduled.is_enabled() {
-                actix_rt::spawn(scheduler::run(scheduled));
-            }
         });
+        if archive.is_enabled() {
+            let scheduled = archive.clone();
+            let run = move || scheduler::run(scheduled.clone());
+            archive
+                .context
+                .cluster
+                .supervise(&archive.thread, "the archive scheduler", run);
+        }
         Ok(archive)
     }
 

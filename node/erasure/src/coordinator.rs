@@ -103,7 +103,7 @@ fn report_backlog(service: &ErasureService, unfinished: &[ErasureRecord]) {
 /// Reopens the erasures that ran without a backup store, each time this node becomes the catalog's leader.
 pub(crate) async fn complete_backup_records(service: ErasureService) {
     let (cluster, mut is_complete) = (&service.cluster, false);
-    while service.backups.is_some() {
+    loop {
         cluster::aligned_tick::sleep(TICK).await;
         let is_leader = cluster.leader(ShardId::CATALOG) == Some(cluster.gateway().node) && cluster.caught_up();
         if !is_leader || is_complete {

@@ -2,6 +2,7 @@
 
 use node_regions::StampService;
 use std::fmt;
+use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,13 +67,17 @@ impl ErasureService {
             created: Arc::default(),
             thread: Arbiter::new().handle(),
         };
-        let moved = service.clone();
-        service.thread.spawn_fn(move || {
-            actix_rt::spawn(coordinator::expire_records(moved.clone()));
-            actix_rt::spawn(coordinator::complete_backup_records(moved.clone()));
-            actix_rt::spawn(coordinator::run(moved));
-        });
+        service.supervise("the erasure record expiry", coordinator::expire_records);
+        if service.backups.is_some() {
+            service.supervise("the erasure backup check", coordinator::complete_backup_records);
+        }
+        service.supervise("the erasure coordinator", coordinator::run);
         service
+    }
+
+    fn supervise<F: Future<Output = ()> + 'static>(&self, name: &'static str, run: fn(Self) -> F) {
+        let service = self.clone();
+        self.cluster.supervise(&self.thread, name, move || run(service.clone()));
     }
 
     /// The next catalog leader resumes the unfinished erasures.

@@ -2,14 +2,18 @@
 //! own thread, so that a slow destination does not delay devices or API requests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::{pending, Future};
+use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_rt::Arbiter;
 use actors::id::{ShardId, ShardMap, TenantId};
-use cluster::aligned_tick;
 use cluster::catalog::{DefinitionKey, Tenants};
+use cluster::fitness::{NodeHealth, UnhealthyReason};
+use cluster::{aligned_tick, Cluster};
+use futures::FutureExt as _;
 use node_backend::Backend;
 use node_config::destinations::{Destination, Destinations};
 use tokio::sync::{oneshot, watch};
@@ -50,7 +54,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    pub fn start(config: RoutesConfig) -> Self {
+    pub fn start(cluster: &Cluster, config: RoutesConfig) -> Self {
         let (stop, arbiter) = (CancellationToken::new(), Arbiter::new());
         let (destinations, known) = watch::channel(Arc::default());
         let (end, finished) = oneshot::channel();
@@ -61,14 +65,22 @@ impl Routes {
             links: config.links.clone(),
         };
         let scheduler_stop = stop.clone();
+        cluster.supervise(&arbiter.handle(), "the notification scheduler", move || {
+            // It ends only on request, which the supervisor must not count as a failure.
+            notifications::run(scheduler.clone(), scheduler_stop.clone()).then(|()| pending::<()>())
+        });
+        let health = cluster.health();
         arbiter.spawn(async move {
             // Affects only this thread.
             if let Err(error) = rustix::process::nice(NICE) {
                 warn!(%error, "failed to lower the priority of the routes thread");
             }
-            let notices = actix_rt::spawn(notifications::run(scheduler, scheduler_stop));
-            let _ = actix_rt::spawn(supervise(config, known, stopped)).await;
-            let _ = notices.await;
+            let reconciler = actix_rt::spawn(report_panic(
+                health.clone(),
+                "the route reconciler",
+                supervise(config, known, stopped, health),
+            ));
+            let _ = reconciler.await;
             let _ = end.send(());
         });
         Self {
@@ -120,7 +132,22 @@ struct RouteSupervisor {
     converged: Option<(u64, Arc<Tenants>, Arc<Destinations>)>,
 }
 
-async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinations>>, stop: CancellationToken) {
+/// For tasks that share state with the running workers, and therefore cannot restart.
+async fn report_panic(health: Arc<NodeHealth>, name: &'static str, task: impl Future<Output = ()>) {
+    if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+        health.report(
+            UnhealthyReason::TaskFailed,
+            Some(format!("{name} panicked; restart the node")),
+        );
+    }
+}
+
+async fn supervise(
+    config: RoutesConfig,
+    destinations: watch::Receiver<Arc<Destinations>>,
+    stop: CancellationToken,
+    health: Arc<NodeHealth>,
+) {
     let mut supervisor = RouteSupervisor {
         me: RouteOwner {
             node: config.backend.node(),
@@ -134,7 +161,7 @@ async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Desti
         config,
     };
     let monitor = dead_letters::monitor(supervisor.config.backend.clone(), supervisor.replays.clone());
-    let monitor = tokio::task::spawn_local(monitor);
+    let monitor = tokio::task::spawn_local(report_panic(health, "the dead-letter monitor", monitor));
     loop {
         supervisor.reconcile(&destinations.borrow().clone());
         tokio::select! {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_rt::Arbiter;
 use cluster::fitness::UnhealthyReason;
 use cluster::Cluster;
 use node_archive::{Archive, ArchiveSettings, WorkerProgram};
@@ -106,7 +107,10 @@ fn start_archive(config: &NodeConfig, cluster: &Cluster) -> Result<Archive, Serv
         source,
     })?;
     if archive.is_enabled() {
-        actix_rt::spawn(report_health(archive.clone(), cluster.clone()));
+        let monitored = archive.clone();
+        let node = cluster.clone();
+        let run = move || report_health(monitored.clone(), node.clone());
+        cluster.supervise(&Arbiter::current(), "the archive health check", run);
     }
     Ok(archive)
 }

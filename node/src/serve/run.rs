@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use actix_rt::Arbiter;
 use cluster::api::ClusterStartError;
 use cluster::env::SystemEnv;
 use cluster::fitness::UnhealthyReason;
@@ -303,7 +304,10 @@ fn start_listeners(
     let listen = |what, addr| move |source| ServeError::Listen { what, addr, source };
     let limiters = ShardLimiters::new(config.cluster.shards);
     let audit = AuditBuffer::new();
-    tokio::spawn(audit.clone().run_flush_loop(Arc::new(cluster.clone())));
+    let buffer = audit.clone();
+    let node = cluster.clone();
+    let flush = move || buffer.clone().run_flush_loop(Arc::new(node.clone()));
+    cluster.supervise(&Arbiter::current(), "the audit flush", flush);
     let registrar = Some(listeners::registrar(config, cluster, audit.clone()));
     let dependencies = ListenerDependencies {
         tls,

@@ -1,5 +1,6 @@
 //! Publishes the security settings that are in effect, and starts to monitor device certificates.
 
+use actix_rt::Arbiter;
 use cluster::Cluster;
 use node_api::security::{NodeCertificateView, SecuritySettingsView, StoreEncryptionView};
 use node_auth::identity::SecurityMode;
@@ -21,8 +22,11 @@ pub fn report(control: &Control, cluster: &Cluster) {
     control.on_reload(move |current| {
         node.set_security_settings(serde_json::json!(settings(&start, current, keys.is_enabled)).to_string())
     });
-    let backend = KeyWrapping(cluster.clone());
-    actix_rt::spawn(async move { node_est::expiry::monitor(&backend).await });
+    let node = cluster.clone();
+    cluster.supervise(&Arbiter::current(), "the certificate expiry monitor", move || {
+        let backend = KeyWrapping(node.clone());
+        async move { node_est::expiry::monitor(&backend).await }
+    });
 }
 
 /// Reloadable keys come from `current`, and the others from `start`.

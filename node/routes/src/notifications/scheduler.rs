@@ -40,6 +40,7 @@ const CALL_TIMEOUT_MS: u64 = 10 * 60_000;
 /// Maximum notifications in one request to a broker or an Alertmanager.
 const GROUP_MAX: usize = 500;
 
+#[derive(Clone)]
 pub struct NotificationScheduler {
     pub backend: Arc<dyn Backend>,
     pub destinations: watch::Receiver<Arc<Destinations>>,
