@@ -104,11 +104,7 @@ fn waiting_publish_is_not_overtaken() {
         bench.fake.set_full(false);
         bench.fake.release();
         for packet_id in 1..=3 {
-            let ack = client.puback().await;
-            assert_eq!(
-                (ack.packet_id.get(), ack.reason_code),
-                (packet_id, v5::PublishAckReason::Success)
-            );
+            client.expect_accepted(packet_id).await;
         }
         assert_eq!(bench.fake.bodies("lamp"), ["first", "second", "third"]);
     });

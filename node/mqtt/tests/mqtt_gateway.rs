@@ -5,27 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::mqtt_support::fake::CommandFault;
-use crate::mqtt_support::{eventually, with_gateway, Client3, Client5, GatewayFixture};
-use actors::device::{CloudToDeviceMessage, Command, OpenSession, Precondition, RegistrationStatus};
-use actors::id::{DeviceId, GatewayId};
+use crate::mqtt_support::{
+    child_of_hub, eventually, merge_desired, opened_at, subscribe5, with_gateway, Client3, Client5, GatewayFixture,
+};
+use actors::device::{CloudToDeviceMessage, Command, Precondition, RegistrationStatus};
+use actors::id::GatewayId;
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::{Publish, QoS};
-use rmqtt_codec::v5::{Packet, PublishAck, PublishAckReason, Subscribe, SubscribeAckReason, SubscriptionOptions};
-
-fn device(id: &str) -> DeviceId {
-    DeviceId::parse(id).unwrap()
-}
+use rmqtt_codec::v5::{Packet, PublishAck, PublishAckReason, SubscribeAckReason};
 
 /// Registers children of `hub`.
 fn register(bench: &GatewayFixture, children: &[&str]) {
     for child in children {
-        let put = Command::PutDevice {
-            status: RegistrationStatus::Enabled,
-            condition: Precondition::None,
-            gateway: Some(device("hub")),
-            credentials: None,
-        };
-        bench.fake.operate(child, put).unwrap();
+        child_of_hub(bench, child, RegistrationStatus::Enabled);
     }
 }
 
@@ -46,11 +38,7 @@ fn pubacks_keep_publish_order_across_children() {
         // Releases the newest first.
         bench.fake.release();
         for packet_id in 1..=4 {
-            let ack = hub.puback().await;
-            assert_eq!(
-                (ack.packet_id.get(), ack.reason_code),
-                (packet_id, PublishAckReason::Success)
-            );
+            hub.expect_accepted(packet_id).await;
         }
         assert_eq!(bench.fake.bodies("a"), ["x", "x"]);
         assert_eq!(bench.fake.bodies("hub"), ["x"]);
@@ -114,25 +102,10 @@ fn in_flight_publishes_are_stored_once_after_takeover() {
             bench.fake.bodies("a").len() == 2
         })
         .await;
-        let own = Command::OpenSession(Box::new(OpenSession {
-            gateway: GatewayId { node: 9, boot: 9 },
-            clean_start: true,
-            expiry_secs: 0,
-            keep_alive_secs: 60,
-            protocol: 5,
-            will: None,
-            via: None,
-            proof: actors::device::AuthProof::Nothing,
-            connect_id: 0,
-            model: None,
-        }));
+        let own = opened_at(GatewayId { node: 9, boot: 9 });
         bench.fake.operate("a", own).unwrap();
         for packet_id in [2, 3] {
-            let ack = hub.puback().await;
-            assert_eq!(
-                (ack.packet_id.get(), ack.reason_code),
-                (packet_id, PublishAckReason::Success)
-            );
+            hub.expect_accepted(packet_id).await;
         }
         assert_eq!(bench.fake.bodies("a"), ["1", "2", "3"]);
     });
@@ -208,16 +181,7 @@ fn one_suback_covers_all_devices() {
         ];
         assert_eq!(granted, expected);
         for child in ["a", "b", "hub"] {
-            let write = Command::UpdateTwin {
-                origin: actors::device::WriteOrigin::Operator,
-                writes: vec![actors::device::SectionWrite {
-                    section: actors::device::TwinSection::Desired,
-                    mode: actors::device::WriteMode::Merge,
-                    json: r#"{"on":true}"#.into(),
-                }],
-                condition: None,
-            };
-            bench.fake.operate(child, write).unwrap();
+            bench.fake.operate(child, merge_desired(r#"{"on":true}"#)).unwrap();
             let publish = hub.published().await;
             assert_eq!(publish.topic, format!("devices/{child}/twin/desired"));
             assert_eq!(publish.qos == QoS::AtLeastOnce, child == "a");
@@ -273,10 +237,7 @@ fn marker_of_unassigned_child_is_dropped() {
             hub.subscribe(&[(filter, QoS::AtLeastOnce)]).await;
         }
         drop(hub);
-        eventually("the gateway device is offline", || {
-            bench.fake.state("hub").connected_via().is_none()
-        })
-        .await;
+        bench.until_offline("hub").await;
         let unassign = Command::PatchDevice {
             status: None,
             condition: Precondition::None,
@@ -380,16 +341,7 @@ fn child_messages_arrive_in_order_within_window() {
 }
 
 fn subscribe(filter: &str) -> Packet {
-    let options = SubscriptionOptions {
-        qos: QoS::AtLeastOnce,
-        ..SubscriptionOptions::default()
-    };
-    Packet::Subscribe(Subscribe {
-        packet_id: 9.try_into().unwrap(),
-        id: None,
-        user_properties: Vec::new(),
-        topic_filters: vec![(filter.into(), options)],
-    })
+    subscribe5(9, &[(filter, QoS::AtLeastOnce)])
 }
 
 /// A child that connects directly receives its own messages. After it disconnects, they go through the gateway again,
@@ -454,10 +406,7 @@ fn child_messages_survive_lost_requests() {
         assert_eq!(deliveries(), 1);
         // Disconnect without acknowledging anything.
         drop(hub);
-        eventually("the child is offline", || {
-            bench.fake.state("a").connected_via().is_none()
-        })
-        .await;
+        bench.until_offline("a").await;
         let (mut hub, _) = Client5::open(&bench, "hub", persistent).await;
         let again = hub.published().await;
         assert_eq!(again.topic, "devices/a/messages/first");

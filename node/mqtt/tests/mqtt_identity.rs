@@ -3,10 +3,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::mqtt_support::{eventually, publish, with_gateway, Client3, GatewayFixture};
-use actors::device::{
-    Command, DeviceCredentials, Precondition, SecretKey, SectionWrite, TwinSection, WriteMode, WriteOrigin,
-};
+use crate::mqtt_support::{eventually, merge_desired, subscribe3, with_gateway, Client3, GatewayFixture};
+use actors::device::{Command, DeviceCredentials, Precondition, SecretKey};
 use base64::Engine as _;
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
@@ -84,12 +82,7 @@ fn azure_topics_map_to_same_commands() {
             ("devices/lamp/twin/desired", QoS::AtMostOnce),
             ("#", QoS::AtMostOnce),
         ];
-        let topic_filters = filters.map(|(filter, qos)| (filter.into(), qos)).to_vec();
-        lamp.send(v3::Packet::Subscribe {
-            packet_id: 9.try_into().unwrap(),
-            topic_filters,
-        })
-        .await;
+        lamp.send(subscribe3(9, &filters)).await;
         let Some(v3::Packet::SubscribeAck { status, .. }) = lamp.next().await else {
             panic!("SUBACK expected")
         };
@@ -145,7 +138,7 @@ fn azure_clients_have_no_other_topics() {
         with_gateway(MqttLimits::default(), |bench| async move {
             register(&bench, "lamp");
             let (mut lamp, _) = azure(&bench, "lamp", now_secs() + 600).await;
-            lamp.send(v3::Packet::Publish(publish(1, topic, "{}"))).await;
+            lamp.publish(1, topic, "{}").await;
             let response = lamp.next().await;
             assert!(
                 matches!(response, Some(v3::Packet::PublishAck { .. })),
@@ -162,19 +155,8 @@ fn azure_clients_have_no_other_topics() {
 fn native_device_cannot_use_azure_topics() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let mut desk = Client3::connected(&bench, "desk").await;
-        let write = SectionWrite {
-            section: TwinSection::Desired,
-            mode: WriteMode::Merge,
-            json: "{}".into(),
-        };
-        let update = Command::UpdateTwin {
-            origin: WriteOrigin::Operator,
-            writes: vec![write],
-            condition: None,
-        };
-        bench.fake.operate("desk", update).unwrap();
-        desk.send(v3::Packet::Publish(publish(1, "$iothub/twin/GET/?$rid=1", "")))
-            .await;
+        bench.fake.operate("desk", merge_desired("{}")).unwrap();
+        desk.publish(1, "$iothub/twin/GET/?$rid=1", "").await;
         let response = desk.next().await;
         assert!(matches!(response, Some(v3::Packet::PublishAck { .. })), "{response:?}");
     });

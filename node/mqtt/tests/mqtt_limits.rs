@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::mqtt_support::recorder::{has_metric, metrics};
-use crate::mqtt_support::{eventually, publish5, with_gateway, Client3, Client5, RawConnection};
+use crate::mqtt_support::{eventually, publish5, subscribe5, with_gateway, Client3, Client5, RawConnection};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5;
@@ -112,16 +112,7 @@ fn subscriptions_wait_for_capacity() {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         bench.fake.hold();
         let mut all = lamp.encode(publish5(1, "devices/lamp/telemetry", &"x".repeat(600)));
-        let options = v5::SubscriptionOptions {
-            qos: QoS::AtLeastOnce,
-            ..v5::SubscriptionOptions::default()
-        };
-        all.extend_from_slice(&lamp.encode(v5::Packet::Subscribe(v5::Subscribe {
-            packet_id: 2.try_into().unwrap(),
-            id: None,
-            user_properties: Vec::new(),
-            topic_filters: vec![("devices/lamp/#".into(), options)],
-        })));
+        all.extend_from_slice(&lamp.encode(subscribe5(2, &[("devices/lamp/#", QoS::AtLeastOnce)])));
         all.extend_from_slice(&lamp.encode(v5::Packet::PingRequest));
         lamp.raw.send(&all).await;
         eventually("the publish is submitted", || bench.fake.held() == 1).await;
@@ -301,7 +292,7 @@ fn silent_client_is_closed() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |connect| connect.keep_alive = 1).await;
         assert_eq!(lamp.disconnect_reason().await, DisconnectReasonCode::KeepAliveTimeout);
-        eventually("offline", || bench.fake.state("lamp").connected_via().is_none()).await;
+        bench.until_offline("lamp").await;
     });
 }
 

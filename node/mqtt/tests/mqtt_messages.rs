@@ -131,10 +131,7 @@ fn fetch_is_retried_after_lost_response() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let lamp = Client5::connected(&bench, "lamp").await;
         drop(lamp);
-        eventually("the device is offline", || {
-            bench.fake.state("lamp").connected_via().is_none()
-        })
-        .await;
+        bench.until_offline("lamp").await;
         bench.fake.operate("lamp", message("a")).unwrap();
         bench
             .fake
@@ -191,10 +188,7 @@ fn delivery_respects_receive_maximum() {
 fn long_queue_is_sent_completely() {
     with_gateway(MqttLimits::default(), |bench| async move {
         drop(Client5::connected(&bench, "lamp").await);
-        eventually("the device is offline", || {
-            bench.fake.state("lamp").connected_via().is_none()
-        })
-        .await;
+        bench.until_offline("lamp").await;
         for n in 0..18 {
             bench.fake.operate("lamp", message(&format!("m{n}"))).unwrap();
         }

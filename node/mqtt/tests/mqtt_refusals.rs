@@ -2,9 +2,11 @@
 //! rejected one does not block later ones.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
-use crate::mqtt_support::{eventually, publish, with_gateway, Client3, Client5, GatewayFixture};
-use actors::device::{Command, Precondition, RegistrationStatus, SectionWrite, TwinSection, WriteMode, WriteOrigin};
-use actors::id::DeviceId;
+use crate::mqtt_support::{
+    child_of_hub, eventually, merge_desired, publish, subscribe3, will_of, with_gateway, Client3, Client5,
+    GatewayFixture,
+};
+use actors::device::RegistrationStatus;
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::{v3, v5};
@@ -32,11 +34,7 @@ fn waiting_publishes_keep_their_order() {
         bench.fake.set_full(false);
         for n in 1..=40u16 {
             assert_eq!(old.puback().await, n);
-            let ack = new.puback().await;
-            assert_eq!(
-                (ack.packet_id.get(), ack.reason_code),
-                (n, v5::PublishAckReason::Success)
-            );
+            new.expect_accepted(n).await;
         }
         let all: Vec<String> = (1..=40).map(|n| n.to_string()).collect();
         assert_eq!(bench.fake.bodies("lamp"), all);
@@ -87,10 +85,7 @@ fn disconnect_is_processed_while_publish_waits() {
         bench.fake.set_full(true);
         lamp.publish(1, TOPIC, "a").await;
         lamp.send(v3::Packet::Disconnect).await;
-        eventually("the session ends", || {
-            bench.fake.state("lamp").connected_via().is_none()
-        })
-        .await;
+        bench.until_offline("lamp").await;
         assert!(bench.fake.bodies("lamp").is_empty(), "no will after DISCONNECT");
     });
 }
@@ -131,16 +126,6 @@ fn permanent_rejection_does_not_block_later_publishes() {
         assert_eq!(bench.fake.bodies("lamp"), ["good"]);
         assert!(bench.fake.bodies("other").is_empty());
     });
-}
-
-fn child_of_hub(bench: &GatewayFixture, child: &str, status: RegistrationStatus) {
-    let put = Command::PutDevice {
-        status,
-        condition: Precondition::None,
-        gateway: Some(DeviceId::parse("hub").unwrap()),
-        credentials: None,
-    };
-    bench.fake.operate(child, put).unwrap();
 }
 
 #[test]
@@ -241,17 +226,9 @@ fn disconnect_with_will_can_end_session() {
         let (mut lamp, _) = Client5::open(&bench, "lamp", |connect| {
             connect.session_expiry_interval_secs = 600;
             connect.last_will = Some(v5::LastWill {
-                qos: QoS::AtLeastOnce,
-                retain: false,
                 topic: TOPIC.into(),
-                message: "gone".into(),
                 will_delay_interval_sec: Some(300),
-                correlation_data: None,
-                message_expiry_interval: None,
-                content_type: None,
-                user_properties: Vec::new(),
-                is_utf8_payload: None,
-                response_topic: None,
+                ..will_of("lamp")
             });
         })
         .await;
@@ -264,17 +241,7 @@ fn disconnect_with_will_can_end_session() {
 }
 
 fn change(bench: &GatewayFixture, json: &str) {
-    let write = SectionWrite {
-        section: TwinSection::Desired,
-        mode: WriteMode::Merge,
-        json: json.to_owned(),
-    };
-    let command = Command::UpdateTwin {
-        origin: WriteOrigin::Operator,
-        writes: vec![write],
-        condition: None,
-    };
-    bench.fake.operate("lamp", command).unwrap();
+    bench.fake.operate("lamp", merge_desired(json)).unwrap();
 }
 
 async fn next_desired(lamp: &mut Client3) -> Box<Publish> {
@@ -290,17 +257,11 @@ fn desired_properties_are_sent_after_reconnect() {
     let persistent = |connect: &mut v3::Connect| connect.clean_session = false;
     with_gateway(MqttLimits::default(), |bench| async move {
         let (mut lamp, _) = Client3::open(&bench, "lamp", persistent).await;
-        lamp.send(v3::Packet::Subscribe {
-            packet_id: 3.try_into().unwrap(),
-            topic_filters: vec![("devices/lamp/twin/desired".into(), QoS::AtLeastOnce)],
-        })
-        .await;
+        lamp.send(subscribe3(3, &[("devices/lamp/twin/desired", QoS::AtLeastOnce)]))
+            .await;
         assert!(matches!(lamp.next().await, Some(v3::Packet::SubscribeAck { .. })));
         drop(lamp);
-        eventually("the device is offline", || {
-            bench.fake.state("lamp").connected_via().is_none()
-        })
-        .await;
+        bench.until_offline("lamp").await;
         change(&bench, r#"{"position":1}"#);
         change(&bench, r#"{"speed":2}"#);
         for acknowledges in [false, true] {
@@ -313,10 +274,7 @@ fn desired_properties_are_sent_after_reconnect() {
                 lamp.send(v3::Packet::Disconnect).await;
             }
             drop(lamp);
-            eventually("the device is offline", || {
-                bench.fake.state("lamp").connected_via().is_none()
-            })
-            .await;
+            bench.until_offline("lamp").await;
         }
         let (mut lamp, _) = Client3::open(&bench, "lamp", persistent).await;
         lamp.publish(1, TOPIC, "x").await;

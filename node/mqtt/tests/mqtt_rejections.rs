@@ -2,9 +2,8 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 use crate::mqtt_support::fake::CommandFault;
-use crate::mqtt_support::{eventually, with_gateway, Client3, Client5, GatewayFixture};
-use actors::device::{Command, Precondition, RegistrationStatus, RejectedMessage, REJECTIONS_MAX};
-use actors::id::DeviceId;
+use crate::mqtt_support::{child_of_hub, eventually, with_gateway, Client3, Client5, GatewayFixture};
+use actors::device::{RegistrationStatus, RejectedMessage, REJECTIONS_MAX};
 use actors::level::Level;
 use node_mqtt::MqttLimits;
 use rmqtt_codec::v3;
@@ -102,13 +101,7 @@ fn a_message_for_a_disabled_child_is_recorded_for_its_gateway() {
             ("on", RegistrationStatus::Enabled),
             ("off", RegistrationStatus::Disabled),
         ] {
-            let put = Command::PutDevice {
-                status,
-                condition: Precondition::None,
-                gateway: Some(DeviceId::parse("hub").unwrap()),
-                credentials: None,
-            };
-            bench.fake.operate(child, put).unwrap();
+            child_of_hub(&bench, child, status);
         }
         hub.publish(1, "devices/off/telemetry", "lost").await;
         hub.publish(2, "devices/on/telemetry", "stored").await;

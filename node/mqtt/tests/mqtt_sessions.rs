@@ -3,61 +3,16 @@
 
 use std::time::Duration;
 
-use crate::mqtt_support::{eventually, publish5, with_gateway, Client3, Client5, CommandFault, GatewayFixture};
-use actors::device::{
-    AuthProof, Command, OpenSession, Precondition, Qos, RegistrationStatus, SectionWrite, TwinSection, WriteMode,
-    WriteOrigin,
+use crate::mqtt_support::{
+    eventually, merge_desired, opened_at, publish5, subscribe3, will_of, with_gateway, Client3, Client5, CommandFault,
+    GatewayFixture,
 };
+use actors::device::{Command, Precondition, Qos, RegistrationStatus};
 use actors::id::GatewayId;
 use node_mqtt::port::DevicePort as _;
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
-
-fn desired(json: &str) -> Command {
-    Command::UpdateTwin {
-        origin: WriteOrigin::Operator,
-        writes: vec![SectionWrite {
-            section: TwinSection::Desired,
-            mode: WriteMode::Merge,
-            json: json.to_owned(),
-        }],
-        condition: None,
-    }
-}
-
-/// A will with the body `gone` and no delay.
-fn will_of(id: &str) -> v5::LastWill {
-    v5::LastWill {
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        topic: format!("devices/{id}/telemetry/will").into(),
-        message: "gone".into(),
-        will_delay_interval_sec: None,
-        correlation_data: None,
-        message_expiry_interval: None,
-        content_type: None,
-        user_properties: Vec::new(),
-        is_utf8_payload: None,
-        response_topic: None,
-    }
-}
-
-/// Opens a session without going through the gateway under test.
-fn opened_at(gateway: GatewayId) -> Command {
-    Command::OpenSession(Box::new(OpenSession {
-        gateway,
-        clean_start: true,
-        expiry_secs: 0,
-        keep_alive_secs: 60,
-        protocol: 5,
-        will: None,
-        via: None,
-        proof: AuthProof::Nothing,
-        connect_id: 0,
-        model: None,
-    }))
-}
 
 fn is_connected(bench: &GatewayFixture, id: &str) -> bool {
     bench.fake.state(id).connected_via().is_some()
@@ -287,20 +242,15 @@ fn session_is_present_after_reconnect() {
         let persistent = |connect: &mut v3::Connect| connect.clean_session = false;
         let (mut lamp, ack) = Client3::open(&bench, "lamp", persistent).await;
         assert!(!ack.session_present);
-        let filters = vec![("devices/lamp/twin/#".into(), QoS::AtLeastOnce)];
-        let packet_id = 3.try_into().unwrap();
-        lamp.send(v3::Packet::Subscribe {
-            packet_id,
-            topic_filters: filters,
-        })
-        .await;
+        lamp.send(subscribe3(3, &[("devices/lamp/twin/#", QoS::AtLeastOnce)]))
+            .await;
         assert!(matches!(lamp.next().await, Some(v3::Packet::SubscribeAck { .. })));
         drop(lamp);
         eventually("the loss is committed", || !is_connected(&bench, "lamp")).await;
 
         let (mut lamp, ack) = Client3::open(&bench, "lamp", persistent).await;
         assert!(ack.session_present);
-        bench.fake.operate("lamp", desired(r#"{"lit":true}"#)).unwrap();
+        bench.fake.operate("lamp", merge_desired(r#"{"lit":true}"#)).unwrap();
         match lamp.next().await {
             Some(v3::Packet::Publish(publish)) => {
                 assert_eq!(&*publish.topic, "devices/lamp/twin/desired");
@@ -356,13 +306,13 @@ fn disconnect_suppresses_will_despite_unacked_publish() {
 fn lost_desired_update_is_detected_by_next_update() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
-        bench.fake.operate_silently("lamp", desired(r#"{"n":1}"#));
-        bench.fake.operate_silently("lamp", desired(r#"{"n":2}"#));
+        bench.fake.operate_silently("lamp", merge_desired(r#"{"n":1}"#));
+        bench.fake.operate_silently("lamp", merge_desired(r#"{"n":2}"#));
         lamp.subscribe(&[("devices/lamp/twin/desired", QoS::AtLeastOnce)]).await;
-        bench.fake.operate("lamp", desired(r#"{"n":3}"#)).unwrap();
+        bench.fake.operate("lamp", merge_desired(r#"{"n":3}"#)).unwrap();
         assert_eq!(&*lamp.published().await.topic, "devices/lamp/twin/desired");
-        bench.fake.operate_silently("lamp", desired(r#"{"n":4}"#));
-        bench.fake.operate("lamp", desired(r#"{"n":5}"#)).unwrap();
+        bench.fake.operate_silently("lamp", merge_desired(r#"{"n":4}"#));
+        bench.fake.operate("lamp", merge_desired(r#"{"n":5}"#)).unwrap();
         assert_eq!(
             lamp.disconnect_reason().await,
             v5::DisconnectReasonCode::AdministrativeAction
@@ -376,11 +326,11 @@ fn lost_desired_update_is_detected_after_other_subscriptions() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         lamp.subscribe(&[("devices/lamp/twin/desired", QoS::AtLeastOnce)]).await;
-        bench.fake.operate("lamp", desired(r#"{"n":1}"#)).unwrap();
+        bench.fake.operate("lamp", merge_desired(r#"{"n":1}"#)).unwrap();
         lamp.published().await;
         lamp.subscribe(&[("devices/lamp/methods/#", QoS::AtMostOnce)]).await;
-        bench.fake.operate_silently("lamp", desired(r#"{"n":2}"#));
-        bench.fake.operate("lamp", desired(r#"{"n":3}"#)).unwrap();
+        bench.fake.operate_silently("lamp", merge_desired(r#"{"n":2}"#));
+        bench.fake.operate("lamp", merge_desired(r#"{"n":3}"#)).unwrap();
         assert_eq!(
             lamp.disconnect_reason().await,
             v5::DisconnectReasonCode::AdministrativeAction
@@ -423,7 +373,7 @@ fn twin_is_read_and_reported() {
         let mut lamp = Client5::connected(&bench, "lamp").await;
         let granted = lamp.subscribe(&[("devices/lamp/twin/res/+", QoS::AtLeastOnce)]).await;
         assert_eq!(granted, [v5::SubscribeAckReason::GrantedQos1]);
-        bench.fake.operate("lamp", desired(r#"{"lit":true}"#)).unwrap();
+        bench.fake.operate("lamp", merge_desired(r#"{"lit":true}"#)).unwrap();
 
         lamp.publish(1, "devices/lamp/twin/reported/r1", r#"{"lit":false}"#)
             .await;

@@ -4,9 +4,9 @@
 //! The generative test publishes and subscribes to random topics from a seed. Set `HOLDFAST_SEED` to change it; a
 //! failure reports the seed, round and topic.
 
-use std::num::NonZeroU16;
-
-use crate::mqtt_support::{eventually, publish, publish5, with_gateway, Client3, Client5, GatewayFixture};
+use crate::mqtt_support::{
+    eventually, publish5, subscribe3, subscribe5, with_gateway, Client3, Client5, GatewayFixture,
+};
 use actors::device::{CloudToDeviceMessage, Command, Precondition, RegistrationStatus};
 use actors::device::{SectionWrite, TwinSection, WriteMode, WriteOrigin};
 use actors::id::{DeviceId, DeviceKey, TenantId};
@@ -173,19 +173,6 @@ fn fill(bench: &GatewayFixture, tenant: TenantId, secret: &str) {
     }
 }
 
-fn subscribe5(filter: &str) -> v5::Packet {
-    let options = v5::SubscriptionOptions {
-        qos: QoS::AtLeastOnce,
-        ..v5::SubscriptionOptions::default()
-    };
-    v5::Packet::Subscribe(v5::Subscribe {
-        packet_id: NonZeroU16::new(9).unwrap(),
-        id: None,
-        user_properties: Vec::new(),
-        topic_filters: vec![(filter.to_owned().into(), options)],
-    })
-}
-
 fn text(publish: &Publish) -> String {
     let payload = String::from_utf8_lossy(&publish.payload);
     format!("{} {payload} {:?}\n", publish.topic, publish.properties)
@@ -206,11 +193,13 @@ impl Attacker {
                     let (fresh, response) = native(bench, id, &format!("{id}@acme")).await;
                     assert_eq!(response.reason_code, v5::ConnectAckReason::Success);
                     let connected = client.insert(fresh);
-                    connected.send(subscribe5(&format!("devices/{id}/#"))).await;
+                    connected
+                        .send(subscribe5(9, &[(&format!("devices/{id}/#"), QoS::AtLeastOnce)]))
+                        .await;
                 }
                 let connected = client.as_mut().unwrap();
                 if subscribes {
-                    connected.send(subscribe5(topic)).await;
+                    connected.send(subscribe5(9, &[(topic, QoS::AtLeastOnce)])).await;
                 } else {
                     connected.send(publish5(1, topic, r#"{"x":1}"#)).await;
                 }
@@ -237,28 +226,14 @@ impl Attacker {
                     assert_eq!(response.return_code, v3::ConnectAckReason::ConnectionAccepted);
                     let connected = client.insert(fresh);
                     let filters = ["$iothub/twin/res/#", "devices/azure/messages/devicebound/#"];
-                    let topic_filters = filters.map(|filter| (filter.into(), QoS::AtLeastOnce)).to_vec();
-                    let packet_id = NonZeroU16::new(8).unwrap();
-                    let subscribe = v3::Packet::Subscribe {
-                        packet_id,
-                        topic_filters,
-                    };
-                    connected.send(subscribe).await;
+                    let filters = filters.map(|filter| (filter, QoS::AtLeastOnce));
+                    connected.send(subscribe3(8, &filters)).await;
                 }
                 let connected = client.as_mut().unwrap();
                 if subscribes {
-                    let packet_id = NonZeroU16::new(9).unwrap();
-                    let topic_filters = vec![(topic.to_owned().into(), QoS::AtLeastOnce)];
-                    connected
-                        .send(v3::Packet::Subscribe {
-                            packet_id,
-                            topic_filters,
-                        })
-                        .await;
+                    connected.send(subscribe3(9, &[(topic, QoS::AtLeastOnce)])).await;
                 } else {
-                    connected
-                        .send(v3::Packet::Publish(publish(1, topic, r#"{"x":1}"#)))
-                        .await;
+                    connected.publish(1, topic, r#"{"x":1}"#).await;
                 }
                 connected.send(v3::Packet::PingRequest).await;
                 let mut all = String::new();

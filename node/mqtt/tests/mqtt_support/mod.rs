@@ -9,6 +9,11 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::device::{
+    AuthProof, Command, OpenSession, Precondition, RegistrationStatus, SectionWrite, TwinSection, WriteMode,
+    WriteOrigin,
+};
+use actors::id::{DeviceId, GatewayId};
 use actors::shell::LivePolicy;
 use bytes::BytesMut;
 use node_auth::identity::{Authenticator, HubHosts, SecurityMode};
@@ -31,6 +36,13 @@ pub struct GatewayFixture {
     pub gateway: MqttGateway,
     pub fake: Arc<FakeDevices>,
     pub policy: LivePolicy,
+}
+
+impl GatewayFixture {
+    pub async fn until_offline(&self, id: &str) {
+        let is_offline = || self.fake.state(id).connected_via().is_none();
+        eventually(&format!("{id} is offline"), is_offline).await;
+    }
 }
 
 /// Runs a test against a gateway on two arbiters.
@@ -125,12 +137,17 @@ impl RawConnection {
         all
     }
 
-    async fn read_more(&mut self) -> bool {
-        let read = self.stream.read_buf(&mut self.received);
-        tokio::time::timeout(WAIT_TIMEOUT, read)
-            .await
-            .expect("the server responds")
-            .is_ok_and(|n| n > 0)
+    /// Returns `None` if the server has closed the connection.
+    async fn decode<D: Decoder<Error: std::fmt::Debug>>(&mut self, codec: &mut D) -> Option<D::Item> {
+        loop {
+            if let Some(item) = codec.decode(&mut self.received).unwrap() {
+                return Some(item);
+            }
+            let read = tokio::time::timeout(WAIT_TIMEOUT, self.stream.read_buf(&mut self.received)).await;
+            if !read.expect("the server responds").is_ok_and(|n| n > 0) {
+                return None;
+            }
+        }
     }
 }
 
@@ -184,14 +201,7 @@ impl Client5 {
 
     /// Returns the next packet, or `None` if the server has closed the connection.
     pub async fn next(&mut self) -> Option<v5::Packet> {
-        loop {
-            if let Some((packet, _)) = self.codec.decode(&mut self.raw.received).unwrap() {
-                return Some(packet);
-            }
-            if !self.raw.read_more().await {
-                return None;
-            }
-        }
+        self.raw.decode(&mut self.codec).await.map(|(packet, _)| packet)
     }
 
     pub async fn publish(&mut self, packet_id: u16, topic: &str, body: &str) {
@@ -204,6 +214,13 @@ impl Client5 {
             Some(v5::Packet::PublishAck(ack)) => ack,
             other => panic!("PUBACK expected, got {other:?}"),
         }
+    }
+
+    /// Asserts that the next packet is a successful PUBACK for `packet_id`.
+    pub async fn expect_accepted(&mut self, packet_id: u16) {
+        let ack = self.puback().await;
+        assert_eq!(ack.packet_id.get(), packet_id);
+        assert_eq!(ack.reason_code, v5::PublishAckReason::Success);
     }
 
     /// Returns the reason of the server's DISCONNECT, which must be the only remaining packet.
@@ -227,20 +244,7 @@ impl Client5 {
 
     /// Sends SUBSCRIBE without waiting for the SUBACK.
     pub async fn send_subscribe(&mut self, filters: &[(&str, QoS)]) {
-        let topic_filters = filters.iter().map(|(filter, qos)| {
-            let options = v5::SubscriptionOptions {
-                qos: *qos,
-                ..v5::SubscriptionOptions::default()
-            };
-            ((*filter).into(), options)
-        });
-        let subscribe = v5::Subscribe {
-            packet_id: NonZeroU16::new(9).unwrap(),
-            id: None,
-            user_properties: Vec::new(),
-            topic_filters: topic_filters.collect(),
-        };
-        self.send(v5::Packet::Subscribe(subscribe)).await;
+        self.send(subscribe5(9, filters)).await;
     }
 
     pub async fn published(&mut self) -> Box<Publish> {
@@ -273,6 +277,84 @@ pub fn publish5(packet_id: u16, topic: &str, body: &str) -> v5::Packet {
     let mut publish = publish(packet_id, topic, body);
     publish.properties = Some(v5::PublishProperties::default());
     v5::Packet::Publish(publish)
+}
+
+pub fn subscribe5(packet_id: u16, filters: &[(&str, QoS)]) -> v5::Packet {
+    let topic_filters = filters.iter().map(|(filter, qos)| {
+        let options = v5::SubscriptionOptions {
+            qos: *qos,
+            ..v5::SubscriptionOptions::default()
+        };
+        ((*filter).into(), options)
+    });
+    v5::Packet::Subscribe(v5::Subscribe {
+        packet_id: NonZeroU16::new(packet_id).unwrap(),
+        id: None,
+        user_properties: Vec::new(),
+        topic_filters: topic_filters.collect(),
+    })
+}
+
+pub fn subscribe3(packet_id: u16, filters: &[(&str, QoS)]) -> v3::Packet {
+    v3::Packet::Subscribe {
+        packet_id: NonZeroU16::new(packet_id).unwrap(),
+        topic_filters: filters.iter().map(|&(filter, qos)| (filter.into(), qos)).collect(),
+    }
+}
+
+pub fn merge_desired(json: &str) -> Command {
+    Command::UpdateTwin {
+        origin: WriteOrigin::Operator,
+        writes: vec![SectionWrite {
+            section: TwinSection::Desired,
+            mode: WriteMode::Merge,
+            json: json.to_owned(),
+        }],
+        condition: None,
+    }
+}
+
+/// A will with the body `gone` and no delay.
+pub fn will_of(id: &str) -> v5::LastWill {
+    v5::LastWill {
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        topic: format!("devices/{id}/telemetry/will").into(),
+        message: "gone".into(),
+        will_delay_interval_sec: None,
+        correlation_data: None,
+        message_expiry_interval: None,
+        content_type: None,
+        user_properties: Vec::new(),
+        is_utf8_payload: None,
+        response_topic: None,
+    }
+}
+
+/// Opens a session without going through the gateway under test.
+pub fn opened_at(gateway: GatewayId) -> Command {
+    Command::OpenSession(Box::new(OpenSession {
+        gateway,
+        clean_start: true,
+        expiry_secs: 0,
+        keep_alive_secs: 60,
+        protocol: 5,
+        will: None,
+        via: None,
+        proof: AuthProof::Nothing,
+        connect_id: 0,
+        model: None,
+    }))
+}
+
+pub fn child_of_hub(bench: &GatewayFixture, child: &str, status: RegistrationStatus) {
+    let put = Command::PutDevice {
+        status,
+        condition: Precondition::None,
+        gateway: Some(DeviceId::parse("hub").unwrap()),
+        credentials: None,
+    };
+    bench.fake.operate(child, put).unwrap();
 }
 
 /// An MQTT 3.1.1 client.
@@ -318,14 +400,7 @@ impl Client3 {
     }
 
     pub async fn next(&mut self) -> Option<v3::Packet> {
-        loop {
-            if let Some((packet, _)) = self.codec.decode(&mut self.raw.received).unwrap() {
-                return Some(packet);
-            }
-            if !self.raw.read_more().await {
-                return None;
-            }
-        }
+        self.raw.decode(&mut self.codec).await.map(|(packet, _)| packet)
     }
 
     pub async fn publish(&mut self, packet_id: u16, topic: &str, body: &str) {
