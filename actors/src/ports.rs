@@ -116,6 +116,13 @@ pub enum CallError {
     Unknown,
 }
 
+impl CallError {
+    /// This node does not lead the shard, and does not know which node does.
+    pub fn no_leader(shard: ShardId) -> Self {
+        Self::NotLeader { shard, leader: None }
+    }
+}
+
 pub type CallResult = Result<CallReply, CallError>;
 
 /// A callback that is invoked exactly once. If dropped without a result (panic, shutdown), it reports `Unknown`.

@@ -72,17 +72,8 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
         }
         None => {
             let base_port = args.base_port.unwrap_or(DEFAULT_BASE_PORT);
-            ClusterDirectory::plan_new(
-                &path,
-                LocalClusterPlan {
-                    nodes: 1,
-                    base_port,
-                    shards: SHARDS,
-                    own_addresses: false,
-                    zones: None,
-                },
-            )?
-            .with_sql(!args.no_archive)
+            ClusterDirectory::plan_new(&path, LocalClusterPlan::new(base_port).with_shards(SHARDS))?
+                .with_sql(!args.no_archive)
         }
     };
     let ports_changed = apply_ports(&mut directory, args)?;
@@ -142,16 +133,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
 /// Applies port options, and returns whether they changed. A single node has no peers, so its ports may change.
 fn apply_ports(directory: &mut ClusterDirectory, args: &DevArgs) -> Result<bool, CliError> {
     let requested = args.base_port.map(|base_port| {
-        ClusterDirectory::plan_new(
-            &directory.path,
-            LocalClusterPlan {
-                nodes: 1,
-                base_port,
-                shards: SHARDS,
-                own_addresses: false,
-                zones: None,
-            },
-        )
+        ClusterDirectory::plan_new(&directory.path, LocalClusterPlan::new(base_port).with_shards(SHARDS))
     });
     let requested = requested.transpose()?.map(|design| design.file.nodes[0].clone());
     let current = &directory.file.nodes[0];

@@ -14,13 +14,7 @@ use serde_json::Value;
 use crate::common::{eventually, holdfast, holdfast_with, run, text};
 
 fn create_cluster(path: &Path, nodes: u16) -> ClusterDirectory {
-    let plan = LocalClusterPlan {
-        nodes,
-        base_port: 18_830,
-        shards: 16,
-        own_addresses: false,
-        zones: None,
-    };
+    let plan = LocalClusterPlan::new(18_830).with_nodes(nodes).with_shards(16);
     let directory = ClusterDirectory::plan_new(path, plan).expect("a plan");
     // Do not take the lock: a process forked by a concurrent test would inherit it and block commands.
     fs::create_dir(path).expect("made");

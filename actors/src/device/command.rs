@@ -440,6 +440,18 @@ pub struct SectionWrite {
     pub json: String,
 }
 
+impl SectionWrite {
+    pub fn merge(section: TwinSection, json: String) -> Self {
+        let mode = WriteMode::Merge;
+        Self { section, mode, json }
+    }
+
+    pub fn replace(section: TwinSection, json: String) -> Self {
+        let mode = WriteMode::Replace;
+        Self { section, mode, json }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteMode {
     /// JSON merge patch (RFC 7396): `null` deletes.

@@ -47,6 +47,19 @@ pub struct FeedQuery {
     pub wait_ms: u64,
 }
 
+impl FeedQuery {
+    /// A read that does not wait for records.
+    pub fn new(shard: ShardId, feed: FeedId, from: FeedStart, bytes_max: u64) -> Self {
+        Self {
+            shard,
+            feed,
+            from,
+            bytes_max,
+            wait_ms: 0,
+        }
+    }
+}
+
 /// A range of records from a feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedPage {
@@ -136,6 +149,14 @@ pub struct FeedCursor {
 impl FeedCursor {
     /// A value of `next` that means no offset. Commits can replace cursors but cannot remove them.
     pub const UNSET: u64 = u64::MAX;
+
+    /// A cursor without metadata.
+    pub fn at(next: u64) -> Self {
+        Self {
+            next,
+            ..Self::default()
+        }
+    }
 }
 
 /// The committed offsets of a consumer group.

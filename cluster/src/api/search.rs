@@ -233,6 +233,16 @@ impl From<DevicePage> for FoundPage {
 }
 
 impl CountQuery {
+    /// Counts from the first device on.
+    pub fn new(tenant: TenantId, filter: Option<Expr>, by: Vec<FieldPath>) -> Self {
+        Self {
+            tenant,
+            after: None,
+            filter,
+            by,
+        }
+    }
+
     pub fn to_wire(&self) -> WireCountQuery {
         let by: Vec<String> = self.by.iter().map(ToString::to_string).collect();
         WireCountQuery {

@@ -124,13 +124,9 @@ impl AmqpClient {
             );
             return self.end_link(at, error);
         }
-        let cursor = |next| FeedCursor {
-            next,
-            metadata: String::new(),
-        };
         let cursors = next
             .into_iter()
-            .map(|(shard, next)| ((FeedTopic::Changes, shard), cursor(next)));
+            .map(|(shard, next)| ((FeedTopic::Changes, shard), FeedCursor::at(next)));
         let cursors: BTreeMap<_, _> = cursors.collect();
         actix_rt::spawn(async move {
             // If the commit fails, the feedback is delivered again.

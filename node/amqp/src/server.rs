@@ -92,10 +92,7 @@ impl AmqpServer {
                 buffered_bytes: Cell::new(0),
             });
             let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-            let handshakes = TlsHandshakeLimiter {
-                timeout: config.handshake_timeout,
-                permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            };
+            let handshakes = TlsHandshakeLimiter::new(config.handshake_timeout, HANDSHAKES_MAX);
             for (listener, tls) in bound {
                 let shared = shared.clone();
                 let handshakes = handshakes.clone();

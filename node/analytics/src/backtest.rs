@@ -56,17 +56,8 @@ async fn evaluate(client: TenantClient<'_>, mut rule: Rule, range: TimeRange) ->
         view: BacktestView {
             from: rfc3339::text(range.from),
             to: rfc3339::text(range.to),
-            devices: 0,
-            groups: None,
-            messages: 0,
-            alarms: 0,
-            alarms_per_day: None,
-            covered: None,
-            cost_us: 0.0,
-            never_seen: Vec::new(),
-            unevaluated: Vec::new(),
             is_complete: true,
-            items: Vec::new(),
+            ..BacktestView::default()
         },
     };
     let mut after = None;

@@ -21,7 +21,7 @@ pub struct BacktestParams {
     pub timeout_ms: Option<String>,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = TrialView)]
 pub struct BacktestView {
     pub from: String,

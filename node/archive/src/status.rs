@@ -109,18 +109,7 @@ impl TenantArchive {
             tenant: self.id,
             topic: FeedTopic::Telemetry,
         };
-        let read = |from| {
-            self.cluster().feed(
-                FeedQuery {
-                    shard,
-                    feed,
-                    from,
-                    bytes_max: 0,
-                    wait_ms: 0,
-                },
-                0,
-            )
-        };
+        let read = |from| self.cluster().feed(FeedQuery::new(shard, feed, from, 0), 0);
         let count = partition_lag(range, has_gaps, read).await;
         count.ok_or_else(|| ArchiveError::shard(shard)(CallError::Unknown))
     }

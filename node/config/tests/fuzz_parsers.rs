@@ -9,7 +9,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use actors::device::{check_section_write, Event, Policy, SectionWrite, TwinSection, WriteMode};
+use actors::device::{check_section_write, Event, Policy, SectionWrite, TwinSection};
 use actors::id::DeviceId;
 use actors::wire::{azure, codec, topic};
 use node_auth::identity::{azure as names, sas};
@@ -147,11 +147,7 @@ fn twin_patches() {
         "[[[[[[[[[[[[1]]]]]]]]]]]]",
     ];
     fuzz(&seeds, |input| {
-        let write = SectionWrite {
-            section: TwinSection::Reported,
-            mode: WriteMode::Merge,
-            json: text(input),
-        };
+        let write = SectionWrite::merge(TwinSection::Reported, text(input));
         let policy = Policy::default();
         if check_section_write(&write, &policy).is_ok() {
             assert!(write.json.len() <= 2 * policy.section_bytes_max);

@@ -31,15 +31,7 @@ pub async fn count(backend: &dyn Backend, tenant: TenantId, secs: u64, timeout: 
     );
     let filter = Some(Expr::parse(&text, ExprDialect::Device).expect("the expression is valid"));
     Ok(backend
-        .count_devices(
-            CountQuery {
-                tenant,
-                after: None,
-                filter,
-                by: Vec::new(),
-            },
-            timeout,
-        )
+        .count_devices(CountQuery::new(tenant, filter, Vec::new()), timeout)
         .await?
         .total)
 }

@@ -3,7 +3,7 @@
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
 use actors::device::{
-    check_section_write, DeviceView, Policy, RegistrationStatus, SecretKey, SectionWrite, TwinSection, WriteMode,
+    check_section_write, DeviceView, Policy, RegistrationStatus, SecretKey, SectionWrite, TwinSection,
 };
 use actors::expr::DeviceFilters;
 use base64::Engine as _;
@@ -220,11 +220,7 @@ pub(crate) fn invalid_field(field: &'static str, reason: &str) -> HttpProblem {
 /// Validates a JSON object as a twin section.
 fn section(input: Option<Box<RawValue>>, field: &'static str) -> Result<String, HttpProblem> {
     let json = input.map_or("{}".to_owned(), |input| input.get().to_owned());
-    let write = SectionWrite {
-        section: TwinSection::Desired,
-        mode: WriteMode::Replace,
-        json,
-    };
+    let write = SectionWrite::replace(TwinSection::Desired, json);
     match check_section_write(&write, &Policy::default()) {
         Ok(_) => Ok(write.json),
         Err(refusal) => {

@@ -218,15 +218,7 @@ pub async fn move_group(
     let stored = stored.unwrap_or_default();
     let reads = |topic: &FeedTopic| stored.cursors.keys().any(|(of, _)| of == topic);
     let mut cursors: BTreeMap<FeedPartition, FeedCursor> = BTreeMap::new();
-    let mut set = |part, next| {
-        cursors.insert(
-            part,
-            FeedCursor {
-                next,
-                metadata: String::new(),
-            },
-        )
-    };
+    let mut set = |part, next| cursors.insert(part, FeedCursor::at(next));
     if let Some(to) = &input.to {
         let topics = match &input.topics {
             Some(names) => names

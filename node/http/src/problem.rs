@@ -699,15 +699,7 @@ mod tests {
                 "message-not-found",
             ),
             (refused(Refusal::Quarantined), AccessKind::Read, 500, "quarantined"),
-            (
-                CallError::NotLeader {
-                    shard: ShardId(3),
-                    leader: None,
-                },
-                AccessKind::Write,
-                503,
-                "no-leader",
-            ),
+            (CallError::no_leader(ShardId(3)), AccessKind::Write, 503, "no-leader"),
             (
                 CallError::Overloaded {
                     what: "shard queue".into(),

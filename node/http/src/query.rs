@@ -217,12 +217,7 @@ pub(super) async fn count(
     )?;
     let filter = filter.map(|filter| devices::restrict(context, filter));
     if context.app.backend.level() >= Level::EXPRESSIONS {
-        let query = CountQuery {
-            tenant: context.tenant,
-            after: None,
-            filter,
-            by,
-        };
+        let query = CountQuery::new(context.tenant, filter, by);
         let tally = context.app.backend.count_devices(query, context.remaining());
         return context.finish(tally, AccessKind::Read).await;
     }

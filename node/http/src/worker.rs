@@ -6,7 +6,6 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::HttpService;
@@ -19,7 +18,6 @@ use node_auth::websockets::is_websocket_request;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 
 use super::config::HttpConfig;
 use super::connection_share::HttpConnectionPermit;
@@ -71,10 +69,7 @@ pub fn server(
     let (Some(secure), Some(tls)) = (secure, &config.tls) else {
         return Ok(builder.run());
     };
-    let handshake = TlsHandshakeLimiter {
-        timeout: tls.handshake_timeout,
-        permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-    };
+    let handshake = TlsHandshakeLimiter::new(tls.handshake_timeout, HANDSHAKES_MAX);
     let (tls, websockets) = (tls.tls.http(), tls.websockets.clone());
     let builder = builder.listen("https", secure, move || {
         let (handshake, tls, signal) = (handshake.clone(), tls.clone(), stopping.clone());

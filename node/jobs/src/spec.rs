@@ -3,7 +3,6 @@
 use actors::device::jobs::JobAction;
 use actors::device::{
     check_message, check_section_write, CloudToDeviceMessage, Policy, RegistrationStatus, SectionWrite, TwinSection,
-    WriteMode,
 };
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, ImageId, TenantId};
@@ -281,11 +280,7 @@ fn parse_action<T: serde::de::DeserializeOwned>(name: &str, value: Value) -> Res
 fn twin(spec: &JobTwinSpec) -> Result<JobAction, InvalidJob> {
     let section = |section: TwinSection, value: &Option<Value>| -> Result<Option<String>, InvalidJob> {
         let Some(value) = value else { return Ok(None) };
-        let write = SectionWrite {
-            section,
-            mode: WriteMode::Merge,
-            json: value.to_string(),
-        };
+        let write = SectionWrite::merge(section, value.to_string());
         let checked = check_section_write(&write, &Policy::default());
         checked.map_err(|refusal| invalid(refusal.to_string()))?;
         Ok(Some(write.json))

@@ -88,13 +88,10 @@ fn partition(client: &KafkaClient, topic: Option<FeedTopic>, requested: &FetchRe
     let index = requested.index;
     let bytes_max = u64::try_from(requested.bytes_max).unwrap_or(0);
     let from = u64::try_from(requested.offset).unwrap_or(u64::MAX);
-    let query = client.shard(index).zip(topic).map(|(shard, topic)| FeedQuery {
-        shard,
-        feed: client.feed(topic),
-        from: FeedStart::Number(from),
-        bytes_max: bytes_max.max(1),
-        wait_ms: 0,
-    });
+    let query = client
+        .shard(index)
+        .zip(topic)
+        .map(|(shard, topic)| FeedQuery::new(shard, client.feed(topic), FeedStart::Number(from), bytes_max.max(1)));
     PartitionFetch { index, query, from }
 }
 

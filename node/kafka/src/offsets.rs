@@ -86,13 +86,7 @@ async fn offset_at(
             Err(_) => return (KafkaErrorCode::UnsupportedVersion, -1, -1),
         },
     };
-    let query = FeedQuery {
-        shard,
-        feed: client.feed(topic),
-        from,
-        bytes_max,
-        wait_ms: 0,
-    };
+    let query = FeedQuery::new(shard, client.feed(topic), from, bytes_max);
     match client.shared.backend.feed(query, 0).await {
         Ok(page) => {
             let offset = i64::try_from(page.from).unwrap_or(i64::MAX);
@@ -200,13 +194,7 @@ async fn check_offset(client: &KafkaClient, group: &FeedGroupKey, part: FeedPart
         return KafkaErrorCode::None;
     }
     let (backend, (topic, shard)) = (&client.shared.backend, part);
-    let query = FeedQuery {
-        shard,
-        feed: client.feed(topic),
-        from: FeedStart::Number(offset),
-        bytes_max: 0,
-        wait_ms: 0,
-    };
+    let query = FeedQuery::new(shard, client.feed(topic), FeedStart::Number(offset), 0);
     match backend.feed(query, 0).await {
         Ok(page) if offset <= page.upcoming => KafkaErrorCode::None,
         Ok(page) => {

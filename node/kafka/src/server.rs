@@ -88,10 +88,7 @@ impl KafkaServer {
             let coordinating = shared.clone();
             actix_rt::spawn(async move { coordinating.groups.run().await });
             let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-            let handshakes = TlsHandshakeLimiter {
-                timeout: shared.config.handshake_timeout,
-                permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            };
+            let handshakes = TlsHandshakeLimiter::new(shared.config.handshake_timeout, HANDSHAKES_MAX);
             for (name, listener, tls) in bound {
                 let shared = shared.clone();
                 let handshakes = handshakes.clone();

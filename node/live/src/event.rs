@@ -330,7 +330,7 @@ struct AlarmEventJson {
     item: AlarmItem,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct MessageEventJson<'e> {
     change: &'static str,
     /// Identifies the message within its device.
@@ -352,16 +352,12 @@ impl MessageEventJson<'_> {
         Self {
             change,
             number,
-            message_id: None,
-            generation: None,
-            expires_at: None,
-            new_number: None,
-            dead_letter: None,
+            ..Self::default()
         }
     }
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct SessionEventJson<'e> {
     change: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -380,11 +376,7 @@ impl SessionEventJson<'_> {
     fn new(change: &'static str) -> Self {
         Self {
             change,
-            generation: None,
-            node: None,
-            protocol: None,
-            cause: None,
-            filters: None,
+            ..Self::default()
         }
     }
 }

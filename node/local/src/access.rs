@@ -82,13 +82,7 @@ mod tests {
             !is_other_cluster("http://127.0.0.1:1", dir.path()),
             "there is no cluster"
         );
-        let plan = LocalClusterPlan {
-            nodes: 2,
-            base_port: 18_830,
-            shards: 1,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(18_830).with_nodes(2);
         ClusterDirectory::plan_new(dir.path(), plan)
             .and_then(|directory| directory.save())
             .expect("saved");

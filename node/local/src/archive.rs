@@ -95,13 +95,7 @@ mod tests {
     use crate::environment::load_generated;
 
     fn plan(path: &Path, base_port: u16) -> ClusterDirectory {
-        let plan = LocalClusterPlan {
-            nodes: 3,
-            base_port,
-            shards: 4,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(base_port).with_nodes(3).with_shards(4);
         ClusterDirectory::plan_new(path, plan).expect("a plan")
     }
 

@@ -55,6 +55,29 @@ pub struct LocalClusterPlan {
     pub zones: Option<u16>,
 }
 
+impl LocalClusterPlan {
+    /// One node with one shard.
+    pub fn new(base_port: u16) -> Self {
+        Self {
+            nodes: 1,
+            base_port,
+            shards: 1,
+            own_addresses: false,
+            zones: None,
+        }
+    }
+
+    #[must_use]
+    pub fn with_nodes(self, nodes: u16) -> Self {
+        Self { nodes, ..self }
+    }
+
+    #[must_use]
+    pub fn with_shards(self, shards: u16) -> Self {
+        Self { shards, ..self }
+    }
+}
+
 /// An opened cluster directory.
 #[derive(Clone, Debug)]
 pub struct ClusterDirectory {

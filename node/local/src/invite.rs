@@ -90,13 +90,7 @@ mod tests {
 
     /// Creates a cluster as `cluster init` does, with `changes` applied to the first node's file.
     fn init_cluster(temp: &Path, changes: &[(&str, &str)]) -> ClusterDirectory {
-        let plan = LocalClusterPlan {
-            nodes: 1,
-            base_port: 20_000,
-            shards: 4,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(20_000).with_shards(4);
         let directory = ClusterDirectory::plan_new(&temp.join("c"), plan).expect("a valid plan");
         create_private_dir(&directory.path).expect("created");
         directory.allow_bootstrap_once().expect("written");

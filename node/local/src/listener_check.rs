@@ -112,13 +112,7 @@ mod tests {
     use crate::directory::LocalClusterPlan;
 
     fn design(path: &Path) -> ClusterDirectory {
-        let plan = LocalClusterPlan {
-            nodes: 1,
-            base_port: 18_830,
-            shards: 1,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(18_830);
         ClusterDirectory::plan_new(path, plan).expect("a plan")
     }
 

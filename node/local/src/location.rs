@@ -126,13 +126,7 @@ mod tests {
     use crate::directory::{ClusterDirectory, LocalClusterPlan};
 
     fn create_cluster(path: &Path) -> ClusterDirectory {
-        let plan = LocalClusterPlan {
-            nodes: 2,
-            base_port: 18_830,
-            shards: 1,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(18_830).with_nodes(2);
         let directory = ClusterDirectory::plan_new(path, plan).expect("a plan");
         fs::create_dir(path).expect("created");
         directory.save().expect("saved");

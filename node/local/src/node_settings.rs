@@ -268,13 +268,7 @@ mod tests {
     use crate::directory::{write_private, LocalClusterPlan};
 
     fn cluster(path: &Path) -> ClusterDirectory {
-        let plan = LocalClusterPlan {
-            nodes: 3,
-            base_port: 16_800,
-            shards: 4,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(16_800).with_nodes(3).with_shards(4);
         let directory = ClusterDirectory::plan_new(path, plan).unwrap();
         directory.write_node_files().unwrap();
         directory

@@ -96,13 +96,7 @@ pub mod tests {
 
     /// A local cluster with nodes 1 and 2, not yet written to disk.
     pub fn two_nodes(dir: &Path) -> ClusterDirectory {
-        let plan = LocalClusterPlan {
-            nodes: 2,
-            base_port: 18_830,
-            shards: 1,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(18_830).with_nodes(2);
         ClusterDirectory::plan_new(dir, plan).expect("a design")
     }
 

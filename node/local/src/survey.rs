@@ -239,13 +239,7 @@ mod tests {
 
     #[test]
     fn token_joined_nodes_are_listed_and_addressed_by_url() {
-        let plan = LocalClusterPlan {
-            nodes: 2,
-            base_port: 20_000,
-            shards: 2,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(20_000).with_nodes(2).with_shards(2);
         let directory = ClusterDirectory::plan_new(Path::new("/x"), plan).expect("a design");
         // Node 2 is corrupt: it lists the initial members, including a removed one, and no later ones.
         let views = [
@@ -286,13 +280,7 @@ mod tests {
     /// In a cluster extended by invitations, `cluster.json` lists only the first node.
     #[test]
     fn invited_nodes_report_when_first_node_is_down() {
-        let plan = LocalClusterPlan {
-            nodes: 1,
-            base_port: 20_000,
-            shards: 1,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(20_000);
         let directory = ClusterDirectory::plan_new(Path::new("/x"), plan).expect("a design");
         let view = r#"{"answered_by":2,"epoch":3,"shards":[{"id":0,"leader":2}],
             "nodes":[{"id":1,"state":"down"},{"id":2,"state":"up","http":"127.0.0.1:20011"}]}"#;

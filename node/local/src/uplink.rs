@@ -1,6 +1,6 @@
 //! The route from an edge to its upstream cluster, and the requests that the drill `edge-scope` forges on it.
 
-use actors::device::{SectionWrite, TelemetryMessage, TwinSection, WriteMode};
+use actors::device::{SectionWrite, TelemetryMessage, TwinSection};
 use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord, TwinProposal};
 use actors::id::DeviceId;
 use actors::wire::codec;
@@ -88,11 +88,7 @@ async fn call<T: DeserializeOwned>(route: UplinkRoute, request: EdgeRequest) -> 
 }
 
 fn forged_rows(own: &DeviceId, other: &DeviceId) -> Vec<UploadRow> {
-    let write = |section| SectionWrite {
-        section,
-        mode: WriteMode::Merge,
-        json: r#"{"forged":1}"#.to_owned(),
-    };
+    let write = |section| SectionWrite::merge(section, r#"{"forged":1}"#.to_owned());
     let proposal = TwinProposal {
         write: write(TwinSection::Desired),
         replaced: vec![None],

@@ -8,8 +8,7 @@
 use std::time::{Duration, Instant};
 
 use actors::device::{
-    desired_patch_json, Command, CommandResponse, ExecutionRequest, Qos, SectionWrite, SessionSubscription,
-    TwinSection, WriteMode,
+    desired_patch_json, Command, CommandResponse, ExecutionRequest, Qos, SectionWrite, SessionSubscription, TwinSection,
 };
 use actors::ports::{CallReply, ReplyTo};
 use actors::wire::topic;
@@ -128,11 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
         }
         self.desired.read(desired.version);
-        let replacement = SectionWrite {
-            section: TwinSection::Desired,
-            mode: WriteMode::Replace,
-            json: desired.json.clone(),
-        };
+        let replacement = SectionWrite::replace(TwinSection::Desired, desired.json.clone());
         let patch = desired_patch_json(&replacement, desired.version);
         let payload = self.dialect.desired_patch(patch, desired.version).into_bytes();
         let topic = self.dialect.desired(&self.key.device, desired.version);

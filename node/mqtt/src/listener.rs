@@ -21,7 +21,6 @@ use node_base::pipe::PipeAcceptor;
 use node_images::ImageServer;
 use tokio::io::{Interest, Ready};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 
 use super::connection::MqttConnection;
 use super::handoff::{serve_websocket, Handoff};
@@ -347,10 +346,7 @@ impl MqttTlsAcceptor {
     fn new(tls: &GatewayTls, limits: &MqttLimits) -> Self {
         Self {
             tls: tls.tls.clone(),
-            handshake: TlsHandshakeLimiter {
-                timeout: limits.tls_handshake_timeout,
-                permits: Arc::new(Semaphore::new(limits.tls_handshakes_max)),
-            },
+            handshake: TlsHandshakeLimiter::new(limits.tls_handshake_timeout, limits.tls_handshakes_max),
         }
     }
 }

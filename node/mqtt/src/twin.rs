@@ -4,7 +4,7 @@
 use std::num::NonZeroU16;
 
 use actors::device::{
-    check_section_write, Command, CommandResponse, SectionWrite, TwinMatch, TwinSection, WriteMode, WriteOrigin,
+    check_section_write, Command, CommandResponse, SectionWrite, TwinMatch, TwinSection, WriteOrigin,
 };
 use actors::ports::CallReply;
 use cluster::quota::billable_messages;
@@ -169,11 +169,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     fn patch(&self, publish: &Publish) -> Result<SectionWrite, (u16, String)> {
         let text = std::str::from_utf8(&publish.payload).map_err(|_| (400, "the patch is not UTF-8".to_owned()))?;
-        let write = SectionWrite {
-            section: TwinSection::Reported,
-            mode: WriteMode::Merge,
-            json: text.to_owned(),
-        };
+        let write = SectionWrite::merge(TwinSection::Reported, text.to_owned());
         check_section_write(&write, &self.shared.policy.get())
             .map_err(|refusal| (reasons::twin_status(&refusal), refusal.to_string()))?;
         Ok(write)

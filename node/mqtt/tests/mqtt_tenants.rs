@@ -8,7 +8,7 @@ use crate::mqtt_support::{
     eventually, publish5, subscribe3, subscribe5, with_gateway, Client3, Client5, GatewayFixture,
 };
 use actors::device::{CloudToDeviceMessage, Command, Precondition, RegistrationStatus};
-use actors::device::{SectionWrite, TwinSection, WriteMode, WriteOrigin};
+use actors::device::{SectionWrite, TwinSection, WriteOrigin};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use node_mqtt::MqttLimits;
 use proptest::prelude::*;
@@ -154,11 +154,10 @@ fn fill(bench: &GatewayFixture, tenant: TenantId, secret: &str) {
         });
         operate(Command::UpdateTwin {
             origin: WriteOrigin::Operator,
-            writes: vec![SectionWrite {
-                section: TwinSection::Desired,
-                mode: WriteMode::Replace,
-                json: format!(r#"{{"secret":"{secret}"}}"#),
-            }],
+            writes: vec![SectionWrite::replace(
+                TwinSection::Desired,
+                format!(r#"{{"secret":"{secret}"}}"#),
+            )],
             condition: None,
         });
         operate(Command::EnqueueMessage {

@@ -152,10 +152,7 @@ impl StampService {
             .into_iter()
             .map(|it| Some(it?.epoch))
             .collect();
-        let epochs = epochs.ok_or(CallError::NotLeader {
-            shard: ShardId(0),
-            leader: None,
-        })?;
+        let epochs = epochs.ok_or(CallError::no_leader(ShardId(0)))?;
         Ok(TenantReplication {
             revision: known.map_or(0, |known| known.revision),
             confirmed_revision: 0,

@@ -186,11 +186,7 @@ impl StampService {
         if self.cluster.freshness().sync(DEADLINE).await {
             Ok(())
         } else {
-            Err(CallError::NotLeader {
-                shard: ShardId::CATALOG,
-                leader: None,
-            }
-            .into())
+            Err(CallError::no_leader(ShardId::CATALOG).into())
         }
     }
 

@@ -90,11 +90,7 @@ impl StampService {
         }
         // A node with a stale catalog would serve a stamp that has been unlinked.
         if !self.cluster.caught_up() {
-            return Err(CallError::NotLeader {
-                shard: ShardId::CATALOG,
-                leader: None,
-            }
-            .into());
+            return Err(CallError::no_leader(ShardId::CATALOG).into());
         }
         let stamps = self.stamps();
         let caller = stamps.peers.iter().find(|(_, peer)| peer.public_key == public_key);

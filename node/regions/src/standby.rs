@@ -276,10 +276,7 @@ impl StampService {
             .into_iter()
             .flatten()
         {
-            let devices = survey.devices(known.id).ok_or(CallError::NotLeader {
-                shard: ShardId(0),
-                leader: None,
-            })?;
+            let devices = survey.devices(known.id).ok_or(CallError::no_leader(ShardId(0)))?;
             let is_replicated = stamps.phase(known.id) != ReplicationPhase::Unreplicated;
             if devices > 0
                 || is_replicated
@@ -313,12 +310,7 @@ impl StampService {
     }
 
     async fn has_enrollments(&self, tenant: TenantId) -> Result<bool> {
-        let query = cluster::api::CountQuery {
-            tenant,
-            after: None,
-            filter: Some(Expr::of_kind(IdentityKind::Enrollment)),
-            by: Vec::new(),
-        };
+        let query = cluster::api::CountQuery::new(tenant, Some(Expr::of_kind(IdentityKind::Enrollment)), Vec::new());
         Ok(self
             .cluster
             .count_devices(query, std::time::Duration::from_secs(5))

@@ -77,13 +77,7 @@ pub async fn store(
         route.metrics.unstored.increment(1);
         return Ok("it is only in the feed, because dead letters need `holdfast cluster upgrade --finish`");
     }
-    let query = FeedQuery {
-        shard,
-        feed: route.feed(),
-        from: FeedStart::Number(item.number),
-        bytes_max: 1,
-        wait_ms: 0,
-    };
+    let query = FeedQuery::new(shard, route.feed(), FeedStart::Number(item.number), 1);
     let page = route.backend.feed(query, 0).await?;
     if page
         .records()

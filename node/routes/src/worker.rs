@@ -260,13 +260,7 @@ impl RouteWorker {
 
     /// The start position of a shard without a committed offset.
     async fn initial_progress(&self, shard: ShardId) -> Option<RouteOffset> {
-        let query = FeedQuery {
-            shard,
-            feed: self.route.feed(),
-            from: self.route.start_position(),
-            bytes_max: 0,
-            wait_ms: 0,
-        };
+        let query = FeedQuery::new(shard, self.route.feed(), self.route.start_position(), 0);
         let page = self.route.backend.feed(query, 0).await.ok()?;
         let next = if self.route.start_position() == FeedStart::End {
             page.end

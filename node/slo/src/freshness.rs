@@ -48,15 +48,7 @@ async fn check(cluster: &Cluster, tenant: TenantId, objective: &Objective) -> Re
         let condition = format!("status = 'enabled' AND usage.silent_seconds {operator} {age} AND ({selection})");
         let filter = Some(Expr::parse_from_peer(&condition, ExprDialect::Device).map_err(|error| error.to_string())?);
         let counted = cluster
-            .count_devices(
-                CountQuery {
-                    tenant,
-                    after: None,
-                    filter,
-                    by: Vec::new(),
-                },
-                DEADLINE,
-            )
+            .count_devices(CountQuery::new(tenant, filter, Vec::new()), DEADLINE)
             .await;
         counted.map(|counted| counted.total).map_err(|error| error.to_string())
     };

@@ -25,15 +25,7 @@ pub async fn models_in_use(backend: &dyn Backend, tenant: TenantId) -> BTreeSet<
         steps: Vec::new(),
     }];
     let count = backend
-        .count_devices(
-            CountQuery {
-                tenant,
-                after: None,
-                filter: None,
-                by,
-            },
-            COUNT_DEADLINE,
-        )
+        .count_devices(CountQuery::new(tenant, None, by), COUNT_DEADLINE)
         .await
         .unwrap_or_default();
     count

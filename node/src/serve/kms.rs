@@ -1,7 +1,6 @@
 //! Decrypts the root keys with the KMS at startup. While it is unavailable, the node answers only health checks.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use node_auth::keys::KmsError;
@@ -72,10 +71,7 @@ pub async fn unlock(config: &NodeConfig) -> Result<(), ServeError> {
 /// Passes health checks over TLS to the plaintext port, which in production only the local host can reach.
 async fn forward_https(listen: SocketAddr, tls: ServerTls, http: SocketAddr) -> std::io::Result<()> {
     let (listener, mut probes) = (TcpListener::bind(listen).await?, JoinSet::new());
-    let limiter = TlsHandshakeLimiter {
-        timeout: PROBE_TIMEOUT,
-        permits: Arc::new(tokio::sync::Semaphore::new(PROBES_MAX)),
-    };
+    let limiter = TlsHandshakeLimiter::new(PROBE_TIMEOUT, PROBES_MAX);
     loop {
         if probes.len() >= PROBES_MAX {
             probes.join_next().await;

@@ -51,6 +51,18 @@ pub struct CursorContext<'a> {
     pub desired: &'a dyn Fn(&str) -> Option<f64>,
 }
 
+impl<'a> CursorContext<'a> {
+    /// The context of a device without desired properties.
+    pub fn new(plan: &'a StreamPlan, curve: &'a LoadCurve, sender: StreamSender<'a>) -> Self {
+        Self {
+            plan,
+            curve,
+            sender,
+            desired: &|_| None,
+        }
+    }
+}
+
 impl MessageCursor {
     /// Creates a cursor at the first message of a stream that starts at `start_us`.
     pub fn start(stream: u8, context: &CursorContext<'_>, start_us: u64, mut rng: SeededRng) -> Self {

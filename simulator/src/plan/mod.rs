@@ -69,12 +69,7 @@ impl LoadPlan {
         let begin = |(at, plan): (usize, &StreamPlan)| {
             let parts = [fleet, u64::from(device.at), u64::from(child), at as u64];
             let rng = SeededRng::fork(self.loaded.scenario.seed, &parts);
-            let setting = CursorContext {
-                plan,
-                curve: &self.curve,
-                sender,
-                desired: &|_| None,
-            };
+            let setting = CursorContext::new(plan, &self.curve, sender);
             MessageCursor::start(at as u8, &setting, device.connect_us, rng)
         };
         self.streams[device.fleet].iter().enumerate().map(begin).collect()
@@ -93,12 +88,7 @@ impl LoadPlan {
     ) -> Vec<MessageCursor> {
         let mut cursors = self.cursors(device, child, sender);
         for (at, cursor) in cursors.iter_mut().enumerate() {
-            let setting = CursorContext {
-                plan: &self.streams[device.fleet][at],
-                curve: &self.curve,
-                sender,
-                desired: &|_| None,
-            };
+            let setting = CursorContext::new(&self.streams[device.fleet][at], &self.curve, sender);
             while cursor.at_us < from_us && *budget > 0 {
                 cursor.advance(&setting);
                 *budget -= 1;
@@ -143,12 +133,11 @@ impl LoadPlan {
             clock_skew_ms: device.habits.clock_skew_ms,
         };
         for mut cursor in self.cursors(device, child, sender) {
-            let setting = CursorContext {
-                plan: &self.streams[device.fleet][usize::from(cursor.stream)],
-                curve: &self.curve,
+            let setting = CursorContext::new(
+                &self.streams[device.fleet][usize::from(cursor.stream)],
+                &self.curve,
                 sender,
-                desired: &|_| None,
-            };
+            );
             for _ in 0..messages {
                 if cursor.at_us == u64::MAX {
                     break;
@@ -202,12 +191,11 @@ mod tests {
         let child = u32::from(device.children > 0);
         let mut found = Vec::new();
         for mut cursor in plan.cursors(&device, child, sender) {
-            let setting = CursorContext {
-                plan: &plan.streams(device.fleet)[usize::from(cursor.stream)],
-                curve: &plan.curve,
+            let setting = CursorContext::new(
+                &plan.streams(device.fleet)[usize::from(cursor.stream)],
+                &plan.curve,
                 sender,
-                desired: &|_| None,
-            };
+            );
             while cursor.at_us != u64::MAX {
                 found.push(cursor.at_us);
                 cursor.advance(&setting);
@@ -280,12 +268,11 @@ mod tests {
             let rest = |mut cursors: Vec<MessageCursor>| {
                 let mut found = Vec::new();
                 for cursor in &mut cursors {
-                    let setting = CursorContext {
-                        plan: &plan.streams(device.fleet)[usize::from(cursor.stream)],
-                        curve: &plan.curve,
+                    let setting = CursorContext::new(
+                        &plan.streams(device.fleet)[usize::from(cursor.stream)],
+                        &plan.curve,
                         sender,
-                        desired: &|_| None,
-                    };
+                    );
                     for _ in 0..30_000 {
                         if (from_us..u64::MAX).contains(&cursor.at_us) && found.len() < 50 {
                             let mut payload = Vec::new();
@@ -321,12 +308,7 @@ mod tests {
             at: 0,
             clock_skew_ms: 0,
         };
-        let setting = CursorContext {
-            plan: &plan.streams(0)[0],
-            curve: &plan.curve,
-            sender,
-            desired: &|_| None,
-        };
+        let setting = CursorContext::new(&plan.streams(0)[0], &plan.curve, sender);
         let mut cursor = plan.cursors(&device, 0, sender).remove(0);
         let (mut numbers, mut doubled) = (Vec::new(), Vec::new());
         for _ in 0..8 {

@@ -149,12 +149,7 @@ fn state_factor(plan: &LoadPlan, devices: std::ops::Range<u32>) -> f64 {
                 .iter()
                 .zip(plan.cursors(&device, device.children.min(1), sender))
         {
-            let context = CursorContext {
-                plan: stream,
-                curve: &plan.curve,
-                sender,
-                desired: &|_| None,
-            };
+            let context = CursorContext::new(stream, &plan.curve, sender);
             let has_states = matches!(&stream.source, PayloadSource::Template(source) if source.by.is_some());
             let (start, mut rate) = (cursor.at_us, 1.0 / stream.interval_us(device.at));
             nominal += rate;
@@ -191,12 +186,7 @@ fn sample(plan: &LoadPlan, number: u32) -> Vec<Vec<u8>> {
         .iter()
         .zip(plan.cursors(&device, device.children.min(1), sender))
     {
-        let context = CursorContext {
-            plan: stream,
-            curve: &plan.curve,
-            sender,
-            desired: &|_| None,
-        };
+        let context = CursorContext::new(stream, &plan.curve, sender);
         let share = if streams.len() == 1 {
             1.0
         } else {

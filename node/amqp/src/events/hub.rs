@@ -72,13 +72,7 @@ async fn partition_info(
     backend: &dyn FeedApi,
     (tenant, topic, shard): (TenantId, FeedTopic, ShardId),
 ) -> HubManagementResponse {
-    let query = |from| FeedQuery {
-        shard,
-        feed: FeedId { tenant, topic },
-        from,
-        bytes_max: 1,
-        wait_ms: 0,
-    };
+    let query = |from| FeedQuery::new(shard, FeedId { tenant, topic }, from, 1);
     let Ok(page) = backend.feed(query(FeedStart::End), 0).await else {
         return (503, Err("the partition is unavailable; try again".to_owned()));
     };

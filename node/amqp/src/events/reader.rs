@@ -415,10 +415,7 @@ impl LeaseHandle {
             .await?
             .is_some_and(|claim| claim.owner == self.serial)
         {
-            let cursor = FeedCursor {
-                next: self.next,
-                metadata: String::new(),
-            };
+            let cursor = FeedCursor::at(self.next);
             let cursors = BTreeMap::from([(self.part, cursor)]);
             let _rejected = backend
                 .set_group_offsets(self.group.clone(), Some(cursors), DEADLINE)

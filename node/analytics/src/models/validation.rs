@@ -126,12 +126,7 @@ impl ModelValidator<'_> {
             root: NameRoot::Model,
             steps: Vec::new(),
         }];
-        let query = CountQuery {
-            tenant: self.client.tenant,
-            after: None,
-            filter,
-            by,
-        };
+        let query = CountQuery::new(self.client.tenant, filter, by);
         let count = self.client.backend.count_devices(query, self.client.remaining());
         let count = self.client.finish(count).await.map_err(TenantCallError::Read)?;
         let ids = count

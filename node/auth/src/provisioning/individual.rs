@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actors::device::{
     Command, CommandResponse, DeviceCredentials, DeviceView, NewDevice, Refusal, RegistrationStatus, SecretKey,
-    SectionWrite, TwinSection, WriteMode,
+    SectionWrite, TwinSection,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
@@ -53,11 +53,7 @@ impl IndividualSettings {
             },
             gateway: None,
             credentials: Some(Box::new(credentials)),
-            writes: vec![SectionWrite {
-                section: TwinSection::Desired,
-                mode: WriteMode::Replace,
-                json,
-            }],
+            writes: vec![SectionWrite::replace(TwinSection::Desired, json)],
         })
     }
 }

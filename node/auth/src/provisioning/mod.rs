@@ -17,7 +17,7 @@ use std::time::Duration;
 use actors::audit::{bounded_text, AuditOrigin};
 use actors::device::{
     AuthProof, Command, CommandResponse, DeviceCredentials, Precondition, Refusal, RegistrationStatus, SectionWrite,
-    Thumbprint, TwinMatch, TwinSection, WriteMode, WriteOrigin,
+    Thumbprint, TwinMatch, TwinSection, WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
@@ -641,11 +641,7 @@ impl EnrollmentMatch {
             (TwinSection::Desired, &self.group.desired),
             (TwinSection::Tags, &self.group.tags),
         ];
-        let write = |(section, json): (TwinSection, &String)| SectionWrite {
-            section,
-            mode: WriteMode::Replace,
-            json: json.clone(),
-        };
+        let write = |(section, json): (TwinSection, &String)| SectionWrite::replace(section, json.clone());
         sections.into_iter().map(write).collect()
     }
 

@@ -55,6 +55,11 @@ pub struct TlsHandshakeLimiter {
 }
 
 impl TlsHandshakeLimiter {
+    pub fn new(timeout: Duration, handshakes_max: usize) -> Self {
+        let permits = Arc::new(Semaphore::new(handshakes_max));
+        Self { timeout, permits }
+    }
+
     /// Performs the handshake. On failure, counts it, closes the connection and returns `None`.
     pub async fn accept(
         &self,

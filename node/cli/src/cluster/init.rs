@@ -78,13 +78,7 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
     }
     let directory = ClusterDirectory::plan_new(
         path,
-        LocalClusterPlan {
-            nodes: 1,
-            base_port: args.base_port.unwrap_or(DEFAULT_BASE_PORT),
-            shards,
-            own_addresses: false,
-            zones: None,
-        },
+        LocalClusterPlan::new(args.base_port.unwrap_or(DEFAULT_BASE_PORT)).with_shards(shards),
     )?;
     directory.save()?;
     directory.allow_bootstrap_once()?;

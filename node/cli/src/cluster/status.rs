@@ -216,13 +216,7 @@ mod tests {
     use node_local::directory::{ClusterDirectory, LocalClusterPlan};
 
     fn three_nodes() -> (ClusterDirectory, Vec<NodeRow>) {
-        let plan = LocalClusterPlan {
-            nodes: 3,
-            base_port: 20_000,
-            shards: 2,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(20_000).with_nodes(3).with_shards(2);
         let directory = ClusterDirectory::plan_new(Path::new("/x"), plan).expect("a design");
         let rows = directory.file.nodes.iter().map(|node| NodeRow {
             id: node.id,

@@ -78,13 +78,7 @@ impl<'a> NewEdge<'a> {
                     .advise("specify the name or IP address that devices connect to, without a port"),
             );
         }
-        let plan = LocalClusterPlan {
-            nodes: 1,
-            base_port: args.base_port.unwrap_or(DEFAULT_BASE_PORT),
-            shards: 1,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(args.base_port.unwrap_or(DEFAULT_BASE_PORT));
         let cluster = ClusterDirectory::plan_new(&args.dir.dir, plan)?;
         let (path, is_system) = (
             cluster.path.clone(),

@@ -211,10 +211,8 @@ async fn unavailable_authentication_is_retryable() {
     let edge = test_server();
     let [key, _] = edge.create_with_keys("lamp").await;
     let token = lamp_token(&key);
-    edge.fake.inject_fault(InjectedCallFault::Error(CallError::NotLeader {
-        shard: ShardId(3),
-        leader: None,
-    }));
+    edge.fake
+        .inject_fault(InjectedCallFault::Error(CallError::no_leader(ShardId(3))));
     post(&edge, TELEMETRY, &token).await.problem(503, "no-leader");
     edge.fake.inject_fault(InjectedCallFault::Hang);
     let silent = edge.anonymous("POST", &format!("{TELEMETRY}?timeout_ms=1000"));

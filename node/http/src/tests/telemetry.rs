@@ -100,10 +100,7 @@ async fn duplicate_is_acknowledged_if_original_is_unreadable() {
     edge.create("lamp").await;
     let headers = [("Idempotency-Key", "m1"), ("X-Holdfast-Timeout-Ms", "500")];
     post(&edge, &headers, "1").await.expect(201);
-    let no_leader = CallError::NotLeader {
-        shard: ShardId(3),
-        leader: None,
-    };
+    let no_leader = CallError::no_leader(ShardId(3));
     let overloaded = CallError::Overloaded {
         what: "shard queue".into(),
     };

@@ -59,13 +59,9 @@ impl RestoreTarget {
         (nodes, base_port): (u16, u16),
         (root_key, kms, now): (Option<String>, Option<node_auth::keys::Kms>, Timestamp),
     ) -> Result<ClusterDirectory, CliError> {
-        let plan = LocalClusterPlan {
-            nodes,
-            base_port,
-            shards: restored.shard_count,
-            own_addresses: false,
-            zones: None,
-        };
+        let plan = LocalClusterPlan::new(base_port)
+            .with_nodes(nodes)
+            .with_shards(restored.shard_count);
         let directory = ClusterDirectory::plan_new(&self.dir, plan)?;
         if let Some(text) = &root_key {
             directory.write_root_key(text)?;

@@ -36,10 +36,7 @@ fn read_result(writes: u64) -> CallResult {
 }
 
 fn not_leader() -> CallResult {
-    Err(CallError::NotLeader {
-        shard: ShardId(1),
-        leader: None,
-    })
+    Err(CallError::no_leader(ShardId(1)))
 }
 
 fn write(inflight: &mut InFlightQueue, now: Instant) {

@@ -176,10 +176,7 @@ impl SubscriptionSource {
 
     /// Returns the final offsets without claims, so that another consumer can resume.
     pub fn final_offsets(&self) -> BTreeMap<FeedPartition, FeedCursor> {
-        let cursor = |part: &PartitionState| FeedCursor {
-            next: part.cursor(),
-            metadata: String::new(),
-        };
+        let cursor = |part: &PartitionState| FeedCursor::at(part.cursor());
         self.parts.iter().map(|(at, part)| (*at, cursor(part))).collect()
     }
 }
@@ -207,10 +204,7 @@ mod tests {
     }
 
     fn group(next: u64) -> FeedGroup {
-        let cursor = FeedCursor {
-            next,
-            metadata: String::new(),
-        };
+        let cursor = FeedCursor::at(next);
         FeedGroup {
             cursors: [(AT, cursor)].into(),
             ..FeedGroup::default()
@@ -261,13 +255,7 @@ mod tests {
         poll_group(&mut session, 1, 1_000, &mut group);
         assert_eq!(group.cursors[&AT].next, 6);
         // An operator rewinds the offset, then another connection takes over the session.
-        group.cursors.insert(
-            AT,
-            FeedCursor {
-                next: 2,
-                metadata: String::new(),
-            },
-        );
+        group.cursors.insert(AT, FeedCursor::at(2));
         poll_group(&mut session, 1, 2_000, &mut group);
         assert_eq!(session.parts[&AT].next, 2);
         group

@@ -399,10 +399,7 @@ impl DevicePort for FakeDevices {
         let (result, downlinks) = match fault {
             CommandFault::None => self.run(&mut inner, &device, &command),
             CommandFault::NotLeader => {
-                let not_leader = CallError::NotLeader {
-                    shard: ShardId(0),
-                    leader: None,
-                };
+                let not_leader = CallError::no_leader(ShardId(0));
                 (Err(not_leader), Vec::new())
             }
             CommandFault::Overloaded => (Err(CallError::Overloaded { what: "test".into() }), Vec::new()),

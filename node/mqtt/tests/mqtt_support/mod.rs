@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::device::{
-    AuthProof, Command, OpenSession, Precondition, RegistrationStatus, SectionWrite, TwinSection, WriteMode,
-    WriteOrigin,
+    AuthProof, Command, OpenSession, Precondition, RegistrationStatus, SectionWrite, TwinSection, WriteOrigin,
 };
 use actors::id::{DeviceId, GatewayId};
 use actors::shell::LivePolicy;
@@ -305,11 +304,7 @@ pub fn subscribe3(packet_id: u16, filters: &[(&str, QoS)]) -> v3::Packet {
 pub fn merge_desired(json: &str) -> Command {
     Command::UpdateTwin {
         origin: WriteOrigin::Operator,
-        writes: vec![SectionWrite {
-            section: TwinSection::Desired,
-            mode: WriteMode::Merge,
-            json: json.to_owned(),
-        }],
+        writes: vec![SectionWrite::merge(TwinSection::Desired, json.to_owned())],
         condition: None,
     }
 }

@@ -118,13 +118,7 @@ impl ShardForwarder {
         if end.saturating_sub(first) < FEED_GAP_MIN || !backend.may_have_feed_gaps() {
             return 0;
         }
-        let query = FeedQuery {
-            shard: self.shard,
-            feed: self.route.feed(),
-            from: FeedStart::Backlog(first),
-            bytes_max: 0,
-            wait_ms: 0,
-        };
+        let query = FeedQuery::new(self.shard, self.route.feed(), FeedStart::Backlog(first), 0);
         let page = backend.feed(query, self.attempt).await;
         page.map_or(0, |page| page.from.saturating_sub(first))
     }

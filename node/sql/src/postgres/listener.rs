@@ -58,10 +58,7 @@ pub(crate) fn listen(context: &Arc<SqlContext>, settings: PostgresSettings) -> i
     context.thread.spawn_fn(move || {
         let server = Rc::new(PostgresServer {
             sessions: SlotPool::new(Resource::ConsumerConnections, SESSIONS_MAX, shared.backend.tenants()),
-            handshakes: TlsHandshakeLimiter {
-                timeout: settings.handshake_timeout,
-                permits: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
-            },
+            handshakes: TlsHandshakeLimiter::new(settings.handshake_timeout, HANDSHAKES_MAX),
             cancellations: RefCell::default(),
             authenticator: settings.authenticator,
             audit: settings.audit,

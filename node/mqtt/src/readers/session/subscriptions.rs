@@ -216,11 +216,10 @@ impl SubscriberSession<'_> {
         let missing = needed.iter().filter(|part| !known.cursors.contains_key(part));
         let end_offsets = self.end_offsets(missing).await?;
         if !end_offsets.is_empty() {
-            let free = |next| FeedCursor {
-                next,
-                metadata: String::new(),
-            };
-            let cursors = end_offsets.into_iter().map(|(part, next)| (part, free(next))).collect();
+            let cursors = end_offsets
+                .into_iter()
+                .map(|(part, next)| (part, FeedCursor::at(next)))
+                .collect();
             if self
                 .backend()
                 .set_group_offsets(group.clone(), Some(cursors), DEADLINE)
