@@ -97,10 +97,7 @@ pub async fn run(command: AlarmCommand, output: OutputMode) -> Result<(), CliErr
             (one.id, "snooze", format!("is snoozed: {}", body.until))
         }
     };
-    match output {
-        OutputMode::Json => output::json(&json!({ "id": id, "done": action })),
-        OutputMode::Table => output::line(&format!("{id} {outcome}")),
-    }
+    output.print_line(&json!({ "id": id, "done": action }), &format!("{id} {outcome}"));
     Ok(())
 }
 
@@ -116,21 +113,18 @@ async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Resu
         timeout_ms: None,
     };
     let response = client(&args.target)?.list_alarms(params).await?;
-    match output {
-        OutputMode::Json => output::json(&response.raw),
-        OutputMode::Table => {
-            let head = [
-                "ALARM",
-                "SEVERITY",
-                "STATE",
-                "SINCE",
-                if with_steps { "WHAT HAPPENED" } else { "VALUES" },
-            ];
-            let rows = response.body.items.iter().map(|item| row(item, with_steps));
-            output::table(&head, rows.collect());
-            output::next_page(response.body.next.as_deref());
-        }
-    }
+    output.print(&response.raw, || {
+        let head = [
+            "ALARM",
+            "SEVERITY",
+            "STATE",
+            "SINCE",
+            if with_steps { "WHAT HAPPENED" } else { "VALUES" },
+        ];
+        let rows = response.body.items.iter().map(|item| row(item, with_steps));
+        output::table(&head, rows.collect());
+        output::next_page(response.body.next.as_deref());
+    });
     Ok(())
 }
 

@@ -82,10 +82,7 @@ pub async fn run(command: ArchiveCommand, output: OutputMode) -> Result<(), CliE
 }
 
 fn print<T>(output: OutputMode, response: &ApiResponse<T>, print_text: fn(&T)) {
-    match output {
-        OutputMode::Json => output::json(&response.raw),
-        OutputMode::Table => print_text(&response.body),
-    }
+    output.print(&response.raw, || print_text(&response.body));
 }
 
 fn print_status(status: &ArchiveStatus) {

@@ -94,18 +94,12 @@ pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), Cli
         ArtifactCommand::Create { file, name, target } => add(&file, name, &target, output).await,
         ArtifactCommand::List(target) => {
             let list = client(&target)?.list_artifacts().await?;
-            match output {
-                OutputMode::Json => output::json(&list.raw),
-                OutputMode::Table => show(&list.body.items),
-            }
+            output.print(&list.raw, || show(&list.body.items));
             Ok(())
         }
         ArtifactCommand::Show(one) => {
             let (artifact, raw) = find(&one).await?;
-            match output {
-                OutputMode::Json => output::json(&raw),
-                OutputMode::Table => show(&[artifact]),
-            }
+            output.print(&raw, || show(&[artifact]));
             Ok(())
         }
         ArtifactCommand::Link { one, life } => {
@@ -114,10 +108,7 @@ pub async fn run(command: ArtifactCommand, output: OutputMode) -> Result<(), Cli
                 ttl_secs: Some(life.as_secs()),
             };
             let link = client(&one.target)?.create_artifact_link(&id, &body).await?;
-            match output {
-                OutputMode::Json => output::json(&link.raw),
-                OutputMode::Table => output::line(&link.body.url),
-            }
+            output.print_line(&link.raw, &link.body.url);
             Ok(())
         }
         ArtifactCommand::Delete(one) => {
@@ -219,10 +210,7 @@ async fn add(file: &Path, name: Option<String>, target: &ClusterTarget, output: 
         }
     }
     drop(progress);
-    match output {
-        OutputMode::Json => output::json(&artifact.raw),
-        OutputMode::Table => output::line(&id.to_string()),
-    }
+    output.print_line(&artifact.raw, &id.to_string());
     if is_on_majority(&artifact.body) {
         return Ok(());
     }

@@ -77,13 +77,10 @@ pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<()
         }
         ConfigurationCommand::List(target) => {
             let response = client(&target)?.list_configurations().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let rows = response.body.items.into_iter().map(row);
-                    output::table(&["id", "priority", "where", "desired"], rows.collect());
-                }
-            }
+            output.print(&response.raw, || {
+                let rows = response.body.items.into_iter().map(row);
+                output::table(&["id", "priority", "where", "desired"], rows.collect());
+            });
         }
         ConfigurationCommand::Show(one) => {
             let response = client(&one.target)?.configuration(&one.id).await?;
@@ -95,10 +92,7 @@ pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<()
         }
         ConfigurationCommand::Explain(one) => {
             let response = client(&one.target)?.explain_configurations(&one.id).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => print_explanation(&one.id, &response.body.settings),
-            }
+            output.print(&response.raw, || print_explanation(&one.id, &response.body.settings));
         }
     }
     Ok(())

@@ -18,14 +18,11 @@ pub struct ConsoleArgs {
 
 pub async fn run(args: ConsoleArgs, output: OutputMode) -> Result<(), CliError> {
     let link = client(&args.target)?.create_sign_in_link().await?;
-    match output {
-        OutputMode::Json => output::json(&link.raw),
-        OutputMode::Table => {
-            output::line(&link.body.url);
-            let until = &link.body.until;
-            output::warn(&format!("the link can be used once and is valid until {until}"));
-        }
-    }
+    output.print(&link.raw, || {
+        output::line(&link.body.url);
+        let until = &link.body.until;
+        output::warn(&format!("the link can be used once and is valid until {until}"));
+    });
     Ok(())
 }
 

@@ -51,9 +51,7 @@ pub async fn run(command: DashboardCommand, output: OutputMode) -> Result<(), Cl
         DashboardCommand::Put { one, file } => {
             let spec = document::read_as(&file, &json!({ "type": "object" }), DashboardSpec::parse)?;
             let response = client(&one.target)?.put_dashboard(&one.name, &spec).await?;
-            output.print(&response.raw, || {
-                output::line(&format!("dashboard {} is saved", one.name))
-            });
+            output.print_line(&response.raw, &format!("dashboard {} is saved", one.name));
         }
         DashboardCommand::List(target) => {
             let response = client(&target)?.list_dashboards().await?;

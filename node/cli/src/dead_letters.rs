@@ -72,10 +72,7 @@ pub async fn run(command: DeadLetterCommand, output: OutputMode) -> Result<(), C
             (changed, "purged")
         }
     };
-    match output {
-        OutputMode::Json => output::json(&changed.raw),
-        OutputMode::Table => output::line(&format!("dead letters {outcome}: {}", changed.body.count)),
-    }
+    output.print_line(&changed.raw, &format!("dead letters {outcome}: {}", changed.body.count));
     Ok(())
 }
 

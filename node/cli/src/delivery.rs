@@ -49,16 +49,13 @@ pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), Cli
                 timeout_ms: None,
             };
             let response = client(&target)?.list_deliveries(params).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let head = ["DELIVERY", "STATE", "RULE", "CHANGE", "TO", "SINCE", "REASON"];
-                    output::table(&head, response.body.items.into_iter().map(row).collect());
-                    if response.body.has_more {
-                        output::line("more results are available; increase --limit");
-                    }
+            output.print(&response.raw, || {
+                let head = ["DELIVERY", "STATE", "RULE", "CHANGE", "TO", "SINCE", "REASON"];
+                output::table(&head, response.body.items.into_iter().map(row).collect());
+                if response.body.has_more {
+                    output::line("more results are available; increase --limit");
                 }
-            }
+            });
             return Ok(());
         }
         DeliveryCommand::Replay(one) => {
@@ -70,10 +67,7 @@ pub async fn run(command: DeliveryCommand, output: OutputMode) -> Result<(), Cli
             (one.id, "is deleted")
         }
     };
-    match output {
-        OutputMode::Json => output::json(&json!({ "id": id })),
-        OutputMode::Table => output::line(&format!("{id} {outcome}")),
-    }
+    output.print_line(&json!({ "id": id }), &format!("{id} {outcome}"));
     Ok(())
 }
 

@@ -38,13 +38,10 @@ pub async fn run(command: DestinationCommand, output: OutputMode) -> Result<(), 
     match command {
         DestinationCommand::List(target) => {
             let response = client(&target)?.list_destinations().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let head = ["NAME", "KIND", "FORMAT", "STATE", "LAST ERROR"];
-                    output::table(&head, response.body.items.into_iter().map(row).collect());
-                }
-            }
+            output.print(&response.raw, || {
+                let head = ["NAME", "KIND", "FORMAT", "STATE", "LAST ERROR"];
+                output::table(&head, response.body.items.into_iter().map(row).collect());
+            });
             Ok(())
         }
         DestinationCommand::Test { name, target } => {

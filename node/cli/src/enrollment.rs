@@ -185,17 +185,14 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
             cursor,
         } => {
             let response = client(&target)?.list_individual_enrollments(cursor, limit).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let rows = response.body.items.into_iter().map(individual_row);
-                    output::table(
-                        &["id", "device_id", "enabled", "reprovision", "updated_at"],
-                        rows.collect(),
-                    );
-                    output::next_page(response.body.next.as_deref());
-                }
-            }
+            output.print(&response.raw, || {
+                let rows = response.body.items.into_iter().map(individual_row);
+                output::table(
+                    &["id", "device_id", "enabled", "reprovision", "updated_at"],
+                    rows.collect(),
+                );
+                output::next_page(response.body.next.as_deref());
+            });
         }
         EnrollmentCommand::Delete {
             individual: true,
@@ -239,25 +236,19 @@ pub async fn run(command: EnrollmentCommand, output: OutputMode) -> Result<(), C
         }
         EnrollmentCommand::List { target, .. } => {
             let response = client(&target)?.list_enrollment_groups().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let rows = response.body.items.into_iter().map(group_row);
-                    output::table(&["id", "enabled", "reprovision", "updated_at"], rows.collect());
-                }
-            }
+            output.print(&response.raw, || {
+                let rows = response.body.items.into_iter().map(group_row);
+                output::table(&["id", "enabled", "reprovision", "updated_at"], rows.collect());
+            });
         }
         EnrollmentCommand::Registrations { group, limit, cursor } => {
             let client = client(&group.target)?;
             let page = client.list_enrollment_registrations(&group.id, cursor, limit).await?;
-            match output {
-                OutputMode::Json => output::json(&page.raw),
-                OutputMode::Table => {
-                    let head = ["device", "status", "first_at", "last_at", "credentials"];
-                    output::table(&head, page.body.items.into_iter().map(registration_row).collect());
-                    output::next_page(page.body.next.as_deref());
-                }
-            }
+            output.print(&page.raw, || {
+                let head = ["device", "status", "first_at", "last_at", "credentials"];
+                output::table(&head, page.body.items.into_iter().map(registration_row).collect());
+                output::next_page(page.body.next.as_deref());
+            });
         }
         EnrollmentCommand::Delete { group, .. } => {
             client(&group.target)?.delete_enrollment_group(&group.id).await?;

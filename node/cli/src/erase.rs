@@ -96,14 +96,11 @@ pub async fn run(command: EraseCommand, output: OutputMode) -> Result<(), CliErr
         }
         EraseCommand::List { limit, cursor, target } => {
             let response = client(&target)?.list_erasures(cursor, limit).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let header = ["ID", "STATE", "DEVICE", "SCOPE", "CREATED", "BY"];
-                    output::table(&header, response.body.items.iter().map(row).collect());
-                    output::next_page(response.body.next.as_deref());
-                }
-            }
+            output.print(&response.raw, || {
+                let header = ["ID", "STATE", "DEVICE", "SCOPE", "CREATED", "BY"];
+                output::table(&header, response.body.items.iter().map(row).collect());
+                output::next_page(response.body.next.as_deref());
+            });
             Ok(())
         }
         EraseCommand::Verify(erasure) => verify(&erasure, output).await,
@@ -135,10 +132,7 @@ async fn report(
             .await
             .map_err(|error| error.advise(advice))?;
     }
-    match output {
-        OutputMode::Json => output::json(&response.raw),
-        OutputMode::Table => print_erasure(&response.body),
-    }
+    output.print(&response.raw, || print_erasure(&response.body));
     if response.body.state == ErasureState::Waiting {
         output::warn("warning: offline nodes still hold the data; it is erased when they return");
     }
@@ -190,10 +184,7 @@ fn is_transient(error: &ClientError) -> bool {
 async fn verify(erasure: &ErasureIdArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&erasure.target)?.with_deadline(LONG_OPERATION_TIMEOUT);
     let ApiResponse { body, raw, .. } = client.verify_erasure(&erasure.id).await?;
-    match output {
-        OutputMode::Json => output::json(&raw),
-        OutputMode::Table => print_tiers(&body.tiers, &body.out_of_reach),
-    }
+    output.print(&raw, || print_tiers(&body.tiers, &body.out_of_reach));
     if body.clean {
         if output == OutputMode::Table {
             output::line(&format!("erasure {} is verified: no tier has matching data", body.id));

@@ -75,13 +75,10 @@ pub async fn run(command: FeedCommand, output: OutputMode) -> Result<(), CliErro
         FeedCommand::Tail(tail) => tail.run(output).await,
         FeedCommand::Show { topic, target } => {
             let feed = client(&target)?.get_feed(topic.name()).await?;
-            match output {
-                OutputMode::Json => output::json(&feed.raw),
-                OutputMode::Table => {
-                    let rows = feed.body.parts.iter().map(row);
-                    output::table(&["SHARD", "OLDEST", "END", "RECORDS"], rows.collect());
-                }
-            }
+            output.print(&feed.raw, || {
+                let rows = feed.body.parts.iter().map(row);
+                output::table(&["SHARD", "OLDEST", "END", "RECORDS"], rows.collect());
+            });
             Ok(())
         }
     }

@@ -51,21 +51,18 @@ pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliErr
     let group = match command {
         GroupCommand::List(target) => {
             let groups = client(&target)?.list_consumer_groups().await?;
-            match output {
-                OutputMode::Json => output::json(&groups.raw),
-                OutputMode::Table => {
-                    let rows = groups.body.items.iter().map(group_row);
-                    output::table(&["GROUP", "LAST SEEN", "LAG"], rows.collect());
-                }
-            }
+            output.print(&groups.raw, || {
+                let rows = groups.body.items.iter().map(group_row);
+                output::table(&["GROUP", "LAST SEEN", "LAG"], rows.collect());
+            });
             return Ok(());
         }
         GroupCommand::Delete(one) => {
             client(&one.target)?.delete_consumer_group(&one.name).await?;
-            match output {
-                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
-                OutputMode::Table => output::line(&format!("group {} is deleted", one.name)),
-            }
+            output.print_line(
+                &json!({ "deleted": one.name }),
+                &format!("group {} is deleted", one.name),
+            );
             return Ok(());
         }
         GroupCommand::Show(one) => client(&one.target)?.get_consumer_group(&one.name).await?,
@@ -78,13 +75,10 @@ pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliErr
             client(&one.target)?.reset_consumer_group(&one.name, &offsets).await?
         }
     };
-    match output {
-        OutputMode::Json => output::json(&group.raw),
-        OutputMode::Table => {
-            let rows = group.body.cursors.iter().map(cursor_row);
-            output::table(&["TOPIC", "SHARD", "NEXT OFFSET", "LAG"], rows.collect());
-        }
-    }
+    output.print(&group.raw, || {
+        let rows = group.body.cursors.iter().map(cursor_row);
+        output::table(&["TOPIC", "SHARD", "NEXT OFFSET", "LAG"], rows.collect());
+    });
     Ok(())
 }
 

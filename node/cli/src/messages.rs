@@ -189,10 +189,7 @@ pub async fn queue(queue: MessageQueueArgs, output: OutputMode) -> Result<(), Cl
         MessageQueueAction::Drop => {
             let id = selected_message_id(&queue)?;
             let response = connect()?.drop_dead_messages(device, id).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => output::line(&format!("{} dropped", response.body.dropped)),
-            }
+            output.print_line(&response.raw, &format!("{} dropped", response.body.dropped));
         }
         MessageQueueAction::Replay => match selected_message_id(&queue)? {
             Some(id) => show_stored(output, &replay(&connect()?, &queue, id).await?),
@@ -290,10 +287,10 @@ async fn replay_all(client: &ApiClient, queue: &MessageQueueArgs, output: Output
     for item in client.dead_messages(&queue.id, 1000, None).await?.body.items {
         replayed.push(replay(client, queue, &item.id).await?.raw);
     }
-    match output {
-        OutputMode::Json => output::json(&json!({ "items": replayed })),
-        OutputMode::Table => output::line(&format!("{} queued again", replayed.len())),
-    }
+    output.print_line(
+        &json!({ "items": replayed }),
+        &format!("{} queued again", replayed.len()),
+    );
     Ok(())
 }
 

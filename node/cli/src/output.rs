@@ -178,6 +178,11 @@ impl OutputMode {
             Self::Table => as_table(),
         }
     }
+
+    /// Prints `value`, or `text` as one line.
+    pub fn print_line(self, value: &serde_json::Value, text: &str) {
+        self.print(value, || line(text));
+    }
 }
 
 #[cfg(test)]

@@ -108,13 +108,10 @@ pub async fn run(command: PolicyCommand, output: OutputMode) -> Result<(), CliEr
         }
         PolicyCommand::List(target) => {
             let policies = client(&target)?.list_policies().await?;
-            match output {
-                OutputMode::Json => output::json(&policies.raw),
-                OutputMode::Table => {
-                    let rows = policies.body.items.into_iter().map(row);
-                    output::table(&["policy", "rights", "created by", "keys updated"], rows.collect());
-                }
-            }
+            output.print(&policies.raw, || {
+                let rows = policies.body.items.into_iter().map(row);
+                output::table(&["policy", "rights", "created by", "keys updated"], rows.collect());
+            });
         }
         PolicyCommand::Show { one, event_hub } => {
             let policy = client(&one.target)?.get_policy_keys(&one.name).await?;

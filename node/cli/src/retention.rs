@@ -88,10 +88,7 @@ pub async fn run(command: RetentionCommand, output: OutputMode) -> Result<(), Cl
         }
         RetentionCommand::List(target) => {
             let response = client(&target)?.list_retention_policies().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => print_policies(response.body.items),
-            }
+            output.print(&response.raw, || print_policies(response.body.items));
         }
         RetentionCommand::Delete { name, target } => {
             client(&target)?.delete_retention_policy(&name).await?;

@@ -63,36 +63,30 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
                     .advise("add name = \"hot\" to the file, or pass --name hot")
             })?;
             let response = client(&target)?.put_route(&name, &route).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let to = &response.body.to;
-                    output::line(&format!(
-                        "route {name} sends to {to}; `holdfast route list` shows its progress"
-                    ));
-                }
-            }
+            output.print(&response.raw, || {
+                let to = &response.body.to;
+                output::line(&format!(
+                    "route {name} sends to {to}; `holdfast route list` shows its progress"
+                ));
+            });
         }
         RouteCommand::List(target) => {
             let response = client(&target)?.list_routes().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let head = [
-                        "NAME",
-                        "FEED",
-                        "TO",
-                        "LAG",
-                        "SENT",
-                        "MISSED",
-                        "REFUSED",
-                        "DEAD LETTERS",
-                        "LAST SUCCESS",
-                        "LAST ERROR",
-                    ];
-                    output::table(&head, response.body.items.iter().map(row).collect());
-                }
-            }
+            output.print(&response.raw, || {
+                let head = [
+                    "NAME",
+                    "FEED",
+                    "TO",
+                    "LAG",
+                    "SENT",
+                    "MISSED",
+                    "REFUSED",
+                    "DEAD LETTERS",
+                    "LAST SUCCESS",
+                    "LAST ERROR",
+                ];
+                output::table(&head, response.body.items.iter().map(row).collect());
+            });
         }
         RouteCommand::Show(one) => {
             let response = client(&one.target)?.get_route(&one.name).await?;
@@ -101,10 +95,10 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
         RouteCommand::DeadLetters(command) => dead_letters::run(command, output).await?,
         RouteCommand::Delete(one) => {
             client(&one.target)?.delete_route(&one.name).await?;
-            match output {
-                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
-                OutputMode::Table => output::line(&format!("route {} is deleted", one.name)),
-            }
+            output.print_line(
+                &json!({ "deleted": one.name }),
+                &format!("route {} is deleted", one.name),
+            );
         }
     }
     Ok(())

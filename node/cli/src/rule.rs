@@ -88,20 +88,14 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
         }
         RuleCommand::List(target) => {
             let response = client(&target)?.list_rules().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let head = ["NAME", "SEVERITY", "WHERE", "WHEN", "MODE", "CHANGED", "BY"];
-                    output::table(&head, response.body.items.iter().map(row).collect());
-                }
-            }
+            output.print(&response.raw, || {
+                let head = ["NAME", "SEVERITY", "WHERE", "WHEN", "MODE", "CHANGED", "BY"];
+                output::table(&head, response.body.items.iter().map(row).collect());
+            });
         }
         RuleCommand::Show(one) => {
             let response = client(&one.target)?.rule(&one.name).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => print_rule(response.body),
-            }
+            output.print(&response.raw, || print_rule(response.body));
         }
         RuleCommand::Test { file, from, to, target } => {
             let (name, rule) = if file.exists() || file.as_os_str() == "-" {
@@ -115,10 +109,7 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
                 timeout_ms: Some("60000".to_owned()),
             };
             let response = client(&target)?.backtest_rule(&name, rule.as_ref(), params).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => print_backtest(&response.body),
-            }
+            output.print(&response.raw, || print_backtest(&response.body));
         }
         RuleCommand::Delete(one) => {
             client(&one.target)?.delete_rule(&one.name).await?;

@@ -155,10 +155,7 @@ pub async fn run(command: TenantCommand, output: OutputMode) -> Result<(), CliEr
         }
         TenantCommand::List(target) => {
             let tenants = cluster_client(&target)?.list_tenants().await?;
-            match output {
-                OutputMode::Json => output::json(&tenants.raw),
-                OutputMode::Table => print_table(tenants.body.items),
-            }
+            output.print(&tenants.raw, || print_table(tenants.body.items));
             return Ok(());
         }
         TenantCommand::Replication(command) => return super::stamp::replication::run(command, output).await,

@@ -116,18 +116,15 @@ async fn create(args: &CreateApiTokenArgs, output: OutputMode) -> Result<(), Cli
         ttl_secs: Some(lifetime.as_secs()),
     };
     let created = client(&args.target)?.create_api_token(&token).await?;
-    match output {
-        OutputMode::Json => output::json(&created.raw),
-        OutputMode::Table => {
-            output::line(created.body.token.as_deref().unwrap_or("-"));
-            output::line(&format!(
-                "token {} ({}) is valid until {}; it cannot be shown again",
-                created.body.id,
-                role.get_name(),
-                created.body.expires_at
-            ));
-        }
-    }
+    output.print(&created.raw, || {
+        output::line(created.body.token.as_deref().unwrap_or("-"));
+        output::line(&format!(
+            "token {} ({}) is valid until {}; it cannot be shown again",
+            created.body.id,
+            role.get_name(),
+            created.body.expires_at
+        ));
+    });
     Ok(())
 }
 
@@ -192,10 +189,7 @@ async fn revoke_subject(person: &str, target: &ClusterTarget, output: OutputMode
             token.id, token.name
         ));
     }
-    match output {
-        OutputMode::Json => output::json(&json!({ "revoked": ids })),
-        OutputMode::Table => output::line(&format!("sign-ins revoked: {}", ids.len())),
-    }
+    output.print_line(&json!({ "revoked": ids }), &format!("sign-ins revoked: {}", ids.len()));
     Ok(())
 }
 
@@ -223,10 +217,7 @@ impl RevokeArgs {
             RevokedTokenKind::Api => client.revoke_api_token(id).await?,
             RevokedTokenKind::Join => client.revoke_join_token(id).await?,
         };
-        match output {
-            OutputMode::Json => output::json(&json!({ "revoked": id })),
-            OutputMode::Table => output::line(&format!("token {id} is revoked")),
-        }
+        output.print_line(&json!({ "revoked": id }), &format!("token {id} is revoked"));
         Ok(())
     }
 }

@@ -106,10 +106,7 @@ pub fn run(command: HostAgentCommand, output: OutputMode) -> Result<(), CliError
         HostAgentCommand::Run { config } => serve(&config, output),
         HostAgentCommand::Status { agents } => {
             let report = status::AgentStatusReport::query(&AgentsArg { file: Some(agents) })?;
-            match output {
-                OutputMode::Json => output::json(&json!({ "agents": report.to_json() })),
-                OutputMode::Table => report.print(),
-            }
+            output.print(&json!({ "agents": report.to_json() }), || report.print());
             report.into_result()
         }
     }

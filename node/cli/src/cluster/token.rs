@@ -64,17 +64,14 @@ async fn create(args: &CreateJoinTokenArgs, output: OutputMode) -> Result<(), Cl
         );
     }
     let created = create_token(&client(&args.target)?, lifetime).await?;
-    match output {
-        OutputMode::Json => output::json(&created.raw),
-        OutputMode::Table => {
-            output::line(created.body.token.as_deref().unwrap_or_default());
-            let until = &created.body.expires_at;
-            // Goes to stderr so that stdout can be redirected to a token file.
-            output::warn(&format!(
-                "valid until {until}; put it into cluster.join_token_file of the new node"
-            ));
-        }
-    }
+    output.print(&created.raw, || {
+        output::line(created.body.token.as_deref().unwrap_or_default());
+        let until = &created.body.expires_at;
+        // Goes to stderr so that stdout can be redirected to a token file.
+        output::warn(&format!(
+            "valid until {until}; put it into cluster.join_token_file of the new node"
+        ));
+    });
     Ok(())
 }
 

@@ -110,16 +110,13 @@ pub async fn run(ComplianceCommand::Report(args): ComplianceCommand, output: Out
         written.map_err(|error| CliError::disk(format!("failed to write to {}", dir.display()), &error))?;
         output::warn(&format!("report: {}", dir.join("report.html").display()));
     }
-    match output {
-        OutputMode::Json => output::json(&json),
-        OutputMode::Table => {
-            let row = |it: &ControlResult| vec![it.id.to_owned(), it.status.name().to_owned(), it.summary()];
-            output::wrapped_table(
-                &["control", "status", "evidence"],
-                report.controls.iter().map(row).collect(),
-            );
-        }
-    }
+    output.print(&json, || {
+        let row = |it: &ControlResult| vec![it.id.to_owned(), it.status.name().to_owned(), it.summary()];
+        output::wrapped_table(
+            &["control", "status", "evidence"],
+            report.controls.iter().map(row).collect(),
+        );
+    });
     match report.status {
         ControlStatus::Pass => Ok(()),
         _ => Err(CliError::new(

@@ -47,16 +47,13 @@ impl InvokeArgs {
             .with_deadline(self.timeout + GRACE)
             .forced(self.force);
         let response = client.invoke_method(&self.one.id, &self.name, &body).await?;
-        match output {
-            OutputMode::Json => output::json(&response.raw),
-            OutputMode::Table => {
-                let payload = display_payload(Some(&*response.body.payload), None);
-                output::table(
-                    &["status", "payload"],
-                    vec![vec![response.body.status.to_string(), payload]],
-                );
-            }
-        }
+        output.print(&response.raw, || {
+            let payload = display_payload(Some(&*response.body.payload), None);
+            output::table(
+                &["status", "payload"],
+                vec![vec![response.body.status.to_string(), payload]],
+            );
+        });
         Ok(())
     }
 }

@@ -24,10 +24,7 @@ impl RejectedArgs {
         let (client, id) = (client(&self.one.target)?, &self.one.id);
         if self.clear {
             let response = client.clear_rejected_messages(id).await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => output::line(&format!("records deleted: {}", response.body.cleared)),
-            }
+            output.print_line(&response.raw, &format!("records deleted: {}", response.body.cleared));
             return Ok(());
         }
         let response = client.rejected_messages(id).await?;

@@ -14,7 +14,7 @@ use node_api::edges::CreateEdgeBody;
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode};
+use crate::output::OutputMode;
 use crate::value_parsers;
 
 #[derive(Subcommand, Clone, Debug)]
@@ -132,10 +132,7 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
         ),
         EdgeCliCommand::Delete(NamedEdge { name, target }) => {
             client(&target)?.delete_edge(&name).await?;
-            match mode {
-                OutputMode::Json => output::json(&serde_json::json!({ "deleted": name })),
-                OutputMode::Table => output::line(&format!("deleted edge {name}")),
-            }
+            mode.print_line(&serde_json::json!({ "deleted": name }), &format!("deleted edge {name}"));
         }
         EdgeCliCommand::Sign(args) => modules::sign(&args)?,
         EdgeCliCommand::Agent(args) => modules::agent(args).await?,
@@ -144,10 +141,7 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
 }
 
 fn print<T>(response: ApiResponse<T>, mode: OutputMode, as_text: fn(&T)) {
-    match mode {
-        OutputMode::Json => output::json(&response.raw),
-        OutputMode::Table => as_text(&response.body),
-    }
+    mode.print(&response.raw, || as_text(&response.body));
 }
 
 async fn caught_up(client: &ApiClient, name: &str) -> Result<(), CliError> {

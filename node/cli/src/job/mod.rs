@@ -13,7 +13,7 @@ use node_api::jobs::{JobControl, JobList, JobListParams, JobRetryBody};
 
 use super::device::{client, ClusterTarget};
 use super::failure::{CliError, Exit};
-use super::output::{self, Format, OutputMode};
+use super::output::{Format, OutputMode};
 use super::value_parsers;
 
 /// State of a job execution on one device.
@@ -160,10 +160,7 @@ async fn list(target: &ClusterTarget, limit: u32, cursor: Option<String>) -> Res
 
 async fn control(one: &JobIdArgs, control: JobControl, output: OutputMode) -> Result<(), CliError> {
     let job = client(&one.target)?.control_job(&one.id, control).await?;
-    match output {
-        OutputMode::Json => output::json(&job.raw),
-        OutputMode::Table => output::line(&display::headline(&job.body)),
-    }
+    output.print_line(&job.raw, &display::headline(&job.body));
     Ok(())
 }
 

@@ -167,9 +167,7 @@ pub async fn run(command: ModelCommand, output: OutputMode) -> Result<(), CliErr
         }
         ModelCommand::Delete(one) => {
             client(&one.target)?.delete_model(&one.id).await?;
-            output.print(&json!({ "deleted": one.id }), || {
-                output::line(&format!("model {} is deleted", one.id))
-            });
+            output.print_line(&json!({ "deleted": one.id }), &format!("model {} is deleted", one.id));
         }
     }
     Ok(())

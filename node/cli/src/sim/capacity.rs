@@ -122,10 +122,7 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
     }
     let report = search.report(interruption);
     save(&report)?;
-    match output {
-        OutputMode::Json => output::json(&json!(report)),
-        OutputMode::Table => print(&report, &out.file(FILE)),
-    }
+    output.print(&json!(report), || print(&report, &out.file(FILE)));
     Ok(report.verdict.exit_code())
 }
 

@@ -61,10 +61,7 @@ pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliErr
                 (own_name, _) => own_name,
             };
             let created = client.invite_stamp(&CreateInvitationBody { name, own_name }).await?;
-            match output {
-                OutputMode::Json => output::json(&created.raw),
-                OutputMode::Table => output::line(&created.body.invitation),
-            }
+            output.print_line(&created.raw, &created.body.invitation);
             let (name, from, expires) = (created.body.name, created.body.from, created.body.expires_at);
             output::warn(&format!(
                 "stamp {from} invites {name} until {expires}; keep the invitation secret, and run `holdfast stamp link --invite-file FILE` on {name}"
@@ -84,10 +81,7 @@ pub async fn run(command: StampCommand, output: OutputMode) -> Result<(), CliErr
         }
         StampCommand::Status(target) => cluster_client(&target)?.stamps().await?,
     };
-    match output {
-        OutputMode::Json => output::json(&stamps.raw),
-        OutputMode::Table => report::print_stamps(&stamps.body),
-    }
+    output.print(&stamps.raw, || report::print_stamps(&stamps.body));
     Ok(())
 }
 

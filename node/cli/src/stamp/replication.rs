@@ -154,20 +154,14 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
         ReplicationCommand::Conflicts { one, clear } => {
             let client = cluster_client(&one.target)?;
             let conflicts = client.conflicts(&one.name).await?;
-            match output {
-                OutputMode::Json => output::json(&conflicts.raw),
-                OutputMode::Table => report::print_conflicts(conflicts.body.items),
-            }
+            output.print(&conflicts.raw, || report::print_conflicts(conflicts.body.items));
             if clear {
                 client.clear_conflicts(&one.name).await?;
             }
             return Ok(());
         }
     };
-    match output {
-        OutputMode::Json => output::json(&status.raw),
-        OutputMode::Table => report::print_tenants(&[status.body]),
-    }
+    output.print(&status.raw, || report::print_tenants(&[status.body]));
     Ok(())
 }
 

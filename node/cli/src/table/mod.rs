@@ -70,13 +70,10 @@ pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliErr
         }
         TableCommand::List(target) => {
             let response = client(&target)?.list_tables().await?;
-            match output {
-                OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => {
-                    let rows = response.body.items.into_iter().map(row);
-                    output::table(&["name", "bytes", "updated_at", "by"], rows.collect());
-                }
-            }
+            output.print(&response.raw, || {
+                let rows = response.body.items.into_iter().map(row);
+                output::table(&["name", "bytes", "updated_at", "by"], rows.collect());
+            });
         }
         TableCommand::Show(one) => {
             let response = client(&one.target)?.table_rows(&one.name).await?;
@@ -84,10 +81,10 @@ pub async fn run(command: TableCommand, output: OutputMode) -> Result<(), CliErr
         }
         TableCommand::Delete(one) => {
             client(&one.target)?.delete_table(&one.name).await?;
-            match output {
-                OutputMode::Json => output::json(&json!({ "deleted": one.name })),
-                OutputMode::Table => output::line(&format!("table {} is deleted", one.name)),
-            }
+            output.print_line(
+                &json!({ "deleted": one.name }),
+                &format!("table {} is deleted", one.name),
+            );
         }
     }
     Ok(())
