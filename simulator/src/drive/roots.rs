@@ -9,11 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use actor_types::wire::{pem, text};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature, CryptoProvider};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
+use rustls::RootCertStore;
 
 /// Maximum size of the CA file, in bytes.
 const ROOTS_BYTES_MAX: u64 = 1 << 20;
@@ -60,7 +59,7 @@ impl ReloadingCaVerifier {
         })
     }
 
-    fn current_verifier(&self) -> Arc<WebPkiServerVerifier> {
+    pub fn current_verifier(&self) -> Arc<WebPkiServerVerifier> {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         if loaded.checked_at.elapsed() >= CHECK_INTERVAL {
             loaded.checked_at = Instant::now();
@@ -78,42 +77,6 @@ impl ReloadingCaVerifier {
 fn verifier(path: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<WebPkiServerVerifier>, String> {
     let built = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(path)?), provider).build();
     built.map_err(|error| error.to_string())
-}
-
-impl ServerCertVerifier for ReloadingCaVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.current_verifier()
-            .verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }
 
 fn roots(path: &Path) -> Result<RootCertStore, String> {
@@ -143,6 +106,8 @@ fn roots(path: &Path) -> Result<RootCertStore, String> {
 #[cfg(test)]
 mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+    use rustls::client::danger::ServerCertVerifier as _;
+    use rustls::pki_types::{ServerName, UnixTime};
 
     use super::*;
 
@@ -172,7 +137,10 @@ mod tests {
             roots.loaded.lock().unwrap().checked_at -= CHECK_INTERVAL;
             let hub = ServerName::try_from("hub").unwrap();
             [&by_old, &by_new].map(|certificate| {
-                let verified = roots.verify_server_cert(certificate, &[], &hub, &[], UnixTime::now());
+                let verified =
+                    roots
+                        .current_verifier()
+                        .verify_server_cert(certificate, &[], &hub, &[], UnixTime::now());
                 verified.is_ok()
             })
         };

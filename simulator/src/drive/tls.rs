@@ -3,7 +3,6 @@
 //! Server certificates are verified unless the scenario explicitly disables verification. Each device has its own
 //! session cache, as real devices do.
 
-use std::fmt;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
@@ -51,27 +50,28 @@ pub struct SimClientIdentity {
 /// Creates TLS client configurations that all trust the same roots.
 pub struct TlsClientFactory {
     provider: Arc<CryptoProvider>,
-    verifier: Arc<dyn ServerCertVerifier>,
+    trust: ServerTrust,
     resume: bool,
 }
 
 impl TlsClientFactory {
     pub fn new(spec: &TlsSpec) -> Result<Self, TlsTrustError> {
         let provider = Arc::new(ring::default_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = match (&spec.roots_file, spec.any_certificate) {
-            (_, true) => Arc::new(AcceptAnyCertVerifier(provider.clone())),
+        let trust = match (&spec.roots_file, spec.any_certificate) {
+            (_, true) => ServerTrust::AnyCertificate,
             (None, false) => return Err(TlsTrustError::NoRoots),
             (Some(path), false) => {
                 let bad = |reason: String| TlsTrustError::Roots {
                     path: path.clone(),
                     reason,
                 };
-                Arc::new(ReloadingCaVerifier::read(path, provider.clone()).map_err(bad)?)
+                let roots = ReloadingCaVerifier::read(path, provider.clone()).map_err(bad)?;
+                ServerTrust::Roots(Arc::new(roots))
             }
         };
         Ok(Self {
             provider,
-            verifier,
+            trust,
             resume: spec.resume,
         })
     }
@@ -82,12 +82,12 @@ impl TlsClientFactory {
             roots_file: Some(roots_file.to_owned()),
             ..TlsSpec::default()
         })?;
-        Ok(factory.client(factory.verifier.clone(), None)?)
+        Ok(factory.client(None, None)?)
     }
 
     /// Creates the configuration of one device, with its own session cache.
     pub fn device(&self, identity: Option<SimClientIdentity>) -> Result<Arc<ClientConfig>, Error> {
-        let mut config = self.client(self.verifier.clone(), identity)?;
+        let mut config = self.client(None, identity)?;
         config.resumption = if self.resume {
             Resumption::store(Arc::new(ClientSessionMemoryCache::new(SESSION_CACHE_SERVERS)))
         } else {
@@ -98,20 +98,21 @@ impl TlsClientFactory {
 
     /// Creates the configuration for an HTTP client that connects to an address and expects a certificate for `name`.
     pub fn http(&self, name: &str) -> Result<ClientConfig, Error> {
-        let verifier = Arc::new(FixedNameVerifier {
-            name: server_name(name)?,
-            inner: self.verifier.clone(),
-        });
-        let mut config = self.client(verifier, None)?;
+        let mut config = self.client(Some(server_name(name)?), None)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
     }
 
     fn client(
         &self,
-        verifier: Arc<dyn ServerCertVerifier>,
+        name: Option<ServerName<'static>>,
         identity: Option<SimClientIdentity>,
     ) -> Result<ClientConfig, Error> {
+        let verifier = Arc::new(SimServerVerifier {
+            provider: self.provider.clone(),
+            trust: self.trust.clone(),
+            name,
+        });
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_safe_default_protocol_versions()?
             .dangerous()
@@ -127,7 +128,7 @@ impl TlsClientFactory {
         let mut socket = TcpStream::connect_timeout(address, timeout)?;
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
-        let config = Arc::new(self.client(self.verifier.clone(), None)?);
+        let config = Arc::new(self.client(None, None)?);
         let mut connection = ClientConnection::new(config, server_name(name)?)?;
         while connection.is_handshaking() {
             let done = connection.complete_io(&mut socket).map(drop);
@@ -142,31 +143,12 @@ impl TlsClientFactory {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum EndpointProbeError {
-    Io(io::Error),
-    Tls(Error),
-}
-
-impl From<io::Error> for EndpointProbeError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<Error> for EndpointProbeError {
-    fn from(error: Error) -> Self {
-        Self::Tls(error)
-    }
-}
-
-impl fmt::Display for EndpointProbeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Tls(error) => f.write_str(&describe_error(error)),
-        }
-    }
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{}", describe_error(.0))]
+    Tls(#[from] Error),
 }
 
 pub fn server_name(name: &str) -> Result<ServerName<'static>, Error> {
@@ -196,24 +178,36 @@ pub fn describe_error(error: &Error) -> String {
     }
 }
 
-/// Verifies the certificate against a fixed name instead of the dialed host.
 #[derive(Debug)]
-struct FixedNameVerifier {
-    name: ServerName<'static>,
-    inner: Arc<dyn ServerCertVerifier>,
+struct SimServerVerifier {
+    provider: Arc<CryptoProvider>,
+    trust: ServerTrust,
+    /// Is verified instead of the dialed host.
+    name: Option<ServerName<'static>>,
 }
 
-impl ServerCertVerifier for FixedNameVerifier {
+#[derive(Clone, Debug)]
+enum ServerTrust {
+    Roots(Arc<ReloadingCaVerifier>),
+    /// The server must still prove possession of its key.
+    AnyCertificate,
+}
+
+impl ServerCertVerifier for SimServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        dialed: &ServerName<'_>,
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.inner
-            .verify_server_cert(end_entity, intermediates, &self.name, ocsp_response, now)
+        let verifier = match &self.trust {
+            ServerTrust::Roots(roots) => roots.current_verifier(),
+            ServerTrust::AnyCertificate => return Ok(ServerCertVerified::assertion()),
+        };
+        let name = self.name.as_ref().unwrap_or(dialed);
+        verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(
@@ -222,7 +216,7 @@ impl ServerCertVerifier for FixedNameVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -231,49 +225,10 @@ impl ServerCertVerifier for FixedNameVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
-    }
-}
-
-/// Accepts any certificate. The server must still prove possession of its key.
-#[derive(Debug)]
-struct AcceptAnyCertVerifier(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertVerifier {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
