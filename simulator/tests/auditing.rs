@@ -661,29 +661,6 @@ fn sampled_audit_detects_loss() {
     assert_eq!(audit_sample(&[1]).count(AuditInvariant::AckedSurvive), 1);
 }
 
-/// A cluster with a million messages per device that counts the messages read.
-struct LargeAuditSource(AtomicU64);
-
-impl AuditSource for LargeAuditSource {
-    async fn registration(&self, _: AuditedDevice<'_>) -> Result<Option<AuditedRegistration>, SimApiError> {
-        Ok(Some(AuditedRegistration {
-            first_seq: 1,
-            created_us: 0,
-            etag: 0,
-        }))
-    }
-
-    async fn telemetry(&self, _: AuditedDevice<'_>, after: u64) -> Result<Vec<ReadBackMessage>, SimApiError> {
-        let last = (after + 1_000).min(1_000_000);
-        self.0.fetch_add(last - after, Ordering::Relaxed);
-        Ok((after + 1..=last).map(|n| stored(0, n, n)).collect())
-    }
-
-    async fn twins(&self, _: AuditedDevice<'_>) -> Result<Option<FinalTwin>, SimApiError> {
-        Ok(None)
-    }
-}
-
 /// A sample late in a long run reads only recent messages.
 #[test]
 fn sample_cost_is_independent_of_run_length() {
@@ -702,15 +679,19 @@ fn sample_cost_is_independent_of_run_length() {
         scratch: PathBuf::new(),
         read: &AtomicU64::new(0),
     };
-    let source = LargeAuditSource(AtomicU64::new(0));
+    let source = GeneratedAuditSource {
+        per_device: 1_000_000,
+        messages_read: AtomicU64::new(0),
+    };
     let findings = block_on(sample(&input, &source, &[0])).unwrap();
     assert!(findings.is_clean(), "{:?}", findings.violations);
-    assert_eq!((findings.acked, source.0.load(Ordering::Relaxed)), (501, 501));
+    assert_eq!((findings.acked, source.messages_read.into_inner()), (501, 501));
 }
 
 /// Generates stored messages on demand, so that only the history is large.
 struct GeneratedAuditSource {
     per_device: u64,
+    messages_read: AtomicU64,
 }
 
 impl AuditSource for GeneratedAuditSource {
@@ -725,6 +706,7 @@ impl AuditSource for GeneratedAuditSource {
     async fn telemetry(&self, device: AuditedDevice<'_>, after: u64) -> Result<Vec<ReadBackMessage>, SimApiError> {
         let subject: u32 = device.id.strip_prefix("d-").unwrap().parse::<u32>().unwrap() - 1;
         let last = (after + 1_000).min(self.per_device);
+        self.messages_read.fetch_add(last - after, Ordering::Relaxed);
         Ok((after + 1..=last).map(|n| stored(subject, n, n)).collect())
     }
 
@@ -756,7 +738,11 @@ fn audits_ten_million_operations_in_chunks() {
         read: &AtomicU64::new(0),
     };
     let (started, cpu) = (std::time::Instant::now(), simulator::run::process::cpu_us());
-    let findings = block_on(audit(&input, &GeneratedAuditSource { per_device })).unwrap();
+    let source = GeneratedAuditSource {
+        per_device,
+        messages_read: AtomicU64::new(0),
+    };
+    let findings = block_on(audit(&input, &source)).unwrap();
     println!(
         "10 M operations: {:.1?}, {:.1} s of CPU",
         started.elapsed(),

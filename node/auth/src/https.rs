@@ -79,7 +79,8 @@ pub fn service_url(text: &str) -> Result<Url, String> {
     })
 }
 
-fn is_loopback(url: &Url) -> bool {
+/// Whether the URL names this host.
+pub fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }

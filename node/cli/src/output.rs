@@ -1,6 +1,7 @@
 //! Output of results as tables or JSON. Progress goes to stderr so that stdout contains only the result.
 
 use std::io::{IsTerminal, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use comfy_table::{ContentArrangement, Table};
@@ -53,6 +54,18 @@ pub fn line(text: &str) {
 /// Prints text to stdout unchanged.
 pub fn text(text: &str) {
     let _ = write!(std::io::stdout(), "{text}");
+}
+
+/// Writes text to a file that must not exist yet.
+pub fn new_file(path: &Path, text: &str) -> Result<(), CliError> {
+    let written = std::fs::File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| match error.kind() {
+        std::io::ErrorKind::AlreadyExists => {
+            CliError::new(Exit::BadInput, format!("{} already exists", path.display()))
+                .advise("choose another name; nothing was overwritten")
+        }
+        _ => CliError::disk(format!("cannot write {}", path.display()), &error),
+    })
 }
 
 /// Prints the cursor of the next page, if there is one.
@@ -129,7 +142,7 @@ pub(crate) const PROGRESS: ProgressOutput = ProgressOutput {
 
 /// Status line that is redrawn on a terminal and otherwise printed.
 pub(crate) struct Spinner {
-    bar: Option<ProgressBar>,
+    pub bar: Option<ProgressBar>,
 }
 
 impl Spinner {

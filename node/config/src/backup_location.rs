@@ -3,7 +3,6 @@
 //! Only validates syntax; performs no I/O.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use actors::wire::text::quoted;
@@ -120,9 +119,7 @@ pub fn endpoint(text: &str) -> Result<Url, String> {
 
 /// Whether traffic to the endpoint leaves this host unencrypted.
 pub fn is_remote_plaintext(endpoint: &Url) -> bool {
-    let host = endpoint.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    endpoint.scheme() == "http" && !is_loopback
+    endpoint.scheme() == "http" && !node_auth::https::is_loopback(endpoint)
 }
 
 impl fmt::Display for BackupLocation {

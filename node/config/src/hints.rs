@@ -55,23 +55,9 @@ pub fn similar<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let near = known.map(|candidate| (distance(name, candidate), candidate)).min();
+    let near = known
+        .map(|candidate| (strsim::levenshtein(name, candidate), candidate))
+        .min();
     let (distance, candidate) = near?;
     (distance <= 1 + candidate.len() / 4).then_some(candidate)
-}
-
-/// Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }

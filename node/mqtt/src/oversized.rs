@@ -131,16 +131,10 @@ fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish,
 
 /// The size of MQTT 5 properties with their length prefix; `None`: the prefix is incomplete.
 fn properties_bytes(bytes: &[u8]) -> Result<Option<usize>, ProtocolViolation> {
-    let mut length = 0;
-    for (at, byte) in bytes.iter().take(4).enumerate() {
-        length |= usize::from(byte & 0x7f) << (7 * at);
-        if byte & 0x80 == 0 {
-            return Ok(Some(at + 1 + length));
-        }
-    }
-    match bytes.len() {
-        0..4 => Ok(None),
-        _ => Err(ProtocolViolation::Malformed),
+    match super::peek::number(bytes) {
+        Some((length, rest)) => Ok(Some(bytes.len() - rest.len() + length)),
+        None if bytes.len() < 4 => Ok(None),
+        None => Err(ProtocolViolation::Malformed),
     }
 }
 

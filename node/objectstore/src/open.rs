@@ -167,15 +167,9 @@ fn is_encrypted(settings: &S3Settings) -> Result<bool, String> {
         return Ok(true);
     };
     let url = reqwest::Url::parse(endpoint).map_err(|error| format!("endpoint {endpoint:?}: {error}"))?;
-    let host = url.host_str().unwrap_or_default();
-    let is_loopback = host == "localhost"
-        || host
-            .trim_matches(['[', ']'])
-            .parse()
-            .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
     match url.scheme() {
         "https" => Ok(true),
-        "http" if is_loopback || settings.allow_http => Ok(false),
+        "http" if node_auth::https::is_loopback(&url) || settings.allow_http => Ok(false),
         "http" => Err(format!(
             "endpoint {endpoint} would carry data unencrypted: use https://, or explicitly allow http"
         )),

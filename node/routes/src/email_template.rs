@@ -10,6 +10,7 @@ use actors::rules::PendingNotification;
 use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
 use node_base::rfc3339;
+use node_formats::numbers::grouped;
 use node_live::alarm::ValueLabels;
 use serde::Serialize;
 use serde_json::Value;
@@ -167,7 +168,7 @@ fn default_subject(context: &AlarmTemplateContext) -> String {
     let mark = mark(context.change).unwrap_or(context.severity);
     let target = match context.count {
         1 => Cow::Borrowed(context.first.device.as_str()),
-        count => Cow::Owned(format!("{} devices", format_count(count))),
+        count => Cow::Owned(format!("{} devices", grouped(count as u64))),
     };
     format!("[{mark}] {}: {target}", context.rule)
 }
@@ -196,24 +197,11 @@ fn default_text(context: &AlarmTemplateContext) -> String {
     if context.count > context.alarms.len() {
         text.push_str(&format!(
             "… and {} others\n",
-            format_count(context.count - context.alarms.len())
+            grouped((context.count - context.alarms.len()) as u64)
         ));
     }
     text.push_str(&format!("\nholdfast alarm list --rule {}\n", context.rule));
     text
-}
-
-/// Formats a count with thousands separators, such as 10,212.
-fn format_count(count: usize) -> String {
-    let digits = count.to_string();
-    let mut formatted = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            formatted.push(',');
-        }
-        formatted.push(digit);
-    }
-    formatted
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod reader;
 pub mod summary;
 mod writer;
 
+pub(crate) use op::put_varint;
 pub use op::{
     digest, ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, ReceiptPosition, SimOpKind,
     SimOpOutcome, HANDSHAKE_FULL, HANDSHAKE_RESUMED,

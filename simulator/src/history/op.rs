@@ -195,7 +195,7 @@ const HAS_OTHER: u8 = 16;
 /// Shift of the outcome, which occupies bits 5 and 6.
 const OUTCOME_SHIFT: u8 = 5;
 
-fn put_varint(mut value: u64, out: &mut Vec<u8>) {
+pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;

@@ -1,8 +1,6 @@
 //! `chaos check`, `chaos init` and the dry run: the commands that inject no faults.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use chaos::drill::{
@@ -91,13 +89,7 @@ pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
         return Ok(Exit::Success as u8);
     }
     let path_text = args.file.display();
-    let created = File::options().write(true).create_new(true).open(&args.file);
-    let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{path_text} already exists"))
-            .advise("choose another name; nothing was overwritten"),
-        _ => CliError::disk(format!("cannot write {path_text}"), &error),
-    })?;
+    output::new_file(&args.file, text)?;
     match output {
         OutputMode::Json => output::json(&json!({ "file": args.file })),
         OutputMode::Table => output::line(&format!(

@@ -17,6 +17,7 @@ use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use chaos::scripted::{self, stamps};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use node_command::progress::StatusDisplay;
 use node_formats::numbers::grouped;
 use simulator::audit::{AuditFindings, AuditInvariant};
 use simulator::report::conclude::{conclude, AuditMode};
@@ -25,6 +26,7 @@ use simulator::run::{self, RunControl, RunObserver, RunProgress, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
 use super::launcher::CurrentBinaryLauncher;
+use super::output::Spinner;
 
 /// Downtime of the killed node.
 const DOWNTIME: Duration = Duration::from_secs(4);
@@ -127,7 +129,7 @@ fn failed(error: &HarnessError) -> u8 {
 
 fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
     let mut screen = DemoProgress::new(args.duration + ramp(args.devices));
-    screen.set_status(&format!("starting {} nodes", args.nodes));
+    screen.status.set_status(&format!("starting {} nodes", args.nodes));
     let mut cluster = LocalCluster::up(
         &CurrentBinaryLauncher,
         LocalClusterOptions {
@@ -138,7 +140,7 @@ fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
         interrupt,
     )?;
     let (nodes, shards) = (cluster.file.nodes.len(), usize::from(cluster.file.shards));
-    screen.set_status(&format!(
+    screen.status.set_status(&format!(
         "{nodes} nodes serve {shards} shards; connecting {} devices",
         args.devices
     ));
@@ -156,9 +158,9 @@ fn demo(args: &DemoArgs, interrupt: &Interrupt) -> Result<u8, HarnessError> {
     let result = run::run(loaded, &options, &mut driver);
     driver.finish()?;
     result.map_err(|e| HarnessError::new("the fleet", e))?;
-    screen.set_status("reading back what was acknowledged");
+    screen.status.set_status("reading back what was acknowledged");
     let report = verify(&out, interrupt)?;
-    screen.clear();
+    drop(screen);
     if args.keep {
         println!("kept: {}", cluster.dir().display());
         println!("report: {}", out.join("report.html").display());
@@ -249,7 +251,7 @@ impl<'a> DemoFaultDriver<'a> {
     }
 
     fn record_event(&mut self, text: String) {
-        self.screen.note(&text);
+        self.screen.status.note(&text);
         self.notes.push(text);
     }
 
@@ -382,7 +384,7 @@ impl fmt::Display for DemoSummary {
 
 /// Shows a progress bar on a terminal, otherwise a line every few seconds.
 struct DemoProgress {
-    bar: Option<ProgressBar>,
+    status: Spinner,
     last_line: Option<Instant>,
 }
 
@@ -397,45 +399,20 @@ impl DemoProgress {
             bar.enable_steady_tick(Duration::from_millis(120));
             bar
         });
-        Self { bar, last_line: None }
-    }
-
-    /// Sets the current status message.
-    fn set_status(&self, text: &str) {
-        match &self.bar {
-            Some(bar) => bar.set_message(text.to_owned()),
-            None => eprintln!("{text}"),
-        }
-    }
-
-    /// Prints a line that stays on the screen.
-    fn note(&self, text: &str) {
-        match &self.bar {
-            Some(bar) => bar.println(text),
-            None => eprintln!("{text}"),
+        Self {
+            status: Spinner { bar },
+            last_line: None,
         }
     }
 
     fn progress(&mut self, elapsed: Duration, counts: &str) {
-        if let Some(bar) = &self.bar {
+        if let Some(bar) = &self.status.bar {
             bar.set_position(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
             bar.set_message(counts.to_owned());
         } else if self.last_line.is_none_or(|at| at.elapsed() >= Self::LINE_INTERVAL) {
             self.last_line = Some(Instant::now());
             eprintln!("{:>4} s  {counts}", elapsed.as_secs());
         }
-    }
-
-    fn clear(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
-
-impl Drop for DemoProgress {
-    fn drop(&mut self) {
-        self.clear();
     }
 }
 

@@ -1,7 +1,5 @@
 //! `sim check`, `init`, `profiles` and `schema`: the commands that generate no load.
 
-use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -243,13 +241,7 @@ pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
         return Ok(Exit::Success as u8);
     }
     let shown = args.file.display();
-    let created = File::options().write(true).create_new(true).open(&args.file);
-    let written = created.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => CliError::new(Exit::BadInput, format!("{shown} already exists"))
-            .advise("choose another name; nothing was overwritten"),
-        _ => CliError::disk(format!("cannot write {shown}"), &error),
-    })?;
+    output::new_file(&args.file, &text)?;
     match output {
         OutputMode::Json => output::json(&json!({ "file": args.file })),
         OutputMode::Table => output::line(&format!(

@@ -1,6 +1,6 @@
 //! Live display of a run (a dashboard on a terminal, periodic lines otherwise) and handling of stop signals.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicU8, Ordering};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use simulator::report::metrics::SimMetricsExporter;
 use simulator::run::{RunControl, RunObserver, RunProgress};
 
 use crate::failure::{CliError, Exit};
-use crate::output::OutputMode;
+use crate::output::{self, OutputMode};
 
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -142,9 +142,7 @@ impl SimulatorDisplay {
     fn print_line(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
-            None => {
-                let _ = writeln!(std::io::stderr(), "{text}");
-            }
+            None => output::warn(text),
         }
     }
 }

@@ -24,6 +24,7 @@ use super::super::jobs::{authorize_work, create_job};
 use super::super::membership::admin;
 use super::super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::invalid_body;
+use crate::jobs::not_found;
 
 const SECS_DEFAULT: u64 = 3600;
 /// Maximum number of jobs in a list.
@@ -212,10 +213,6 @@ fn job_json(job: &JobRecord, mut azure_request: Map<String, Value>, tally: &JobT
         }),
     );
     Value::Object(azure_request)
-}
-
-fn not_found(id: &str) -> HttpProblem {
-    HttpProblem::new(ProblemKind::JobNotFound, format!("there is no job {id}"))
 }
 
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {

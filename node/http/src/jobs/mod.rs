@@ -186,7 +186,7 @@ async fn read_device<'a>(
     }
 }
 
-fn not_found(id: &str) -> HttpProblem {
+pub(crate) fn not_found(id: &str) -> HttpProblem {
     HttpProblem::new(ProblemKind::JobNotFound, format!("there is no job {id}"))
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Each list is its length followed by its numbers, all as LEB128.
 
+use crate::history::put_varint;
 use crate::run::window::StatsWindow;
 
 /// Moves the telemetry histograms and the published messages from `window` to the end of `out`.
@@ -46,12 +47,8 @@ pub fn decode(mut bytes: &[u8], window: &mut StatsWindow) -> Option<()> {
 }
 
 fn write<const N: usize>(numbers: [u64; N], out: &mut Vec<u8>) {
-    for mut number in numbers {
-        while number >= 0x80 {
-            out.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        out.push(number as u8);
+    for number in numbers {
+        put_varint(number, out);
     }
 }
 
