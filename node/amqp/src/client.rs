@@ -38,7 +38,6 @@ pub const DEVICES_MAX: usize = 1_000;
 /// The advertised idle timeout. The connection is closed after twice this time without input.
 pub const IDLE_MS: u32 = 120_000;
 
-/// The purpose of a link.
 pub enum LinkPurpose {
     /// Carries the client's requests to `$cbs` or `$management`.
     Requests(RequestNode),

@@ -47,7 +47,6 @@ impl BackupHistory {
         }
     }
 
-    /// Whether this history belongs to the cluster ID.
     pub fn belongs_to(&self, cluster_id: &str) -> bool {
         let rest = self
             .folder

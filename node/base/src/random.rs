@@ -13,7 +13,6 @@ pub fn fill(buffer: &mut [u8]) -> Result<(), RandomUnavailableError> {
     })
 }
 
-/// Returns `count` random bytes.
 pub fn bytes(count: usize) -> Result<Vec<u8>, RandomUnavailableError> {
     let mut buffer = vec![0; count];
     fill(&mut buffer)?;

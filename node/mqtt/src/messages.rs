@@ -147,7 +147,6 @@ impl MessageDeliveryState {
         self.unacked.iter().any(|unacked| unacked.number == number) || self.settled.iter().any(|s| s.number == number)
     }
 
-    /// Whether a fetch is due now.
     pub(super) fn is_fetch_due(&self, now: Instant) -> bool {
         let early = self.fetch_at.is_some_and(|at| now < at);
         !early && self.needs_fetch()

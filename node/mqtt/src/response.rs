@@ -50,7 +50,6 @@ impl ResponseTo {
         Ok(Self { to, correlation })
     }
 
-    /// Returns the properties of the response.
     pub fn properties(&self) -> Option<Box<PublishProperties>> {
         let correlation_data = Some(self.correlation.clone()?);
         Some(Box::new(PublishProperties {

@@ -43,7 +43,6 @@ pub enum AuditError {
     Disk(#[from] std::io::Error),
 }
 
-/// Inputs of an audit.
 pub struct AuditInput<'a> {
     pub plan: &'a LoadPlan,
     pub history: &'a Path,

@@ -82,7 +82,6 @@ impl FleetRoster {
         span.subjects_before..span.subjects_before + span.count * (1 + span.children)
     }
 
-    /// The fleet of a device.
     pub fn fleet_of(&self, device: u32) -> usize {
         self.fleets.partition_point(|span| span.devices_before <= device) - 1
     }
@@ -96,7 +95,6 @@ impl FleetRoster {
         (subject < self.subjects()).then(|| self.fleet_of_subject(subject))
     }
 
-    /// The fleet of a subject.
     pub fn fleet_of_subject(&self, subject: u32) -> usize {
         self.fleets.partition_point(|span| span.subjects_before <= subject) - 1
     }

@@ -49,7 +49,6 @@ pub enum AuditMode {
     Cancelled,
 }
 
-/// The result of the audit step.
 enum AuditStepResult {
     Completed(AuditFindings),
     /// The audit is disabled, or there is nothing to read back.

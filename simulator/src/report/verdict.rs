@@ -317,7 +317,6 @@ pub fn check_disconnects(
     ))
 }
 
-/// The inputs of the verdict.
 pub struct VerdictInputs<'a> {
     pub run: &'a RunFile,
     pub counts: &'a LoadCounters,

@@ -31,7 +31,6 @@ impl ApiClient {
         self.get_as("/api/v1/cluster/tokens").await
     }
 
-    /// Revokes a join token.
     pub async fn revoke_join_token(&self, id: &str) -> Result<ApiResponse<()>, ClientError> {
         let path = format!("/api/v1/cluster/tokens/{}", escape(id));
         self.send_as(Method::DELETE, &path, None::<&()>).await

@@ -34,7 +34,6 @@ impl ApiClient {
         self.send_as(Method::POST, &path, Some(key)).await
     }
 
-    /// Deletes a policy.
     pub async fn delete_policy(&self, name: &str) -> Result<ApiResponse<()>, ClientError> {
         self.send_as(Method::DELETE, &path(name), None::<&()>).await
     }

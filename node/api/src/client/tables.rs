@@ -14,7 +14,6 @@ impl ApiClient {
         self.get_as(PATH).await
     }
 
-    /// Returns the rows of a table.
     pub async fn table_rows(&self, name: &str) -> Result<ApiResponse, ClientError> {
         self.get(&table_path(name)).await
     }

@@ -8,7 +8,6 @@ use crate::tenants::{NewTenant, TenantList, TenantPatch, TenantView};
 const PATH: &str = "/api/v1/tenants";
 
 impl ApiClient {
-    /// Creates a tenant.
     pub async fn create_tenant(&self, tenant: &NewTenant) -> Result<ApiResponse<TenantView>, ClientError> {
         self.send_as(Method::POST, PATH, Some(tenant)).await
     }

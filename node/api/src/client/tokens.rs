@@ -18,7 +18,6 @@ impl ApiClient {
         self.get_as(PATH).await
     }
 
-    /// Revokes a token.
     pub async fn revoke_api_token(&self, id: &str) -> Result<ApiResponse<()>, ClientError> {
         let path = format!("{PATH}/{}", escape(id));
         self.send_as(Method::DELETE, &path, None::<&()>).await

@@ -51,7 +51,6 @@ impl Select {
     }
 }
 
-/// The clauses of a query.
 struct QueryClauses<'a> {
     top: Option<&'a str>,
     select: &'a str,

@@ -24,7 +24,6 @@ const METADATA: ApiKeyVersion = (3, 4);
 const SASL_HANDSHAKE: ApiKeyVersion = (17, 1);
 const SASL_AUTHENTICATE: ApiKeyVersion = (36, 0);
 
-/// A Kafka broker ID.
 pub type KafkaBrokerId = i32;
 /// The Kafka error code for a partition's batch.
 pub type ProduceErrorCode = i16;
