@@ -1,7 +1,6 @@
-//! Process handles, and kill and pause faults that heal when dropped.
+//! Process handles, and a pause fault that heals when dropped.
 //!
-//! A process is identified by its PID *and* its start time, because PIDs are reused. The caller supplies a closure that
-//! restarts a killed process.
+//! A process is identified by its PID *and* its start time, because PIDs are reused.
 
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -25,8 +24,6 @@ pub enum ProcessError {
         pid: u32,
         source: io::Error,
     },
-    #[error("failed to restart the process: {0}")]
-    Start(String),
 }
 
 /// A handle to one process that is safe against PID reuse.
@@ -211,65 +208,6 @@ impl ProcStat {
     }
 }
 
-/// A fault that can be injected and healed. Healing twice, or before injection, has no effect.
-pub trait ProcessFault {
-    /// # Errors
-    /// The fault was not injected, or may not have been. This is a harness failure, not a product failure.
-    fn inject(&mut self) -> Result<(), ProcessError>;
-    /// # Errors
-    /// The fault could not be healed. This is a harness failure, not a product failure.
-    fn heal(&mut self) -> Result<(), ProcessError>;
-}
-
-/// Kills a process with SIGKILL and heals by restarting it. Heals when dropped.
-pub struct ProcessKill<S: FnMut() -> Result<u32, String>> {
-    victim: ProcessHandle,
-    start: S,
-    injected: bool,
-}
-
-impl<S: FnMut() -> Result<u32, String>> ProcessKill<S> {
-    /// `start` restarts the process and returns the new PID once it is running.
-    pub fn new(victim: ProcessHandle, start: S) -> Self {
-        Self {
-            victim,
-            start,
-            injected: false,
-        }
-    }
-
-    /// The current process; after healing, the new one.
-    pub fn process(&self) -> ProcessHandle {
-        self.victim
-    }
-}
-
-impl<S: FnMut() -> Result<u32, String>> ProcessFault for ProcessKill<S> {
-    fn inject(&mut self) -> Result<(), ProcessError> {
-        self.victim.kill()?;
-        self.injected = true;
-        Ok(())
-    }
-
-    fn heal(&mut self) -> Result<(), ProcessError> {
-        if !self.injected {
-            return Ok(());
-        }
-        self.injected = false;
-        let pid = (self.start)().map_err(ProcessError::Start)?;
-        self.victim = ProcessHandle::from_pid(pid)?;
-        Ok(())
-    }
-}
-
-impl<S: FnMut() -> Result<u32, String>> Drop for ProcessKill<S> {
-    fn drop(&mut self) {
-        if let Err(error) = self.heal() {
-            tracing::error!(%error, "failed to restart a killed process");
-        }
-    }
-}
-
 /// Pauses a process with SIGSTOP, so that it keeps its sockets open but does not respond. Heals when dropped.
 pub struct ProcessPause {
     victim: ProcessHandle,
@@ -283,16 +221,15 @@ impl ProcessPause {
             injected: false,
         }
     }
-}
 
-impl ProcessFault for ProcessPause {
-    fn inject(&mut self) -> Result<(), ProcessError> {
+    pub fn inject(&mut self) -> Result<(), ProcessError> {
         self.victim.signal(Signal::SIGSTOP)?;
         self.injected = true;
         Ok(())
     }
 
-    fn heal(&mut self) -> Result<(), ProcessError> {
+    /// Has no effect unless the fault is injected.
+    pub fn heal(&mut self) -> Result<(), ProcessError> {
         if !self.injected {
             return Ok(());
         }
@@ -343,30 +280,6 @@ mod tests {
         assert!(ProcessHandle::from_pid(child.id()).unwrap().is_alive());
         child.kill().unwrap();
         child.wait().unwrap();
-    }
-
-    /// The process has exited when `inject` returns, and is restarted even without an explicit `heal`.
-    #[test]
-    fn kill_is_always_healed() {
-        let mut first = sleeper();
-        let mut second = None;
-        let victim = ProcessHandle::from_pid(first.id()).unwrap();
-        {
-            let start = || {
-                let child = sleeper();
-                let pid = child.id();
-                second = Some(child);
-                Ok(pid)
-            };
-            let mut fault = ProcessKill::new(victim, start);
-            fault.inject().unwrap();
-            assert!(!victim.is_alive());
-        }
-        let mut second = second.expect("dropping the fault heals it");
-        assert!(ProcessHandle::from_pid(second.id()).unwrap().is_alive());
-        second.kill().unwrap();
-        first.wait().unwrap();
-        second.wait().unwrap();
     }
 
     /// A paused process resumes when the fault is dropped.

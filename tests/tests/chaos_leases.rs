@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use chaos::process::{ChildGuard, ProcessFault, ProcessPause};
+use chaos::process::{ChildGuard, ProcessPause};
 use holdfast_tests::harness::{eventually, program, TestCluster, TestClusterOptions};
 use reqwest::Method;
 use serde_json::{json, Value};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use chaos::harness::{HarnessError, Interrupt};
 use chaos::local_cluster::LocalCluster;
-use chaos::process::{ProcessFault, ProcessPause};
+use chaos::process::ProcessPause;
 use simulator::audit::{audit, AuditInput, AuditInvariant, HttpAuditSource};
 use simulator::drive::Endpoints;
 
