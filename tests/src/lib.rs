@@ -8,6 +8,7 @@ pub mod scenarios;
 
 // Fault testing: process clusters, fault injection and checkers.
 pub mod harness;
+pub mod injector;
 pub mod message_workload;
 pub mod powercut;
 pub mod register;

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 pub use chaos::powercut::{PowerCutLoss, ShimCounters, UnsyncedDataModel};
 
-use crate::harness::{self, TestCluster};
+use crate::harness::TestCluster;
 
 pub struct PowerCut {
     files: TempDir,
@@ -46,11 +46,8 @@ impl PowerCut {
 
     /// Starts a cluster under the shim.
     pub fn cluster(&self, nodes: u16, env: &[(&str, &str)]) -> TestCluster {
-        let extra = env
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let env = self.env().into_iter().chain(extra).collect();
-        TestCluster::start_with(harness::TestClusterOptions { nodes, env })
+        let shim = self.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        TestCluster::up_with(nodes, &shim.chain(env.iter().copied()).collect::<Vec<_>>())
     }
 
     fn mirror(&self, node: u64) -> PathBuf {

@@ -1,9 +1,9 @@
 //! Runs the Python scenarios and the scripted drills, which start their own clusters.
 
-use std::path::Path;
 use std::process::Command;
 
 use crate::clients::dev::{binary, exit_and_output, free_ports};
+use crate::clients::tools::files_below;
 
 /// `python` is the variable with the path of the interpreter.
 pub fn run_script(python: &str, script: &str, scenario: &str) {
@@ -16,34 +16,24 @@ pub fn run_script_with(python: &str, script: &str, scenario: &str, env: &[(&str,
         .args([&format!("{}/python/{script}", env!("CARGO_MANIFEST_DIR")), scenario])
         .args([&binary(), directory.path()])
         .arg(free_ports(60).to_string())
+        .env("AWS_EC2_METADATA_DISABLED", "true")
         .envs(env.iter().cloned())
         .output();
     let (code, text) = exit_and_output(&output.expect("the program starts"));
     if code != 0 {
-        print_node_logs(directory.path());
+        // The directory is about to be deleted.
+        for log in files_below(directory.path())
+            .iter()
+            .filter(|it| it.ends_with("node.log"))
+        {
+            let text = std::fs::read_to_string(log).unwrap_or_default();
+            eprintln!("--- the end of {}\n{}", log.display(), chaos::launcher::tail(&text, 40));
+        }
     }
     assert_eq!(code, 0, "{text}");
     // The test runner lists these in its summary.
     for line in text.lines().filter(|line| line.starts_with("known failure: ")) {
         println!("{line}");
-    }
-}
-
-/// Prints the end of every node's log below `path`, which is about to be deleted.
-fn print_node_logs(path: &Path) {
-    const LINES: usize = 40;
-    if path.ends_with("node.log") {
-        let log = std::fs::read_to_string(path).unwrap_or_default();
-        let lines: Vec<_> = log.lines().collect();
-        eprintln!(
-            "--- the end of {}\n{}",
-            path.display(),
-            lines[lines.len().saturating_sub(LINES)..].join("\n")
-        );
-    } else if !path.is_symlink() {
-        for entry in path.read_dir().into_iter().flatten().flatten() {
-            print_node_logs(&entry.path());
-        }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast};
-use holdfast_tests::harness::{eventually_true, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually_true, TestCluster};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -15,8 +15,7 @@ fn history_expires_gradually_and_reaches_a_new_replica() {
         ("HOLDFAST_RETENTION_TELEMETRY_AGE", "20m"),
         ("HOLDFAST_STORAGE_ENCRYPTION", "true"),
     ];
-    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
+    let mut cluster = TestCluster::up_with(3, &env);
     cluster.command(&["cluster", "age", "3MB"]);
     cluster.reload();
     let seqs = || -> Vec<u64> {

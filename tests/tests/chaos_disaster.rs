@@ -4,86 +4,34 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use chaos::process::{with_argument_below, ChildGuard};
-use holdfast_tests::harness::{eventually, program};
+use holdfast_tests::clients::dev::expect_exit;
 use serde_json::Value;
 
-const DEADLINE: Duration = Duration::from_secs(180);
+use crate::chaos_drills::{invariant_result, DrillFixture};
 
-struct DisasterFixture(tempfile::TempDir);
-
-impl DisasterFixture {
-    fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join("tmp")).unwrap();
-        Self(dir)
-    }
-
-    fn root(&self) -> PathBuf {
-        self.0.path().canonicalize().unwrap()
-    }
-
-    /// Builds a drill with twenty devices that destroys the cluster after a few seconds.
-    fn drill(&self, length: &str) -> Command {
-        let text = format!(
-            "name = \"short\"\ntitle = \"Short\"\n[cluster]\nbackup = true\nshards = 4\n\
-             env = {{ HOLDFAST_BACKUP_INTERVAL = \"3s\" }}\n[workload]\n[[workload.fleet]]\nname = \"lamp\"\n\
-             profile = \"constant\"\ncount = 20\nrate = 60\n[workload.operator]\ndesired_rate = 2\nread_rate = 2\n\
-             [phases]\nramp = \"8s\"\nsteady = \"4s\"\nfaults = \"20s\"\nsettle = \"120s\"\n[[fault]]\n\
-             kind = \"cluster.lost\"\non = \"all\"\nat = \"3s\"\nspread = \"4s\"\nfor = \"{length}\"\n"
-        );
-        let path = self.0.path().join("short.toml");
-        fs::write(&path, text).unwrap();
-        self.run(&path)
-    }
-
-    /// `drill` is a file, or the name of a shipped drill.
-    fn run(&self, drill: &Path) -> Command {
-        let mut command = Command::new(program());
-        command.args(["chaos", "run"]).arg(drill).arg("--out").arg(self.out());
-        command
-            .env("HOLDFAST_WARDEN_STATE", self.0.path().join("state"))
-            .env("TMPDIR", self.0.path().join("tmp"))
-            .stdin(Stdio::null());
-        command
-    }
-
-    fn out(&self) -> PathBuf {
-        self.0.path().join("out")
-    }
-
-    fn assert_cleaned_up(&self) {
-        eventually("all files and processes are cleaned up", DEADLINE, || {
-            let entries = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
-            let root = self.root();
-            let left = (
-                entries(&root.join("tmp")),
-                entries(&root.join("state")),
-                with_argument_below(&root, "node.toml"),
-            );
-            match left {
-                (0, 0, processes) if processes.is_empty() => Ok(()),
-                left => Err(format!("{left:?}")),
-            }
-        });
-    }
+/// Builds a drill with twenty devices that destroys the cluster after a few seconds.
+fn drill(fixture: &DrillFixture, length: &str) -> PathBuf {
+    let text = format!(
+        "name = \"short\"\ntitle = \"Short\"\n[cluster]\nbackup = true\nshards = 4\n\
+         env = {{ HOLDFAST_BACKUP_INTERVAL = \"3s\" }}\n[workload]\n[[workload.fleet]]\nname = \"lamp\"\n\
+         profile = \"constant\"\ncount = 20\nrate = 60\n[workload.operator]\ndesired_rate = 2\nread_rate = 2\n\
+         [phases]\nramp = \"8s\"\nsteady = \"4s\"\nfaults = \"20s\"\nsettle = \"120s\"\n[[fault]]\n\
+         kind = \"cluster.lost\"\non = \"all\"\nat = \"3s\"\nspread = \"4s\"\nfor = \"{length}\"\n"
+    );
+    fixture.write("short", &text)
 }
 
 #[test]
 fn lost_cluster_is_restored_and_fleet_continues() {
-    let fixture = DisasterFixture::new();
+    let fixture = DrillFixture::new();
     let ran = fixture
-        .drill("1s")
+        .command(&drill(&fixture, "1s"), &[])
         .env("HOLDFAST_STORAGE_ENCRYPTION", "true")
         .output()
         .unwrap();
-    let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-    assert_eq!(ran.status.code(), Some(0), "{output}");
-    let result: Value = serde_json::from_slice(&fs::read(fixture.out().join("result.json")).unwrap()).unwrap();
-    let invariants = result["rulings"].as_array().unwrap();
+    expect_exit(&ran, 0);
+    let result = fixture.result();
     for invariant in [
         "acked_survive",
         "stored_once",
@@ -93,8 +41,7 @@ fn lost_cluster_is_restored_and_fleet_continues() {
         "replicas_agree",
         "serves_again",
     ] {
-        let entry = invariants.iter().find(|entry| entry["invariant"] == invariant);
-        assert_eq!(entry.unwrap()["holds"], "yes", "{entry:#?}");
+        assert_eq!(invariant_result(&result, invariant)["holds"], "yes", "{result:#}");
     }
     let findings = &result["findings"];
     let [lost, acked, stored] = ["/lost/messages", "/acked", "/stored"].map(|at| findings.pointer(at));
@@ -107,25 +54,17 @@ fn lost_cluster_is_restored_and_fleet_continues() {
 
 #[test]
 fn drill_killed_during_cluster_loss_cleans_up() {
-    let fixture = DisasterFixture::new();
-    let mut command = fixture.drill("50m");
-    command.stdout(Stdio::null()).stderr(Stdio::null());
-    let running = ChildGuard(command.spawn().unwrap());
-    eventually("the cluster is lost", DEADLINE, || {
-        let log = fs::read_to_string(fixture.out().join("faults.jsonl")).unwrap_or_default();
-        log.contains("\"installed\"").then_some(()).ok_or(log)
-    });
-    drop(running);
+    let fixture = DrillFixture::new();
+    drop(fixture.start_until_fault(&drill(&fixture, "50m"), &[]));
     fixture.assert_cleaned_up();
 }
 
 #[test]
 #[ignore = "part of make soak"]
 fn missing_full_backups_are_repaired_before_cluster_loss() {
-    let fixture = DisasterFixture::new();
-    let ran = fixture.run(Path::new("damaged-backup")).output().unwrap();
-    let output = String::from_utf8_lossy(&ran.stdout) + String::from_utf8_lossy(&ran.stderr);
-    assert_eq!(ran.status.code(), Some(0), "{output}");
+    let fixture = DrillFixture::new();
+    let ran = fixture.command(Path::new("damaged-backup"), &[]).output().unwrap();
+    expect_exit(&ran, 0);
     let faults = fs::read_to_string(fixture.out().join("faults.jsonl")).unwrap();
     assert!(faults.contains("full backups were deleted"), "{faults}");
     fixture.assert_cleaned_up();

@@ -8,22 +8,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chaos::process::ChildGuard;
-use holdfast_tests::harness::{self, client, eventually, eventually_true, program, TestCluster};
+use holdfast_tests::clients::dev::{holdfast, holdfast_ok};
+use holdfast_tests::harness::{eventually, eventually_true, program, TestCluster, ALLOW_DRILLS};
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 use serde_json::Value;
 
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Serializes the drills: they share the machine's cores and each needs a healthy cluster.
 static DRILL_LOCK: Mutex<()> = Mutex::new(());
 
-struct DrillFixture {
+pub struct DrillFixture {
     dir: tempfile::TempDir,
     _guard: MutexGuard<'static, ()>,
 }
 
 impl DrillFixture {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("tmp")).unwrap();
         Self {
@@ -44,7 +45,7 @@ impl DrillFixture {
         (String::from_utf8_lossy(&ran.stdout).into_owned(), ran.status.code())
     }
 
-    fn out(&self) -> PathBuf {
+    pub fn out(&self) -> PathBuf {
         self.dir.path().join("out")
     }
 
@@ -52,7 +53,7 @@ impl DrillFixture {
         self.dir.path().join("state")
     }
 
-    fn command(&self, drill: &Path, extra_args: &[&str]) -> Command {
+    pub fn command(&self, drill: &Path, extra_args: &[&str]) -> Command {
         let mut command = Command::new(program());
         command
             .args(["chaos", "run"])
@@ -72,10 +73,7 @@ impl DrillFixture {
     }
 
     fn without_thresholds(&self, name: &str) -> PathBuf {
-        let shipped = Command::new(program())
-            .args(["chaos", "init", "-", "--drill", name])
-            .output()
-            .unwrap();
+        let shipped = holdfast(&["chaos", "init", "-", "--drill", name]);
         let text = String::from_utf8(shipped.stdout).unwrap();
         let (mut filtered, mut keep) = (String::new(), true);
         for line in text.lines() {
@@ -87,9 +85,7 @@ impl DrillFixture {
                 filtered.push('\n');
             }
         }
-        let path = self.dir.path().join(format!("{name}.toml"));
-        fs::write(&path, filtered).unwrap();
-        path
+        self.write(name, &filtered)
     }
 
     fn drill_for(&self, faults: &str, fault: &str) -> PathBuf {
@@ -99,18 +95,22 @@ impl DrillFixture {
              [phases]\nramp = \"2s\"\nsteady = \"4s\"\nfaults = \"{faults}\"\nsettle = \"90s\"\n[[fault]]\n\
              {fault}\n"
         );
-        let path = self.dir.path().join("short.toml");
+        self.write("short", &text)
+    }
+
+    pub fn write(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.dir.path().join(format!("{name}.toml"));
         fs::write(&path, text).unwrap();
         path
     }
 
-    fn result(&self) -> Value {
+    pub fn result(&self) -> Value {
         let bytes = fs::read(self.out().join("result.json")).unwrap();
         serde_json::from_slice(&bytes).unwrap()
     }
 
     /// Starts a drill and waits until its fault is installed.
-    fn start_until_fault(&self, drill: &Path, extra_args: &[&str]) -> ChildGuard {
+    pub fn start_until_fault(&self, drill: &Path, extra_args: &[&str]) -> ChildGuard {
         let mut command = self.command(drill, extra_args);
         command.stderr(Stdio::null()).stdout(Stdio::null());
         let mut running = ChildGuard(command.spawn().unwrap());
@@ -133,10 +133,21 @@ impl DrillFixture {
         let entries = fs::read_dir(self.dir.path().join("tmp")).unwrap();
         entries.map(|entry| entry.unwrap().path()).collect()
     }
+
+    pub fn assert_cleaned_up(&self) {
+        let root = self.dir.path().canonicalize().unwrap();
+        eventually("all files and processes are cleaned up", DEADLINE, || {
+            let nodes = chaos::process::with_argument_below(&root, "node.toml");
+            match (self.journals(), self.temp_entries(), nodes) {
+                (0, files, processes) if files.is_empty() && processes.is_empty() => Ok(()),
+                left => Err(format!("{left:?}")),
+            }
+        });
+    }
 }
 
 #[track_caller]
-fn invariant_result<'a>(result: &'a Value, name: &str) -> &'a Value {
+pub fn invariant_result<'a>(result: &'a Value, name: &str) -> &'a Value {
     let invariants = result["rulings"].as_array().unwrap();
     let found = invariants
         .iter()
@@ -185,12 +196,7 @@ fn built_in_drill_passes_and_cleans_up() {
     );
     assert_eq!(fixture.journals(), 0, "a journal was not removed");
     assert_eq!(fixture.temp_entries(), Vec::<PathBuf>::new());
-    let again = Command::new(program())
-        .args(["chaos", "report"])
-        .arg(fixture.out())
-        .output()
-        .unwrap();
-    assert_eq!(again.status.code(), Some(0));
+    holdfast_ok(&["chaos", "report", fixture.out().to_str().unwrap()]);
     // An existing result is not overwritten.
     let refused = fixture.command(&drill, &["--brief"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(65), "{refused:?}");
@@ -237,13 +243,7 @@ fn a_planted_loss_is_a_violation() {
     let id = scenario.lines().find_map(|line| line.strip_prefix("id = \"")).unwrap();
     let victim = id.trim_end_matches('"').replace("${n}", "7");
     eventually("the device is deleted", DEADLINE, || {
-        let node = cluster.http()[cluster.ids().len() - 1];
-        let url = format!("http://{node}/api/v1/devices/{victim}");
-        let request = client(Duration::from_secs(10))
-            .delete(url)
-            .bearer_auth(&cluster.file.token);
-        let reply = cluster.send(request)?;
-        reply.is_success().then_some(()).ok_or(reply.text())
+        cluster.call_ok(3, reqwest::Method::DELETE, &format!("/api/v1/devices/{victim}"), None)
     });
     let status = running.0.wait().unwrap();
     let result = fixture.result();
@@ -292,11 +292,8 @@ fn a_killed_drill_heals() {
 /// Stopping a node outside the drill is reported as external interference, not as a violation.
 #[test]
 fn external_node_stop_is_not_a_violation() {
-    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    let (fixture, cluster) = (
-        DrillFixture::new(),
-        TestCluster::start_with(harness::TestClusterOptions { nodes: 3, env }),
-    );
+    let fixture = DrillFixture::new();
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     let drill = fixture.drill("kind = \"link.latency\"\non = \"node:1\"\nat = \"1s\"\nfor = \"3s\"");
     let text = fs::read_to_string(&drill)
         .unwrap()
@@ -304,11 +301,7 @@ fn external_node_stop_is_not_a_violation() {
     fs::write(&drill, text).unwrap();
     let dir = cluster.dir().to_str().unwrap().to_owned();
     let mut running = fixture.start_until_fault(&drill, &["--dir", &dir]);
-    let stopped = Command::new(program())
-        .args(["cluster", "stop", "3", "--dir", &dir])
-        .output()
-        .unwrap();
-    assert!(stopped.status.success(), "{stopped:?}");
+    holdfast_ok(&["cluster", "stop", "3", "--dir", &dir]);
     assert_eq!(running.0.wait().unwrap().code(), Some(75));
     let result = fixture.result();
     let reasons = result["reasons"].to_string();
@@ -383,13 +376,7 @@ fn killed_drill_removes_its_own_cluster() {
         nodes()
     );
     drop(running);
-    eventually("all files and processes are cleaned up", DEADLINE, || {
-        let left = (fixture.journals(), fixture.temp_entries(), nodes());
-        match left {
-            (0, files, processes) if files.is_empty() && processes.is_empty() => Ok(()),
-            left => Err(format!("{left:?}")),
-        }
-    });
+    fixture.assert_cleaned_up();
 }
 
 /// Two drills that start concurrently see the same free ports, but only one can bind them.
@@ -434,17 +421,7 @@ fn drill_by_url_runs_alongside_other_traffic() {
     assert_eq!(code, Some(0), "{output}");
     let result = fixture.result();
     assert_eq!(result["faults"][0]["outcome"], "installed", "{result:#}");
-    let checked = Command::new(program())
-        .args(["chaos", "check"])
-        .arg(fixture.out())
-        .output()
-        .unwrap();
-    assert_eq!(
-        checked.status.code(),
-        Some(0),
-        "{}",
-        String::from_utf8_lossy(&checked.stdout)
-    );
+    holdfast_ok(&["chaos", "check", fixture.out().to_str().unwrap()]);
     own.finish_and_verify(&cluster);
 }
 

@@ -3,31 +3,14 @@
 //! healed.
 
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use chaos::process::ProcessHandle;
-use holdfast_tests::harness::{eventually, program, TestCluster};
+use holdfast_tests::harness::{eventually, TestCluster};
+use holdfast_tests::injector::FaultInjector;
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(120);
-
-fn inject(dir: &Path, state: &Path, fault: &str, on: &str, seconds: u32) -> Value {
-    let length = format!("{seconds}s");
-    let ran = Command::new(program())
-        .args([
-            "chaos", "inject", fault, "--on", on, "--for", &length, "--output", "json", "--dir",
-        ])
-        .arg(dir)
-        .env("HOLDFAST_WARDEN_STATE", state)
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
-    let stdout = String::from_utf8_lossy(&ran.stdout).into_owned();
-    serde_json::from_str(&stdout)
-        .unwrap_or_else(|_| panic!("{fault}: {stdout}{}", String::from_utf8_lossy(&ran.stderr)))
-}
 
 /// Waits until all nodes are up and every shard has a leader and no fault.
 fn wait_healthy(cluster: &mut TestCluster, after: &str) {
@@ -99,7 +82,7 @@ fn assert_installed_and_healed(result: &Value, fault: &str, expected: &str) {
 fn multi_step_faults_continue_until_healed() {
     type EffectCheck = fn(&FaultObservations) -> bool;
     let mut cluster = TestCluster::up(3);
-    let state = tempfile::tempdir().unwrap();
+    let injector = FaultInjector::new(&cluster);
     let rows: [(&str, u64, u32, &str, EffectCheck); 3] = [
         ("process.crash_loop", 1, 12, "kill -9", |observed| {
             observed.pids.len() >= 3
@@ -112,8 +95,8 @@ fn multi_step_faults_continue_until_healed() {
         }),
     ];
     for (fault, node, seconds, expected, took_effect) in rows {
-        let (dir, on) = (cluster.dir().to_owned(), format!("node:{node}"));
-        let (result, observed) = observe_during(&mut cluster, node, || inject(&dir, state.path(), fault, &on, seconds));
+        let on = format!("node:{node}");
+        let (result, observed) = observe_during(&mut cluster, node, || injector.inject(fault, &on, seconds, &[]));
         assert_installed_and_healed(&result, fault, expected);
         let FaultObservations {
             pids,
@@ -126,11 +109,7 @@ fn multi_step_faults_continue_until_healed() {
         );
         wait_healthy(&mut cluster, fault);
     }
-    assert_eq!(
-        std::fs::read_dir(state.path()).unwrap().count(),
-        0,
-        "a journal was not removed"
-    );
+    assert!(injector.journals().is_empty(), "a journal was not removed");
     cluster.assert_digests_agree(DEADLINE);
 }
 
@@ -138,7 +117,7 @@ fn multi_step_faults_continue_until_healed() {
 #[test]
 fn process_and_operator_faults_apply_and_heal() {
     let mut cluster = TestCluster::up(3);
-    let state = tempfile::tempdir().unwrap();
+    let injector = FaultInjector::new(&cluster);
     let rows = [
         ("process.kill", "busiest", 2, "kill -9"),
         ("process.stop", "node:1", 2, "graceful stop"),
@@ -152,15 +131,11 @@ fn process_and_operator_faults_apply_and_heal() {
         ("certificate.foreign", "node:1", 3, "untrusted certificate"),
     ];
     for (fault, on, seconds, expected) in rows {
-        let result = inject(cluster.dir(), state.path(), fault, on, seconds);
+        let result = injector.inject(fault, on, seconds, &[]);
         assert_installed_and_healed(&result, fault, expected);
         wait_healthy(&mut cluster, fault);
     }
-    assert_eq!(
-        std::fs::read_dir(state.path()).unwrap().count(),
-        0,
-        "a journal was not removed"
-    );
+    assert!(injector.journals().is_empty(), "a journal was not removed");
     cluster.assert_digests_agree(DEADLINE);
 }
 
@@ -168,7 +143,7 @@ fn process_and_operator_faults_apply_and_heal() {
 #[test]
 fn inapplicable_faults_are_skipped_with_reason() {
     let mut cluster = TestCluster::up(3);
-    let state = tempfile::tempdir().unwrap();
+    let injector = FaultInjector::new(&cluster);
     for (fault, reason) in [
         ("power.cut", "cluster.power"),
         ("disk.fill", "small disk"),
@@ -176,7 +151,7 @@ fn inapplicable_faults_are_skipped_with_reason() {
         ("packet.loss", "cluster.network"),
         ("operator.remove_readd", "three"),
     ] {
-        let result = inject(cluster.dir(), state.path(), fault, "node:1", 1);
+        let result = injector.inject(fault, "node:1", 1, &[]);
         assert_eq!(result["outcome"], "skipped", "{fault}: {result:#}");
         assert!(result["why"].as_str().unwrap().contains(reason), "{fault}: {result:#}");
     }
@@ -188,11 +163,9 @@ fn inapplicable_faults_are_skipped_with_reason() {
 #[test]
 fn disk_rollback_affects_only_that_node() {
     let mut cluster = TestCluster::up(4);
-    let state = tempfile::tempdir().unwrap();
-    let result = inject(cluster.dir(), state.path(), "file.old_copy", "node:2", 2);
-    assert_eq!(result["outcome"], "installed", "{result:#}");
-    assert!(result["why"].as_str().unwrap().contains("s ago"), "{result:#}");
-    assert_eq!(result["healed"], true, "{result:#}");
+    let injector = FaultInjector::new(&cluster);
+    let result = injector.inject("file.old_copy", "node:2", 2, &[]);
+    assert_installed_and_healed(&result, "file.old_copy", "s ago");
     wait_healthy(&mut cluster, "an older copy");
     assert_eq!(cluster.ids().len(), 4);
     cluster.assert_digests_agree(DEADLINE);
@@ -203,12 +176,12 @@ fn disk_rollback_affects_only_that_node() {
 #[test]
 fn membership_faults_leave_a_healthy_cluster() {
     let mut cluster = TestCluster::up(4);
-    let state = tempfile::tempdir().unwrap();
+    let injector = FaultInjector::new(&cluster);
     for (fault, on, expected, nodes) in [
         ("operator.remove_readd", "node:2", "; ", 4),
         ("operator.two_changes", "all", "the concurrent rebalance was", 5),
     ] {
-        let result = inject(cluster.dir(), state.path(), fault, on, 1);
+        let result = injector.inject(fault, on, 1, &[]);
         assert_installed_and_healed(&result, fault, expected);
         wait_healthy(&mut cluster, fault);
         assert_eq!(cluster.ids().len(), nodes, "{fault}");

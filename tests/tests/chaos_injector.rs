@@ -1,13 +1,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
 //! Checks that faults are healed even if the injector or its fault agent is killed.
 
-use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::{ChildGuard, ProcessHandle};
-use holdfast_tests::harness::{eventually, eventually_true, program, TestCluster};
+use chaos::process::ProcessHandle;
+use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
+use holdfast_tests::injector::FaultInjector;
 use nix::sys::signal::Signal;
 
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -15,49 +13,19 @@ const VICTIM: u64 = 2;
 
 struct InjectorFixture {
     cluster: TestCluster,
-    state: tempfile::TempDir,
+    injector: FaultInjector,
 }
 
 impl InjectorFixture {
     fn new() -> Self {
-        Self {
-            cluster: TestCluster::up(3),
-            state: tempfile::tempdir().unwrap(),
-        }
-    }
-
-    fn holdfast(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(program());
-        command
-            .args(arguments)
-            .env("HOLDFAST_WARDEN_STATE", self.state.path())
-            .stdin(Stdio::null());
-        command
-    }
-
-    /// Injects a fault that outlasts the test, and returns once it is installed.
-    fn inject(&self, fault: &str) -> ChildGuard {
-        let on = format!("node:{VICTIM}");
-        let mut command = self.holdfast(&["chaos", "inject", fault, "--on", &on, "--for", "1h", "--dir"]);
-        command
-            .arg(self.cluster.dir())
-            .stderr(Stdio::piped())
-            .stdout(Stdio::null());
-        let mut running = ChildGuard(command.spawn().unwrap());
-        let lines = BufReader::new(running.0.stderr.take().unwrap()).lines();
-        let output: Vec<String> = lines.map(Result::unwrap).take(1).collect();
-        assert!(output[0].contains("Ctrl-C heals"), "{output:?}");
-        running
-    }
-
-    fn journals(&self) -> Vec<PathBuf> {
-        let entries = std::fs::read_dir(self.state.path()).unwrap();
-        entries.map(|entry| entry.unwrap().path()).collect()
+        let cluster = TestCluster::up(3);
+        let injector = FaultInjector::new(&cluster);
+        Self { cluster, injector }
     }
 
     /// Returns the fault agent of the only journal.
     fn fault_agent(&self) -> ProcessHandle {
-        let left = chaos::agent::pending_cleanups(self.state.path()).unwrap();
+        let left = chaos::agent::pending_cleanups(self.injector.state.path()).unwrap();
         assert_eq!(left.len(), 1, "{left:?}");
         left[0].agent.expect("the fault should have a fault agent")
     }
@@ -79,7 +47,7 @@ impl InjectorFixture {
             Err("the target node is still paused or not running".to_owned())
         });
         eventually(&format!("{what}: all journals are removed"), DEADLINE, || {
-            let left = self.journals();
+            let left = self.injector.journals();
             left.is_empty().then_some(()).ok_or(format!("{left:?}"))
         });
     }
@@ -89,11 +57,11 @@ impl InjectorFixture {
 #[test]
 fn faults_heal_when_the_injector_is_killed() {
     let mut fixture = InjectorFixture::new();
-    let injector = fixture.inject("process.pause");
+    let injector = fixture.injector.start("process.pause", VICTIM);
     fixture.wait_paused();
     drop(injector);
     fixture.wait_healed("the paused node resumes");
-    let injector = fixture.inject("process.kill");
+    let injector = fixture.injector.start("process.kill", VICTIM);
     assert!(
         !fixture.cluster.running().contains(&VICTIM),
         "the node should have been killed"
@@ -111,7 +79,7 @@ fn faults_heal_when_the_injector_is_killed() {
 #[test]
 fn faults_heal_on_ctrl_c() {
     let fixture = InjectorFixture::new();
-    let mut injector = fixture.inject("process.pause");
+    let mut injector = fixture.injector.start("process.pause", VICTIM);
     fixture.wait_paused();
     ProcessHandle::from_pid(injector.0.id())
         .unwrap()
@@ -123,7 +91,7 @@ fn faults_heal_on_ctrl_c() {
 
 /// Returns the standby process that waits for the fault agent to exit.
 fn standby_process(fixture: &InjectorFixture) -> ProcessHandle {
-    let journal = fixture.journals().remove(0);
+    let journal = fixture.injector.journals().remove(0);
     let (dir, name) = (journal.parent().unwrap(), journal.file_name().unwrap());
     eventually("the standby process is running", DEADLINE, || {
         let found = chaos::process::with_argument_below(dir, name.to_str().unwrap());
@@ -135,12 +103,12 @@ fn standby_process(fixture: &InjectorFixture) -> ProcessHandle {
 #[test]
 fn faults_heal_when_the_fault_agent_is_killed() {
     let fixture = InjectorFixture::new();
-    let mut injector = fixture.inject("process.pause");
+    let mut injector = fixture.injector.start("process.pause", VICTIM);
     fixture.wait_paused();
     fixture.fault_agent().kill().unwrap();
     fixture.wait_healed("the paused node resumes");
     assert_eq!(injector.0.wait().unwrap().code(), Some(75));
-    let status = fixture.holdfast(&["chaos", "status"]).output().unwrap();
+    let status = fixture.injector.command(&["status"]).output().unwrap();
     let output = String::from_utf8_lossy(&status.stdout);
     assert!(
         output.contains("fault process.pause (pid ") && output.contains(": healed"),
@@ -152,7 +120,7 @@ fn faults_heal_when_the_fault_agent_is_killed() {
 #[test]
 fn chaos_heal_cleans_up_from_the_journal() {
     let fixture = InjectorFixture::new();
-    let injector = fixture.inject("process.pause");
+    let injector = fixture.injector.start("process.pause", VICTIM);
     fixture.wait_paused();
     standby_process(&fixture).kill().unwrap();
     ProcessHandle::from_pid(injector.0.id())
@@ -165,18 +133,18 @@ fn chaos_heal_cleans_up_from_the_journal() {
         fixture.is_paused(),
         "the node should stay paused with no process left to heal it"
     );
-    assert_eq!(fixture.journals().len(), 1);
-    let other = fixture.holdfast(&["chaos", "list", "faults"]).output().unwrap();
+    assert_eq!(fixture.injector.journals().len(), 1);
+    let other = fixture.injector.command(&["list", "faults"]).output().unwrap();
     let output = String::from_utf8_lossy(&other.stderr);
     assert!(
         output.contains("left behind by fault process.pause") && output.contains("chaos heal"),
         "{output}"
     );
-    let healed = fixture.holdfast(&["chaos", "heal"]).output().unwrap();
+    let healed = fixture.injector.command(&["heal"]).output().unwrap();
     let output = String::from_utf8_lossy(&healed.stdout);
     assert!(healed.status.success() && output.contains("process.pause"), "{output}");
     fixture.wait_healed("the paused node resumes");
-    let again = fixture.holdfast(&["chaos", "heal"]).output().unwrap();
+    let again = fixture.injector.command(&["heal"]).output().unwrap();
     assert!(String::from_utf8_lossy(&again.stdout).contains("nothing was left behind"));
 }
 
@@ -184,44 +152,16 @@ fn chaos_heal_cleans_up_from_the_journal() {
 #[test]
 fn conflicting_fault_is_rejected() {
     let fixture = InjectorFixture::new();
-    let _first = fixture.inject("process.pause");
+    let _first = fixture.injector.start("process.pause", VICTIM);
     fixture.wait_paused();
-    let dir = fixture.cluster.dir().to_str().unwrap().to_owned();
-    let out = fixture.state.path().with_extension("out");
+    let out = fixture.injector.state.path().with_extension("out");
     for arguments in [
-        vec![
-            "chaos",
-            "inject",
-            "process.pause",
-            "--on",
-            "node:2",
-            "--for",
-            "1s",
-            "--dir",
-            &dir,
-        ],
-        vec![
-            "chaos",
-            "inject",
-            "process.kill",
-            "--on",
-            "node:2",
-            "--for",
-            "1s",
-            "--dir",
-            &dir,
-        ],
-        vec![
-            "chaos",
-            "run",
-            "leader-churn",
-            "--dir",
-            &dir,
-            "--out",
-            out.to_str().unwrap(),
-        ],
+        vec!["inject", "process.pause", "--on", "node:2", "--for", "1s"],
+        vec!["inject", "process.kill", "--on", "node:2", "--for", "1s"],
+        vec!["run", "leader-churn", "--out", out.to_str().unwrap()],
     ] {
-        let refused = fixture.holdfast(&arguments).output().unwrap();
+        let mut command = fixture.injector.command(&arguments);
+        let refused = command.arg("--dir").arg(fixture.cluster.dir()).output().unwrap();
         let output = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success(), "{arguments:?}: {output}");
         assert!(output.contains("fault process.pause (pid "), "{arguments:?}: {output}");

@@ -2,74 +2,31 @@
 //! Tests fault leases (faults injected inside a node through the API): they take effect, end on time, and are skipped
 //! on nodes that do not allow drills.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use chaos::process::{ChildGuard, ProcessPause};
-use holdfast_tests::harness::{eventually, program, TestCluster, TestClusterOptions};
-use reqwest::Method;
+use chaos::process::ProcessPause;
+use holdfast_tests::clients::dev::{exit_and_output, expect_exit};
+use holdfast_tests::harness::{eventually, TestCluster};
+use holdfast_tests::injector::FaultInjector;
 use serde_json::{json, Value};
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
 struct LeaseFixture {
     cluster: TestCluster,
-    state: tempfile::TempDir,
+    injector: FaultInjector,
 }
 
 impl LeaseFixture {
     fn new(allow: bool) -> Self {
-        let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), allow.to_string())];
-        Self {
-            cluster: TestCluster::start_with(TestClusterOptions { nodes: 3, env }),
-            state: tempfile::tempdir().unwrap(),
-        }
-    }
-
-    fn inject(&self, fault: &str, with: &[&str], length: &str) -> Command {
-        let mut command = Command::new(program());
-        command.args([
-            "chaos", "inject", fault, "--on", "node:2", "--for", length, "--output", "json",
-        ]);
-        for pair in with {
-            command.args(["--with", pair]);
-        }
-        command.arg("--dir").arg(self.cluster.dir());
-        command
-            .env("HOLDFAST_WARDEN_STATE", self.state.path())
-            .stdin(Stdio::null());
-        command
-    }
-
-    fn fault_result(&self, fault: &str, with: &[&str], length: &str) -> Value {
-        let ran = self.inject(fault, with, length).output().unwrap();
-        let printed = String::from_utf8_lossy(&ran.stdout).into_owned();
-        serde_json::from_str(&printed)
-            .unwrap_or_else(|_| panic!("{fault}: {printed}{}", String::from_utf8_lossy(&ran.stderr)))
-    }
-
-    /// Starts a fault that outlasts the test, and returns once it is installed.
-    fn start_fault(&self, fault: &str) -> ChildGuard {
-        let mut command = self.inject(fault, &[], "1h");
-        command.stderr(Stdio::piped()).stdout(Stdio::null());
-        let mut running = ChildGuard(command.spawn().unwrap());
-        let mut lines = BufReader::new(running.0.stderr.take().unwrap()).lines();
-        let printed = lines.next().unwrap().unwrap();
-        assert!(printed.contains("Ctrl-C heals"), "{printed}");
-        running
+        let cluster = TestCluster::up_with(3, &[("HOLDFAST_CHAOS_ALLOW_DRILLS", &allow.to_string())]);
+        let injector = FaultInjector::new(&cluster);
+        Self { cluster, injector }
     }
 
     fn leases(&self) -> Result<Value, String> {
         self.cluster.get(2, "/api/v1/chaos/leases")
-    }
-
-    /// Creates a lease that is not recorded in any journal.
-    fn put_lease(&self) {
-        let lease = json!({ "fault": { "kind": "clock.freeze" }, "ttl_ms": 600_000 });
-        let path = "/api/v1/chaos/leases/forgotten";
-        self.cluster.call_ok(2, Method::PUT, path, Some(&lease)).unwrap();
     }
 
     /// Runs `act` while sending requests to node 2. An idle node, or one that leads no shard, may not read its clock
@@ -122,7 +79,7 @@ fn leases_take_effect_and_are_healed() {
         ("memory.squeeze", &["bytes=10000000"]),
     ];
     for (fault, with) in rows {
-        let fault_result = fixture.with_background_requests(|| fixture.fault_result(fault, with, "2s"));
+        let fault_result = fixture.with_background_requests(|| fixture.injector.inject(fault, "node:2", 2, with));
         assert_eq!(fault_result["outcome"], "installed", "{fault}: {fault_result:#}");
         assert_eq!(fault_result["healed"], true, "{fault}: {fault_result:#}");
         fixture.wait_no_leases(fault);
@@ -138,10 +95,10 @@ fn leases_take_effect_and_are_healed() {
 #[test]
 fn leases_end_when_injector_or_fault_agent_is_killed() {
     let fixture = LeaseFixture::new(true);
-    drop(fixture.start_fault("link.cut"));
+    drop(fixture.injector.start("link.cut", 2));
     fixture.wait_no_leases("the fault agent deletes the killed injector's lease");
-    let injector = fixture.start_fault("link.cut");
-    let left = chaos::agent::pending_cleanups(fixture.state.path()).unwrap();
+    let injector = fixture.injector.start("link.cut", 2);
+    let left = chaos::agent::pending_cleanups(fixture.injector.state.path()).unwrap();
     left.last()
         .and_then(|left| left.agent)
         .expect("a fault agent should be running")
@@ -149,12 +106,7 @@ fn leases_end_when_injector_or_fault_agent_is_killed() {
         .unwrap();
     drop(injector);
     fixture.wait_no_leases("the lease expires");
-    let healed = Command::new(program())
-        .args(["chaos", "heal"])
-        .env("HOLDFAST_WARDEN_STATE", fixture.state.path())
-        .output()
-        .unwrap();
-    assert!(healed.status.success(), "{healed:?}");
+    expect_exit(&fixture.injector.command(&["heal"]).output().unwrap(), 0);
     fixture.cluster.assert_digests_agree(DEADLINE);
 }
 
@@ -163,33 +115,30 @@ fn leases_end_when_injector_or_fault_agent_is_killed() {
 fn heal_deletes_leases_and_reports_failures() {
     let fixture = LeaseFixture::new(true);
     let heal = || {
-        let mut command = Command::new(program());
-        command.args(["chaos", "heal", "--dir"]).arg(fixture.cluster.dir());
-        command.env("HOLDFAST_WARDEN_STATE", fixture.state.path());
-        let ran = command.output().unwrap();
-        let printed = String::from_utf8_lossy(&ran.stdout).into_owned() + &String::from_utf8_lossy(&ran.stderr);
-        (ran.status.code(), printed)
+        let mut command = fixture.injector.command(&["heal", "--dir"]);
+        exit_and_output(&command.arg(fixture.cluster.dir()).output().unwrap())
     };
-    fixture.put_lease();
-    assert_eq!(heal(), (Some(0), "leases on node 2: healed\n".to_owned()));
+    let freeze = json!({ "kind": "clock.freeze" });
+    fixture.cluster.install_lease(2, "forgotten", &freeze);
+    assert_eq!(heal(), (0, "leases on node 2: healed\n".to_owned()));
     assert_eq!(fixture.leases().unwrap()["leases"].as_array().map(Vec::len), Some(0));
-    assert_eq!(heal(), (Some(0), "nothing was left behind\n".to_owned()));
-    fixture.put_lease();
+    assert_eq!(heal(), (0, "nothing was left behind\n".to_owned()));
+    fixture.cluster.install_lease(2, "forgotten", &freeze);
     let mut paused = ProcessPause::new(fixture.cluster.process(2));
     paused.inject().unwrap();
     let (code, printed) = heal();
-    assert_eq!(code, Some(75), "{printed}");
+    assert_eq!(code, 75, "{printed}");
     assert!(printed.contains("failed to heal leases on node 2"), "{printed}");
     drop(paused);
     let (code, printed) = heal();
-    assert_eq!(code, Some(0), "{printed}");
+    assert_eq!(code, 0, "{printed}");
     fixture.wait_no_leases("the resumed node has no leases");
 }
 
 #[test]
 fn fault_is_skipped_if_drills_are_not_allowed() {
     let fixture = LeaseFixture::new(false);
-    let fault_result = fixture.fault_result("link.cut", &[], "1s");
+    let fault_result = fixture.injector.inject("link.cut", "node:2", 1, &[]);
     assert_eq!(fault_result["outcome"], "skipped", "{fault_result:#}");
     assert!(
         fault_result["why"].as_str().unwrap().contains("does not allow drills"),

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::{Arc, Once};
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{init_ca, DevCluster};
 use holdfast_tests::clients::{lab, python};
 
 /// Hub host name and ID scope that the devices are configured with.
@@ -21,15 +21,7 @@ fn cluster() -> Arc<DevCluster> {
         NAMES.iter().for_each(|(name, value)| std::env::set_var(name, value));
         let ca = Path::new(env!("CARGO_TARGET_TMPDIR")).join("device-ca");
         let _ = std::fs::remove_dir_all(&ca); // left by an earlier run
-        let (code, text) = exit_and_output(&holdfast(&[
-            "cert",
-            "init",
-            "--cluster",
-            "devices",
-            "--dir",
-            ca.to_str().unwrap(),
-        ]));
-        assert_eq!(code, 0, "{text}");
+        init_ca("devices", &ca);
         std::env::set_var("HOLDFAST_TLS_DEVICE_ROOTS_FILE", ca.join("ca.pem"));
         std::env::set_var("AZURE_DEVICE_CA", ca);
     });

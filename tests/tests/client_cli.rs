@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
-use holdfast_tests::clients::{eventually, tools};
+use holdfast_tests::clients::dev::{binary, exit_and_output, expect_exit, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::{tools, wait_until};
 use tempfile::TempDir;
 
 const USAGE: i32 = 64;
@@ -227,8 +227,7 @@ fn full_file_system_at_start_exits_with_74() {
     );
     let text = node_dir.text().replace("\"data\"", "\"data/node\"");
     fs::write(&file, text).unwrap();
-    let (code, printed) = exit_and_output(&run(&fill, &[&binary(), &file]));
-    assert_eq!(code, DISK, "{printed}");
+    let printed = expect_exit(&run(&fill, &[&binary(), &file]), DISK);
     assert!(printed.contains("error") && !printed.contains("panicked"), "{printed}");
 }
 
@@ -243,10 +242,10 @@ fn run_to_failure(cluster: &DevCluster, id: usize) -> (i32, String) {
 }
 
 fn wait_serving(cluster: &DevCluster, id: usize, device: &str) {
-    eventually("a write is acknowledged", || {
+    wait_until("a write is acknowledged", || {
         let path = format!("/api/v1/devices/{device}");
-        let response = cluster.http(id).send("PUT", &path, &[], "");
-        [200, 201].contains(&response.status).then_some(())
+        let response = cluster.http(id).put(&path, "");
+        [200, 201].contains(&response.status)
     });
 }
 
@@ -264,13 +263,10 @@ fn foreign_directories_are_refused() {
     let cluster = DevCluster::up(3);
     for n in 0..200 {
         let path = format!("/api/v1/devices/row-{n}/telemetry");
+        cluster.http(1).register(&format!("row-{n}"));
         cluster
             .http(1)
-            .send("PUT", &format!("/api/v1/devices/row-{n}"), &[], "")
-            .expect(201);
-        cluster
-            .http(1)
-            .send("POST", &path, &[], format!("\"{}\"", "x".repeat(1000)))
+            .post(&path, format!("\"{}\"", "x".repeat(1000)))
             .expect(201);
     }
     let mut keys = 0..;

@@ -9,7 +9,7 @@ use holdfast_tests::clients::dev::{DevCluster, DevClusterNode};
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::kafka::{self, RawKafkaClient};
 use holdfast_tests::clients::raw::{self, RawMqttClient};
-use holdfast_tests::clients::{deploy, eventually};
+use holdfast_tests::clients::{deploy, eventually, wait_until};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{json, Value};
@@ -33,13 +33,12 @@ pub(super) const TELEMETRY: &str = "devices/+/telemetry/#";
 /// One shard, with the device `pump`.
 pub(super) fn cluster(nodes: u16) -> DevCluster {
     let cluster = DevCluster::up_with_options(nodes, &["--shards", "1", "--allow-drills"], &[]);
-    cluster.http(1).send("PUT", "/api/v1/devices/pump", &[], "").expect(201);
+    cluster.http(1).register("pump");
     cluster
 }
 
 pub(super) fn send(http: &TestHttpClient, body: impl Into<Vec<u8>>) {
-    http.send("POST", "/api/v1/devices/pump/telemetry", &[], body)
-        .expect(201);
+    http.post("/api/v1/devices/pump/telemetry", body).expect(201);
 }
 
 pub(super) struct ConsumerToken {
@@ -143,7 +142,7 @@ impl PermissionProbe<'_> {
     fn group(&self, suffix: &str) -> String {
         let name = format!("{}-{suffix}", self.token.id);
         let path = format!("/api/v1/groups/{name}/cursors");
-        self.admin.send("POST", &path, &[], r#"{"to":"oldest"}"#).expect(200);
+        self.admin.post(&path, r#"{"to":"oldest"}"#).expect(200);
         name
     }
 
@@ -257,14 +256,14 @@ fn internal_groups_are_reserved_and_membership_is_checked() {
             "/api/v1/groups/{}/cursors",
             group.replace('/', "%2F").replace('#', "%23")
         );
-        admin.send("POST", &path, &[], r#"{"to":"end"}"#).problem(404);
+        admin.post(&path, r#"{"to":"end"}"#).problem(404);
     }
     let feedback = "changes/ConsumerGroups/$feedback/Partitions/0";
     let refused = amqp(&node, &owner)
         .unwrap()
         .receiver(feedback, ReceiverLinkOptions::default());
     assert!(refused.unwrap_err().contains("reserved"));
-    assert_eq!(admin.get("/api/v1/groups").expect(200).json()["items"], json!([]));
+    assert_eq!(admin.get_json("/api/v1/groups")["items"], json!([]));
 
     // A read-only token does not become a member by claiming a generation.
     let auditor = create_token(&admin, None, json!({"role": "auditor"}));
@@ -307,9 +306,7 @@ fn quotas_revocation_and_disabling_apply_to_every_protocol() {
     let cluster = cluster(1);
     let (admin, node) = (cluster.http(1), cluster.node(1));
     let tenant = json!({"name": "acme", "quota": {"connections": 3}});
-    admin
-        .send("POST", "/api/v1/tenants", &[], tenant.to_string())
-        .expect(201);
+    admin.post("/api/v1/tenants", tenant.to_string()).expect(201);
     let [revoked, disabled] = [(); 2].map(|()| create_token(&admin, Some("acme"), json!({"role": "auditor"})));
 
     let connections = Connections::open(&node, &revoked.secret);
@@ -324,15 +321,13 @@ fn quotas_revocation_and_disabling_apply_to_every_protocol() {
         .send("DELETE", &path, &[("Holdfast-Tenant", "acme")], "")
         .expect(204);
     connections.assert_closed(AMQP_UNAUTHORIZED, MQTT_NOT_AUTHORIZED);
-    eventually("the quota is released", || {
-        let tenant = admin.get("/api/v1/tenants/acme").expect(200).json();
-        (tenant["use"]["connections"] == 0).then_some(())
+    wait_until("the quota is released", || {
+        let tenant = admin.get_json("/api/v1/tenants/acme");
+        tenant["use"]["connections"] == 0
     });
 
     let connections = Connections::open(&node, &disabled.secret);
-    admin
-        .send("PATCH", "/api/v1/tenants/acme", &[], r#"{"enabled":false}"#)
-        .expect(200);
+    admin.patch("/api/v1/tenants/acme", r#"{"enabled":false}"#).expect(200);
     connections.assert_closed(AMQP_UNAUTHORIZED, MQTT_NOT_AUTHORIZED);
     let Connections(mut kafka, ..) = other_tenant;
     assert_eq!(kafka.fetch(0).unwrap().0, 0);
@@ -342,9 +337,7 @@ fn quotas_revocation_and_disabling_apply_to_every_protocol() {
 fn one_tenant_cannot_take_all_connections() {
     let cluster = cluster(1);
     let (admin, node) = (cluster.http(1), cluster.node(1));
-    admin
-        .send("POST", "/api/v1/tenants", &[], r#"{"name":"acme"}"#)
-        .expect(201);
+    admin.post("/api/v1/tenants", r#"{"name":"acme"}"#).expect(201);
     let token = create_token(&admin, Some("acme"), json!({"role": "auditor"})).secret;
     let over_kafka: Vec<RawKafkaClient> = (0..512).map_while(|_| kafka(&node, &token).ok()).collect();
     let over_mqtt: Vec<RawMqttClient> = (0..256).map_while(|_| mqtt(&node, &token).ok()).collect();
@@ -361,7 +354,7 @@ fn new_token_is_never_denied_by_a_lagging_node() {
     let leader = usize::try_from(leader).unwrap();
     let (admin, lagging) = (cluster.http(leader), leader % 3 + 1);
     let lease = json!({"fault": {"kind": "link.latency", "peer": lagging, "ms": 200}, "ttl_ms": 120_000});
-    let installed = admin.send("PUT", "/api/v1/chaos/leases/slow", &[], lease.to_string());
+    let installed = admin.put("/api/v1/chaos/leases/slow", lease.to_string());
     assert!(installed.status < 300);
     let node = cluster.node(lagging);
     let token = || create_token(&admin, None, json!({"role": "auditor"})).secret;
@@ -394,7 +387,7 @@ fn an_isolated_or_starting_node_gives_retryable_errors() {
     eventually("node 1 accepts the token", || kafka(&node, &token).ok());
     let connections = Connections::open(&node, &token);
     let lease = json!({"fault": {"kind": "link.drop", "peer": "*"}, "ttl_ms": 120_000});
-    let installed = admin.send("PUT", "/api/v1/chaos/leases/isolate", &[], lease.to_string());
+    let installed = admin.put("/api/v1/chaos/leases/isolate", lease.to_string());
     assert!(installed.status < 300);
     connections.assert_closed(AMQP_SERVER_BUSY, MQTT_SERVER_BUSY);
     let assert_retryable = || {
@@ -469,11 +462,11 @@ fn stalled_consumers_and_bad_records_block_no_other_consumer() {
 fn each_groups_lag_is_exported_by_one_node() {
     let cluster = DevCluster::up_with_options(3, &["--shards", "3"], &[]);
     let admin = cluster.http(1);
-    admin.send("PUT", "/api/v1/devices/pump", &[], "").expect(201);
+    admin.register("pump");
     let groups = ["a", "b", "c", "d"];
     for group in groups {
         let path = format!("/api/v1/groups/{group}/cursors");
-        admin.send("POST", &path, &[], r#"{"to":"oldest"}"#).expect(200);
+        admin.post(&path, r#"{"to":"oldest"}"#).expect(200);
     }
     (0..5).for_each(|number| send(&admin, number.to_string()));
     let nodes = [1, 2, 3].map(|id| cluster.http(id));
@@ -481,19 +474,13 @@ fn each_groups_lag_is_exported_by_one_node() {
         let series = format!(r#"holdfast_consumer_group_lag{{tenant="default",group="{group}",topic="telemetry"}}"#);
         nodes.iter().map(|http| http.metric(&series)).sum()
     };
-    eventually("every group has a lag of 5", || {
-        (groups.map(&lag) == [5.0; 4]).then_some(())
-    });
-    admin.send("DELETE", "/api/v1/groups/a", &[], "").expect(204);
-    admin
-        .send("POST", "/api/v1/groups/b/cursors", &[], r#"{"to":"end"}"#)
-        .expect(200);
-    eventually("the lag is updated", || {
-        (groups.map(&lag) == [0.0, 0.0, 5.0, 5.0]).then_some(())
-    });
+    wait_until("every group has a lag of 5", || groups.map(&lag) == [5.0; 4]);
+    admin.delete("/api/v1/groups/a").expect(204);
+    admin.post("/api/v1/groups/b/cursors", r#"{"to":"end"}"#).expect(200);
+    wait_until("the lag is updated", || groups.map(&lag) == [0.0, 0.0, 5.0, 5.0]);
     for http in &nodes {
-        eventually("all series of the deleted group are removed", || {
-            (!contains(&http.get("/metrics").body, r#"group="a""#)).then_some(())
+        wait_until("all series of the deleted group are removed", || {
+            !contains(&http.get("/metrics").body, r#"group="a""#)
         });
     }
 }
@@ -502,7 +489,7 @@ fn each_groups_lag_is_exported_by_one_node() {
 fn a_persistent_session_resumes_each_of_its_subscriptions() {
     let cluster = cluster(1);
     let (admin, node, token) = (cluster.http(1), cluster.node(1), cluster.file().token);
-    admin.send("PUT", "/api/v1/devices/lamp", &[], "").expect(201);
+    admin.register("lamp");
     let connect = || {
         // MQTT 3.1.1 with a user name and a password, without the clean-session flag.
         let fields = [
@@ -525,13 +512,11 @@ fn a_persistent_session_resumes_each_of_its_subscriptions() {
     subscribe_to(&mut client, "pump");
     subscribe_to(&mut client, "lamp");
     drop(client);
-    eventually("the first connection is closed", || {
-        (admin.metric("holdfast_mqtt_readers ") == 0.0).then_some(())
+    wait_until("the first connection is closed", || {
+        admin.metric("holdfast_mqtt_readers ") == 0.0
     });
     send(&admin, "1");
-    admin
-        .send("POST", "/api/v1/devices/lamp/telemetry", &[], "2")
-        .expect(201);
+    admin.post("/api/v1/devices/lamp/telemetry", "2").expect(201);
     let mut client = connect();
     for device in ["pump", "lamp"] {
         subscribe_to(&mut client, device);
@@ -565,8 +550,8 @@ fn kafka_responses_match_kafka() {
     assert_eq!(describe("nothing"), (3, BTreeMap::new()));
 
     assert!(client.request((1, 3), &[]).is_none());
-    eventually("the log names the setting to change", || {
-        cluster.log(1).contains("kafka_version").then_some(())
+    wait_until("the log names the setting to change", || {
+        cluster.log(1).contains("kafka_version")
     });
 }
 

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use holdfast_tests::clients::dev::{binary, DevCluster};
 use holdfast_tests::clients::events::EventStreamClient;
 use holdfast_tests::clients::raw::{publish, subscribe, RawMqttClient};
-use holdfast_tests::clients::{eventually, WAIT_TIMEOUT};
+use holdfast_tests::clients::{eventually, wait_until, WAIT_TIMEOUT};
 use serde_json::{json, Value};
 
 fn feed(cluster: &DevCluster, node: usize, query: &str) -> EventStreamClient {
@@ -142,11 +142,10 @@ fn invalid_queries_are_rejected() {
 fn slow_reader_gets_a_missed_count() {
     let cluster = DevCluster::shared(3);
     // Leaders move to their preferred nodes shortly after startup. Those events would count as missed.
-    eventually("every shard has its preferred leader", || {
-        let status = cluster.http(1).get("/api/v1/cluster").expect(200).json();
+    wait_until("every shard has its preferred leader", || {
+        let status = cluster.http(1).get_json("/api/v1/cluster");
         let shards = status["shards"].as_array().unwrap();
-        let settled = shards.iter().all(|shard| shard["leader"] == shard["target"][0]);
-        settled.then_some(())
+        shards.iter().all(|shard| shard["leader"] == shard["target"][0])
     });
     let mut slow = feed(&cluster, 1, "devices=flood&kinds=telemetry");
     let mut device = RawMqttClient::connected(cluster.node(2).mqtt, 4, "flood");

@@ -68,11 +68,10 @@ fn child_messages_are_redelivered_with_same_packet_id() {
     let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
     let children = ["again-0", "again-1", "again-2"];
-    http.send("PUT", "/api/v1/devices/again-hub", &[], "").expect(201);
+    http.register("again-hub");
     for child in children {
         let registration = json!({"gateway": "again-hub"}).to_string();
-        http.send("PUT", &format!("/api/v1/devices/{child}"), &[], registration)
-            .expect(201);
+        http.put(&format!("/api/v1/devices/{child}"), registration).expect(201);
     }
     let mut hub = InboxDevice::open(cluster.node(1).mqtt, "again-hub", InboxConnectOptions::RESUMED);
     for child in children {
@@ -80,7 +79,7 @@ fn child_messages_are_redelivered_with_same_packet_id() {
     }
     for child in children {
         let message = json!({"payload": 1, "message_id": child}).to_string();
-        http.send("POST", &format!("/api/v1/devices/{child}/messages"), &[], message)
+        http.post(&format!("/api/v1/devices/{child}/messages"), message)
             .expect(201);
     }
     let take = |hub: &mut InboxDevice| {

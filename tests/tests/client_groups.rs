@@ -5,9 +5,9 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 
 use holdfast_tests::clients::amqp::ReceiverLinkOptions;
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
+use holdfast_tests::clients::wait_until;
 use serde_json::json;
 
 use super::client_consumers::{
@@ -111,8 +111,8 @@ fn a_session_passes_only_to_a_rotated_or_privileged_token() {
         }
     };
     assert_denied(&other.secret);
-    eventually("the denial is audited", || {
-        contains(&admin.get("/api/v1/audit?limit=1000").body, "MQTT session takeover").then_some(())
+    wait_until("the denial is audited", || {
+        contains(&admin.get("/api/v1/audit?limit=1000").body, "MQTT session takeover")
     });
 
     let resume = |token: &str| {
@@ -127,20 +127,18 @@ fn a_session_passes_only_to_a_rotated_or_privileged_token() {
 
     // The owner survives an offset reset and a restart.
     admin
-        .send("POST", "/api/v1/groups/mqtt%2Flake/cursors", &[], r#"{"to":"oldest"}"#)
+        .post("/api/v1/groups/mqtt%2Flake/cursors", r#"{"to":"oldest"}"#)
         .expect(200);
     cluster.kill(1);
     cluster.start(1);
     let admin = cluster.http(1);
-    eventually("the node serves", || {
+    wait_until("the node serves", || {
         let code = clean.connect(address, &other.secret).err();
-        (code == Some(MQTT_NOT_AUTHORIZED)).then_some(())
+        code == Some(MQTT_NOT_AUTHORIZED)
     });
 
     // Rotation to a token of another name completes when the previous token is revoked.
-    admin
-        .send("DELETE", &format!("/api/v1/tokens/{}", rotated.id), &[], "")
-        .expect(204);
+    admin.delete(&format!("/api/v1/tokens/{}", rotated.id)).expect(204);
     drop(resume(&other.secret));
     assert_denied(&first.secret);
     drop(clean.subscribe(address, &cluster.file().token).unwrap());
@@ -173,9 +171,7 @@ fn sessions_expire_after_their_client_disconnects() {
     assert!(has_session(&admin, "lost"));
     drop(lost);
     for client_id in ["ended", "shortened", "lost"] {
-        eventually("the session expires", || {
-            (!has_session(&admin, client_id)).then_some(())
-        });
+        wait_until("the session expires", || !has_session(&admin, client_id));
     }
     assert!(has_session(&admin, "connected") && has_session(&admin, "long"));
 }
@@ -195,14 +191,14 @@ fn a_route_can_be_created_when_consumers_have_used_all_groups() {
     let address = destination.local_addr().unwrap();
     let mut config = std::fs::OpenOptions::new().append(true).open(&node.config).unwrap();
     writeln!(config, "\n[destinations.lake]\nurl = \"http://{address}/\"").unwrap();
-    admin.send("POST", "/api/v1/node/reload", &[], "").expect(200);
+    admin.post("/api/v1/node/reload", "").expect(200);
     let route = r#"{"feed":"telemetry","to":"lake"}"#;
-    let created = admin.send("PUT", "/api/v1/routes/all", &[], route);
+    let created = admin.put("/api/v1/routes/all", route);
     assert!(created.status < 300, "{}", created.json());
     admin.get("/api/v1/groups/route%2Fall").expect(200);
 
     // Offsets in a topic that the route does not read would show as permanent lag.
-    let reset = |body: &str| admin.send("POST", "/api/v1/groups/route%2Fall/cursors", &[], body.to_owned());
+    let reset = |body: &str| admin.post("/api/v1/groups/route%2Fall/cursors", body.to_owned());
     let refused = reset(r#"{"to":"end","topics":["changes"]}"#).problem(400).to_string();
     assert!(refused.contains("does not read the topic changes"), "{refused}");
     reset(r#"{"to":"end","topics":["telemetry"]}"#).expect(200);
@@ -216,14 +212,14 @@ fn a_group_with_kafka_members_is_neither_reset_nor_deleted() {
     let mut client = kafka(&node, &cluster.file().token).unwrap();
     let (generation, member) = client.join("billing").unwrap();
     assert_eq!(client.commit("billing", (generation, &member), 3), 0);
-    let reset = || admin.send("POST", "/api/v1/groups/billing/cursors", &[], r#"{"to":"oldest"}"#);
-    let delete = || admin.send("DELETE", "/api/v1/groups/billing", &[], "");
+    let reset = || admin.post("/api/v1/groups/billing/cursors", r#"{"to":"oldest"}"#);
+    let delete = || admin.delete("/api/v1/groups/billing");
     assert!(reset().problem(409).to_string().contains("active Kafka members"));
     delete().problem(409);
     assert_eq!(client.committed("billing"), 3);
 
     assert_eq!(client.leave("billing", &member), 0);
-    eventually("the empty group is reset", || (reset().status == 200).then_some(()));
+    wait_until("the empty group is reset", || reset().status == 200);
     assert_eq!(client.committed("billing"), 0);
     delete().expect(204);
 }
@@ -242,7 +238,7 @@ fn offsets_beyond_the_end_and_dot_names_are_rejected() {
     }
     let set = |offset: u64| {
         let body = json!({"cursors": {"telemetry": {"0": offset}}});
-        admin.send("POST", "/api/v1/groups/billing/cursors", &[], body.to_string())
+        admin.post("/api/v1/groups/billing/cursors", body.to_string())
     };
     assert!(set(4).problem(400).to_string().contains("beyond the end"));
     assert_eq!(client.committed("billing"), 3);
@@ -284,16 +280,12 @@ fn consumers_that_never_commit_have_a_lag_series() {
             value.map(|value| value.trim().parse::<f64>().unwrap())
         })
     };
-    eventually("both have a lag", || (lags() == [Some(3.0), Some(2.0)]).then_some(()));
+    wait_until("both have a lag", || lags() == [Some(3.0), Some(2.0)]);
     assert_eq!(member.commit("billing", (generation, &member_id), 2), 0);
     reader.flow(handle, 10);
-    eventually("the lag is updated", || {
-        (lags() == [Some(1.0), Some(0.0)]).then_some(())
-    });
+    wait_until("the lag is updated", || lags() == [Some(1.0), Some(0.0)]);
     drop(reader);
-    eventually("the reader's series is removed", || {
-        (lags() == [Some(1.0), None]).then_some(())
-    });
+    wait_until("the reader's series is removed", || lags() == [Some(1.0), None]);
 }
 
 #[test]
@@ -313,8 +305,8 @@ fn application_publish_is_rejected() {
     assert_eq!(v3.next_packet().unwrap().0, 0xd0);
     v3.send(&raw::publish(4, "commands/pump", 1, false, b"1"));
     assert_eq!(v3.next_packet(), None);
-    eventually("the log names the reason", || {
+    wait_until("the log names the reason", || {
         let is_reason = |line: &str| line.contains("publish rejected") && line.contains("commands/pump");
-        cluster.log(1).lines().any(is_reason).then_some(())
+        cluster.log(1).lines().any(is_reason)
     });
 }

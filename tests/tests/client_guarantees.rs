@@ -2,8 +2,8 @@
 //! Tests guarantees G3 (stored once), G4 (linearizable) and G5 (one owner) over real sockets on three nodes.
 
 use holdfast_tests::clients::dev::DevCluster;
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{publish, publish_with, RawMqttClient};
+use holdfast_tests::clients::wait_until;
 use serde_json::{json, Value};
 
 fn bodies(cluster: &DevCluster, node: usize, device: &str) -> Vec<Value> {
@@ -59,8 +59,8 @@ fn dup_resend_after_gateway_kill_is_stored_once() {
             assert_eq!(raw.puback(packet_id), 0);
         }
         cluster.kill(3);
-        eventually("the device's shard has a leader", || {
-            (cluster.http(1).get("/api/v1/devices/dup").status == 200).then_some(())
+        wait_until("the device's shard has a leader", || {
+            cluster.http(1).get("/api/v1/devices/dup").status == 200
         });
         // As if none of the PUBACKs had arrived.
         let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, version, "dup");
@@ -103,10 +103,7 @@ fn bodies_or_none(cluster: &DevCluster, node: usize) -> Vec<Value> {
 #[test]
 fn one_of_two_conditional_writers_wins() {
     let cluster = DevCluster::shared(3);
-    cluster
-        .http(1)
-        .send("PUT", "/api/v1/devices/contended", &[], "{}")
-        .expect(201);
+    cluster.http(1).put("/api/v1/devices/contended", "{}").expect(201);
     let twin = "/api/v1/devices/contended/twin";
     for round in 0..30 {
         let reader = cluster.http(round % 3 + 1);
@@ -129,7 +126,7 @@ fn one_of_two_conditional_writers_wins() {
             both => panic!("round {round}: {both:?}"),
         };
         for node in [1, 2, 3] {
-            let desired = cluster.http(node).get(twin).expect(200).json()["desired"].clone();
+            let desired = cluster.http(node).get_json(twin)["desired"].clone();
             assert_eq!(desired, json!({"writer": winner, "round": round}));
         }
     }
@@ -170,7 +167,7 @@ fn disabled_device_is_disconnected() {
     let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, 5, "sent-away");
     cluster
         .http(2)
-        .send("PATCH", "/api/v1/devices/sent-away", &[], r#"{"status":"disabled"}"#)
+        .patch("/api/v1/devices/sent-away", r#"{"status":"disabled"}"#)
         .expect(200);
     raw.send(&publish(5, "devices/sent-away/telemetry", 1, false, b"1"));
     assert_eq!(raw.disconnect_reason(), 0x87);

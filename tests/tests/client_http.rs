@@ -12,7 +12,7 @@ use serde_json::{json, Value};
 fn invalid_requests_return_problem_documents() {
     let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
-    http.send("PUT", "/api/v1/devices/bad", &[], "{}");
+    http.put("/api/v1/devices/bad", "{}");
     let deep = format!("{{\"desired\":{}1{}}}", "{\"a\":".repeat(12), "}".repeat(12));
     let deeply_nested = format!("{{\"desired\":{}{}}}", "[".repeat(10_000), "]".repeat(10_000));
     let large = format!("{{\"desired\":{{\"x\":\"{}\"}}}}", "y".repeat(300 * 1024));
@@ -61,7 +61,7 @@ fn invalid_requests_return_problem_documents() {
         println!("{method} {path} expecting {status}");
         http.send(method, path, &[], body).problem(status);
     }
-    let twin = http.get(twin).expect(200).json();
+    let twin = http.get_json(twin);
     assert_eq!(twin["version"], 0, "nothing was written: {twin}");
     cluster.assert_no_panic();
 }
@@ -126,7 +126,7 @@ fn etags_guard_writes() {
     two.send("PATCH", twin, &[("If-Match", &etag)], r#"{"desired":{"a":2}}"#)
         .problem(412);
     assert_eq!(two.get(twin).json()["desired"], json!({"a": 1}));
-    one.send("DELETE", path, &[], "").expect(204);
+    one.delete(path).expect(204);
     two.get(path).problem(404);
 }
 
@@ -142,17 +142,13 @@ fn devices_are_listed_in_pages() {
     let http = cluster.http(1);
     let expected: BTreeSet<String> = (0..paged_rows()).map(|n| format!("page-{n:04}")).collect();
     for id in &expected {
-        http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}")
-            .expect(201);
+        http.put(&format!("/api/v1/devices/{id}"), "{}").expect(201);
     }
     for limit in [1000, 999, 100] {
         let mut listed = Vec::new();
         let mut cursor = String::new();
         loop {
-            let page = http
-                .get(&format!("/api/v1/devices?filter=id%3Dpage-*&limit={limit}{cursor}"))
-                .expect(200)
-                .json();
+            let page = http.get_json(&format!("/api/v1/devices?filter=id%3Dpage-*&limit={limit}{cursor}"));
             let items = page["items"].as_array().unwrap();
             assert!(items.len() <= limit);
             listed.extend(items.iter().map(|item| item["id"].as_str().unwrap().to_owned()));
@@ -171,7 +167,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
     let cluster = DevCluster::shared(3);
     let nodes = [cluster.http(1), cluster.http(2), cluster.http(3)];
     let path = "/api/v1/devices/rows/telemetry";
-    nodes[0].send("PUT", "/api/v1/devices/rows", &[], "{}").expect(201);
+    nodes[0].put("/api/v1/devices/rows", "{}").expect(201);
     let mut receipt = String::new();
     for n in 0..paged_rows() {
         let key = format!("key-{n}");
@@ -194,10 +190,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
         rows[500]["enqueued_at"].as_str().unwrap(),
         rows[1050]["enqueued_at"].as_str().unwrap(),
     );
-    let range = nodes[2]
-        .get(&format!("{path}?from={from}&to={to}&limit=1000"))
-        .expect(200)
-        .json();
+    let range = nodes[2].get_json(&format!("{path}?from={from}&to={to}&limit=1000"));
     let range = range["items"].as_array().unwrap();
     let inside = |row: &&Value| (from..to).contains(&row["enqueued_at"].as_str().unwrap());
     assert_eq!(
@@ -205,8 +198,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
         rows.iter().filter(inside).collect::<Vec<_>>()
     );
     for http in &nodes {
-        let state =
-            |receipt: &str| http.get(&format!("/api/v1/receipts/{receipt}")).expect(200).json()["state"].clone();
+        let state = |receipt: &str| http.get_json(&format!("/api/v1/receipts/{receipt}"))["state"].clone();
         assert_eq!(state(&receipt), "committed");
         let mut parts: Vec<u64> = receipt.split('-').map(|part| part.parse().unwrap()).collect();
         parts[1] += 5; // a term that never wrote this index
@@ -214,10 +206,7 @@ fn telemetry_is_read_in_pages_and_stored_once() {
         assert_eq!(state(&forged), "absent", "{forged}");
     }
     let shard = receipt.split('-').next().unwrap();
-    let digest = nodes[0]
-        .get(&format!("/api/v1/cluster/shards/{shard}/digest"))
-        .expect(200)
-        .json();
+    let digest = nodes[0].get_json(&format!("/api/v1/cluster/shards/{shard}/digest"));
     let digests: BTreeSet<_> = digest["replicas"]
         .as_array()
         .unwrap()
@@ -237,9 +226,9 @@ fn telemetry_is_read_in_pages_and_stored_once() {
 fn every_openapi_operation_is_routed() {
     let cluster = DevCluster::shared(3);
     let http = cluster.http(1);
-    let api = http.get("/openapi.json").expect(200).json();
+    let api = http.get_json("/openapi.json");
     assert!(api["openapi"].as_str().unwrap().starts_with("3.1"));
-    http.send("PUT", "/api/v1/devices/lamp-openapi", &[], "{}");
+    http.put("/api/v1/devices/lamp-openapi", "{}");
     let paths = api["paths"].as_object().unwrap();
     assert!(paths.len() >= 10, "{:?}", paths.keys());
     // The event stream never ends; client_events.rs covers it.
@@ -276,7 +265,7 @@ fn every_openapi_operation_is_routed() {
                 && String::from_utf8_lossy(&response.body).contains("\"urn:holdfast:problem:not-found\"");
             assert!(!is_unrouted, "{method} {real} is not routed");
             if method == "delete" {
-                http.send("PUT", &real, &[], "{}");
+                http.put(&real, "{}");
             }
         }
     }

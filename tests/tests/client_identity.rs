@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::raw::{connect_as, publish, RawMqttClient};
 use serde_json::{json, Value};
@@ -24,12 +24,8 @@ struct DeviceLogin<'a> {
 
 /// Connects and returns the CONNACK code and the connection.
 fn try_login(address: SocketAddr, login: DeviceLogin<'_>) -> (u8, RawMqttClient) {
-    let mut raw = RawMqttClient::open(address);
     let password = login.password.map(str::as_bytes);
-    raw.send(&connect_as(4, login.id, login.username, password));
-    let (first, body) = raw.next_packet().expect("a CONNACK");
-    assert_eq!(first, 0x20, "CONNACK expected: {body:?}");
-    (body[1], raw)
+    RawMqttClient::login(address, &connect_as(4, login.id, login.username, password))
 }
 
 fn with_key<'a>(id: &'a str, key: &'a str) -> DeviceLogin<'a> {
@@ -65,13 +61,7 @@ fn register(http: &TestHttpClient, id: &str) -> (String, String) {
 }
 
 fn cli(cluster: &DevCluster, args: &[&str]) -> String {
-    let dir = cluster.path().to_str().unwrap();
-    let mut all = vec!["device"];
-    all.extend_from_slice(args);
-    all.extend_from_slice(&["--dir", dir]);
-    let (code, text) = exit_and_output(&holdfast(&all));
-    assert_eq!(code, 0, "{args:?}: {text}");
-    text.trim().to_owned()
+    cluster.cli_ok(&[&["device"], args].concat()).trim().to_owned()
 }
 
 /// Every node accepts both keys. Other credentials are rejected without affecting the live session.
@@ -182,7 +172,7 @@ fn revocation_closes_connections_on_every_node() {
                 &json!({"key": "primary"}),
             )),
             "disabled" => drop(put(&http, &path, &json!({"status": "disabled"}))),
-            _ => drop(http.send("DELETE", &path, &[], "").expect(204)),
+            _ => drop(http.delete(&path).expect(204)),
         }
         assert_eq!(raw.until_closed(), b"", "{id}");
         slowest = slowest.max(started.elapsed());

@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 //! Tests that unmodified Kafka clients can read the feeds. The assertions are in `tests/python/kafka_reader.py`.
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::DevCluster;
 use holdfast_tests::clients::{eventually, python};
 use serde_json::Value;
 
@@ -40,21 +40,15 @@ fn feeds_are_readable_over_http_and_cli() {
     let cluster = DevCluster::up(3);
     let http = cluster.http(1);
     let device = format!("tail-{}", std::process::id());
-    http.send("PUT", &format!("/api/v1/devices/{device}"), &[], "")
-        .expect(201);
+    http.put(&format!("/api/v1/devices/{device}"), "").expect(201);
     for number in 0..5 {
         let path = format!("/api/v1/devices/{device}/telemetry");
-        http.send("POST", &path, &[], number.to_string()).expect(201);
+        http.post(&path, number.to_string()).expect(201);
     }
-    let dir = cluster.path().to_str().unwrap();
-    let run = |args: &[&str]| {
-        let (code, text) = exit_and_output(&holdfast(&[args, &["--dir", dir]].concat()));
-        assert_eq!(code, 0, "{args:?}: {text}");
-        text
-    };
+    let run = |args: &[&str]| cluster.cli_ok(args);
     // A replica reports only the records it has applied.
     let records = eventually("all records are in the feed", || {
-        let all = http.get("/api/v1/feeds/telemetry").expect(200).json();
+        let all = http.get_json("/api/v1/feeds/telemetry");
         let part = |part: &Value| part["end"].as_u64().unwrap() - part["oldest"].as_u64().unwrap();
         let records: u64 = all["parts"].as_array().unwrap().iter().map(part).sum();
         (records == 5).then_some(records)
@@ -69,11 +63,7 @@ fn feeds_are_readable_over_http_and_cli() {
     // Reading after the second-to-last record returns the last one; an offset beyond the end is rejected.
     let last = &mine[4];
     let (shard, number) = (&last["event"]["shard"], last["number"].as_u64().unwrap());
-    let after = |after: u64| {
-        http.get(&format!("/api/v1/feeds/telemetry/{shard}?after={after}"))
-            .expect(200)
-            .json()
-    };
+    let after = |after: u64| http.get_json(&format!("/api/v1/feeds/telemetry/{shard}?after={after}"));
     let numbers = |page: Value| {
         page["items"]
             .as_array()
@@ -89,7 +79,7 @@ fn feeds_are_readable_over_http_and_cli() {
     http.get("/api/v1/feeds/changes/99").problem(404);
 
     run(&["group", "reset", "nightly", "--to", "oldest"]);
-    let group = http.get("/api/v1/groups/nightly").expect(200).json();
+    let group = http.get_json("/api/v1/groups/nightly");
     let lag = group["cursors"]
         .as_array()
         .unwrap()

@@ -5,10 +5,15 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast};
-use holdfast_tests::clients::eventually;
+use base64::engine::general_purpose::STANDARD;
+use base64::Engine;
+use holdfast_tests::clients::dev::{exit_and_output, expect_exit, holdfast, holdfast_ok};
 use holdfast_tests::clients::production_cluster::ProductionCluster;
 use holdfast_tests::clients::raw::{connect_as, RawMqttClient};
+use holdfast_tests::clients::tools::write_secret;
+use holdfast_tests::clients::{eventually, wait_until};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde_json::{json, Value};
 
 const TOKEN: &str = "a-token-that-the-owner-chose";
@@ -17,11 +22,7 @@ const SERVER_UNAVAILABLE: u8 = 3;
 
 /// Generates a random root key the way an operator would.
 fn root_key() -> String {
-    let created = Command::new("openssl")
-        .args(["rand", "-base64", "32"])
-        .output()
-        .unwrap();
-    String::from_utf8(created.stdout).unwrap().trim().to_owned()
+    STANDARD.encode(StdRng::from_os_rng().random::<[u8; 32]>())
 }
 
 /// Storage encryption would hide whether the keys themselves are encrypted.
@@ -34,39 +35,23 @@ fn founders(nodes: u16, extra_config: &str) -> ProductionCluster {
 }
 
 fn write_root(founders: &ProductionCluster, name: &str, roots: &[&str]) {
-    let file = founders.path().join(name);
-    fs::write(&file, roots.join("\n")).unwrap();
-    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
-}
-
-fn wait_ready(founders: &ProductionCluster, id: usize) {
-    let http = founders.http(id, TOKEN);
-    eventually("the node serves", || {
-        let response = http.try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
-        (response.status == 200).then_some(())
-    });
+    write_secret(&founders.path().join(name), &roots.join("\n"));
 }
 
 /// Registers a device and returns its primary key as base64 text and as bytes.
 fn register(founders: &ProductionCluster, id: &str) -> (String, Vec<u8>) {
     let http = founders.http(1, TOKEN);
-    http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}")
-        .expect(201);
+    http.put(&format!("/api/v1/devices/{id}"), "{}").expect(201);
     let path = format!("/api/v1/devices/{id}/credentials");
-    let created = http
-        .send("PUT", &path, &[], json!({ "type": "keys" }).to_string())
-        .expect(200);
+    let created = http.put(&path, json!({ "type": "keys" }).to_string()).expect(200);
     key_in(&created.json())
 }
 
 fn key_in(document: &Value) -> (String, Vec<u8>) {
     let text = document["primary_key"].as_str().unwrap().to_owned();
-    let decoded = Command::new("sh")
-        .args(["-c", "printf %s \"$0\" | openssl base64 -d -A", &text])
-        .output()
-        .unwrap();
-    assert_eq!(decoded.stdout.len(), 32, "{text}");
-    (text, decoded.stdout)
+    let decoded = STANDARD.decode(&text).unwrap();
+    assert_eq!(decoded.len(), 32, "{text}");
+    (text, decoded)
 }
 
 fn try_login(founders: &ProductionCluster, node: usize, id: &str, key: &str) -> Option<u8> {
@@ -76,29 +61,21 @@ fn try_login(founders: &ProductionCluster, node: usize, id: &str, key: &str) -> 
 }
 
 fn wait_for_connack(founders: &ProductionCluster, node: usize, (id, key): (&str, &str), expected: u8) {
-    eventually("the device gets the expected CONNACK code", || {
-        (try_login(founders, node, id, key) == Some(expected)).then_some(())
+    wait_until("the device gets the expected CONNACK code", || {
+        try_login(founders, node, id, key) == Some(expected)
     });
 }
 
 /// Writes every kind of key, kills the nodes, and returns the files that contain a plaintext key.
 fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathBuf> {
     founders.start_all();
-    founders.ids().for_each(|id| wait_ready(founders, id));
+    founders.ids().for_each(|id| founders.http(id, TOKEN).wait_ready());
     let (text, bytes) = register(founders, "lamp");
     wait_for_connack(founders, 1, ("lamp", &text), ACCEPTED);
     let http = founders.http(2, TOKEN);
-    let group = http
-        .send("PUT", "/api/v1/enrollments/meters", &[], "")
-        .expect(200)
-        .json();
+    let group = http.put("/api/v1/enrollments/meters", "").expect(200).json();
     let (group_text, group_bytes) = key_in(&group);
-    let rotated = http.send(
-        "POST",
-        "/api/v1/devices/lamp/credentials/rotate",
-        &[],
-        r#"{"key":"secondary"}"#,
-    );
+    let rotated = http.post("/api/v1/devices/lamp/credentials/rotate", r#"{"key":"secondary"}"#);
     let rotated = rotated.expect(200).json();
     assert_eq!(
         rotated["primary_key"],
@@ -106,23 +83,15 @@ fn find_plaintext_keys(founders: &mut ProductionCluster) -> Vec<std::path::PathB
         "the primary key should be unchanged"
     );
     // Every node returns the keys as written.
-    let read = founders
-        .http(3, TOKEN)
-        .get("/api/v1/devices/lamp/credentials")
-        .expect(200)
-        .json();
+    let read = founders.http(3, TOKEN).get_json("/api/v1/devices/lamp/credentials");
     assert_eq!(read, rotated);
-    let read = founders
-        .http(3, TOKEN)
-        .get("/api/v1/enrollments/meters")
-        .expect(200)
-        .json();
+    let read = founders.http(3, TOKEN).get_json("/api/v1/enrollments/meters");
     assert_eq!(read["primary_key"], group["primary_key"]);
     // Restart twice: first to replay the log into the state store, then to load from both.
     for _ in 0..2 {
         founders.ids().for_each(|id| founders.kill(id));
         founders.start_all();
-        founders.ids().for_each(|id| wait_ready(founders, id));
+        founders.ids().for_each(|id| founders.http(id, TOKEN).wait_ready());
         wait_for_connack(founders, 3, ("lamp", &text), ACCEPTED);
     }
     founders.ids().for_each(|id| founders.kill(id));
@@ -138,16 +107,12 @@ fn restart(founders: &mut ProductionCluster, roots: &[&str]) {
     write_root(founders, "root.key", roots);
     founders.kill(1);
     founders.start(1);
-    wait_ready(founders, 1);
+    founders.http(1, TOKEN).wait_ready();
 }
 
 fn wait_for_new_root_key(founders: &ProductionCluster) {
-    eventually("the new root key is announced", || {
-        founders
-            .output(1)
-            .1
-            .contains("new keys are wrapped by this root key")
-            .then_some(())
+    wait_until("the new root key is announced", || {
+        founders.output(1).1.contains("new keys are wrapped by this root key")
     });
 }
 
@@ -173,12 +138,12 @@ fn node_with_wrong_root_key_fails_to_start() {
     let mut founders = founders(3, "root_key_file = \"root.key\"");
     write_root(&founders, "root.key", &[&root_key()]);
     founders.start_all();
-    founders.ids().for_each(|id| wait_ready(&founders, id));
+    founders.ids().for_each(|id| founders.http(id, TOKEN).wait_ready());
     let (text, _) = register(&founders, "lamp");
     // The catalog leader has notified the other nodes by the time they are connected and ready.
-    eventually("the active root key is announced", || {
+    wait_until("the active root key is announced", || {
         let knows = |id| founders.output(id).1.contains("new keys are wrapped by this root key");
-        founders.ids().any(knows).then_some(())
+        founders.ids().any(knows)
     });
     founders.kill(3);
     // Pass the key in the environment and remove the file setting, which would conflict.
@@ -198,7 +163,7 @@ fn node_with_wrong_root_key_fails_to_start() {
     let bundle = founders.path().join("bundle.tar.gz");
     let (url, file) = (format!("http://{}", founders.http_at(1)), bundle.to_str().unwrap());
     let created = holdfast(&["support-bundle", "--url", &url, "--token", TOKEN, "--file", file]);
-    assert_eq!(exit_and_output(&created).0, 0, "{}", exit_and_output(&created).1);
+    expect_exit(&created, 0);
     let unpacked = Command::new("tar").args(["-xzOf", file]).output().unwrap();
     let root = fs::read_to_string(founders.path().join("root.key")).unwrap();
     let unpacked = String::from_utf8_lossy(&unpacked.stdout).into_owned();
@@ -217,9 +182,9 @@ fn write_rewraps_key_after_root_key_rotation() {
     let http = founders.http(1, TOKEN);
     let path = "/api/v1/devices/lamp/credentials";
     let same = http.get(path).expect(200).body;
-    let etag = http.send("PUT", path, &[], same.clone()).expect(200).header("etag");
+    let etag = http.put(path, same.clone()).expect(200).header("etag");
     assert_eq!(
-        http.send("PUT", path, &[], same).expect(200).header("etag"),
+        http.put(path, same).expect(200).header("etag"),
         etag,
         "the key should be rewrapped only once"
     );
@@ -248,8 +213,7 @@ fn old_root_key_is_unneeded_after_rewrap() {
         .map(|number| register(&founders, &format!("lamp-{number}")).0)
         .collect();
     let http = founders.http(1, TOKEN);
-    http.send("POST", "/api/v1/tenants", &[], r#"{"name":"acme"}"#)
-        .expect(201);
+    http.post("/api/v1/tenants", r#"{"name":"acme"}"#).expect(201);
     let acme = [("Holdfast-Tenant", "acme")];
     let group = http
         .send("PUT", "/api/v1/enrollments/meters", &acme, "")
@@ -341,9 +305,9 @@ fn backup_restores_with_new_key_after_quick_rotation() {
             1,
             &[("HOLDFAST_BACKUP_DEPOT", location), ("HOLDFAST_BACKUP_INTERVAL", "1s")],
         );
-        wait_ready(founders, 1);
+        founders.http(1, TOKEN).wait_ready();
     };
-    let backup = |founders: &ProductionCluster| founders.http(1, TOKEN).get("/api/v1/backups").expect(200).json();
+    let backup = |founders: &ProductionCluster| founders.http(1, TOKEN).get_json("/api/v1/backups");
     let rewrap = |founders: &ProductionCluster| {
         let url = format!("http://{}", founders.http_at(1));
         eventually("the first root key is in use", || {
@@ -364,18 +328,13 @@ fn backup_restores_with_new_key_after_quick_rotation() {
         (!manifest["root_keys"].as_object()?.is_empty()).then_some(())
     });
     // The old key is in the state on disk, and the new one only in the log.
-    founders
-        .http(1, TOKEN)
-        .send("POST", "/api/v1/cluster/nodes/1/flush", &[], "");
+    founders.http(1, TOKEN).post("/api/v1/cluster/nodes/1/flush", "");
     restart(&mut founders, &[&new, &old]);
     let text = rewrap(&founders);
     assert!(text.contains("need the old root key: keep it until 2"), "{text}");
     restart(&mut founders, &[&new]);
 
-    let since = founders
-        .http(1, TOKEN)
-        .send("PUT", "/api/v1/devices/clock", &[], "{}")
-        .json();
+    let since = founders.http(1, TOKEN).put("/api/v1/devices/clock", "{}").json();
     eventually("a restore point, and a report of the missing key", || {
         let backup = backup(&founders);
         let is_reported = backup["problems"]
@@ -398,6 +357,5 @@ fn backup_restores_with_new_key_after_quick_rotation() {
         "--root-key-file",
         key,
     ];
-    let (code, text) = exit_and_output(&holdfast(&restore));
-    assert_eq!(code, 0, "{text}");
+    holdfast_ok(&restore);
 }

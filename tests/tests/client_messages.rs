@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
-use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::dev::{expect_exit, holdfast, holdfast_ok, DevCluster};
 use holdfast_tests::clients::http::{TestHttpClient, TestHttpResponse};
 use holdfast_tests::clients::inbox::{InboxConnectOptions, InboxDevice, ReceivedMessage};
+use holdfast_tests::clients::wait_until;
 use serde_json::{json, Value};
 
 /// One test's device, with HTTP and MQTT helpers.
@@ -21,7 +21,7 @@ impl Inbox {
     fn new(id: &str) -> Self {
         let cluster = DevCluster::shared(3);
         let http = cluster.http(1);
-        http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
+        http.register(id);
         Self {
             cluster,
             http,
@@ -34,7 +34,7 @@ impl Inbox {
     }
 
     fn post(&self, body: Value) -> TestHttpResponse {
-        self.http.send("POST", &self.path(""), &[], body.to_string())
+        self.http.post(&self.path(""), body.to_string())
     }
 
     /// Queues one message per id, with the id as payload.
@@ -45,7 +45,7 @@ impl Inbox {
     }
 
     fn items(&self, list: &str) -> Vec<Value> {
-        let page = self.http.get(&self.path(list)).expect(200).json();
+        let page = self.http.get_json(&self.path(list));
         page["items"].as_array().unwrap().clone()
     }
 
@@ -59,9 +59,9 @@ impl Inbox {
 
     /// Waits until the device's feedback equals `expected`, formatted as `id outcome deliveries`.
     fn wait_for_feedback(&self, expected: &[&str]) {
-        eventually(&format!("feedback {expected:?}"), || {
+        wait_until(&format!("feedback {expected:?}"), || {
             let actual: Vec<String> = self.items("/feedback").iter().map(feedback).collect();
-            (actual == expected).then_some(())
+            actual == expected
         });
     }
 }
@@ -100,11 +100,7 @@ fn queued_messages_are_delivered_in_order() {
     assert_eq!(stored.header("location"), inbox.path("/first"));
     let receipt = stored.header("x-holdfast-receipt");
     assert!(!receipt.is_empty());
-    let state = inbox
-        .http
-        .get(&format!("/api/v1/receipts/{receipt}"))
-        .expect(200)
-        .json();
+    let state = inbox.http.get_json(&format!("/api/v1/receipts/{receipt}"));
     assert_eq!(state["state"], "committed");
     let body = stored.json();
     assert!(body["expires_at"].as_str() > body["enqueued_at"].as_str());
@@ -154,7 +150,7 @@ fn queued_messages_are_delivered_in_order() {
     let live = take(&mut mailbox, 1);
     assert_eq!(names(&live), ["live"]);
     mailbox.acknowledge(&live[0]);
-    eventually("the message is settled", || inbox.items("").is_empty().then_some(()));
+    wait_until("the message is settled", || inbox.items("").is_empty());
     inbox.http.get(&inbox.path("/live")).problem(404);
 }
 
@@ -200,15 +196,12 @@ fn an_expired_message_is_a_dead_letter_and_can_be_replayed() {
         (&json!("expired"), &json!("dead"))
     );
     assert_eq!(dead[0]["payload"], 1);
-    inbox
-        .http
-        .send("POST", &inbox.path("/dead/nonsense/replay"), &[], "")
-        .problem(404);
+    inbox.http.post(&inbox.path("/dead/nonsense/replay"), "").problem(404);
     let replay = inbox.path("/dead/short/replay");
-    let replayed = inbox.http.send("POST", &replay, &[], r#"{"ttl_secs":500}"#).expect(201);
+    let replayed = inbox.http.post(&replay, r#"{"ttl_secs":500}"#).expect(201);
     assert!(!replayed.header("x-holdfast-receipt").is_empty());
     // Replay is idempotent.
-    inbox.http.send("POST", &replay, &[], "").expect(200);
+    inbox.http.post(&replay, "").expect(200);
     assert_eq!(ids(&inbox.items("")), ["long", "short"]);
     assert!(inbox.items("/dead").is_empty());
     let mut mailbox = inbox.subscribed(3, InboxConnectOptions::CLEAN);
@@ -231,20 +224,16 @@ fn full_queue_rejects_until_purged() {
     assert_eq!(problem["type"], "urn:holdfast:problem:message-queue-full");
     assert!(!refused.header("retry-after").is_empty());
     // Pagination.
-    let page = inbox.http.get(&inbox.path("?limit=20")).expect(200).json();
+    let page = inbox.http.get_json(&inbox.path("?limit=20"));
     assert_eq!(page["items"].as_array().unwrap().len(), 20);
     let rest = inbox.items(&format!("?limit=100&cursor={}", page["next"]));
     assert_eq!((rest.len(), ids(&rest)[0]), (30, "m20"));
 
-    let one = inbox
-        .http
-        .send("DELETE", &inbox.path("/m7"), &[], "")
-        .expect(200)
-        .json();
+    let one = inbox.http.delete(&inbox.path("/m7")).expect(200).json();
     assert_eq!(one, json!({"purged": 1}));
-    inbox.http.send("DELETE", &inbox.path("/m7"), &[], "").problem(404);
+    inbox.http.delete(&inbox.path("/m7")).problem(404);
     inbox.post(json!({"payload": "fits"})).expect(201);
-    let all = inbox.http.send("DELETE", &inbox.path(""), &[], "").expect(200).json();
+    let all = inbox.http.delete(&inbox.path("")).expect(200).json();
     assert_eq!(all, json!({"purged": 50}));
     assert!(inbox.items("").is_empty());
     // Of 51 dead letters only 50 are retained; the oldest was evicted.
@@ -253,11 +242,7 @@ fn full_queue_rejects_until_purged() {
     assert!(dead
         .iter()
         .all(|dead_letter| dead_letter["reason"] == "purged" && dead_letter["id"] != "m7"));
-    let dropped = inbox
-        .http
-        .send("DELETE", &inbox.path("/dead"), &[], "")
-        .expect(200)
-        .json();
+    let dropped = inbox.http.delete(&inbox.path("/dead")).expect(200).json();
     assert_eq!(dropped, json!({"dropped": 50}));
     assert!(inbox.items("/dead").is_empty());
     assert_eq!(inbox.items("/feedback?after_seq=50").len(), 1);
@@ -327,7 +312,7 @@ fn a_message_sent_twice_is_queued_once() {
     for delivery in take(&mut mailbox, 2) {
         mailbox.acknowledge(&delivery);
     }
-    eventually("both are settled", || inbox.items("").is_empty().then_some(()));
+    wait_until("both are settled", || inbox.items("").is_empty());
     let late = inbox.post(json!({"payload": 1, "message_id": "x"})).expect(200).json();
     assert_eq!((&late["state"], &late["repeated"]), (&json!("ended"), &json!(true)));
 }
@@ -381,13 +366,10 @@ fn bad_messages_are_refused_with_a_reason() {
     ] {
         inbox.http.send(method, &path, &[], "").problem(404);
     }
+    inbox.http.post(unknown_path, r#"{"payload":1}"#).problem(404);
     inbox
         .http
-        .send("POST", unknown_path, &[], r#"{"payload":1}"#)
-        .problem(404);
-    inbox
-        .http
-        .send("PATCH", "/api/v1/devices/badly", &[], r#"{"status":"disabled"}"#)
+        .patch("/api/v1/devices/badly", r#"{"status":"disabled"}"#)
         .expect(200);
     inbox.post(json!({"payload": 1})).problem(409);
 }
@@ -398,9 +380,7 @@ fn cli_sends_and_manages_messages() {
     let dir = inbox.cluster.path().to_str().unwrap().to_owned();
     let run = |args: &[&str]| {
         let all: Vec<&str> = [&["device"], args, &["--dir", &dir]].concat();
-        let (code, text) = exit_and_output(&holdfast(&all));
-        assert_eq!(code, 0, "{args:?}: {text}");
-        text
+        holdfast_ok(&all)
     };
     run(&[
         "send",
@@ -423,6 +403,5 @@ fn cli_sends_and_manages_messages() {
     run(&["messages", "cli", "replay", "--all"]);
     assert_eq!(ids(&inbox.items("")), ["two", "one"]);
     assert!(run(&["messages", "cli", "feedback", "--output", "json"]).contains("purged"));
-    let (code, text) = exit_and_output(&holdfast(&["device", "messages", "cli", "purge", "--dir", &dir]));
-    assert_eq!(code, 64, "{text}");
+    expect_exit(&holdfast(&["device", "messages", "cli", "purge", "--dir", &dir]), 64);
 }

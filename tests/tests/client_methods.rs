@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpResponse;
 use holdfast_tests::clients::raw::{packet, publish, subscribe, text, RawMqttClient};
+use holdfast_tests::clients::{eventually, wait_until};
 use serde_json::{json, Value};
 
 /// A connected device that handles method calls.
@@ -109,7 +109,7 @@ fn property(mut properties: &[u8], property_id: u8) -> Vec<u8> {
 
 fn invoke(cluster: &DevCluster, node: usize, device: &str, name: &str, body: &Value) -> TestHttpResponse {
     let path = format!("/api/v1/devices/{device}/methods/{name}");
-    cluster.http(node).send("POST", &path, &[], body.to_string())
+    cluster.http(node).post(&path, body.to_string())
 }
 
 /// Invokes the method on a separate thread, so that the test can respond as the device.
@@ -162,8 +162,8 @@ fn correlation_data_matches_response_to_call() {
         assert_eq!(topic, format!("devices/correlated/methods/res/{}", call.rid));
         let before = ignored_responses(&cluster, 1);
         device.respond_correlated(&topic, b"another", r#"{"status":500}"#);
-        eventually("the unmatched response is counted", || {
-            (ignored_responses(&cluster, 1) > before).then_some(())
+        wait_until("the unmatched response is counted", || {
+            ignored_responses(&cluster, 1) > before
         });
         let to = if own_topic {
             topic.as_str()
@@ -187,7 +187,7 @@ fn undeliverable_calls_fail_before_sending() {
         problem(&invoke(&cluster, 1, "nobody", "blink", &json!({})), 404),
         "device-not-found"
     );
-    http.send("PUT", "/api/v1/devices/away", &[], "{}").expect(201);
+    http.put("/api/v1/devices/away", "{}").expect(201);
     assert_eq!(
         problem(&invoke(&cluster, 2, "away", "blink", &json!({})), 404),
         "not-connected"
@@ -313,9 +313,9 @@ fn cli_invokes_a_method() {
         json!({ "status": 200, "payload": { "ok": true } })
     );
     drop(device);
-    eventually("the device is disconnected", || {
+    wait_until("the device is disconnected", || {
         let shown = cluster.http(1).get("/api/v1/devices/cli-lamp").json();
-        (shown["connection"]["state"] == "disconnected").then_some(())
+        shown["connection"]["state"] == "disconnected"
     });
     let (code, output) = run(&["--timeout", "20s"]).join().unwrap();
     assert!(code == 69 && output.contains("not connected"), "{code}: {output}");

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{channel, Receiver};
 
-use holdfast_tests::clients::dev::{exit_and_output, DevCluster};
+use holdfast_tests::clients::dev::{exit_and_output, expect_exit, DevCluster};
 use holdfast_tests::clients::{eventually, tools, WAIT_TIMEOUT};
 use serde_json::json;
 
@@ -189,8 +189,10 @@ fn violations_are_rejected_with_mqtt_codes() {
         let id = format!("mole-{version}");
         let filter = format!("devices/{id}/#");
         let mut command = client("mosquitto_sub", node, version, &id);
-        let (code, printed) = exit_and_output(&command.args(["-d", "-q", "1", "-t", &filter, "-E"]).output().unwrap());
-        assert_eq!(code, 0, "{printed}");
+        let printed = expect_exit(
+            &command.args(["-d", "-q", "1", "-t", &filter, "-E"]).output().unwrap(),
+            0,
+        );
         assert!(printed.contains("Subscribed (mid: 1): 1"), "{printed}");
     }
 }
@@ -222,8 +224,7 @@ fn desired_changes_reach_a_subscriber_at_another_node() {
             patch,
             &url,
         ]);
-        let (code, printed) = exit_and_output(&curl.output().unwrap());
-        assert_eq!(code, 0, "{printed}");
+        expect_exit(&curl.output().unwrap(), 0);
         let line = subscriber.line_with("\"lit\"");
         let down: serde_json::Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: {line}"));
         assert!(down.to_string().contains("\"lit\":true"), "{line}");
@@ -285,21 +286,21 @@ fn persistent_session_keeps_its_subscriptions_across_nodes() {
         let id = format!("keeper-{version}");
         let filter = format!("devices/{id}/#");
         let mut command = client("mosquitto_sub", file.nodes[0].mqtt, version, &id);
-        let (code, printed) = exit_and_output(
+        expect_exit(
             &command
                 .args(&keep)
                 .args(["-q", "1", "-t", &filter, "-E"])
                 .output()
                 .unwrap(),
+            0,
         );
-        assert_eq!(code, 0, "{printed}");
         // `mosquitto_sub` requires a filter, so use one that differs from the persisted subscription.
         let other = format!("devices/{id}/nothing");
         let mut command = client("mosquitto_sub", file.nodes[1].mqtt, version, &id);
         command.args(&keep).args(["-q", "1", "-t", &other]);
         let subscriber = MosquittoSubscriber::start(command);
         let path = format!("/api/v1/devices/{id}/twin/desired");
-        cluster.http(3).send("PATCH", &path, &[], r#"{"kept":1}"#).expect(200);
+        cluster.http(3).patch(&path, r#"{"kept":1}"#).expect(200);
         subscriber.line_with("\"kept\"");
     }
 }
@@ -332,10 +333,7 @@ fn newer_connection_takes_over() {
         }
         let third = subscribe(2);
         let path = format!("/api/v1/devices/{id}/twin/desired");
-        cluster
-            .http(1)
-            .send("PATCH", &path, &[], r#"{"who":"third"}"#)
-            .expect(200);
+        cluster.http(1).patch(&path, r#"{"who":"third"}"#).expect(200);
         third.line_with("third");
     }
 }

@@ -6,9 +6,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use holdfast_tests::clients::dev::{binary, exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{binary, exit_and_output, expect_exit, holdfast_ok, init_ca, DevCluster};
 use holdfast_tests::clients::raw::RawMqttClient;
-use holdfast_tests::clients::{eventually, tools};
+use holdfast_tests::clients::{tools, wait_until};
 
 /// Current peer protocol version; see `cluster::transport::hello`.
 const VERSION: u16 = 4 + actors::level::Level::MAX_SUPPORTED.0;
@@ -89,12 +89,12 @@ fn invalid_peer_connections_are_closed() {
     let http = cluster.http(2);
     for n in 0..32 {
         let path = format!("/api/v1/devices/behind-strangers-{n}");
-        http.send("PUT", &path, &[], "{}").expect(201);
+        http.put(&path, "{}").expect(201);
     }
     drop(idle);
     let http = cluster.http(1);
-    eventually("every peer is connected", || {
-        (http.metric("holdfast_peer_connected{") >= 2.0).then_some(())
+    wait_until("every peer is connected", || {
+        http.metric("holdfast_peer_connected{") >= 2.0
     });
     assert!(cluster.resident_bytes(1).saturating_sub(before) < 64 << 20);
     cluster.assert_no_panic();
@@ -110,8 +110,8 @@ fn rejected_connections_are_counted() {
         raw.send(b"GET / HTTP/1.1\r\n\r\n");
         raw.until_closed();
     }
-    eventually("five rejections are counted", || {
-        (http.metric("holdfast_peer_rejected_total{") >= 5.0).then_some(())
+    wait_until("five rejections are counted", || {
+        http.metric("holdfast_peer_rejected_total{") >= 5.0
     });
 }
 
@@ -134,8 +134,7 @@ impl PeerClientCert {
     fn issued(ca: &Path, out: &Path, subject_args: &[&str], stem: &str) -> Self {
         let (ca, to) = (ca.to_str().unwrap(), out.to_str().unwrap());
         let issue = [&["cert", "issue", "--dir", ca, "--out", to][..], subject_args].concat();
-        let (code, text) = exit_and_output(&holdfast(&issue));
-        assert_eq!(code, 0, "{text}");
+        let text = holdfast_ok(&issue);
         let cert = Self {
             certificate: out.join(format!("{stem}.pem")),
             key: out.join(format!("{stem}.key")),
@@ -184,15 +183,7 @@ fn peer_port_requires_matching_node_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let ca = cluster.path().join("ca");
     let other = dir.path().join("other-ca");
-    let (code, text) = exit_and_output(&holdfast(&[
-        "cert",
-        "init",
-        "--cluster",
-        "other",
-        "--dir",
-        other.to_str().unwrap(),
-    ]));
-    assert_eq!(code, 0, "{text}");
+    init_ca("other", &other);
     let id = fs::read_to_string(cluster.path().join("cluster.json")).unwrap();
     let id: serde_json::Value = serde_json::from_str(&id).unwrap();
     let id = id["cluster_id"].as_str().unwrap();
@@ -219,7 +210,7 @@ fn peer_port_requires_matching_node_certificate() {
     for (case, call) in rows {
         let before = rejected_certificates(&cluster, 1);
         call();
-        eventually(case, || (rejected_certificates(&cluster, 1) > before).then_some(()));
+        wait_until(case, || rejected_certificates(&cluster, 1) > before);
     }
     // With node 2's certificate the handshake proceeds to the proof of the cluster secret.
     let before = rejected_certificates(&cluster, 1);
@@ -230,8 +221,8 @@ fn peer_port_requires_matching_node_certificate() {
         "a valid certificate was rejected"
     );
     let http = cluster.http(1);
-    eventually("the peers are still connected", || {
-        (http.metric("holdfast_peer_connected{") >= 2.0).then_some(())
+    wait_until("the peers are still connected", || {
+        http.metric("holdfast_peer_connected{") >= 2.0
     });
 }
 
@@ -246,16 +237,14 @@ fn restart(cluster: &DevCluster, id: usize, mode: &str) {
     assert_eq!(code, 0, "node {id} as {mode:?}: {text}");
     for each in 1..=cluster.file().nodes.len() {
         let http = cluster.http(each);
-        eventually("all nodes are connected to all", || {
-            (http.metric("holdfast_peer_connected{") >= 2.0).then_some(())
+        wait_until("all nodes are connected to all", || {
+            http.metric("holdfast_peer_connected{") >= 2.0
         });
     }
     // `cluster start` also succeeds if the node is not ready yet.
-    eventually("the restarted node is ready", || {
-        (cluster.http(id).get("/readyz").status == 200).then_some(())
-    });
+    cluster.http(id).wait_ready();
     let device = format!("/api/v1/devices/switched-{id}-{mode}");
-    let written = cluster.http(id).send("PUT", &device, &[], "{}");
+    let written = cluster.http(id).put(&device, "{}");
     assert!(written.status < 300, "{}", String::from_utf8_lossy(&written.body));
 }
 
@@ -269,8 +258,7 @@ fn peer_tls_is_enabled_by_rolling_restart() {
             (1..=3).for_each(|id| cluster.kill(id));
             let mut up = Command::new(binary());
             up.args(["cluster", "up", "--detach", "--dir"]).arg(cluster.path());
-            let (code, text) = exit_and_output(&up.env("HOLDFAST_TLS_PEER_MODE", mode).output().unwrap());
-            assert_eq!(code, 0, "{text}");
+            expect_exit(&up.env("HOLDFAST_TLS_PEER_MODE", mode).output().unwrap(), 0);
             continue;
         }
         for id in 1..=3 {
@@ -292,7 +280,7 @@ fn peer_tls_is_enabled_by_rolling_restart() {
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     let mut plain = plain.spawn().unwrap();
-    eventually("the plaintext node is rejected", || (magic(1) > before).then_some(()));
+    wait_until("the plaintext node is rejected", || magic(1) > before);
     plain.kill().unwrap();
     plain.wait().unwrap();
     cluster.assert_no_panic();
@@ -303,7 +291,6 @@ fn peer_tls_is_enabled_by_rolling_restart() {
 #[test]
 fn peer_ca_is_rotated_online() {
     let cluster = DevCluster::up(3);
-    let ca = cluster.path().join("ca");
     let dir = tempfile::tempdir().unwrap();
     for extension in ["pem", "key"] {
         let of = cluster.node(2).dir.join("node-2").with_extension(extension);
@@ -313,31 +300,14 @@ fn peer_ca_is_rotated_online() {
         certificate: dir.path().join("former.pem"),
         key: dir.path().join("former.key"),
     };
-    let cert = |arguments: &[&str]| {
-        let ca = ca.to_str().unwrap();
-        let (code, text) = exit_and_output(&holdfast(&[&["cert"][..], arguments, &["--dir", ca]].concat()));
-        assert_eq!(code, 0, "{text}");
-    };
+
     let reload = || {
-        let (code, text) = cluster.run(&["reload"]);
-        assert_eq!(code, 0, "{text}");
+        cluster.cli_ok(&["cluster", "reload"]);
     };
-    cert(&["rotate"]);
+    cluster.cert(&["rotate"]);
     reload();
     for id in 1..=3 {
-        let out = cluster.node(id).dir;
-        let (id, out) = (id.to_string(), out.to_str().unwrap());
-        cert(&[
-            "issue",
-            "--node",
-            &id,
-            "--name",
-            "localhost",
-            "--ip",
-            "127.0.0.1",
-            "--out",
-            out,
-        ]);
+        cluster.reissue_certificate(id);
     }
     reload();
     for id in 1..=3 {
@@ -349,11 +319,11 @@ fn peer_ca_is_rotated_online() {
     let id: serde_json::Value = serde_json::from_str(&id).unwrap();
     let as_node_2 = hello(id["cluster_id"].as_str().unwrap(), 2);
     assert!(old_cert.exchange(&cluster, 1, &as_node_2).starts_with(b"HFPEER\r\n"));
-    cert(&["rotate", "--finish"]);
+    cluster.cert(&["rotate", "--finish"]);
     reload();
     old_cert.exchange(&cluster, 1, &as_node_2);
-    eventually("the old root's certificate is rejected", || {
-        (rejected_certificates(&cluster, 1) > before).then_some(())
+    wait_until("the old root's certificate is rejected", || {
+        rejected_certificates(&cluster, 1) > before
     });
     for id in 1..=3 {
         restart(&cluster, id, "require");

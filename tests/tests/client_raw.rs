@@ -6,8 +6,8 @@
 use std::time::{Duration, Instant};
 
 use holdfast_tests::clients::bad_input::{BadInputFixture, GROWTH_BYTES_MAX};
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{connect, packet, publish, publish_with, subscribe, text};
+use holdfast_tests::clients::wait_until;
 
 /// Case name, input, and the exact expected response if there is one.
 type FirstPacket = (&'static str, Vec<u8>, Option<Vec<u8>>);
@@ -305,8 +305,7 @@ fn never_acknowledging_subscriber_is_bounded() {
     let http = fixture.cluster.http(1);
     for round in 0..200 {
         let body = format!(r#"{{"n":{round}}}"#);
-        http.send("PATCH", "/api/v1/devices/unacked/twin/desired", &[], body)
-            .expect(200);
+        http.patch("/api/v1/devices/unacked/twin/desired", body).expect(200);
     }
     // At most one window of downlinks precedes the PINGRESP.
     raw.send(&packet(0xc0, &[]));
@@ -336,8 +335,7 @@ fn slow_reader_is_throttled_and_closed() {
     assert_eq!(raw.next_packet().unwrap().0, 0x90);
     let filler = format!(r#"{{"filler":"{}"}}"#, "x".repeat(30_000));
     let http = fixture.cluster.http(1);
-    http.send("PATCH", "/api/v1/devices/slow/twin/desired", &[], filler)
-        .expect(200);
+    http.patch("/api/v1/devices/slow/twin/desired", filler).expect(200);
     let request = packet(0x30, &[text("devices/slow/twin/get/1"), vec![0]].concat());
     let requests: Vec<u8> = request.iter().copied().cycle().take(request.len() * 1000).collect();
     // Without backpressure, gigabytes of responses would be buffered. The socket must stop accepting requests.
@@ -351,9 +349,9 @@ fn slow_reader_is_throttled_and_closed() {
             .saturating_sub(fixture.resident_before)
             < GROWTH_BYTES_MAX
     );
-    eventually("the slow reader is closed and counted", || {
+    wait_until("the slow reader is closed and counted", || {
         let counted = http.metric("holdfast_mqtt_ends_total{reason=\"slow_reader\"}");
-        (counted >= 1.0).then_some(())
+        counted >= 1.0
     });
     drop(raw);
     fixture.assert_still_serving();
@@ -384,9 +382,9 @@ fn silent_client_is_closed_after_its_keep_alive() {
     control.send(&packet(0xc0, &[]));
     assert_eq!(control.next_packet().unwrap().0, 0xd0, "expected a PINGRESP");
     let http = fixture.cluster.http(1);
-    eventually("both are shown as disconnected", || {
+    wait_until("both are shown as disconnected", || {
         let state = |id| http.get(&format!("/api/v1/devices/{id}")).json()["connection"]["state"] == "disconnected";
-        (state("silent-4") && state("silent-5")).then_some(())
+        state("silent-4") && state("silent-5")
     });
     fixture.assert_still_serving();
 }

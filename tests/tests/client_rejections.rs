@@ -1,7 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // real processes
 //! Rejected MQTT 3.1.1 messages are listed by API and CLI, survive restarts, and are deleted with their device.
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, holdfast_ok, DevCluster};
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
 use serde_json::{json, Value};
@@ -25,7 +25,7 @@ fn reject(cluster: &DevCluster, payload: &[u8]) {
 fn an_acknowledged_rejection_is_listed_until_it_is_cleared() {
     let cluster = DevCluster::up(1);
     reject(&cluster, b"\x1b[2Jfrom the state store");
-    let flushed = cluster.http(1).send("POST", "/api/v1/cluster/nodes/1/flush", &[], "");
+    let flushed = cluster.http(1).post("/api/v1/cluster/nodes/1/flush", "");
     assert!(flushed.status < 300);
     reject(&cluster, b"\xff from the log");
     cluster.kill(1);
@@ -43,8 +43,7 @@ fn an_acknowledged_rejection_is_listed_until_it_is_cleared() {
     );
 
     let dir = cluster.path().to_str().unwrap();
-    let (code, output) = exit_and_output(&holdfast(&["device", "rejected", "lamp", "--dir", dir]));
-    assert_eq!(code, 0, "{output}");
+    let output = holdfast_ok(&["device", "rejected", "lamp", "--dir", dir]);
     assert!(output.contains("home/kitchen") && !output.contains('\x1b'), "{output}");
     let (code, output) = exit_and_output(&holdfast(&["device", "rejected", "lamp", "--clear", "--dir", dir]));
     assert_eq!((code, output.trim()), (0, "records deleted: 2"));
@@ -54,9 +53,9 @@ fn an_acknowledged_rejection_is_listed_until_it_is_cleared() {
 
     reject(&cluster, b"of the former owner");
     let http = cluster.http(1);
-    assert!(http.send("DELETE", "/api/v1/devices/lamp", &[], "").status < 300);
+    assert!(http.delete("/api/v1/devices/lamp").status < 300);
     http.get(PATH).problem(404);
-    http.send("PUT", "/api/v1/devices/lamp", &[], "").expect(201);
+    http.register("lamp");
     cluster.kill(1);
     cluster.start(1);
     assert_eq!(list(&cluster)["total"], 0);

@@ -87,7 +87,7 @@ fn invalid_routes_are_rejected_with_a_reason() {
     let before = fs::read_to_string(&config).unwrap();
     let mut file = OpenOptions::new().append(true).open(&config).unwrap();
     file.write_all(destinations.as_bytes()).unwrap();
-    http.send("POST", "/api/v1/node/reload", &[], "").expect(200);
+    http.post("/api/v1/node/reload", "").expect(200);
     for (route, expected) in [
         (
             json!({"feed": "telemetry", "to": "theirs"}),
@@ -111,14 +111,12 @@ fn invalid_routes_are_rejected_with_a_reason() {
         ),
         (json!({"feed": "telemetry"}), "`to`"),
     ] {
-        let problem = http
-            .send("PUT", "/api/v1/routes/a", &[], route.to_string())
-            .problem(400);
+        let problem = http.put("/api/v1/routes/a", route.to_string()).problem(400);
         let detail = problem["detail"].as_str().unwrap();
         assert!(detail.contains(expected) && !detail.contains("theirs,"), "{detail}");
     }
     let good = json!({"feed": "telemetry", "to": "pager"}).to_string();
-    http.send("PUT", "/api/v1/routes/a%2Fb", &[], good.clone()).problem(400);
+    http.put("/api/v1/routes/a%2Fb", good.clone()).problem(400);
     http.get("/api/v1/routes/a").problem(404);
 
     // The same checks through the CLI.
@@ -157,9 +155,9 @@ fn invalid_routes_are_rejected_with_a_reason() {
     }
     assert!(!cluster.log(1).contains("hidden"));
     fs::write(&config, before).unwrap();
-    let reloaded = http.send("POST", "/api/v1/node/reload", &[], "").expect(200).json();
+    let reloaded = http.post("/api/v1/node/reload", "").expect(200).json();
     assert_eq!(reloaded["changed"][0]["to"], "not set", "{reloaded}");
-    http.send("PUT", "/api/v1/routes/a", &[], good).problem(400);
+    http.put("/api/v1/routes/a", good).problem(400);
     assert_eq!(run(&["delete", "a"]).0, 0);
     http.get("/api/v1/routes/a").problem(404);
 }

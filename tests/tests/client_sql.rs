@@ -1,21 +1,9 @@
 //! SQL over HTTP and the PostgreSQL protocol, with real clients. The checks are in `tests/python/sql*.py`.
-#![allow(clippy::unwrap_used)]
 
-use std::process::Command;
-
-use holdfast_tests::clients::deploy;
-use holdfast_tests::clients::dev::{binary, free_ports};
+use holdfast_tests::scenarios::run_script;
 
 fn check(scenario: &str) {
-    let directory = tempfile::tempdir().unwrap();
-    let mut command = Command::new(deploy::tool("venv/bin", "python"));
-    command
-        .arg(deploy::file("tests/python/sql.py"))
-        .arg(scenario)
-        .args([&binary(), directory.path()])
-        .arg(free_ports(40).to_string());
-    let (succeeded, output) = deploy::run(&mut command);
-    assert!(succeeded, "{output}");
+    run_script("HOLDFAST_PYTHON", "sql.py", scenario);
 }
 
 #[test]

@@ -5,15 +5,16 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use chaos::process::ChildGuard;
-use holdfast_tests::clients::dev::{binary, exit_and_output, holdfast, DevCluster, DevClusterNode};
+use holdfast_tests::clients::dev::{
+    binary, exit_and_output, expect_exit, holdfast, holdfast_ok, DevCluster, DevClusterNode,
+};
 use holdfast_tests::clients::raw::{connect, RawMqttClient};
-use holdfast_tests::clients::{eventually, python, tools};
-use reqwest::Method;
+use holdfast_tests::clients::{python, tools, wait_until};
 
 /// The documented handshake timeout. The tests wait much longer before they conclude that it is not enforced.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,8 +68,7 @@ fn mosquitto_clients_connect_by_the_ca() {
     }
     let other = tempfile::tempdir().unwrap();
     let dir = other.path().join("ca").to_str().unwrap().to_owned();
-    let (code, printed) = exit_and_output(&holdfast(&["cert", "init", "--cluster", "other", "--dir", &dir]));
-    assert_eq!(code, 0, "{printed}");
+    holdfast_ok(&["cert", "init", "--cluster", "other", "--dir", &dir]);
     let (code, printed) = publish(
         "127.0.0.1",
         port,
@@ -121,16 +121,13 @@ fn cli_works_over_https() {
     let device = ["device", "list", "--url", &url, "--token", &file.token];
     let probe = ["probe", "live", "--url", &url];
     for command in [&device[..], &probe] {
-        let (code, printed) = exit_and_output(&holdfast(&[command, &["--ca", ca]].concat()));
-        assert_eq!(code, 0, "{printed}");
+        holdfast_ok(&[command, &["--ca", ca]].concat());
     }
     let other = tempfile::tempdir().unwrap();
     let dir = other.path().join("ca").to_str().unwrap().to_owned();
-    let (code, printed) = exit_and_output(&holdfast(&["cert", "init", "--cluster", "other", "--dir", &dir]));
-    assert_eq!(code, 0, "{printed}");
+    holdfast_ok(&["cert", "init", "--cluster", "other", "--dir", &dir]);
     let foreign_ca = format!("{dir}/ca.pem");
-    let (code, printed) = exit_and_output(&holdfast(&[&device[..], &["--ca", &foreign_ca]].concat()));
-    assert_eq!(code, 69, "{printed}");
+    let printed = expect_exit(&holdfast(&[&device[..], &["--ca", &foreign_ca]].concat()), 69);
     assert!(
         printed.contains("--ca") && !printed.contains("nothing is listening"),
         "{printed}"
@@ -176,16 +173,14 @@ fn client_certificates_are_optional() {
     let cluster = DevCluster::shared(1);
     let dir = tempfile::tempdir().unwrap();
     let request = "req -x509 -newkey rsa:2048 -nodes -keyout self.key -out self.pem -days 1 -subj /CN=lamp-1";
-    let (code, printed) = exit_and_output(&openssl(&request.split(' ').collect::<Vec<_>>(), dir.path()));
-    assert_eq!(code, 0, "{printed}");
+    expect_exit(&openssl(&request.split(' ').collect::<Vec<_>>(), dir.path()), 0);
     let ca = dir.path().join("ca").to_str().unwrap().to_owned();
     let new = dir.path().join("new").to_str().unwrap().to_owned();
     for arguments in [
         &["cert", "init", "--cluster", "other", "--dir", &ca][..],
         &["cert", "issue", "--device", "lamp-1", "--dir", &ca, "--out", &new],
     ] {
-        let (code, printed) = exit_and_output(&holdfast(arguments));
-        assert_eq!(code, 0, "{printed}");
+        holdfast_ok(arguments);
     }
     let own = fs::read_to_string(dir.path().join("self.pem")).unwrap();
     fs::write(dir.path().join("many.pem"), own.repeat(9)).unwrap();
@@ -267,9 +262,9 @@ fn a_device_certificate_counts_only_within_its_validity_period() {
         let (_, output) = exit_and_output(&subscriber.current_dir(dir.path()).output().unwrap());
         assert_eq!(output.contains("CONNACK (0)"), was_valid, "{id}: {output}");
         assert!(output.contains("not authorised"), "{id}: {output}");
-        eventually("the audit log has the reason", || {
+        wait_until("the audit log has the reason", || {
             let records = http.get(&format!("/api/v1/audit?kind=refused&device={id}"));
-            records.expect(200).json().to_string().contains(reason).then_some(())
+            records.expect(200).json().to_string().contains(reason)
         });
     }
     cluster.assert_no_panic();
@@ -551,9 +546,9 @@ fn stalled_handshakes_do_not_block_clients() {
     }
     fixture.assert_clients_served("tls-half-open");
     drop(streams);
-    eventually("all handshakes are closed or timed out", || {
+    wait_until("all handshakes are closed or timed out", || {
         let finished = handshakes(&fixture.cluster, "closed") + handshakes(&fixture.cluster, "timeout");
-        (finished >= f64::from(count)).then_some(())
+        finished >= f64::from(count)
     });
     fixture.assert_clients_served("tls-half-open");
 }
@@ -583,8 +578,7 @@ fn expired_certificate_is_reported_and_rejected() {
     assert_eq!(publish("127.0.0.1", node.mqtts.port(), &ca, "tls-valid", "mqttv5").0, 0);
     assert!(cluster.http(1).metric(DAYS_LEFT) > 300.0);
 
-    let (code, printed) = cluster.run(&["stop", "1"]);
-    assert_eq!(code, 0, "{printed}");
+    cluster.cli_ok(&["cluster", "stop", "1"]);
     // `cluster start` would renew it.
     let log = cluster.path().join("expired.log");
     let child = Command::new(binary())
@@ -594,10 +588,7 @@ fn expired_certificate_is_reported_and_rejected() {
         .stderr(fs::File::create(&log).unwrap())
         .spawn();
     let _running = ChildGuard(child.unwrap());
-    eventually("the node serves", || {
-        let response = cluster.http(1).try_send(Method::GET, "/readyz", &[], Vec::new())?;
-        (response.status == 200).then_some(())
-    });
+    cluster.http(1).wait_ready();
     assert!(cluster.http(1).metric(DAYS_LEFT) < -300.0);
     let log = fs::read_to_string(log).unwrap();
     assert!(log.contains("EXPIRED"), "{log}");
@@ -608,8 +599,7 @@ fn expired_certificate_is_reported_and_rejected() {
 
     put("node-1.pem", &valid);
     put("node-1.key", &valid_key);
-    let (code, printed) = cluster.run(&["reload"]);
-    assert_eq!(code, 0, "{printed}");
+    cluster.cli_ok(&["cluster", "reload"]);
     assert_eq!(
         publish("127.0.0.1", node.mqtts.port(), &ca, "tls-repaired", "mqttv5").0,
         0
@@ -623,13 +613,7 @@ fn expired_certificate_is_reported_and_rejected() {
 fn certificate_rotation_keeps_connections() {
     let cluster = DevCluster::up(1);
     let node = cluster.node(1);
-    let ca: PathBuf = cluster.file().ca.parent().unwrap().to_owned();
-    let cert = |arguments: &[&str]| {
-        let (code, printed) = exit_and_output(&holdfast(
-            &[&["cert"], arguments, &["--dir", ca.to_str().unwrap()]].concat(),
-        ));
-        assert_eq!(code, 0, "{printed}");
-    };
+
     let reload = |expected| {
         let (code, printed) = cluster.run(&["reload"]);
         assert_eq!(code, expected, "{printed}");
@@ -649,27 +633,16 @@ fn certificate_rotation_keeps_connections() {
                 fs::write(&file, good).unwrap();
             }
             "rotate" => {
-                cert(&["rotate"]);
+                cluster.cert(&["rotate"]);
                 reload(0);
             }
             "issue" => {
-                let out = node.dir.to_str().unwrap();
-                cert(&[
-                    "issue",
-                    "--node",
-                    "1",
-                    "--name",
-                    "localhost",
-                    "--ip",
-                    "127.0.0.1",
-                    "--out",
-                    out,
-                ]);
+                cluster.reissue_certificate(1);
                 let printed = reload(0);
                 assert!(printed.contains("tls.cert_file"), "{printed}");
             }
             "finish" => {
-                cert(&["rotate", "--finish"]);
+                cluster.cert(&["rotate", "--finish"]);
                 reload(0);
             }
             _ => return false,

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::clients::{deploy, tools};
-use holdfast_tests::harness::{self, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{self, TestCluster};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -283,8 +283,7 @@ fn node_notifies_systemd() {
         }
         received.clear();
     };
-    let env = vec![("NOTIFY_SOCKET".to_owned(), path.to_str().expect("text").to_owned())];
-    let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 1, env });
+    let mut cluster = TestCluster::up_with(1, &[("NOTIFY_SOCKET", path.to_str().expect("text"))]);
     wait_for("READY=1");
     cluster
         .process(1)

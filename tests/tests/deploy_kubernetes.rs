@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use chaos::process::ChildGuard;
 use holdfast_tests::clients::kubernetes::KubernetesControlPlane;
 use holdfast_tests::clients::tls_cluster::TlsOnlyCluster;
-use holdfast_tests::clients::{deploy, eventually, lab};
+use holdfast_tests::clients::{deploy, eventually, lab, wait_until};
 use serde_json::{json, Value};
 
 const DRILL: &str = r#"
@@ -63,9 +63,7 @@ fn manifests_create_restricted_pods(plane: &KubernetesControlPlane) {
             .matches("pod/")
             .count()
     };
-    eventually("nodes, load agents and the drill have pods", || {
-        (count("") == 6).then_some(())
-    });
+    wait_until("nodes, load agents and the drill have pods", || count("") == 6);
     assert_eq!(
         count(" -l app.kubernetes.io/name=holdfast"),
         3,
@@ -95,9 +93,7 @@ impl KubernetesFixture {
 
     fn await_budget(&self, healthy: u64) {
         let status = || self.plane.get("pdb/holdfast")["status"].clone();
-        eventually("the budget is updated", || {
-            (status()["currentHealthy"] == healthy).then_some(())
-        });
+        wait_until("the budget is updated", || status()["currentHealthy"] == healthy);
     }
 
     /// Starts a command and waits until it has made the StatefulSet replace the pod of node 3.
@@ -157,9 +153,9 @@ impl KubernetesFixture {
         // No network plugin enforces the policy.
         self.expect(0, &format!("{ISOLATE} --for 3s"), "never triggered");
         self.cluster.kill_node(3);
-        eventually("the fault counts while the peers report the node as down", || {
+        wait_until("the fault counts while the peers report the node as down", || {
             let output = self.cluster.expect(0, &self.arguments(&format!("{ISOLATE} --for 3s")));
-            (!output.contains("never triggered")).then_some(())
+            !output.contains("never triggered")
         });
         self.cluster.start_node(3);
         self.await_policies(0);

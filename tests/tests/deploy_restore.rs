@@ -11,10 +11,9 @@ use std::process::{Command, Stdio};
 use chaos::process::{ChildGuard, ProcessHandle};
 use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
 use holdfast_tests::clients::http::TestHttpClient;
-use holdfast_tests::clients::{deploy, eventually};
+use holdfast_tests::clients::{deploy, eventually, wait_until};
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
-use reqwest::Method;
 
 const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
 const DEVICE: &str = "/api/v1/devices/lamp-1";
@@ -69,10 +68,7 @@ impl ProductionDeployment {
     fn ready(&self, id: u8) -> TestHttpClient {
         let token = fs::read_to_string(self.dir.join("token")).unwrap();
         let http = TestHttpClient::new(([127, 0, 0, id], self.port + 1).into(), &token);
-        eventually("the node is ready", || {
-            let response = http.try_send(Method::GET, "/readyz", &[], Vec::new())?;
-            (response.status == 200).then_some(())
-        });
+        http.wait_ready();
         http
     }
 }
@@ -97,7 +93,7 @@ fn expect(command: &mut Command, code: i32, part: &str) -> String {
 /// Writes the device, and returns a time to which it can be restored.
 fn back_up_device(http: &TestHttpClient) -> String {
     let device = eventually("the device is written", || {
-        let response = http.send("PUT", DEVICE, &[], "{}");
+        let response = http.put(DEVICE, "{}");
         (response.status < 300).then(|| response.json())
     });
     eventually("the device is in the backup", || {
@@ -302,8 +298,8 @@ fn drills_test_their_own_cluster_and_report_failures() {
         command
     };
     let await_metric = |value: f64| {
-        eventually("the metric shows the last drill", || {
-            (http.metric("holdfast_backup_drill_failed") == value).then_some(())
+        wait_until("the metric shows the last drill", || {
+            http.metric("holdfast_backup_drill_failed") == value
         });
     };
 

@@ -1,20 +1,10 @@
 //! An erasure removes planted strings from every storage tier, and nothing else. The scenarios are in
 //! `tests/python/erasure.py`.
-#![allow(clippy::unwrap_used)]
 
-use std::process::Command;
-
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports};
+use holdfast_tests::scenarios::run_script;
 
 fn run(scenario: &str) {
-    let directory = tempfile::tempdir().unwrap();
-    let output = Command::new(std::env::var("HOLDFAST_PYTHON").expect("`make test` sets HOLDFAST_PYTHON"))
-        .args([concat!(env!("CARGO_MANIFEST_DIR"), "/python/erasure.py"), scenario])
-        .args([&binary(), directory.path()])
-        .arg(free_ports(30).to_string())
-        .output();
-    let (code, text) = exit_and_output(&output.unwrap());
-    assert_eq!(code, 0, "{text}");
+    run_script("HOLDFAST_PYTHON", "erasure.py", scenario);
 }
 
 #[test]

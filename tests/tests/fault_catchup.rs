@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{
-    count, eventually, eventually_exceeds, eventually_true, TestCluster, TestClusterOptions,
-};
+use holdfast_tests::harness::{count, eventually, eventually_exceeds, eventually_true, TestCluster};
 use holdfast_tests::witness::WitnessLoad;
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -36,14 +34,11 @@ fn restarted_node_catches_up_by_snapshot_under_load() {
 #[test]
 fn a_node_that_is_behind_is_unready_and_its_peers_cannot_be_drained() {
     let env = [
-        ("FLUSH_INTERVAL", "1s"),
-        ("LOG_RETENTION_BYTES", "0"),
-        ("SNAPSHOT_BYTES_PER_SECOND", "1048576"),
+        ("HOLDFAST_STORAGE_FLUSH_INTERVAL", "1s"),
+        ("HOLDFAST_STORAGE_LOG_RETENTION_BYTES", "0"),
+        ("HOLDFAST_STORAGE_SNAPSHOT_BYTES_PER_SECOND", "1048576"),
     ];
-    let env = env
-        .map(|(name, value)| (format!("HOLDFAST_STORAGE_{name}"), value.to_owned()))
-        .into();
-    let mut cluster = TestCluster::start_with_shards(1, TestClusterOptions { nodes: 3, env });
+    let mut cluster = TestCluster::up_with_shards(3, 1, &env);
     // The copy takes longer than the test.
     cluster.command(&["cluster", "age", "150MB"]);
     cluster.reload();
@@ -87,14 +82,11 @@ fn is_ready(cluster: &TestCluster, id: u64) -> bool {
 
 /// Restarts a node after the others have flushed far more entries than the 500 that they always retain.
 fn needs_snapshot(log_retention_bytes: &str) -> bool {
-    let env = vec![
-        ("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "2s".to_owned()),
-        (
-            "HOLDFAST_STORAGE_LOG_RETENTION_BYTES".to_owned(),
-            log_retention_bytes.to_owned(),
-        ),
+    let env = [
+        ("HOLDFAST_STORAGE_FLUSH_INTERVAL", "2s"),
+        ("HOLDFAST_STORAGE_LOG_RETENTION_BYTES", log_retention_bytes),
     ];
-    let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
+    let mut cluster = TestCluster::up_with(3, &env);
     let work = Workload::start(&cluster, plan());
     work.wait_for_acks(ACKS_PER_STEP);
     let offline = cluster.busiest_leader();

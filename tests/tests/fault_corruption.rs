@@ -8,10 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use holdfast_tests::clients::http::TestHttpClient;
-use holdfast_tests::harness::{
-    eventually, eventually_exceeds, eventually_true, HarnessNodeStatus, TestCluster, TestClusterOptions as ClusterPlan,
-};
+use holdfast_tests::harness::{eventually, eventually_exceeds, eventually_true, HarnessNodeStatus, TestCluster};
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const ACKS_PER_STEP: u64 = 400;
@@ -28,8 +25,7 @@ fn reports_serving(output: &str) -> bool {
 
 /// Starts a cluster that flushes its state and purges its log every second.
 fn cluster() -> TestCluster {
-    let env = vec![("HOLDFAST_STORAGE_FLUSH_INTERVAL".to_owned(), "1s".to_owned())];
-    TestCluster::start_with(ClusterPlan { nodes: 3, env })
+    TestCluster::up_with(3, &[("HOLDFAST_STORAGE_FLUSH_INTERVAL", "1s")])
 }
 
 fn data(cluster: &TestCluster, id: u64) -> PathBuf {
@@ -141,7 +137,7 @@ fn corrupt_state_is_rebuilt_automatically() {
 /// place, reports it and exits.
 #[test]
 fn sole_corrupt_replica_is_left_in_place() {
-    let mut cluster = TestCluster::start_with(ClusterPlan { nodes: 2, env: vec![] });
+    let mut cluster = TestCluster::up(2);
     cluster.stop(VICTIM);
     let state = data(&cluster, VICTIM).join("state");
     let manifest = manifest(&state);
@@ -377,7 +373,7 @@ fn wiped_first_node_does_not_bootstrap_again() {
 
 /// Starts node 1 and returns the command's output, asserting that the node acknowledges no write meanwhile.
 fn start_and_assert_no_acks(cluster: &TestCluster) -> String {
-    let http = TestHttpClient::new(cluster.node(1).http, &cluster.file.token);
+    let http = cluster.api(1);
     let (stop_tx, stop_rx) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let writing = scope.spawn(move || {

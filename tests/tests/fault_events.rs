@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_tests::clients::events::EventStreamClient;
-use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::raw::{connect, publish, RawMqttClient};
 use holdfast_tests::harness::{eventually, TestCluster};
 use holdfast_tests::witness::WitnessLoad;
@@ -47,13 +46,7 @@ impl ReceivedEvents {
 fn subscriber_gets_each_event_once_across_failover() {
     let cluster = TestCluster::up(3);
     // Leaders move shortly after startup. A shard that left the victim before the stream opens has no failover event.
-    eventually("every shard has its preferred leader", TIMEOUT, || {
-        let shards = cluster.status()?.shards;
-        let moving = shards
-            .iter()
-            .find(|shard| shard.target.first().is_some_and(|first| shard.leader != Some(*first)));
-        moving.map_or(Ok(()), |shard| Err(format!("{shard:?}")))
-    });
+    cluster.wait_for_preferred_leaders();
     let victim = cluster.busiest_leader();
     let led: Vec<u64> = (0u64..)
         .zip(cluster.leaders())
@@ -89,7 +82,7 @@ fn subscriber_gets_each_event_once_across_failover() {
     }
     let ledger = work.finish();
     verify(&cluster, ledger);
-    let http = TestHttpClient::new(cluster.node(at).http, &cluster.file.token);
+    let http = cluster.api(at);
     let stored: BTreeMap<String, u64> = (1..=48)
         .map(|number| format!("live-{number}"))
         .map(|device| (device.clone(), http.telemetry(&device).len() as u64))
@@ -108,8 +101,8 @@ fn node_without_replica_streams_across_failover() {
     let cluster = TestCluster::up(5);
     let status: Value = cluster.get(1, "/api/v1/cluster").unwrap();
     // Any device will do: with three replicas on five nodes, two nodes have none.
-    let http = TestHttpClient::new(cluster.node(1).http, &cluster.file.token);
-    let shard = http.send("PUT", "/api/v1/devices/afar", &[], "{}").expect(201).json()["shard"].clone();
+    let http = cluster.api(1);
+    let shard = http.put("/api/v1/devices/afar", "{}").expect(201).json()["shard"].clone();
     let shards = status["shards"].as_array().unwrap();
     let shard = shards.iter().find(|s| s["id"] == shard).unwrap();
     let voters: Vec<u64> = shard["voters"]

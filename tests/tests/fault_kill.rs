@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::inbox::{InboxConnectOptions, InboxDevice};
 use holdfast_tests::harness::{count, eventually, TestCluster};
 use holdfast_tests::message_workload::MessageWorkload;
@@ -113,11 +112,8 @@ fn messages_survive_their_leader_and_their_gateway() {
     let mut cluster = TestCluster::up_with_default_shards(3);
     let (device, ids) = ("patient", ["a", "b", "c", "d", "e", "f"]);
     let path = format!("/api/v1/devices/{device}");
-    let http = |cluster: &TestCluster, id: u64| TestHttpClient::new(cluster.node(id).http, &cluster.file.token);
-    http(&cluster, 1).send("PUT", &path, &[], "").expect(201);
-    let shard = http(&cluster, 1).get(&path).expect(200).json()["shard"]
-        .as_u64()
-        .unwrap();
+    cluster.api(1).put(&path, "").expect(201);
+    let shard = cluster.api(1).get_json(&path)["shard"].as_u64().unwrap();
     let status = cluster.status_of(1).unwrap();
     let leader = status.shards[shard as usize]
         .leader
@@ -134,7 +130,7 @@ fn messages_survive_their_leader_and_their_gateway() {
     let queue = |cluster: &TestCluster, id: &str| {
         let body = format!(r#"{{"payload":"{id}","message_id":"{id}"}}"#);
         let sent = || {
-            http(cluster, third).try_send(
+            cluster.api(third).try_send(
                 reqwest::Method::POST,
                 &format!("{path}/messages"),
                 &[],
@@ -174,10 +170,7 @@ fn messages_survive_their_leader_and_their_gateway() {
         again.acknowledge(&delivery);
     }
     eventually("every message is completed", CONVERGENCE_TIMEOUT, || {
-        let feedback = http(&cluster, third)
-            .get(&format!("{path}/messages/feedback"))
-            .expect(200)
-            .json();
+        let feedback = cluster.api(third).get_json(&format!("{path}/messages/feedback"));
         let items = feedback["items"].as_array().unwrap().clone();
         let ended = |id: &&str| items.iter().any(|item| item["message_id"] == *id);
         let completed = items.iter().all(|item| item["outcome"] == "completed");

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use holdfast_tests::clients::raw::{connect, subscribe, RawMqttClient};
-use holdfast_tests::harness::{eventually, HarnessShardStatus, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually, TestCluster, ALLOW_DRILLS};
 use holdfast_tests::workload::{Workload, WorkloadPlan as Load};
 use reqwest::Method;
 use serde_json::{json, Value};
@@ -53,14 +53,9 @@ fn leases_are_rejected_unless_drills_are_allowed() {
     assert_eq!(cluster.send(anonymous).unwrap().status, 401);
 }
 
-fn start_with_drills(nodes: u16) -> TestCluster {
-    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    TestCluster::start_with(TestClusterOptions { nodes, env })
-}
-
 #[test]
 fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
-    let cluster = start_with_drills(1);
+    let cluster = TestCluster::up_with(1, &[ALLOW_DRILLS]);
     let bad = [
         (json!({ "fault": { "kind": "disk.full" }, "ttl_ms": 1 }), "ttl_ms"),
         (
@@ -94,10 +89,7 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
             other => Err(format!("status {other}")),
         }
     });
-    assert_eq!(
-        send_request(&cluster, 1, Method::DELETE, &format!("{LEASES}/full"), None).0,
-        204
-    );
+    cluster.delete_lease(1, "full");
     eventually("a write is accepted", TIMEOUT, || {
         match send_request(&cluster, 1, Method::PUT, "/api/v1/devices/lamp", Some(json!({}))).0 {
             200 | 201 => Ok(()),
@@ -116,7 +108,7 @@ fn invalid_lease_names_its_key_and_valid_lease_can_be_healed() {
 /// expires automatically.
 #[test]
 fn partitioned_leader_is_replaced_and_rejoins() {
-    let cluster = start_with_drills(3);
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     let work = Workload::start(&cluster, Load::paced("leases"));
     work.wait_for_acks(500);
     let victim = cluster.busiest_leader();
@@ -153,14 +145,7 @@ fn device_led_elsewhere(cluster: &TestCluster, here: u64) -> (String, u64) {
     let status = cluster.status().expect("a node should respond");
     let found = (0..200).find_map(|n| {
         let id = format!("far-{n}");
-        let (code, device) = send_request(
-            cluster,
-            here,
-            Method::PUT,
-            &format!("/api/v1/devices/{id}"),
-            Some(json!({})),
-        );
-        assert!(matches!(code, 200 | 201), "{device}");
+        let device = cluster.api(here).register(&id);
         let shard = device["shard"].as_u64()?;
         let led = status.shards.iter().find(|s| u64::from(s.id) == shard)?.leader?;
         (led != here).then_some((id, led))
@@ -172,7 +157,7 @@ fn device_led_elsewhere(cluster: &TestCluster, here: u64) -> (String, u64) {
 /// reach the device's gateway never reached the device.
 #[test]
 fn lost_desired_notification_is_detected() {
-    let cluster = start_with_drills(3);
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     let here = 1;
     let (id, leader) = device_led_elsewhere(&cluster, here);
     let mut device = RawMqttClient::connected(cluster.node(here).mqtt, 5, &id);
@@ -189,10 +174,7 @@ fn lost_desired_notification_is_detected() {
             other => Err(format!("status {other}")),
         }
     });
-    assert_eq!(
-        send_request(&cluster, leader, Method::DELETE, &format!("{LEASES}/cut"), None).0,
-        204
-    );
+    cluster.delete_lease(leader, "cut");
 
     // The device receives the change, or is disconnected so that it reconnects and reads the twin.
     eventually("the device learns of the change", TIMEOUT, || {
@@ -208,19 +190,8 @@ fn lost_desired_notification_is_detected() {
 /// The leader does not change, and a receive-only client sends nothing that would reveal the stale session.
 #[test]
 fn device_marked_disconnected_recovers_after_partition() {
-    let env = [
-        ("HOLDFAST_CHAOS_ALLOW_DRILLS", "true"),
-        ("HOLDFAST_LIMITS_GATEWAY_GRACE", "1s"),
-    ];
-    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
-    eventually("every shard has its preferred leader", TIMEOUT, || {
-        let shards = cluster.status()?.shards;
-        let moves =
-            |shard: &&HarnessShardStatus| shard.target.first().is_some_and(|first| shard.leader != Some(*first));
-        let moving = shards.iter().find(moves);
-        moving.map_or(Ok(()), |shard| Err(format!("{shard:?}")))
-    });
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS, ("HOLDFAST_LIMITS_GATEWAY_GRACE", "1s")]);
+    cluster.wait_for_preferred_leaders();
     let here = 1;
     let (id, leader) = device_led_elsewhere(&cluster, here);
     let path = format!("/api/v1/devices/{id}");
@@ -243,10 +214,7 @@ fn device_marked_disconnected_recovers_after_partition() {
             Err(found.to_string())
         }
     });
-    assert_eq!(
-        send_request(&cluster, here, Method::DELETE, &format!("{LEASES}/silence"), None).0,
-        204
-    );
+    cluster.delete_lease(here, "silence");
 
     let message = Some(json!({ "payload": "x" }));
     let (status, queued) = send_request(&cluster, leader, Method::POST, &format!("{path}/messages"), message);

@@ -4,17 +4,11 @@
 
 use std::time::Duration;
 
-use holdfast_tests::harness::{eventually, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{eventually, TestCluster, ALLOW_DRILLS};
 use reqwest::Method;
 use serde_json::{json, Value};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-const LEASE: &str = "/api/v1/chaos/leases/fault";
-
-fn start() -> TestCluster {
-    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    TestCluster::start_with(TestClusterOptions { nodes: 3, env })
-}
 
 /// Sends a request and returns the body of a successful response.
 fn call(cluster: &TestCluster, node: u64, method: Method, path: &str, body: &Value) -> Result<Value, String> {
@@ -25,13 +19,8 @@ fn get(cluster: &TestCluster, node: u64, path: &str) -> Result<Value, String> {
     call(cluster, node, Method::GET, path, &Value::Null)
 }
 
-fn inject(cluster: &TestCluster, node: u64, fault: &Value) {
-    let lease = json!({ "fault": fault, "ttl_ms": 600_000 });
-    call(cluster, node, Method::PUT, LEASE, &lease).unwrap();
-}
-
 fn heal(cluster: &TestCluster, node: u64) {
-    call(cluster, node, Method::DELETE, LEASE, &Value::Null).unwrap();
+    cluster.delete_lease(node, "fault");
     eventually("the node is ready", TIMEOUT, || get(cluster, node, "/readyz"));
 }
 
@@ -60,10 +49,10 @@ fn wait_for_health_issue(cluster: &TestCluster, node: u64, text: &str) {
 
 #[test]
 fn every_node_serves_every_shard_with_a_broken_link() {
-    let cluster = start();
-    inject(
-        &cluster,
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
+    cluster.install_lease(
         1,
+        "fault",
         &json!({ "kind": "link.drop", "peer": 2, "direction": "out" }),
     );
     wait_for_health_issue(&cluster, 3, "no direct connection to node 2, relayed through node 3");
@@ -79,11 +68,10 @@ fn every_node_serves_every_shard_with_a_broken_link() {
 /// Only the links 1-2, 2-3 and 3-4 work, so that nodes 1 and 4 are three hops apart.
 #[test]
 fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
-    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    let cluster = TestCluster::start_with(TestClusterOptions { nodes: 4, env });
+    let cluster = TestCluster::up_with(4, &[ALLOW_DRILLS]);
     for (node, peer) in [(1, 3), (1, 4), (2, 4)] {
-        let lease = json!({ "fault": { "kind": "link.drop", "peer": peer }, "ttl_ms": 600_000 });
-        call(&cluster, node, Method::PUT, &format!("{LEASE}-{peer}"), &lease).unwrap();
+        let fault = json!({ "kind": "link.drop", "peer": peer });
+        cluster.install_lease(node, &format!("fault-{peer}"), &fault);
     }
     let is_cut_off = |node| cluster.counter(node, "holdfast_node_unfit{reason=\"shard_unreachable\"}") == 1.0;
     // One end may lose the catalog's leader and hand its shards over; the other end then reaches all leaders.
@@ -105,10 +93,10 @@ fn a_node_that_is_three_hops_from_a_leader_is_not_ready() {
 
 #[test]
 fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
-    let cluster = start();
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     for operation in ["sync", "write"] {
         wait_serving(&cluster, 1, 8);
-        inject(&cluster, 1, &json!({ "kind": "disk.stall", "on": operation }));
+        cluster.install_lease(1, "fault", &json!({ "kind": "disk.stall", "on": operation }));
         eventually("node 1 is not ready", TIMEOUT, || {
             (0..8).for_each(|number| drop(write(&cluster, 2, number)));
             match get(&cluster, 1, "/readyz") {
@@ -132,11 +120,11 @@ fn a_node_with_a_hung_disk_is_not_ready_and_leads_nothing() {
 
 #[test]
 fn round_trips_of_300_ms_serve_and_fail_over_with_default_settings() {
-    let cluster = start();
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     for node in cluster.ids() {
-        inject(
-            &cluster,
+        cluster.install_lease(
             node,
+            "fault",
             &json!({ "kind": "link.latency", "peer": "*", "ms": 150 }),
         );
     }

@@ -12,9 +12,7 @@ use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::clients::raw::{self, RawMqttClient};
-use holdfast_tests::harness::{
-    count, eventually, eventually_true, is_soak, HarnessShardStatus, TestCluster, TestClusterOptions, DEFAULT_SHARDS,
-};
+use holdfast_tests::harness::{count, eventually, eventually_true, is_soak, TestCluster, DEFAULT_SHARDS};
 use holdfast_tests::witness::{FleetConfig, FleetReport, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -117,20 +115,6 @@ fn p99(report: &FleetReport) -> Duration {
     latency(report, 0.99)
 }
 
-/// Returns each shard's term once all shards have their preferred leader. Before that, leaders still move.
-fn terms(cluster: &TestCluster) -> Vec<u64> {
-    eventually("every shard has its preferred leader", Duration::from_secs(60), || {
-        let shards = cluster.status()?.shards;
-        let settled =
-            |shard: &HarnessShardStatus| shard.leader.is_some() && shard.leader == shard.target.first().copied();
-        if shards.iter().all(settled) {
-            Ok(shards.iter().map(|shard| shard.term).collect())
-        } else {
-            Err(format!("{shards:?}"))
-        }
-    })
-}
-
 /// Enforces checks that depend on speed under `make soak`.
 fn check_speed(checks: &[(&str, bool)]) {
     assert!(!is_soak() || checks.iter().all(|(_, passed)| *passed), "{checks:#?}");
@@ -141,12 +125,10 @@ fn check_speed(checks: &[(&str, bool)]) {
 #[test]
 fn overload_preserves_goodput_leaders_and_memory_limit() {
     let _exclusive = MEASUREMENT_LOCK.write().unwrap_or_else(PoisonError::into_inner);
-    let cluster = TestCluster::start_with_shards(
+    let cluster = TestCluster::up_with_shards(
+        3,
         DEFAULT_SHARDS,
-        TestClusterOptions {
-            nodes: 3,
-            env: vec![("HOLDFAST_LIMITS_MEMORY_BYTES_MAX".into(), MEMORY_BYTES_MAX.to_string())],
-        },
+        &[("HOLDFAST_LIMITS_MEMORY_BYTES_MAX", &MEMORY_BYTES_MAX.to_string())],
     );
     if is_soak() {
         overload(&cluster, 2.0);
@@ -167,7 +149,7 @@ fn measure_peak(cluster: &TestCluster) -> LoadMeasurement {
 /// Measures peak throughput, offers `factor` times as much, and checks the effect.
 fn overload(cluster: &TestCluster, factor: f64) {
     let max = measure_peak(cluster);
-    let before = terms(cluster);
+    let before = cluster.wait_for_preferred_leaders();
     let shed = |per_second: f64| WitnessLoad::shed(per_second, DEVICES, WINDOW);
     let light_fleet = fleet(cluster, "calm", DEVICES, shed(max.goodput / 3.0));
     let overload_fleet = fleet(cluster, "over", DEVICES, shed(max.goodput * factor));
@@ -217,7 +199,7 @@ fn overload(cluster: &TestCluster, factor: f64) {
     ];
     assert!(measured.goodput > max.goodput / 10.0, "goodput collapsed");
     assert_eq!(reconnects, 0, "devices reconnected");
-    assert_eq!(terms(cluster), before, "a leader changed");
+    assert_eq!(cluster.wait_for_preferred_leaders(), before, "a leader changed");
     check_speed(&checks);
 }
 
@@ -354,7 +336,7 @@ fn storm(cluster: &TestCluster) {
     assert!(accepted > 0, "no connect was accepted");
     let per_second = accepted as f64 / time.as_secs_f64();
 
-    let before = terms(cluster);
+    let before = cluster.wait_for_preferred_leaders();
     let many = open_loop_connects(&addresses, per_second * 10.0, Duration::from_secs(2));
     let (stormed, many) = measure_during(cluster, "stormed", many);
     let mut results: BTreeMap<(u8, Option<u8>), usize> = BTreeMap::new();
@@ -388,7 +370,7 @@ fn storm(cluster: &TestCluster) {
         ),
     ];
     assert_eq!(reconnects, 0, "devices reconnected");
-    assert_eq!(terms(cluster), before, "a leader changed");
+    assert_eq!(cluster.wait_for_preferred_leaders(), before, "a leader changed");
     check_speed(&checks);
 }
 
@@ -406,10 +388,7 @@ fn is_retryable(version: u8, code: Option<u8>) -> bool {
 #[test]
 fn connection_over_limit_gets_a_retryable_code() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
-    let cluster = TestCluster::start_with(TestClusterOptions {
-        nodes: 1,
-        env: vec![("HOLDFAST_LIMITS_CONNECTIONS_MAX".into(), "2".into())],
-    });
+    let cluster = TestCluster::up_with(1, &[("HOLDFAST_LIMITS_CONNECTIONS_MAX", "2")]);
     let address = cluster.mqtt()[0];
     let _first = RawMqttClient::connected(address, 5, "first");
     let second = RawMqttClient::connected(address, 4, "second");
@@ -468,10 +447,7 @@ fn non_reading_clients(cluster: &TestCluster, count: usize) -> Vec<RawMqttClient
 fn clients_that_never_read_cost_bounded_memory() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     const CLIENTS: usize = 100;
-    let cluster = TestCluster::start_with(TestClusterOptions {
-        nodes: 1,
-        env: vec![("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT".into(), "5s".into())],
-    });
+    let cluster = TestCluster::up_with(1, &[("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT", "5s")]);
     let mut healthy = RawMqttClient::connected(cluster.mqtt()[0], 5, "healthy");
     let resident = || cluster.process(1).resident_bytes().unwrap();
     let before = resident();
@@ -500,13 +476,13 @@ fn clients_that_never_read_cost_bounded_memory() {
 fn non_reading_clients_are_evicted_under_memory_pressure() {
     let _shared = MEASUREMENT_LOCK.read().unwrap_or_else(PoisonError::into_inner);
     const BUFFERS: u64 = 8 << 20;
-    let cluster = TestCluster::start_with(TestClusterOptions {
-        nodes: 1,
-        env: vec![
-            ("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT".into(), "1h".into()),
-            ("HOLDFAST_LIMITS_BUFFER_BYTES_MAX".into(), BUFFERS.to_string()),
+    let cluster = TestCluster::up_with(
+        1,
+        &[
+            ("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT", "1h"),
+            ("HOLDFAST_LIMITS_BUFFER_BYTES_MAX", &BUFFERS.to_string()),
         ],
-    });
+    );
     let mut healthy = RawMqttClient::connected(cluster.mqtt()[0], 5, "healthy");
     healthy.send(&raw::subscribe(5, 1, "devices/healthy/twin/res/#", 0));
     healthy.next_packet();

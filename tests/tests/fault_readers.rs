@@ -7,20 +7,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use holdfast_tests::clients::raw::{self, RawMqttClient};
-use holdfast_tests::harness::{client, eventually, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{client, eventually, TestCluster};
 
 /// Normal memory fluctuation of a busy node, from unflushed memtables and the allocator.
 const NOISE_BYTES: u64 = 64 << 20;
-
-fn cluster(limits: &[(&str, &str)]) -> TestCluster {
-    let env = limits
-        .iter()
-        .map(|(name, value)| (format!("HOLDFAST_LIMITS_{name}"), (*value).to_owned()));
-    TestCluster::start_with(TestClusterOptions {
-        nodes: 1,
-        env: env.collect(),
-    })
-}
 
 fn resident(cluster: &TestCluster) -> u64 {
     cluster.process(1).resident_bytes().unwrap()
@@ -77,7 +67,13 @@ fn pages_that_are_not_read_cost_bounded_memory() {
     const CLIENTS: usize = 60;
     const RESPONSE_BUDGET: u64 = 16 << 20;
     let budget = RESPONSE_BUDGET.to_string();
-    let cluster = cluster(&[("HTTP_ANSWER_BYTES_MAX", &budget), ("SLOW_READER_TIMEOUT", "5s")]);
+    let cluster = TestCluster::up_with(
+        1,
+        &[
+            ("HOLDFAST_LIMITS_HTTP_ANSWER_BYTES_MAX", &budget),
+            ("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT", "5s"),
+        ],
+    );
     fill(&cluster, "full", 5);
     let page = "/api/v1/devices/full/telemetry?limit=1000";
     let before = resident(&cluster);
@@ -110,7 +106,7 @@ fn pages_that_are_not_read_cost_bounded_memory() {
 #[test]
 fn live_events_that_are_not_read_cost_bounded_memory() {
     const EACH: usize = 20;
-    let cluster = cluster(&[("SLOW_READER_TIMEOUT", "1h")]);
+    let cluster = TestCluster::up_with(1, &[("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT", "1h")]);
     // Measure a baseline peak under the same load without subscribers. The first fill warms up memory that stays
     // allocated.
     fill(&cluster, "loud", 30);
@@ -143,7 +139,7 @@ fn live_events_that_are_not_read_cost_bounded_memory() {
 #[test]
 fn downlinks_that_are_not_read_cost_bounded_memory() {
     const DEVICES: usize = 30;
-    let cluster = cluster(&[("SLOW_READER_TIMEOUT", "10s")]);
+    let cluster = TestCluster::up_with(1, &[("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT", "10s")]);
     let non_readers: Vec<RawMqttClient> = (0..DEVICES)
         .map(|number| {
             let id = format!("deaf-{number}");

@@ -4,16 +4,11 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_tests::harness::{client, eventually, eventually_true, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{client, eventually, eventually_true, TestCluster, ALLOW_DRILLS};
 use reqwest::Method;
 use serde_json::{json, Value};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn start(nodes: u16) -> TestCluster {
-    let env = vec![("HOLDFAST_CHAOS_ALLOW_DRILLS".to_owned(), "true".to_owned())];
-    TestCluster::start_with(TestClusterOptions { nodes, env })
-}
 
 /// HTTP client for one node and token.
 struct NodeApiClient<'a> {
@@ -109,7 +104,7 @@ const TAGGED: &str = "devices?limit=1000&where=tags.done%20%3D%20true";
 
 #[test]
 fn a_token_works_at_every_node_as_soon_as_it_exists() {
-    let cluster = start(3);
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     cluster
         .ids()
         .into_iter()
@@ -126,7 +121,7 @@ fn a_token_works_at_every_node_as_soon_as_it_exists() {
 
 #[test]
 fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
-    let cluster = start(3);
+    let cluster = TestCluster::up_with(3, &[ALLOW_DRILLS]);
     let leader = NodeApiClient::of(&cluster, 1).catalog_leader();
     let (partitioned, middle) = (leader % 3 + 1, NodeApiClient::of(&cluster, (leader + 1) % 3 + 1));
     middle.register(80);
@@ -186,7 +181,7 @@ fn a_revocation_and_a_stop_take_effect_across_a_broken_link() {
 
 #[test]
 fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
-    let cluster = start(5);
+    let cluster = TestCluster::up_with(5, &[ALLOW_DRILLS]);
     let first = NodeApiClient::of(&cluster, 1);
     let devices = first.register(20);
     let (_, token) = first.new_token("operator");
@@ -214,7 +209,7 @@ fn without_a_catalog_leader_devices_and_diagnosis_work_and_tokens_wait() {
 
 #[test]
 fn a_disabled_tenants_job_and_rules_wait_until_it_is_enabled() {
-    let cluster = start(1);
+    let cluster = TestCluster::up_with(1, &[ALLOW_DRILLS]);
     let admin = NodeApiClient::of(&cluster, 1);
     admin.call_until_ok(Method::POST, "tenants", &json!({ "name": "acme" }));
     let acme = NodeApiClient {
@@ -246,7 +241,7 @@ fn a_disabled_tenants_job_and_rules_wait_until_it_is_enabled() {
 
 #[test]
 fn a_group_window_that_ends_during_an_outage_is_evaluated() {
-    let mut cluster = start(1);
+    let mut cluster = TestCluster::up_with(1, &[ALLOW_DRILLS]);
     let api = NodeApiClient::of(&cluster, 1);
     api.call_until_ok(Method::PUT, "devices/pump", &json!({}));
     api.call_until_ok(Method::PATCH, "devices/pump/twin/tags", &json!({ "site": "north" }));

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::clients::raw;
-use holdfast_tests::harness::{as_soon_as, client, eventually, eventually_true, TestCluster, TestClusterOptions};
+use holdfast_tests::harness::{as_soon_as, client, eventually, eventually_true, TestCluster};
 use holdfast_tests::small_disk::SmallDisk;
 use rand::{RngCore, SeedableRng};
 use reqwest::Method;
@@ -36,8 +36,7 @@ impl UnequalCluster {
             ("HOLDFAST_FEED_RETENTION", feed_retention),
             ("HOLDFAST_STORAGE_FLUSH_INTERVAL", "2s"),
         ];
-        let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        let mut cluster = TestCluster::start_with(TestClusterOptions { nodes: 3, env });
+        let mut cluster = TestCluster::up_with(3, &env);
         for (id, disk) in small.iter().zip(&disks) {
             cluster.stop(*id);
             let (data, moved) = (cluster.node(*id).dir.join("data"), disk.path().join("data"));

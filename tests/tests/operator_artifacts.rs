@@ -9,14 +9,8 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use holdfast_tests::harness::{eventually, eventually_true, TestCluster};
-use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn run_json(cluster: &TestCluster, arguments: &[&str]) -> Value {
-    let output = cluster.command_output(&[arguments, &["--output", "json"]].concat());
-    serde_json::from_str(&output).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output}"))
-}
 
 /// Requests the path of `url` from `node` and returns the status and body.
 fn fetch(cluster: &TestCluster, node: u64, url: &str, range: Option<&str>) -> (u16, Vec<u8>) {
@@ -46,18 +40,18 @@ fn images_are_replicated_and_served_by_every_node() {
     fs::write(&file, &bytes).unwrap();
 
     cluster.kill(3);
-    let added = run_json(&cluster, &["artifact", "add", file.to_str().unwrap()]);
+    let added = cluster.run_json(&["artifact", "add", file.to_str().unwrap()]);
     assert_eq!(
         (&added["name"], &added["copies"], &added["nodes"]),
         (&"pump-2.4.1.bin".into(), &2.into(), &3.into())
     );
     cluster.start(3);
     eventually("the restarted node has the image", TIMEOUT, || {
-        let shown = run_json(&cluster, &["artifact", "show", "pump-2.4.1.bin"]);
+        let shown = cluster.run_json(&["artifact", "show", "pump-2.4.1.bin"]);
         (shown["copies"] == 3).then_some(()).ok_or_else(|| shown.to_string())
     });
 
-    let link = run_json(&cluster, &["artifact", "link", "pump-2.4.1.bin", "--for", "10m"]);
+    let link = cluster.run_json(&["artifact", "link", "pump-2.4.1.bin", "--for", "10m"]);
     let url = link["url"].as_str().unwrap().to_owned();
     cluster.kill(1);
     cluster.kill(2);

@@ -4,10 +4,10 @@
 #![allow(clippy::unwrap_used)] // tests panic on failure
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use holdfast_tests::clients::raw::{connect, RawMqttClient};
 use holdfast_tests::harness::{eventually, program, TestCluster};
 use reqwest::{Method, StatusCode};
 use serde_json::{json, Value};
@@ -33,6 +33,14 @@ impl AuditLogFixture {
             Ok(reply) => (reply.status, reply.json()),
             Err(error) => (0, json!(error)),
         }
+    }
+
+    /// Sends a request with the operator's token, and returns the body of a response with this `status`.
+    #[track_caller]
+    fn expect(&self, status: u16, node: u64, method: Method, path: &str, body: Option<Value>) -> Value {
+        let (actual, body) = self.send(node, method, path, body, None);
+        assert_eq!(actual, status, "{path}: {body}");
+        body
     }
 
     fn patch(&self, node: u64, device: &str, n: u64) -> u16 {
@@ -204,18 +212,9 @@ fn check_each_patch_recorded_once(fixture: &AuditLogFixture, device: &str, ackno
 
 /// Keys never appear in the log, but reads of them are recorded.
 fn check_keys_are_redacted(fixture: &AuditLogFixture) {
-    let (status, keys) = fixture.send(
-        1,
-        Method::PUT,
-        "/devices/lamp/credentials",
-        Some(json!({ "type": "keys" })),
-        None,
-    );
-    assert_eq!(status, 200, "{keys}");
-    assert_eq!(
-        fixture.send(2, Method::GET, "/devices/lamp/credentials", None, None).0,
-        200
-    );
+    let request = Some(json!({ "type": "keys" }));
+    let keys = fixture.expect(200, 1, Method::PUT, "/devices/lamp/credentials", request);
+    fixture.expect(200, 2, Method::GET, "/devices/lamp/credentials", None);
     let records = fixture.records("device=lamp&what=credentials");
     let kinds: Vec<&str> = records.iter().map(|record| text(record, "kind")).collect();
     assert_eq!(kinds, ["changed", "read"], "{records:?}");
@@ -226,8 +225,8 @@ fn check_keys_are_redacted(fixture: &AuditLogFixture) {
     );
 
     let group = "/enrollments/line";
-    assert_eq!(fixture.send(1, Method::PUT, group, Some(json!({})), None).0, 200);
-    assert_eq!(fixture.send(2, Method::GET, group, None, None).0, 200);
+    fixture.expect(200, 1, Method::PUT, group, Some(json!({})));
+    fixture.expect(200, 2, Method::GET, group, None);
     let records = fixture.records("object=enrollment%20line");
     let kinds: Vec<&str> = records.iter().map(|record| text(record, "kind")).collect();
     assert_eq!(kinds, ["changed", "read"], "{records:?}");
@@ -236,12 +235,7 @@ fn check_keys_are_redacted(fixture: &AuditLogFixture) {
 /// A method call is recorded before it is sent, and failed device authentication is recorded too.
 fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
     let call = Some(json!({ "payload": { "secret": "s3cr3t" } }));
-    assert_eq!(
-        fixture
-            .send(1, Method::POST, "/devices/fan/methods/blink", call, None)
-            .0,
-        404
-    );
+    fixture.expect(404, 1, Method::POST, "/devices/fan/methods/blink", call);
     let calls = fixture.records("device=fan&what=methods");
     assert_eq!(calls.len(), 1, "{calls:?}");
     assert_eq!((text(&calls[0], "kind"), text(&calls[0], "who")), ("read", "config"));
@@ -249,13 +243,8 @@ fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
     assert!(!format!("{calls:?}").contains("s3cr3t"));
 
     // An MQTT 3.1.1 CONNECT without credentials, for a device that now has keys.
-    let connect = b"\x10\x10\x00\x04MQTT\x04\x02\x00\x3c\x00\x04lamp";
-    let mut stream = std::net::TcpStream::connect(fixture.cluster.node(1).mqtt).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    stream.write_all(connect).unwrap();
-    let mut response = [0; 4];
-    stream.read_exact(&mut response).unwrap();
-    assert_eq!(response, [0x20, 2, 0, 5], "not authorised");
+    let (code, _) = RawMqttClient::login(fixture.cluster.node(1).mqtt, &connect(4, "lamp", 60));
+    assert_eq!(code, 5, "not authorised");
     eventually("the rejection is in the audit log", DEADLINE, || {
         let rejected = fixture.records("kind=refused&device=lamp&what=MQTT%20CONNECT");
         (rejected.len() == 1).then_some(()).ok_or(format!("{rejected:?}"))
@@ -264,7 +253,7 @@ fn check_calls_and_auth_failures(fixture: &AuditLogFixture) {
 
 fn check_tenant_isolation(fixture: &AuditLogFixture) {
     let name = Some(json!({ "name": "acme" }));
-    assert_eq!(fixture.send(1, Method::POST, "/tenants", name, None).0, 201);
+    fixture.expect(201, 1, Method::POST, "/tenants", name);
     let cluster = &fixture.cluster;
     let body = json!({ "name": "theirs", "role": "owner" });
     let request = cluster.request(1, Method::POST, "/api/v1/tokens", Some(&body));
@@ -344,14 +333,8 @@ fn check_cluster_changes(fixture: &AuditLogFixture, id: &str) {
     );
     assert_eq!(created[0]["before"], Value::Null);
     assert_eq!(created[0]["after"]["role"], "auditor");
-    assert_eq!(
-        fixture.send(1, Method::POST, "/cluster/nodes/2/drain", None, None).0,
-        202
-    );
-    assert_eq!(
-        fixture.send(1, Method::POST, "/cluster/nodes/2/undrain", None, None).0,
-        200
-    );
+    fixture.expect(202, 1, Method::POST, "/cluster/nodes/2/drain", None);
+    fixture.expect(200, 1, Method::POST, "/cluster/nodes/2/undrain", None);
     let drains = fixture.records("object=node%202");
     let draining: Vec<(&Value, &Value)> = drains
         .iter()

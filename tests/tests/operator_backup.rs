@@ -2,13 +2,14 @@
 //! corruption is reported, and a store outage loses nothing.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use holdfast_tests::clients::dev::{binary, free_ports, DevCluster};
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::store::{TestObjectStore, KEY_ID, SECRET};
-use holdfast_tests::clients::{eventually, lab};
+use holdfast_tests::clients::tools::files_below;
+use holdfast_tests::clients::{eventually, lab, wait_until};
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use serde_json::Value;
@@ -60,29 +61,8 @@ fn cluster(nodes: u16, backup_dir: &str, store: &[(&str, String)]) -> DevCluster
 /// Waits until all writes so far are restorable, and returns the restore point.
 fn wait_backed_up(cluster: &DevCluster) -> String {
     let http = cluster.http(1);
-    let since = http.send("PUT", "/api/v1/devices/clock", &[], "").json()["updated_at"]
-        .as_str()
-        .unwrap()
-        .to_owned();
-    eventually("all writes so far are restorable", || {
-        let backup = http.get("/api/v1/backups").expect(200).json();
-        let restorable = backup["restorable"].as_str()?.to_owned();
-        (restorable > since).then_some(restorable)
-    })
-}
-
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path))
-        } else {
-            found.push(path)
-        }
-    }
-    found.sort();
-    found
+    let clock = http.put("/api/v1/devices/clock", "").json();
+    http.wait_restorable(clock["updated_at"].as_str().unwrap())
 }
 
 #[test]
@@ -92,7 +72,7 @@ fn acknowledged_writes_are_restorable_and_corruption_is_reported() {
     let cluster = cluster(3, location, &[]);
     let dir = cluster.path().to_str().unwrap().to_owned();
     let http = cluster.http(1);
-    http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
+    http.register("lamp-1");
     let newest = wait_backed_up(&cluster);
 
     let created = holdfast(&["backup", "create", "--dir", &dir, "--output", "json"], &[]).json();
@@ -134,7 +114,7 @@ fn acknowledged_writes_are_restorable_and_corruption_is_reported() {
         verification.out
     );
 
-    let full_backups: Vec<PathBuf> = files(backup_dir.path())
+    let full_backups: Vec<PathBuf> = files_below(backup_dir.path())
         .into_iter()
         .filter(|file| file.extension().is_some_and(|end| end == "rows"))
         .collect();
@@ -159,29 +139,27 @@ fn erasure_is_recorded_in_the_backup_before_the_response() {
     let backup_dir = tempfile::tempdir().unwrap();
     let with_backup = cluster(1, backup_dir.path().to_str().unwrap(), &[]);
     let http = with_backup.http(1);
-    http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
+    http.register("lamp-1");
     wait_backed_up(&with_backup);
     let erased = || {
-        files(backup_dir.path())
+        files_below(backup_dir.path())
             .iter()
             .filter(|file| file.to_str().unwrap().contains("/erased/"))
             .count()
     };
     for times in 1..=2 {
-        http.send("DELETE", "/api/v1/devices/lamp-1?erase=true", &[], "")
-            .expect(204);
+        http.delete("/api/v1/devices/lamp-1?erase=true").expect(204);
         assert_eq!(erased(), times, "repeating an erasure should succeed");
     }
     http.get("/api/v1/devices/lamp-1").problem(404);
 
     let without = DevCluster::up(1);
     let http = without.http(1);
-    http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
-    http.send("DELETE", "/api/v1/devices/lamp-1?erase=true", &[], "")
-        .expect(204);
-    let problem = http.send("POST", "/api/v1/backups", &[], "").problem(409);
+    http.register("lamp-1");
+    http.delete("/api/v1/devices/lamp-1?erase=true").expect(204);
+    let problem = http.post("/api/v1/backups", "").problem(409);
     assert_eq!(problem["type"], "urn:holdfast:problem:no-depot");
-    assert_eq!(http.get("/api/v1/backups").expect(200).json()["depot"], Value::Null);
+    assert_eq!(http.get_json("/api/v1/backups")["depot"], Value::Null);
     let (_, status) = without.run(&["status"]);
     assert!(status.contains("backup: not configured"), "{status}");
 }
@@ -200,10 +178,10 @@ fn backup_catches_up_after_a_store_outage() {
     let http = cluster.http(1);
     for number in 0..20 {
         let path = format!("/api/v1/devices/meter-{number}");
-        http.send("PUT", &path, &[], "").expect(201);
+        http.put(&path, "").expect(201);
     }
     let failure = eventually("the status reports the backup failure", || {
-        let backup = http.get("/api/v1/backups").expect(200).json();
+        let backup = http.get_json("/api/v1/backups");
         backup["trouble"]["error"].as_str().map(str::to_owned)
     });
     assert!(failure.contains("cannot be reached"), "{failure}");
@@ -255,7 +233,7 @@ fn cli_backs_up_a_cluster_without_a_backup_store() {
     let http = cluster.http(1);
     for number in 0..20 {
         let path = format!("/api/v1/devices/meter-{number}");
-        http.send("PUT", &path, &[], "").expect(201);
+        http.put(&path, "").expect(201);
     }
     let none = holdfast(&["backup", "create", "--dir", dir], &[]);
     assert!(none.code == 65 && none.err.contains("--to LOCATION"), "{}", none.err);
@@ -287,7 +265,7 @@ fn kill_during_upload_leaves_a_valid_backup() {
     let cluster = cluster(3, &location, &variables);
     wait_backed_up(&cluster);
     let http = cluster.http(1);
-    let shard = http.send("PUT", "/api/v1/devices/camera", &[], "").json()["shard"].clone();
+    let shard = http.put("/api/v1/devices/camera", "").json()["shard"].clone();
     let mut rng = StdRng::seed_from_u64(7);
     for _ in 0..48 {
         // Incompressible data.
@@ -297,9 +275,9 @@ fn kill_during_upload_leaves_a_valid_backup() {
         http.send("POST", "/api/v1/devices/camera/telemetry", &kind, body)
             .expect(201);
     }
-    http.send("POST", "/api/v1/backups", &[], "").expect(202);
-    eventually("a large upload is in progress", || {
-        (!store.objects(".uploads").is_empty()).then_some(())
+    http.post("/api/v1/backups", "").expect(202);
+    wait_until("a large upload is in progress", || {
+        !store.objects(".uploads").is_empty()
     });
     let status = http.get("/api/v1/cluster").json();
     let led = status["shards"]
@@ -353,7 +331,7 @@ fn restore_falls_back_on_corrupt_objects_and_warns() {
     let lost = cluster(1, location, &[]);
     wait_backed_up(&lost);
     let http = lost.http(1);
-    http.send("PUT", "/api/v1/devices/private-1", &[], "").expect(201);
+    http.register("private-1");
     let create = [
         "backup",
         "create",
@@ -363,17 +341,16 @@ fn restore_falls_back_on_corrupt_objects_and_warns() {
         "json",
     ];
     holdfast(&create, &[]).json();
-    let lamp = http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201).json();
+    let lamp = http.register("lamp-1");
     let before_erasure = eventually("a restore point after all new full backups", || {
         let restorable = http.get("/api/v1/backups").json()["restorable"].as_str()?.to_owned();
         (Some(restorable.as_str()) > lamp["updated_at"].as_str()).then_some(restorable)
     });
-    http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
-        .expect(204);
+    http.delete("/api/v1/devices/private-1?erase=true").expect(204);
     lost.kill(1);
 
     // The kill can leave an unfinished upload behind, named `OBJECT#N`.
-    let mut all = files(backup_dir.path());
+    let mut all = files_below(backup_dir.path());
     all.retain(|file| !file.to_str().unwrap().contains('#'));
     let last_in = |folder: &str| {
         all.iter()
@@ -407,9 +384,7 @@ fn an_erasure_in_a_restored_cluster_covers_the_backup_that_it_came_from() {
     let backup_dir = tempfile::tempdir().unwrap();
     let location = backup_dir.path().to_str().unwrap();
     let lost = cluster(1, location, &[]);
-    lost.http(1)
-        .send("PUT", "/api/v1/devices/private-1", &[], "")
-        .expect(201);
+    lost.http(1).register("private-1");
     wait_backed_up(&lost);
     let name = lost.http(1).get("/api/v1/backups").json()["name"]
         .as_str()
@@ -427,8 +402,7 @@ fn an_erasure_in_a_restored_cluster_covers_the_backup_that_it_came_from() {
     eventually("the successor writes its backup", || {
         http.get("/api/v1/backups").json()["restorable"].as_str().map(|_| ())
     });
-    http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
-        .expect(204);
+    http.delete("/api/v1/devices/private-1?erase=true").expect(204);
     assert_eq!(restore(location, &["--name", &name]).1.json()["devices"], 1);
 }
 
@@ -447,7 +421,7 @@ fn the_time_selects_among_the_backups_of_one_lineage() {
         .path()
         .join(backup["name"].as_str().unwrap())
         .join("manifest.json");
-    eventually("the lineage is recorded", || manifest.exists().then_some(()));
+    wait_until("the lineage is recorded", || manifest.exists());
 
     let dir = successor.path().to_str().unwrap();
     let device = [
@@ -472,8 +446,8 @@ fn restore_point_before_rotation_needs_only_the_old_root_key() {
     let location = backup_dir.path().to_str().unwrap();
     let live = cluster(1, location, &[]);
     let announced = |count: usize| {
-        eventually("the root key is announced", || {
-            (live.log(1).matches("new keys are wrapped by this root key").count() == count).then_some(())
+        wait_until("the root key is announced", || {
+            live.log(1).matches("new keys are wrapped by this root key").count() == count
         });
     };
     announced(1);
@@ -492,9 +466,7 @@ fn restore_point_before_rotation_needs_only_the_old_root_key() {
     let up = holdfast(&["cluster", "up", "--detach", "--dir", dir], &variables);
     assert_eq!(up.code, 0, "{}", up.err);
     announced(2);
-    live.http(1)
-        .send("DELETE", "/api/v1/devices/clock", &[], "")
-        .expect(204);
+    live.http(1).delete("/api/v1/devices/clock").expect(204);
     wait_backed_up(&live);
 
     let saved = saved.to_str().unwrap();
@@ -525,20 +497,19 @@ fn a_deleted_erasure_record_is_rewritten_and_a_restore_does_not_depend_on_it() {
     let location = backup_dir.path().to_str().unwrap();
     let lost = cluster(1, location, &[]);
     let http = lost.http(1);
-    http.send("PUT", "/api/v1/devices/private-1", &[], "").expect(201);
+    http.register("private-1");
     let before_erasure = wait_backed_up(&lost);
-    http.send("DELETE", "/api/v1/devices/private-1?erase=true", &[], "")
-        .expect(204);
+    http.delete("/api/v1/devices/private-1?erase=true").expect(204);
     let name = http.get("/api/v1/backups").json()["name"].as_str().unwrap().to_owned();
-    let record = files(&backup_dir.path().join(name).join("erased")).remove(0);
+    let record = files_below(&backup_dir.path().join(name).join("erased")).remove(0);
     std::fs::remove_file(&record).unwrap();
-    eventually("the record is rewritten", || record.exists().then_some(()));
+    wait_until("the record is rewritten", || record.exists());
     assert!(http.metric("holdfast_backup_repairs_total") >= 1.0);
 
-    let marker = http.send("PUT", "/api/v1/devices/marker", &[], "").expect(201).json();
-    eventually("the erasure is in the backup's catalog", || {
+    let marker = http.register("marker");
+    wait_until("the erasure is in the backup's catalog", || {
         let backup = http.get("/api/v1/backups").json();
-        (backup["restorable"].as_str() > marker["updated_at"].as_str()).then_some(())
+        backup["restorable"].as_str() > marker["updated_at"].as_str()
     });
     lost.kill(1);
     std::fs::remove_file(&record).unwrap();
@@ -578,12 +549,12 @@ fn a_drill_that_cannot_reach_the_store_fails_the_status_until_one_passes() {
     let (_, status) = wait_for_status(69);
     assert!(status.contains("the restore drill of"), "{status}");
     let pending = cluster.node(1).dir.join("data/.drill-report.json");
-    eventually("the report is moved to the store", || (!pending.exists()).then_some(()));
+    wait_until("the report is moved to the store", || !pending.exists());
     let name = cluster.http(1).get("/api/v1/backups").json()["name"]
         .as_str()
         .unwrap()
         .to_owned();
-    assert_eq!(files(&backup_dir.path().join(name).join("drills")).len(), 1);
+    assert_eq!(files_below(&backup_dir.path().join(name).join("drills")).len(), 1);
 
     let passed = drill(location);
     assert_eq!(passed.code, 0, "{}{}", passed.out, passed.err);
@@ -614,7 +585,7 @@ fn replacing_a_node_under_load_leaves_one_backup_without_a_gap() {
         while !running.is_finished() {
             number += 1;
             let path = format!("/api/v1/devices/meter-{number}");
-            if http.send("PUT", &path, &[], "").status == 201 {
+            if http.put(&path, "").status == 201 {
                 acknowledged.push(path);
             }
             std::thread::sleep(std::time::Duration::from_millis(50));
@@ -628,12 +599,12 @@ fn replacing_a_node_under_load_leaves_one_backup_without_a_gap() {
     );
     assert!(!acknowledged.is_empty());
 
-    let marker = http.send("PUT", "/api/v1/devices/marker", &[], "").expect(201).json();
+    let marker = http.register("marker");
     let new_node = TestHttpClient::new(cluster.file().nodes.last().unwrap().http, &cluster.file().token);
-    eventually("the new node reports a restore point after the replacement", || {
+    wait_until("the new node reports a restore point after the replacement", || {
         let backup = new_node.get("/api/v1/backups").json();
         let is_healthy = backup["name"] == name && backup["problems"] == serde_json::json!([]);
-        (is_healthy && backup["restorable"].as_str() > marker["updated_at"].as_str()).then_some(())
+        is_healthy && backup["restorable"].as_str() > marker["updated_at"].as_str()
     });
     let verified = holdfast(&["backup", "verify", "--from", location], &[]);
     assert_eq!(verified.code, 0, "{}{}", verified.out, verified.err);

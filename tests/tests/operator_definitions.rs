@@ -20,7 +20,7 @@ fn every_definition_honours_preconditions() {
         webhook.local_addr().unwrap()
     );
     fs::write(&config, fs::read_to_string(&config).unwrap() + &destination).unwrap();
-    http.send("POST", "/api/v1/node/reload", &[], "").expect(200);
+    http.post("/api/v1/node/reload", "").expect(200);
 
     let send = |method: &str, path: &str, condition: (&str, &str), body: &str, status: u16| {
         let response = http.send(method, &format!("/api/v1/{path}"), &[JSON, condition], body.to_owned());
@@ -64,8 +64,7 @@ fn every_definition_honours_preconditions() {
     send("POST", "ca/rotate", ("If-Match", tag.as_str()), "{}", 412);
     delete("ca");
 
-    http.send("POST", "/api/v1/edges", &[JSON], r#"{"name":"a"}"#)
-        .expect(201);
-    http.send("POST", "/api/v1/edges/a/revoke", &[], "").expect(200);
+    http.post("/api/v1/edges", r#"{"name":"a"}"#).expect(201);
+    http.post("/api/v1/edges/a/revoke", "").expect(200);
     delete("edges/a");
 }

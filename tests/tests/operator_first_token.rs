@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast};
+use holdfast_tests::clients::dev::{expect_exit, holdfast};
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::production_cluster::ProductionCluster;
 use nix::sys::signal::Signal;
@@ -20,26 +20,14 @@ fn printed_token(founders: &ProductionCluster, id: usize) -> Option<String> {
     found.filter(|_| out.contains("token revoke")).map(str::to_owned)
 }
 
-fn wait_ready(founders: &ProductionCluster, id: usize) {
-    eventually("the node serves", || {
-        let response = founders
-            .http(id, "")
-            .try_send(reqwest::Method::GET, "/readyz", &[], Vec::new())?;
-        (response.status == 200).then_some(())
-    });
-}
-
 /// Waits until the node accepts the token; it may still be applying its log.
 fn wait_token_accepted(founders: &ProductionCluster, id: usize, token: &str) {
-    let http = founders.http(id, token);
-    eventually("the token is accepted", || {
-        (http.get("/api/v1/cluster").status == 200).then_some(())
-    });
+    founders.http(id, token).wait_for_status("/api/v1/cluster", 200);
 }
 
 /// Waits until the node is ready and asserts that it did not create a first token.
 fn assert_no_token_created(founders: &ProductionCluster, id: usize) {
-    wait_ready(founders, id);
+    founders.http(id, "").wait_ready();
     let (_, log) = founders.output(id);
     assert!(!log.contains("created the first operator token"), "{log}");
 }
@@ -53,7 +41,7 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
     let (_, rest) = token.split_once('-').unwrap();
     let (id, secret) = rest.split_once('-').unwrap();
     let http = founders.http(1, &token);
-    let tokens = http.get("/api/v1/tokens").expect(200).json();
+    let tokens = http.get_json("/api/v1/tokens");
     assert_eq!(tokens["items"][0]["id"], id);
     assert_eq!(tokens["items"][0]["role"], "owner");
     assert_eq!(tokens["items"].as_array().unwrap().len(), 1);
@@ -69,7 +57,7 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
     let bundle = founders.path().join("bundle.tar.gz");
     let (url, file) = (format!("http://{}", founders.http_at(1)), bundle.to_str().unwrap());
     let output = holdfast(&["support-bundle", "--url", &url, "--token", &token, "--file", file]);
-    assert_eq!(exit_and_output(&output).0, 0, "{}", exit_and_output(&output).1);
+    expect_exit(&output, 0);
     let unpacked = std::process::Command::new("tar")
         .args(["-xzOf", file])
         .output()
@@ -84,8 +72,7 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
     wait_token_accepted(&founders, 1, &token);
     // No new token is printed after revocation either; access is recovered by configuring one.
     let http = founders.http(1, &token);
-    http.send("DELETE", &format!("/api/v1/tokens/{id}"), &[], "")
-        .expect(204);
+    http.delete(&format!("/api/v1/tokens/{id}")).expect(204);
     founders.kill(1);
     founders.start(1);
     assert_no_token_created(&founders, 1);
@@ -110,12 +97,12 @@ fn first_start_prints_a_token_once_and_stores_its_hash() {
 fn three_nodes_print_only_one_token() {
     let mut founders = ProductionCluster::configure(3, PLAIN, "");
     founders.start_all();
-    founders.ids().for_each(|id| wait_ready(&founders, id));
+    founders.ids().for_each(|id| founders.http(id, "").wait_ready());
     let token = eventually("one node prints the token", || {
         founders.ids().find_map(|id| printed_token(&founders, id))
     });
     founders.ids().for_each(|id| wait_token_accepted(&founders, id, &token));
-    let tokens = founders.http(2, &token).get("/api/v1/tokens").expect(200).json();
+    let tokens = founders.http(2, &token).get_json("/api/v1/tokens");
     assert_eq!(tokens["items"].as_array().unwrap().len(), 1, "{tokens}");
     for _ in 0..2 {
         founders.ids().for_each(|id| founders.kill(id));
@@ -139,7 +126,7 @@ fn no_token_is_printed_if_one_is_configured() {
     founders.start(1);
     assert_no_token_created(&founders, 1);
     wait_token_accepted(&founders, 1, token);
-    let tokens = founders.http(1, token).get("/api/v1/tokens").expect(200).json();
+    let tokens = founders.http(1, token).get_json("/api/v1/tokens");
     assert_eq!(tokens["items"].as_array().unwrap().len(), 0, "{tokens}");
     assert_eq!(founders.output(1).0, "");
 }

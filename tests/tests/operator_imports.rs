@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
-use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::wait_until;
 use serde_json::{json, Value};
 
 /// Returns the exit code and standard output.
@@ -33,8 +33,8 @@ fn an_import_survives_the_loss_of_its_node_and_its_export_imports_unchanged() {
     let (code, results) = std::thread::scope(|scope| {
         let running = scope.spawn(|| cli(&cluster, &import));
         let http = cluster.http(2);
-        eventually("the import has started", || {
-            (http.get("/api/v1/devices/d00000").status == 200).then_some(())
+        wait_until("the import has started", || {
+            http.get("/api/v1/devices/d00000").status == 200
         });
         assert!(!running.is_finished(), "the import finished before the kill");
         cluster.kill(1);
@@ -71,9 +71,9 @@ fn a_page_of_devices_takes_one_request_per_node() {
     let http = cluster.http(1);
     let sent = || http.metric("holdfast_fleet_query_requests_total");
     // A shard whose leader is changing needs a request of its own.
-    eventually("each of the two other nodes gets one request", || {
+    wait_until("each of the two other nodes gets one request", || {
         let before = sent();
-        (http.get("/api/v1/device-exports").status == 200 && sent() - before == 2.0).then_some(())
+        http.get("/api/v1/device-exports").status == 200 && sent() - before == 2.0
     });
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use chaos::launcher::SupervisedNode;
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
+use holdfast_tests::clients::dev::{binary, exit_and_output, expect_exit, free_ports, holdfast, holdfast_ok};
 use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpClient;
 use serde_json::Value;
@@ -46,8 +46,7 @@ fn printed_commands_add_a_second_node() {
     let dir = dir.to_str().unwrap();
     let base = free_ports(20).to_string();
     let init = ["cluster", "init", "--shards", "4", "--base-port", &base, "--dir", dir];
-    let (code, init_output) = exit_and_output(&holdfast(&init));
-    assert_eq!(code, 0, "{init_output}");
+    let init_output = holdfast_ok(&init);
     let _first = start_node(&command(&init_output, "start it"), &temp_dir.path().join("first.log"));
     let invite = command(&init_output, "next node");
     let invited = eventually("the first node accepts an invitation request", || {
@@ -55,8 +54,7 @@ fn printed_commands_add_a_second_node() {
         (code == 0).then_some(text)
     });
     // The invited node has not joined yet, and a second invitation would overwrite its files.
-    let (code, refused) = exit_and_output(&holdfast(&invite));
-    assert_eq!(code, 65, "{refused}");
+    let refused = expect_exit(&holdfast(&invite), 65);
     assert!(refused.contains("has not joined"), "{refused}");
     let _second = start_node(&command(&invited, "start it"), &temp_dir.path().join("second.log"));
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use holdfast_tests::clients::dev::DevCluster;
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::{eventually, wait_until};
 use holdfast_tests::harness;
 use serde_json::{json, Value};
 
@@ -15,21 +15,21 @@ const JOBS: &str = "/api/v1/jobs";
 fn register(http: &TestHttpClient, site: &str, count: usize) -> Vec<String> {
     let ids: Vec<String> = (0..count).map(|number| format!("{site}-{number}")).collect();
     for id in &ids {
-        http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
+        http.register(id);
         let tags = json!({ "tags": { "site": site } });
-        http.send("PATCH", &format!("/api/v1/devices/{id}/twin"), &[], tags.to_string())
+        http.patch(&format!("/api/v1/devices/{id}/twin"), tags.to_string())
             .expect(200);
     }
     ids
 }
 
 fn start_job(http: &TestHttpClient, job: &Value) -> String {
-    let job = http.send("POST", JOBS, &[], job.to_string()).expect(201).json();
+    let job = http.post(JOBS, job.to_string()).expect(201).json();
     job["id"].as_str().unwrap().to_owned()
 }
 
 fn job(http: &TestHttpClient, id: &str) -> Value {
-    let job = http.get(&format!("{JOBS}/{id}")).expect(200).json();
+    let job = http.get_json(&format!("{JOBS}/{id}"));
     let counts = job["counts"].as_object().unwrap().values();
     let sum: u64 = counts.map(|count| count.as_u64().unwrap()).sum();
     assert_eq!(job["addressed"], sum, "the counts should sum to the total: {job}");
@@ -52,7 +52,7 @@ fn job_reaches_its_targets_and_reports_each_outcome() {
         "name": "mark", "where": "tags.site = 'job-one'", "do": { "tags": { "mark": 1 } },
         "waves": [{ "share": "10%", "min": 3 }, { "share": "100%" }],
     });
-    let dry_run = http.send("POST", &format!("{JOBS}?dry_run=true"), &[], spec.to_string());
+    let dry_run = http.post(&format!("{JOBS}?dry_run=true"), spec.to_string());
     let dry_run = dry_run.expect(200).json();
     assert_eq!(
         (&dry_run["addressed"], &dry_run["unreachable_now"]),
@@ -69,14 +69,11 @@ fn job_reaches_its_targets_and_reports_each_outcome() {
         .unwrap()
         .iter()
         .all(|wave| !wave["opened_at"].is_null()));
-    let devices = http
-        .get(&format!("{JOBS}/{id}/devices?state=done&limit=5"))
-        .expect(200)
-        .json();
+    let devices = http.get_json(&format!("{JOBS}/{id}/devices?state=done&limit=5"));
     assert_eq!(devices["items"].as_array().unwrap().len(), 5);
     let item = &devices["items"][0];
     let receipt = item["receipt"].as_str().unwrap();
-    let known = http.get(&format!("/api/v1/receipts/{receipt}")).expect(200).json();
+    let known = http.get_json(&format!("/api/v1/receipts/{receipt}"));
     assert_eq!(known["state"], "committed", "{item}");
 }
 
@@ -98,25 +95,17 @@ fn retry_runs_only_cancelled_executions() {
         (job["counts"]["done"] == 4).then_some(job)
     });
     assert_eq!((&half["addressed"], &half["unknown"]), (&json!(8), &json!(1)));
-    http.send("POST", &format!("{JOBS}/{id}/stop"), &[], "").expect(200);
+    http.post(&format!("{JOBS}/{id}/stop"), "").expect(200);
     let stopped = wait_for_state(&http, &id, "stopped");
-    eventually("the remaining executions are cancelled", || {
-        (job(&http, &id)["counts"]["cancelled"] == 4).then_some(())
+    wait_until("the remaining executions are cancelled", || {
+        job(&http, &id)["counts"]["cancelled"] == 4
     });
     assert!(stopped["why"].as_str().unwrap().contains("stopped by an operator"));
-    let again = http.send(
-        "POST",
-        &format!("{JOBS}/{id}/retry"),
-        &[],
-        r#"{"states":["cancelled"]}"#,
-    );
+    let again = http.post(&format!("{JOBS}/{id}/retry"), r#"{"states":["cancelled"]}"#);
     let again = again.expect(201).json()["id"].as_str().unwrap().to_owned();
     // The retry job inherits the original's waves.
-    eventually("its first wave is done", || {
-        (job(&http, &again)["counts"]["done"] == 2).then_some(())
-    });
-    http.send("POST", &format!("{JOBS}/{again}/advance"), &[], "")
-        .expect(200);
+    wait_until("its first wave is done", || job(&http, &again)["counts"]["done"] == 2);
+    http.post(&format!("{JOBS}/{again}/advance"), "").expect(200);
     let ended = wait_for_state(&http, &again, "ended");
     assert_eq!(ended["reasons"], json!({ "done/proved": 4 }));
 }
@@ -128,8 +117,8 @@ fn a_retry_cannot_end_before_its_start() {
     let ids = register(&http, "job-late", 1);
     let spec = json!({ "name": "late", "devices": ids, "do": { "tags": { "a": 1 } }, "start": "20d", "until": "30d" });
     let id = start_job(&http, &spec);
-    http.send("POST", &format!("{JOBS}/{id}/stop"), &[], "").expect(200);
-    let refused = http.send("POST", &format!("{JOBS}/{id}/retry"), &[], "").problem(400);
+    http.post(&format!("{JOBS}/{id}/stop"), "").expect(200);
+    let refused = http.post(&format!("{JOBS}/{id}/retry"), "").problem(400);
     assert!(
         refused["detail"].as_str().unwrap().contains("a later `until`"),
         "{refused}"
@@ -142,48 +131,31 @@ fn configuration_enforces_its_settings() {
     let http = cluster.http(1);
     let ids = register(&http, "conf-one", 3);
     let put = json!({ "where": "tags.site = 'conf-one'", "desired": { "interval": 60 }, "priority": 1 });
-    let put = http.send("PUT", "/api/v1/configurations/conf-one", &[], put.to_string());
+    let put = http.put("/api/v1/configurations/conf-one", put.to_string());
     let rollout_id = put.expect(200).json()["job"]["id"].as_str().unwrap().to_owned();
     wait_for_state(&http, &rollout_id, "ended");
-    let desired = |id: &str| {
-        http.get(&format!("/api/v1/devices/{id}/twin/desired"))
-            .expect(200)
-            .json()
-    };
+    let desired = |id: &str| http.get_json(&format!("/api/v1/devices/{id}/twin/desired"));
     for id in &ids {
         assert_eq!(desired(id), json!({ "interval": 60 }));
     }
     // A retry would report success without changing a device.
-    http.send("POST", &format!("{JOBS}/{rollout_id}/retry"), &[], "")
-        .expect(409);
+    http.post(&format!("{JOBS}/{rollout_id}/retry"), "").expect(409);
     let twin = format!("/api/v1/devices/{}/twin", ids[0]);
     let patch = json!({ "desired": { "interval": 1 } }).to_string();
-    let refused = http.send("PATCH", &twin, &[], patch.clone()).problem(409);
+    let refused = http.patch(&twin, patch.clone()).problem(409);
     assert_eq!(
         (&refused["code"], &refused["configuration"]),
         (&json!("managed"), &json!("conf-one"))
     );
-    http.send("PATCH", &format!("{twin}?override=true"), &[], patch)
-        .expect(200);
-    let explanation = http
-        .get(&format!("/api/v1/devices/{}/configurations", ids[0]))
-        .expect(200)
-        .json();
+    http.patch(&format!("{twin}?override=true"), patch).expect(200);
+    let explanation = http.get_json(&format!("/api/v1/devices/{}/configurations", ids[0]));
     assert_eq!(explanation["settings"][0]["overridden"], true, "{explanation}");
     // A device that matches later gets the settings in the same write that makes it match.
     register(&http, "conf-late", 1);
-    http.send(
-        "PATCH",
-        "/api/v1/devices/conf-late-0/twin",
-        &[],
-        r#"{"tags":{"site":"conf-one"}}"#,
-    )
-    .expect(200);
+    http.patch("/api/v1/devices/conf-late-0/twin", r#"{"tags":{"site":"conf-one"}}"#)
+        .expect(200);
     assert_eq!(desired("conf-late-0"), json!({ "interval": 60 }));
-    let gone = http
-        .send("DELETE", "/api/v1/configurations/conf-one", &[], "")
-        .expect(200)
-        .json();
+    let gone = http.delete("/api/v1/configurations/conf-one").expect(200).json();
     wait_for_state(&http, gone["job"]["id"].as_str().unwrap(), "ended");
     assert_eq!(
         (desired("conf-late-0"), desired(&ids[0])),
@@ -196,17 +168,15 @@ fn configuration_enforces_its_settings() {
 fn node_failures_neither_repeat_nor_lose_executions() {
     const DEVICES: usize = 120;
     let mut cluster = harness::TestCluster::up(3);
-    let http =
-        |cluster: &harness::TestCluster, id: u64| TestHttpClient::new(cluster.node(id).http, &cluster.file.token);
-    let ids = register(&http(&cluster, 1), "killed", DEVICES);
+    let ids = register(&cluster.api(1), "killed", DEVICES);
     let spec = json!({
         "name": "slowly", "where": "tags.site = 'killed'", "do": { "tags": { "mark": 1 } },
         "waves": [{ "share": "100%", "rate": "20/s" }],
     });
-    let id = start_job(&http(&cluster, 1), &spec);
+    let id = start_job(&cluster.api(1), &spec);
     let done = |cluster: &harness::TestCluster, node: u64, at_least: u64| {
         harness::eventually("enough job executions are done", Duration::from_secs(60), || {
-            let response = http(cluster, node).get(&format!("{JOBS}/{id}"));
+            let response = cluster.api(node).get(&format!("{JOBS}/{id}"));
             let done = response.json()["counts"]["done"].as_u64().unwrap_or(0);
             if done >= at_least {
                 Ok(())
@@ -222,11 +192,11 @@ fn node_failures_neither_repeat_nor_lose_executions() {
     done(&cluster, other, 40);
     cluster.kill_all();
     cluster.start_all();
-    let first = http(&cluster, 1);
+    let first = cluster.api(1);
     let ended = wait_for_state(&first, &id, "ended");
     assert_eq!(ended["reasons"], json!({ "done/proved": DEVICES }));
     for device in ids {
-        let twin = first.get(&format!("/api/v1/devices/{device}/twin")).expect(200).json();
+        let twin = first.get_json(&format!("/api/v1/devices/{device}/twin"));
         // Written once by this test, and once by the job.
         assert_eq!(twin["versions"]["tags"], 2, "{twin}");
     }
@@ -240,7 +210,7 @@ fn job_control_requires_permission_for_its_action() {
     register(&http, "job-two", 2);
     let narrow =
         json!({ "name": "twins", "role": "developer", "scopes": ["devices:read", "twins:write"], "ttl_secs": 600 });
-    let created = http.send("POST", "/api/v1/tokens", &[], narrow.to_string()).expect(201);
+    let created = http.post("/api/v1/tokens", narrow.to_string()).expect(201);
     let bearer = format!("Bearer {}", created.json()["token"].as_str().unwrap());
     let restricted = [("authorization", bearer.as_str())];
     let call = json!({

@@ -2,7 +2,7 @@
 //! Tests the documented size limits of jobs and tables against three real nodes.
 
 use holdfast_tests::clients::dev::DevCluster;
-use holdfast_tests::clients::eventually;
+use holdfast_tests::clients::{eventually, wait_until};
 use serde_json::{json, Value};
 
 const JOBS: &str = "/api/v1/jobs?timeout_ms=60000";
@@ -17,7 +17,7 @@ fn job_is_limited_to_100_000_devices() {
     let cluster = DevCluster::shared(3);
     let http = cluster.http(2);
     let last = format!("/api/v1/devices/{:036}", 99_999);
-    http.send("PUT", &last, &[], "").expect(201);
+    http.put(&last, "").expect(201);
     let mut large_work = job(1, 36);
     large_work["do"]["tags"]["mark"] = "x".repeat(300_000).into();
     for (refused, status, limit) in [
@@ -25,13 +25,13 @@ fn job_is_limited_to_100_000_devices() {
         (job(70_000, 128), 400, "8 MiB"),
         (large_work, 413, "limits.http_body_bytes_max"),
     ] {
-        let problem = http.send("POST", JOBS, &[], refused.to_string()).expect(status).json();
+        let problem = http.post(JOBS, refused.to_string()).expect(status).json();
         assert!(problem["detail"].as_str().unwrap().contains(limit), "{problem}");
     }
-    http.send("POST", JOBS, &[], job(100_000, 36).to_string()).expect(201);
-    eventually("the job reaches the last device of its list", || {
+    http.post(JOBS, job(100_000, 36).to_string()).expect(201);
+    wait_until("the job reaches the last device of its list", || {
         let twin = http.get(&format!("{last}/twin")).json();
-        (twin["tags"]["mark"] == 1).then_some(())
+        twin["tags"]["mark"] == 1
     });
 }
 
@@ -48,10 +48,10 @@ fn table_is_limited_to_50_000_rows() {
         (table(50_001, ""), "50000 rows"),
         (table(5_000, &"x".repeat(1_000)), "4 MiB"),
     ] {
-        let problem = http.send("PUT", TABLE, &[], refused).expect(400).json();
+        let problem = http.put(TABLE, refused).expect(400).json();
         assert!(problem["detail"].as_str().unwrap().contains(limit), "{problem}");
     }
-    http.send("PUT", TABLE, &[], table(50_000, "north")).expect(200);
+    http.put(TABLE, table(50_000, "north")).expect(200);
     eventually("another node has all rows", || {
         let rows = cluster.http(3).get(TABLE).json();
         (rows.as_array()?.len() == 50_000).then_some(())

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::clients::dev::DevCluster;
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::raw::{connect_as, publish, subscribe, RawMqttClient};
+use holdfast_tests::clients::{eventually, wait_until};
 use serde_json::{json, Value};
 
 /// Retryable CONNACK codes.
@@ -18,39 +18,30 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 fn tenant(cluster: &DevCluster, name: &str, quota: &[&str]) {
     cluster.run_json(&[&["tenant", "create", name], quota].concat());
     for node in 1..=3 {
-        eventually("every node knows the tenant", || {
-            let response = cluster.http(node).get(&format!("/api/v1/tenants/{name}"));
-            (response.status == 200).then_some(())
-        });
+        cluster
+            .http(node)
+            .wait_for_status(&format!("/api/v1/tenants/{name}"), 200);
     }
 }
 
 fn get_tenant(cluster: &DevCluster, tenant: &str) -> Value {
-    cluster
-        .http(1)
-        .get(&format!("/api/v1/tenants/{tenant}"))
-        .expect(200)
-        .json()
+    cluster.http(1).get_json(&format!("/api/v1/tenants/{tenant}"))
 }
 
 /// Waits until every node reports the given usage. A node that responds late to a usage query is counted with its
 /// previous value, so from here on a busy machine cannot change the count.
 fn wait_for_usage(cluster: &DevCluster, tenant: &str, resource: &str, count: u64) {
     for node in 1..=3 {
-        eventually("every node reports the usage", || {
+        wait_until("every node reports the usage", || {
             let response = cluster.http(node).get(&format!("/api/v1/tenants/{tenant}"));
-            (response.expect(200).json()["use"][resource] == count).then_some(())
+            response.expect(200).json()["use"][resource] == count
         });
     }
 }
 
 /// Connects and returns the CONNACK code and the connection.
 fn try_connect(at: SocketAddr, version: u8, tenant: &str, id: &str) -> (u8, RawMqttClient) {
-    let mut raw = RawMqttClient::open(at);
-    raw.send(&connect_as(version, id, Some(&format!("{id}@{tenant}")), None));
-    let (first, body) = raw.next_packet().expect("a CONNACK");
-    assert_eq!(first, 0x20, "CONNACK expected: {body:?}");
-    (body[1], raw)
+    RawMqttClient::login(at, &connect_as(version, id, Some(&format!("{id}@{tenant}")), None))
 }
 
 /// Publishes in a closed loop with a window of eight until `stop` is set, and counts accepted messages.
@@ -162,9 +153,9 @@ fn a_large_message_counts_as_several() {
     );
 
     let (http, headers) = (cluster.http(1), [("Holdfast-Tenant", "pages")]);
-    eventually("its device is registered", || {
+    wait_until("its device is registered", || {
         let put = http.send("PUT", "/api/v1/devices/page", &headers, "{}");
-        (put.status == 201).then_some(())
+        put.status == 201
     });
     let post = |body: &[u8]| http.send("POST", "/api/v1/devices/page/telemetry", &headers, body);
     post(&large).expect(201);
@@ -196,14 +187,13 @@ fn http_telemetry_over_quota_gets_retry_after() {
     // Reads and other tenants are unaffected.
     http.send("GET", "/api/v1/devices/lamp/telemetry", &headers, "")
         .expect(200);
-    http.send("PUT", "/api/v1/devices/lamp", &[], "{}").expect(201);
-    http.send("POST", "/api/v1/devices/lamp/telemetry", &[], "1")
-        .expect(201);
+    http.put("/api/v1/devices/lamp", "{}").expect(201);
+    http.post("/api/v1/devices/lamp/telemetry", "1").expect(201);
     // Removing the quota takes effect immediately on every node.
     cluster.run_json(&["tenant", "set", "acme", "--max-messages-per-sec", "none"]);
-    eventually("the quota is removed", || {
+    wait_until("the quota is removed", || {
         let sent = http.send("POST", "/api/v1/devices/lamp/telemetry", &headers, "1");
-        (sent.status == 201).then_some(())
+        sent.status == 201
     });
     cluster.assert_no_panic();
 }
@@ -252,9 +242,7 @@ fn device_and_connection_quotas_are_exact() {
     connected[0].until_closed();
     connected[0] = reconnected;
     drop(connected.pop());
-    eventually("a connection slot is free again", || {
-        (connect(4, 4, 1).0 == 0).then_some(())
-    });
+    wait_until("a connection slot is free again", || connect(4, 4, 1).0 == 0);
 
     cluster
         .http(1)

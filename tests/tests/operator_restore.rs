@@ -4,9 +4,11 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{
+    binary, exit_and_output, expect_exit, free_ports, holdfast, holdfast_ok, DevCluster,
+};
 use holdfast_tests::clients::http::TestHttpClient;
-use holdfast_tests::clients::{eventually, python};
+use holdfast_tests::clients::{eventually, python, wait_until};
 use serde_json::{json, Value};
 use tempfile::TempDir;
 
@@ -29,15 +31,11 @@ pub(crate) fn cluster(nodes: u16, backup_dir: &Path) -> DevCluster {
 
 /// Waits until all writes so far are restorable, and returns the restore point.
 pub(crate) fn wait_backed_up(http: &TestHttpClient) -> String {
-    let clock = http.send("PUT", "/api/v1/devices/clock", &[], "").json();
+    let clock = http.put("/api/v1/devices/clock", "").json();
     let since = clock["updated_at"].as_str().unwrap().to_owned();
     // Delete the device, because repeating an identical PUT would not create a new write.
-    http.send("DELETE", "/api/v1/devices/clock", &[], "").expect(204);
-    eventually("all writes so far are restorable", || {
-        let backup = http.get("/api/v1/backups").expect(200).json();
-        let restorable = backup["restorable"].as_str()?.to_owned();
-        (restorable > since).then_some(restorable)
-    })
+    http.delete("/api/v1/devices/clock").expect(204);
+    http.wait_restorable(&since)
 }
 
 /// Runs `holdfast backup restore` into a new directory, with extra arguments.
@@ -54,31 +52,25 @@ fn restore_to_new_dir(backup_dir: &Path, nodes: u16, extra_args: &[&str]) -> Tem
     ];
     args.extend(["--nodes", &nodes, "--base-port", &port]);
     args.extend(extra_args);
-    let (code, output) = exit_and_output(&holdfast(&args));
-    assert_eq!(code, 0, "{output}");
+    holdfast_ok(&args);
     dir
 }
 
 pub(crate) fn publish(http: &TestHttpClient, device: &str, number: u64) -> Value {
     let path = format!("/api/v1/devices/{device}/telemetry");
     let body = json!({ "n": number }).to_string();
-    http.send("POST", &path, &[("content-type", "application/json")], body)
-        .expect(201)
-        .json()
+    http.post(&path, body).expect(201).json()
 }
 
 fn numbers(http: &TestHttpClient, device: &str) -> Vec<u64> {
-    let page = http
-        .get(&format!("/api/v1/devices/{device}/telemetry?limit=1000"))
-        .expect(200)
-        .json();
+    let page = http.get_json(&format!("/api/v1/devices/{device}/telemetry?limit=1000"));
     let items = page["items"].as_array().unwrap().iter();
     items.map(|item| item["body"]["n"].as_u64().unwrap()).collect()
 }
 
 /// Returns a device's documents, without connection state and counters.
 fn documents(http: &TestHttpClient, device: &str) -> Value {
-    let of = |rest: &str| http.get(&format!("/api/v1/devices/{device}{rest}")).expect(200).json();
+    let of = |rest: &str| http.get_json(&format!("/api/v1/devices/{device}{rest}"));
     let twin = of("/twin");
     json!({
         "credentials": of("/credentials"), "created_at": of("")["created_at"], "status": of("")["status"],
@@ -99,7 +91,7 @@ fn lost_cluster_is_fully_restored_with_new_sequence_numbers() {
     send("PUT", "/api/v1/devices/lamp-1/twin/tags", r#"{"site":"north"}"#).expect(200);
     send("POST", "/api/v1/devices/lamp-1/messages", r#"{"payload":"hello"}"#).expect(201);
     let first = publish(&http, "lamp-1", 1);
-    let (code, token) = exit_and_output(&holdfast(&[
+    let token = holdfast_ok(&[
         "token",
         "create",
         "--name",
@@ -110,8 +102,7 @@ fn lost_cluster_is_fully_restored_with_new_sequence_numbers() {
         text(lost.path()),
         "--output",
         "json",
-    ]));
-    assert_eq!(code, 0, "{token}");
+    ]);
     let token: Value = serde_json::from_str(&token).unwrap();
     let before = documents(&http, "lamp-1");
     let version = http.get("/api/v1/devices/lamp-1/twin").json()["versions"]["desired"]
@@ -128,7 +119,7 @@ fn lost_cluster_is_fully_restored_with_new_sequence_numbers() {
     reader.get("/api/v1/devices/lamp-1").expect(200);
 
     let receipt = first["receipt"].as_str().unwrap();
-    let state = |receipt: &str| http.get(&format!("/api/v1/receipts/{receipt}")).expect(200).json()["state"].clone();
+    let state = |receipt: &str| http.get_json(&format!("/api/v1/receipts/{receipt}"))["state"].clone();
     assert_eq!(state(receipt), "committed");
     // Simulate receipts that the lost cluster issued after the restore point.
     let [shard, term, index, _]: [u64; 4] = receipt
@@ -144,12 +135,7 @@ fn lost_cluster_is_fully_restored_with_new_sequence_numbers() {
         assert_ne!(actual, "committed", "{ahead} entries later");
     });
     let body = r#"{"on":false}"#;
-    let changed = http.send(
-        "PUT",
-        "/api/v1/devices/lamp-1/twin/desired",
-        &[("content-type", "application/json")],
-        body,
-    );
+    let changed = http.put("/api/v1/devices/lamp-1/twin/desired", body);
     let now = changed.expect(200).json()["versions"]["desired"].as_u64().unwrap();
     assert!(now > version + (1 << 20) && now < 1 << 31, "{version}, {now}");
     recovered.assert_no_panic();
@@ -160,11 +146,11 @@ fn point_in_time_restore_can_be_retried_after_a_kill() {
     let backup_dir = tempfile::tempdir().unwrap();
     let live = cluster(1, backup_dir.path());
     let http = live.http(1);
-    http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
+    http.register("lamp-1");
     (0..30).for_each(|number| drop(publish(&http, "lamp-1", number)));
     let restore_point = wait_backed_up(&http);
     (30..60).for_each(|number| drop(publish(&http, "lamp-1", number)));
-    http.send("DELETE", "/api/v1/devices/lamp-1", &[], "").expect(204);
+    http.delete("/api/v1/devices/lamp-1").expect(204);
     wait_backed_up(&http);
 
     let dir = tempfile::Builder::new().prefix("holdfast-client-").tempdir().unwrap();
@@ -187,17 +173,14 @@ fn point_in_time_restore_can_be_retried_after_a_kill() {
         command
     };
     let mut killed = restore().stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    eventually("the restore has started", || {
-        dir.path().join(".restoring").exists().then_some(())
-    });
+    wait_until("the restore has started", || dir.path().join(".restoring").exists());
     // The restore may already have finished.
     let _ = killed.kill();
     killed.wait().unwrap();
     if !dir.path().join("cluster.json").exists() {
         let up = exit_and_output(&holdfast(&["cluster", "up", "--detach", "--dir", text(dir.path())]));
         assert_ne!(up.0, 0, "a partially restored cluster started: {}", up.1);
-        let (code, output) = exit_and_output(&restore().output().unwrap());
-        assert_eq!(code, 0, "{output}");
+        expect_exit(&restore().output().unwrap(), 0);
     }
     let recovered = DevCluster::start_in(dir, &[]);
     assert_eq!(numbers(&recovered.http(1), "lamp-1"), (0..30).collect::<Vec<_>>());
@@ -226,9 +209,8 @@ fn deleted_device_is_restorable_but_erased_device_is_not() {
     }
     let before = documents(&http, "lamp-1");
     let restore_point = wait_backed_up(&http);
-    http.send("DELETE", "/api/v1/devices/lamp-1", &[], "").expect(204);
-    http.send("DELETE", "/api/v1/devices/lamp-2?erase=true", &[], "")
-        .expect(204);
+    http.delete("/api/v1/devices/lamp-1").expect(204);
+    http.delete("/api/v1/devices/lamp-2?erase=true").expect(204);
 
     let dir = text(live.path());
     let restore = [
@@ -241,8 +223,7 @@ fn deleted_device_is_restorable_but_erased_device_is_not() {
         "--dir",
         dir,
     ];
-    let (code, output) = exit_and_output(&holdfast(&[&restore[..], &["--device", "lamp-1"]].concat()));
-    assert_eq!(code, 0, "{output}");
+    holdfast_ok(&[&restore[..], &["--device", "lamp-1"]].concat());
     let after = documents(&http, "lamp-1");
     for part in ["credentials", "status", "tags", "desired"] {
         assert_eq!(after[part], before[part], "{part}");
@@ -260,13 +241,12 @@ fn drill_verifies_a_backup_and_cleans_up() {
     let backup_dir = tempfile::tempdir().unwrap();
     let live = cluster(3, backup_dir.path());
     let http = live.http(1);
-    http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
+    http.register("lamp-1");
     wait_backed_up(&http);
     (0..20).for_each(|number| drop(publish(&http, "lamp-1", number)));
     // Create a second full backup, so that the drill replays the log between the two and compares digests.
     let create = ["backup", "create", "--dir", text(live.path())];
-    let (code, output) = exit_and_output(&holdfast(&create));
-    assert_eq!(code, 0, "{output}");
+    holdfast_ok(&create);
     let scratch = tempfile::tempdir().unwrap();
     let drill = [
         "backup",
@@ -293,9 +273,9 @@ fn drill_verifies_a_backup_and_cleans_up() {
         0,
         "the drill should clean up its scratch directory"
     );
-    eventually("the status reports the drill", || {
+    wait_until("the status reports the drill", || {
         let (_, status) = live.run(&["status"]);
-        status.contains("last successful drill").then_some(())
+        status.contains("last successful drill")
     });
 }
 
@@ -320,15 +300,13 @@ fn wipe_and_restore(cluster: &DevCluster, backup_dir: &Path) {
             "--config",
             config,
         ];
-        let (code, output) = exit_and_output(&holdfast(&args));
-        assert_eq!(code, 0, "{output}");
+        holdfast_ok(&args);
     }
     let up = Command::new(binary())
         .args(["cluster", "up", "--detach", "--dir", text(cluster.path())])
         .envs(NAMES)
         .output();
-    let (code, output) = exit_and_output(&up.unwrap());
-    assert_eq!(code, 0, "{output}");
+    expect_exit(&up.unwrap(), 0);
 }
 
 #[test]
@@ -348,7 +326,7 @@ fn backup_continues_during_scale_out() {
     let backup_dir = tempfile::tempdir().unwrap();
     let growing = cluster(1, backup_dir.path());
     let http = growing.http(1);
-    http.send("PUT", "/api/v1/devices/lamp-1", &[], "").expect(201);
+    http.register("lamp-1");
     let mut next = 0;
     let mut publish_some = || (0..20).for_each(|_| next = publish_next(&http, next));
     publish_some();
@@ -358,13 +336,12 @@ fn backup_continues_during_scale_out() {
             .env("HOLDFAST_BACKUP_DEPOT", backup_dir.path())
             .env("HOLDFAST_BACKUP_INTERVAL", "1s")
             .output();
-        let (code, output) = exit_and_output(&add.unwrap());
-        assert_eq!(code, 0, "{output}");
+        expect_exit(&add.unwrap(), 0);
         publish_some();
     }
     // Other nodes now lead some shards and continue the backup where the first node stopped.
     eventually("another node leads", || {
-        let status = growing.http(1).get("/api/v1/cluster").expect(200).json();
+        let status = growing.http(1).get_json("/api/v1/cluster");
         let shards = status["shards"].as_array()?.clone();
         shards.iter().any(|shard| shard["leader"] != 1).then_some(())
     });

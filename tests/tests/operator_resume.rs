@@ -8,15 +8,11 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::http::TestHttpClient;
+use holdfast_tests::clients::{eventually, wait_until};
 use serde_json::{json, Value};
 
 use super::operator_restore::{cluster, publish, text, wait_backed_up};
-
-fn run(cluster: &DevCluster, args: &[&str]) -> (i32, String) {
-    exit_and_output(&holdfast(&[args, &["--dir", text(cluster.path())]].concat()))
-}
 
 #[track_caller]
 fn ok(cluster: &DevCluster, args: &[&str]) -> Value {
@@ -33,7 +29,7 @@ fn put(http: &TestHttpClient, path: &str, body: &Value) {
 }
 
 fn get(http: &TestHttpClient, path: &str) -> Value {
-    http.get(&format!("/api/v1/{path}")).expect(200).json()
+    http.get_json(&format!("/api/v1/{path}"))
 }
 
 /// Deletes all data, restores each node in place, and starts the cluster. Returns the last report.
@@ -49,8 +45,7 @@ fn lose_and_restore(cluster: &DevCluster, backup_dir: &Path, name: &str, point: 
         assert!(output.status.success(), "{}", exit_and_output(&output).1);
         report = serde_json::from_slice(&output.stdout).unwrap();
     }
-    let (code, printed) = cluster.run(&["up", "--detach"]);
-    assert_eq!(code, 0, "{printed}");
+    cluster.cli_ok(&["cluster", "up", "--detach"]);
     report
 }
 
@@ -68,7 +63,7 @@ fn destination(cluster: &DevCluster, name: &str) -> TcpListener {
         .unwrap();
     let address = listener.local_addr().unwrap();
     writeln!(config, "\n[destinations.{name}]\nurl = \"http://{address}/\"").unwrap();
-    cluster.http(1).send("POST", "/api/v1/node/reload", &[], "").expect(200);
+    cluster.http(1).post("/api/v1/node/reload", "").expect(200);
     listener
 }
 
@@ -111,10 +106,9 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
     fleet.kill(1);
     fleet.start(1);
     let http = fleet.http(1);
-    http.send("POST", &format!("/api/v1/{unwanted}/stop"), &[], "")
-        .expect(200);
-    eventually("a job can be stopped during the pause", || {
-        get(&http, &unwanted)["ended_at"].is_string().then_some(())
+    http.post(&format!("/api/v1/{unwanted}/stop"), "").expect(200);
+    wait_until("a job can be stopped during the pause", || {
+        get(&http, &unwanted)["ended_at"].is_string()
     });
     let status = eventually("status names the missing image", || {
         Some(fleet.run(&["status"])).filter(|(_, printed)| printed.contains("pump.bin"))
@@ -130,12 +124,12 @@ fn a_restored_cluster_is_paused_across_restarts_until_it_is_resumed() {
     assert!(!was_called(&lake) && !was_called(&pager));
 
     assert_eq!(ok(&fleet, &["backup", "resume"])["was_paused"], true);
-    eventually("the job and the rule's action have run", || {
+    wait_until("the job and the rule's action have run", || {
         let twin = get(&http, "devices/pump/twin");
-        (twin["tags"] == json!({ "wanted": true }) && twin["desired"]["fan"] == "on").then_some(())
+        twin["tags"] == json!({ "wanted": true }) && twin["desired"]["fan"] == "on"
     });
-    eventually("the route delivers", || was_called(&lake).then_some(()));
-    eventually("the notification is sent", || was_called(&pager).then_some(()));
+    wait_until("the route delivers", || was_called(&lake));
+    wait_until("the notification is sent", || was_called(&pager));
     assert!(get(&http, &wanted)["until"].as_str() > deadline.as_str());
     assert_eq!(ok(&fleet, &["backup", "resume"])["was_paused"], false);
     let audit = ok(&fleet, &["audit", "list"]).to_string();
@@ -162,7 +156,7 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
     ok(&fleet, &["token", "revoke", token]);
     put(&http, "devices/disabled", &json!({ "status": "disabled" }));
     put(&http, "devices/rekeyed/credentials", &json!({ "type": "keys" }));
-    http.send("DELETE", "/api/v1/devices/deleted", &[], "").expect(204);
+    http.delete("/api/v1/devices/deleted").expect(204);
     let heads = fleet.path().join("heads.json");
     ok(&fleet, &["audit", "verify", "--save-heads", text(&heads)]);
     wait_backed_up(&http);
@@ -208,9 +202,7 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
             let series = format!(r#"holdfast_consumer_group_{name}{{tenant="default",group="billing","#);
             nodes.iter().map(|node| node.metric(&series)).sum()
         };
-        eventually("the lag metric skips the gap in the offsets", || {
-            (metric("lag") == 2.0).then_some(())
-        });
+        wait_until("the lag metric skips the gap in the offsets", || metric("lag") == 2.0);
         assert_eq!(metric("expired_records"), 0.0);
 
         ok(&fleet, &["backup", "resume"]);
@@ -230,8 +222,8 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
     let configure = |mode: &str| {
         let body = json!({ "where": "tags.site = 'north'", "priority": 10, "desired": { "mode": mode } });
         put(&http, "configurations/north", &body);
-        eventually("the configuration applies", || {
-            (get(&http, "devices/b/twin")["desired"]["mode"] == mode).then_some(())
+        wait_until("the configuration applies", || {
+            get(&http, "devices/b/twin")["desired"]["mode"] == mode
         });
     };
     for (device, site) in [("a", "north"), ("b", "north"), ("c", "south")] {
@@ -251,12 +243,7 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
     configure("eco");
     let credentials = get(&http, "devices/a/credentials");
     let point = wait_backed_up(&http);
-    let delete = |device: &str| {
-        drop(
-            http.send("DELETE", &format!("/api/v1/devices/{device}"), &[], "")
-                .expect(204),
-        )
-    };
+    let delete = |device: &str| drop(http.delete(&format!("/api/v1/devices/{device}")).expect(204));
     ["a", "c"].into_iter().for_each(delete);
     configure("boost");
 
@@ -277,10 +264,7 @@ fn one_command_restores_many_devices_and_continues_after_a_failure() {
 
     let list = fleet.path().join("ids.csv");
     fs::write(&list, "\u{feff}device;site\r\nabsent;x\r\nc;south\r\n").unwrap();
-    let (code, printed) = run(
-        &fleet,
-        &[&restore[..], &["--devices", text(&list), "--device", "b"]].concat(),
-    );
+    let (code, printed) = fleet.cli(&[&restore[..], &["--devices", text(&list), "--device", "b"]].concat());
     assert!(
         code == 65 && printed.contains("2 of 3 devices") && printed.contains("no device absent"),
         "{code}: {printed}"
@@ -328,18 +312,17 @@ fn a_device_that_a_restore_erases_leaves_no_open_job_execution_and_no_alarm() {
         &["job", "run", "--where", "id = 'pump'", "--desired", r#"{"on":true}"#],
     );
     let job = format!("jobs/{}", job["id"].as_str().unwrap());
-    eventually("the job waits for the device", || {
-        (get(&http, &job)["counts"]["sent"] == 1).then_some(())
+    wait_until("the job waits for the device", || {
+        get(&http, &job)["counts"]["sent"] == 1
     });
     put(&http, "rules/hot", &json!({ "raise": "body.n > 80" }));
     let alarms = |http: &TestHttpClient| get(http, "alarms")["items"].as_array().unwrap().len();
-    eventually("the device has an alarm", || {
+    wait_until("the device has an alarm", || {
         publish(&http, "pump", 90);
-        (alarms(&http) == 1).then_some(())
+        alarms(&http) == 1
     });
     let point = wait_backed_up(&http);
-    http.send("DELETE", "/api/v1/devices/pump?erase=true", &[], "")
-        .expect(204);
+    http.delete("/api/v1/devices/pump?erase=true").expect(204);
     lose_and_restore(&fleet, backup_dir.path(), &backup_name(&http), &point);
     assert_eq!(get(&fleet.http(1), &job)["counts"]["cancelled"], 1);
     assert_eq!(alarms(&fleet.http(1)), 0);
@@ -356,7 +339,7 @@ fn devices_are_restored_only_from_a_related_backup_unless_that_is_overridden() {
     let restore = [&["backup", "restore", "--device", "pump"][..], &source].concat();
 
     let unrelated = DevCluster::up(1);
-    let (code, output) = run(&unrelated, &restore);
+    let (code, output) = unrelated.cli(&restore);
     assert!(
         code == 65 && output.contains("belongs to another cluster"),
         "{code}: {output}"
@@ -368,7 +351,7 @@ fn devices_are_restored_only_from_a_related_backup_unless_that_is_overridden() {
     // The successor writes no backup, so only its nodes know its lineage.
     lose_and_restore(&original, backup_dir.path(), &name, &point);
     let http = original.http(1);
-    http.send("DELETE", "/api/v1/devices/pump", &[], "").expect(204);
+    http.delete("/api/v1/devices/pump").expect(204);
     ok(&original, &restore);
     http.get("/api/v1/devices/pump").expect(200);
 }

@@ -15,12 +15,8 @@ use serde_json::{json, Value};
 const TIMEOUT: Duration = Duration::from_secs(90);
 const IMAGE: &str = "the image of version 2.0";
 
-fn api(cluster: &TestCluster, node: u64) -> TestHttpClient {
-    TestHttpClient::new(cluster.node(node).http, &cluster.file.token)
-}
-
 fn post(http: &TestHttpClient, path: &str, body: &Value, status: u16) -> Value {
-    let response = http.send("POST", &format!("/api/v1/{path}"), &[], body.to_string());
+    let response = http.post(&format!("/api/v1/{path}"), body.to_string());
     response.expect(status).json()
 }
 
@@ -29,8 +25,7 @@ fn run_job(http: &TestHttpClient, job: &Value) -> String {
 }
 
 fn control_job(http: &TestHttpClient, job: &str, action: &str) -> u16 {
-    http.send("POST", &format!("/api/v1/jobs/{job}/{action}"), &[], "")
-        .status
+    http.post(&format!("/api/v1/jobs/{job}/{action}"), "").status
 }
 
 fn await_job(http: &TestHttpClient, id: &str, condition: impl Fn(&Value) -> bool) -> Value {
@@ -42,8 +37,7 @@ fn await_job(http: &TestHttpClient, id: &str, condition: impl Fn(&Value) -> bool
 
 /// Returns the device's shard.
 fn register(http: &TestHttpClient, id: &str) -> u64 {
-    let device = http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "").expect(201);
-    device.json()["shard"].as_u64().unwrap()
+    http.register(id)["shard"].as_u64().unwrap()
 }
 
 fn twin(http: &TestHttpClient, id: &str) -> Value {
@@ -72,7 +66,7 @@ fn reference_device(cluster: &TestCluster, id: &str, options: &[&str]) -> ChildG
 #[test]
 fn the_reference_device_updates_sleeps_and_rolls_back() {
     let cluster = TestCluster::up(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     let kinds: [(&str, &[&str]); 4] = [
         ("periodic", &["--report-every", "0.5"]),
         ("sleeping", &["--sleep", "1"]),
@@ -102,10 +96,10 @@ fn the_reference_device_updates_sleeps_and_rolls_back() {
 #[test]
 fn a_stop_withdraws_orders_and_revokes_the_link() {
     let mut cluster = TestCluster::up(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     register(&http, "pump");
     let interval = json!({ "interval": 30 });
-    http.send("PATCH", "/api/v1/devices/pump/twin/desired", &[], interval.to_string())
+    http.patch("/api/v1/devices/pump/twin/desired", interval.to_string())
         .expect(200);
     let update = firmware(&http, "0s");
     let image = format!("/api/v1/artifacts/{}", update["firmware"]["artifact"].as_str().unwrap());
@@ -122,12 +116,12 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
         .unwrap();
     let link = format!("/artifacts/{link}");
     http.get(&link).expect(200);
-    http.send("DELETE", &image, &[], "").expect(409);
+    http.delete(&image).expect(409);
 
     // The undo record is read from the disk.
     cluster.stop(1);
     cluster.start(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     for id in &jobs {
         eventually_true("the stop is accepted", TIMEOUT, || {
             control_job(&http, id, "stop") == 200
@@ -139,7 +133,7 @@ fn a_stop_withdraws_orders_and_revokes_the_link() {
         json!({ "firmware": {}, "interval": 30 })
     );
     http.get(&link).expect(403);
-    http.send("DELETE", &image, &[], "").expect(204);
+    http.delete(&image).expect(204);
     post(&http, &format!("jobs/{}/retry", jobs[0]), &json!({}), 404);
 }
 
@@ -158,7 +152,7 @@ fn fetch_piece(device: &mut RawMqttClient, id: &str, digest: &str) -> String {
 #[test]
 fn a_withdrawn_order_ends_the_download_over_mqtt() {
     let cluster = TestCluster::up(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     let update = firmware(&http, "0s");
     let artifact = update["firmware"]["artifact"].as_str().unwrap();
     let digest = artifact.trim_start_matches("sha256:");
@@ -190,7 +184,7 @@ fn a_withdrawn_order_ends_the_download_over_mqtt() {
 #[test]
 fn definitions_refuse_numbers_that_would_be_rounded() {
     let cluster = TestCluster::up(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     for (method, path, body) in [
         (
             "POST",
@@ -210,7 +204,7 @@ fn definitions_refuse_numbers_that_would_be_rounded() {
 #[test]
 fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
     let cluster = TestCluster::up(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     for number in 0..12 {
         register(&http, &format!("pump-{number}"));
     }
@@ -231,7 +225,7 @@ fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
     await_job(&http, &slow, |job| job["reasons"]["done/proved"] == 1);
     for number in 0..12 {
         let tags = format!("/api/v1/devices/pump-{number}/twin/tags");
-        http.send("PATCH", &tags, &[], r#"{"touched":true}"#).expect(200);
+        http.patch(&tags, r#"{"touched":true}"#).expect(200);
     }
     let limited = await_job(&http, &slow, |job| job["reasons"]["done/already"] == 10);
     assert_eq!(limited["reasons"]["waiting/turn"], 1, "{limited}");
@@ -244,10 +238,10 @@ fn skipped_devices_use_neither_the_rate_nor_the_canary_wave() {
 #[test]
 fn an_identical_configuration_changes_nothing() {
     let cluster = TestCluster::up(1);
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     let put = |priority: u32| {
         let body = json!({ "where": "true", "desired": { "interval": 30 }, "priority": priority });
-        let response = http.send("PUT", "/api/v1/configurations/all", &[], body.to_string());
+        let response = http.put("/api/v1/configurations/all", body.to_string());
         response.expect(200).json()
     };
     let (first, again, changed) = (put(1), put(1), put(2));
@@ -260,7 +254,7 @@ fn an_identical_configuration_changes_nothing() {
 #[test]
 fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
     let cluster = TestCluster::up(5);
-    let status = api(&cluster, 1).get("/api/v1/cluster").expect(200).json();
+    let status = cluster.api(1).get_json("/api/v1/cluster");
     let voters = |group: &Value| -> BTreeSet<u64> {
         let voters = group["voters"].as_array().unwrap().iter();
         voters.map(|node| node.as_u64().unwrap()).collect()
@@ -277,7 +271,7 @@ fn waves_and_the_failure_threshold_work_while_a_shard_is_unavailable() {
     let dead = pairs.min_by_key(broken);
     let dead = dead.unwrap_or_else(|| panic!("no two nodes break a shard: {status}"));
 
-    let http = api(&cluster, 1);
+    let http = cluster.api(1);
     let mut names = (0..200).map(|number| format!("pump-{number}"));
     let mut reachable = || {
         let found = names.find(|id| has_quorum(&shards[usize::try_from(register(&http, id)).unwrap()], &dead));

@@ -16,7 +16,7 @@ const JSON: (&str, &str) = ("Content-Type", "application/json");
 /// Creates a tenant and returns a token of it.
 fn tenant(http: &TestHttpClient, name: &str) -> String {
     let body = json!({ "name": name }).to_string();
-    http.send("POST", "/api/v1/tenants", &[JSON], body).expect(201);
+    http.post("/api/v1/tenants", body).expect(201);
     let body = json!({"name": "test", "role": "owner"}).to_string();
     let created = http.send("POST", "/api/v1/tokens", &[JSON, ("Holdfast-Tenant", name)], body);
     created.expect(201).json()["token"].as_str().unwrap().to_owned()
@@ -46,8 +46,7 @@ fn a_tenant_that_exhausts_a_limit_leaves_the_reservation_of_another() {
     let (busy, quiet) = (tenant(&cluster.http(1), "busy"), tenant(&cluster.http(1), "quiet"));
 
     let upload = |token: &str, byte: usize| {
-        let response =
-            TestHttpClient::new(node.http, token).send("POST", "/api/v1/artifacts", &[], vec![byte as u8; 100]);
+        let response = TestHttpClient::new(node.http, token).post("/api/v1/artifacts", vec![byte as u8; 100]);
         assert!(matches!(response.status, 201 | 409), "{}", response.json());
         (response.status == 201).then_some(())
     };
@@ -103,7 +102,7 @@ fn several_tenants_together_leave_enrollment_groups_for_another() {
     for token in &tokens {
         let http = TestHttpClient::new(cluster.node(1).http, token);
         let created = exhaust(|number| {
-            let response = http.send("PUT", &format!("/api/v1/enrollments/g{number}"), &[JSON], "{}");
+            let response = http.put(&format!("/api/v1/enrollments/g{number}"), "{}");
             (response.status < 300).then_some(())
         });
         // Half of 500, divided by these tenants and `default`.
@@ -120,7 +119,7 @@ fn several_tenants_together_leave_api_tokens_for_another() {
     let fill = |token: &str| {
         let http = TestHttpClient::new(cluster.node(1).http, token);
         let body = r#"{"name":"test","role":"auditor"}"#;
-        let create = |_| (http.send("POST", "/api/v1/tokens", &[JSON], body).status == 201).then_some(());
+        let create = |_| (http.post("/api/v1/tokens", body).status == 201).then_some(());
         // Include the token that the tenant already has.
         exhaust(create).len() + 1
     };
@@ -134,8 +133,8 @@ fn several_tenants_together_leave_api_tokens_for_another() {
 fn a_deleted_device_is_purged_and_its_etag_is_not_reused() {
     let cluster = DevCluster::up(1);
     let (http, path) = (cluster.http(1), "/api/v1/devices/lamp");
-    let first = http.send("PUT", path, &[JSON], "{}").expect(201);
-    http.send("DELETE", path, &[], "").expect(204);
+    let first = http.put(path, "{}").expect(201);
+    http.delete(path).expect(204);
     eventually_true("the tombstone is purged", Duration::from_secs(200), || {
         http.metric("holdfast_devices_purged_total") > 0.0
     });
@@ -145,7 +144,7 @@ fn a_deleted_device_is_purged_and_its_etag_is_not_reused() {
     eventually_true("the shard serves", Duration::from_secs(60), || {
         http.get(path).status == 404
     });
-    let second = http.send("PUT", path, &[JSON], "{}").expect(201);
+    let second = http.put(path, "{}").expect(201);
     assert!(second.json()["version"].as_u64() > Some(2), "{}", second.json());
     http.send("DELETE", path, &[("If-Match", &first.header("etag"))], "")
         .expect(412);

@@ -59,10 +59,7 @@ impl TenantFixture {
 
     fn wait_for_status(&self, status: u16) {
         for node in 1..=3 {
-            eventually("every node returns the expected status for the tenant", || {
-                let response = self.http(node).get("/api/v1/devices");
-                (response.status == status).then_some(())
-            });
+            self.http(node).wait_for_status("/api/v1/devices", status);
         }
     }
 
@@ -93,7 +90,7 @@ impl TenantFixture {
             assert!(matches!(response.status, 200 | 404), "{path}: {}", response.status);
             String::from_utf8_lossy(&response.body).into_owned()
         };
-        let mut devices = http.get("/api/v1/devices?limit=1000").expect(200).json();
+        let mut devices = http.get_json("/api/v1/devices?limit=1000");
         // Other tenants' writes advance the shard positions.
         devices.as_object_mut().unwrap().remove("as_of");
         let mut all = devices.to_string() + &read("/enrollments") + &read("/tokens");
@@ -116,11 +113,7 @@ impl TenantFixture {
 
 /// Connects and returns the CONNACK code and the connection.
 fn try_login(address: SocketAddr, id: &str, username: &str, password: &str) -> (u8, RawMqttClient) {
-    let mut raw = RawMqttClient::open(address);
-    raw.send(&connect_as(4, id, Some(username), Some(password.as_bytes())));
-    let (first, body) = raw.next_packet().expect("a CONNACK");
-    assert_eq!(first, 0x20, "CONNACK expected: {body:?}");
-    (body[1], raw)
+    RawMqttClient::login(address, &connect_as(4, id, Some(username), Some(password.as_bytes())))
 }
 
 /// Builds a SAS token for `resource`, signed with `key`.
@@ -324,7 +317,7 @@ impl TenantEventStream {
 
 /// Returns the method and path of every OpenAPI operation except the endless event stream.
 fn operations(cluster: &DevCluster) -> Vec<(String, String)> {
-    let document = cluster.http(1).get("/openapi.json").expect(200).json();
+    let document = cluster.http(1).get_json("/openapi.json");
     let paths = document["paths"].as_object().unwrap();
     let all = paths.iter().flat_map(|(path, item)| {
         let methods = item.as_object().unwrap().keys();
@@ -490,7 +483,7 @@ fn no_path_topic_or_id_leads_to_another_tenant() {
     // A device whose id is itself the secret.
     zeta.device(SECRET);
     zeta.write(1, "PUT", "/enrollments/zgroup", &json!({"desired": {"secret": SECRET}}));
-    let page = zeta.http(1).get("/api/v1/devices?limit=1").expect(200).json();
+    let page = zeta.http(1).get_json("/api/v1/devices?limit=1");
     let cursor = page["next"].as_str().unwrap();
     let before = zeta.snapshot();
     assert!(before.contains(SECRET));

@@ -81,7 +81,7 @@ fn tokens_are_consistent_across_nodes_and_restarts() {
     on(1, &reader, "DELETE", "/api/v1/devices/lamp").problem(403);
     let body = json!({"name": "mine", "role": "owner"}).to_string();
     http_with_token(&cluster, 1, &developer)
-        .send("POST", "/api/v1/tokens", &[], body)
+        .post("/api/v1/tokens", body)
         .problem(403);
 
     cluster.kill_all();

@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use chaos::process::ChildGuard;
+use holdfast_tests::clients::dev::expect_exit;
 use holdfast_tests::clients::tools;
 use holdfast_tests::harness::{eventually_true, program, TestCluster};
 use nix::sys::signal::Signal;
@@ -26,19 +27,10 @@ fn holdfast(arguments: &[&str]) -> Output {
         .expect("failed to run the binary")
 }
 
-#[track_caller]
-fn expect_exit(output: &Output, code: i32) -> String {
-    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
-    assert_eq!(output.status.code(), Some(code), "{text}");
-    text
-}
-
-/// Runs a command against this cluster and parses its JSON output.
-#[track_caller]
-fn json(cluster: &TestCluster, arguments: &[&str]) -> Value {
-    let dir = cluster.dir().to_str().expect("text").to_owned();
-    let output = holdfast(&[arguments, &["--dir", &dir, "--output", "json"]].concat());
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output:?}"))
+/// Runs a command that selects the cluster by the URL of node `id`.
+fn by_url(cluster: &TestCluster, id: u64, arguments: &[&str]) -> Output {
+    let url = format!("http://{}", cluster.node(id).http);
+    holdfast(&[arguments, &["--url", url.as_str(), "--token", &cluster.file.token]].concat())
 }
 
 fn configure(cluster: &TestCluster, id: u64, from: &str, to: &str) {
@@ -135,19 +127,8 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     assert_eq!(cluster.counter(1, "holdfast_config_restart_keys"), 1.0);
 
     // The reloaded limit on twin tags is enforced.
-    let url = format!("http://{}", cluster.node(1).http);
-    let tags = holdfast(&[
-        "device",
-        "twin",
-        "listener",
-        "--tags",
-        "{\"place\":\"a long corridor\"}",
-        "--url",
-        &url,
-        "--token",
-        &cluster.file.token,
-    ]);
-    assert!(expect_exit(&tags, 65).contains("tags"));
+    let set_tags = ["device", "twin", "listener", "--tags", r#"{"place":"a long corridor"}"#];
+    assert!(expect_exit(&by_url(&cluster, 1, &set_tags), 65).contains("tags"));
 
     // An invalid file is rejected as a whole, with line and key, and the current configuration stays in effect.
     configure(
@@ -170,33 +151,14 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
         refusal.contains("node.toml:") && refusal.contains("unknown key"),
         "{refusal}"
     );
-    let again = holdfast(&[
-        "device",
-        "twin",
-        "listener",
-        "--tags",
-        "{\"place\":\"a long corridor\"}",
-        "--url",
-        &url,
-        "--token",
-        &cluster.file.token,
-    ]);
+    let again = by_url(&cluster, 1, &set_tags);
     assert_eq!(again.status.code(), Some(65), "the previous limit should still apply");
 
     // The reload command reports the same error.
-    let refused = holdfast(&["cluster", "reload", "--url", &url, "--token", &cluster.file.token]);
+    let refused = by_url(&cluster, 1, &["cluster", "reload"]);
     assert!(expect_exit(&refused, 65).contains("limits.hartbeat: unknown key"));
     configure(&cluster, 1, "hartbeat = 1", "");
-    let applied = holdfast(&[
-        "cluster",
-        "reload",
-        "--url",
-        &url,
-        "--token",
-        &cluster.file.token,
-        "--output",
-        "json",
-    ]);
+    let applied = by_url(&cluster, 1, &["cluster", "reload", "--output", "json"]);
     let report: Value = serde_json::from_slice(&applied.stdout).expect("JSON");
     assert_eq!(
         report["nodes"][0]["changed"][0]["key"], "limits.tags_bytes_max",
@@ -208,17 +170,11 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
     );
 
     // The connection from before the reloads is still open.
-    let patch = holdfast(&[
-        "device",
-        "twin",
-        "listener",
-        "--desired",
-        "{\"lit\":true}",
-        "--url",
-        &url,
-        "--token",
-        &cluster.file.token,
-    ]);
+    let patch = by_url(
+        &cluster,
+        1,
+        &["device", "twin", "listener", "--desired", "{\"lit\":true}"],
+    );
     expect_exit(&patch, 0);
     let mut rest = String::new();
     std::io::Read::read_to_string(&mut subscriber_output, &mut rest).expect("text");
@@ -229,17 +185,14 @@ fn reload_applies_valid_changes_and_rejects_invalid_files() {
 fn log_filter_changes_immediately_and_expires() {
     let cluster = TestCluster::up(1);
     let filter = |view: Value| view["nodes"][0]["filter"].as_str().expect("a filter").to_owned();
-    let configured = filter(json(&cluster, &["log", "level"]));
-    json(&cluster, &["log", "level", "--filter", "trace"]);
+    let configured = filter(cluster.run_json(&["log", "level"]));
+    cluster.run_json(&["log", "level", "--filter", "trace"]);
     eventually_true("trace lines appear", TIMEOUT, || cluster.log_contains(1, "TRACE"));
-    assert_eq!(filter(json(&cluster, &["log", "level", "--reset"])), configured);
-    let temporary = json(
-        &cluster,
-        &["log", "level", "--filter", "info,cluster=debug", "--for", "1s"],
-    );
+    assert_eq!(filter(cluster.run_json(&["log", "level", "--reset"])), configured);
+    let temporary = cluster.run_json(&["log", "level", "--filter", "info,cluster=debug", "--for", "1s"]);
     assert!(temporary["nodes"][0]["until"].is_string(), "{temporary}");
     eventually_true("the configured filter is back", TIMEOUT, || {
-        filter(json(&cluster, &["log", "level"])) == configured
+        filter(cluster.run_json(&["log", "level"])) == configured
     });
     eventually_true("the restored filter is logged", TIMEOUT, || {
         cluster.log_contains(1, "restored the configured log filter")
@@ -247,7 +200,7 @@ fn log_filter_changes_immediately_and_expires() {
     let dir = cluster.dir().to_str().expect("text");
     let bad = holdfast(&["log", "level", "--filter", "x=y=z", "--dir", dir]);
     assert!(expect_exit(&bad, 65).contains("x=y=z"));
-    assert_eq!(filter(json(&cluster, &["log", "level"])), configured);
+    assert_eq!(filter(cluster.run_json(&["log", "level"])), configured);
     let lines = holdfast(&["log", "lines", "--dir", dir]);
     assert!(expect_exit(&lines, 0).contains("restored the configured log filter"));
 }
@@ -306,17 +259,8 @@ fn support_bundle_tolerates_a_down_node_and_has_no_secrets() {
         65,
     );
     let second = work_dir.path().join("second.tar.gz");
-    let url = format!("http://{}", cluster.node(2).http);
-    let arguments = [
-        "support-bundle",
-        "--url",
-        &url,
-        "--token",
-        &cluster.file.token,
-        "--file",
-        second.to_str().unwrap(),
-    ];
-    expect_exit(&holdfast(&arguments), 0);
+    let arguments = ["support-bundle", "--file", second.to_str().unwrap()];
+    expect_exit(&by_url(&cluster, 2, &arguments), 0);
     let files = unpack(&second, work_dir.path());
     assert!(names(&files).contains(&"nodes/1/metrics.txt") && names(&files).contains(&"nodes/2/recent.log"));
     assert_no_secrets(&cluster, &files);
@@ -339,26 +283,11 @@ fn unpack(archive: &Path, work_dir: &Path) -> Vec<(String, Vec<u8>)> {
         .expect("one directory")
         .expect("read")
         .path();
-    let mut files = Vec::new();
-    collect(&root, &root, &mut files);
+    let name = |path: &Path| path.strip_prefix(&root).expect("below").display().to_string();
+    let files = tools::files_below(&root).into_iter();
     files
-}
-
-fn collect(root: &Path, dir: &Path, files: &mut Vec<(String, Vec<u8>)>) {
-    for entry in fs::read_dir(dir).expect("read") {
-        let path = entry.expect("read").path();
-        if path.is_dir() {
-            collect(root, &path, files);
-        } else {
-            let name = path
-                .strip_prefix(root)
-                .expect("below")
-                .to_str()
-                .expect("text")
-                .to_owned();
-            files.push((name, fs::read(&path).expect("read")));
-        }
-    }
+        .map(|path| (name(&path), fs::read(&path).expect("read")))
+        .collect()
 }
 
 fn names(files: &[(String, Vec<u8>)]) -> Vec<&str> {
@@ -413,14 +342,8 @@ fn an_upgrade_to_a_file_that_cannot_run_stops_no_node() {
 #[test]
 fn a_node_is_drained_by_address() {
     let cluster = TestCluster::up(3);
-    let url = format!("http://{}", cluster.node(1).http);
     let drain = |verb: &str, more: &[&str]| {
-        let arguments = [
-            &["cluster", verb, "2", "--url", &url, "--token", &cluster.file.token][..],
-            more,
-        ]
-        .concat();
-        expect_exit(&holdfast(&arguments), 0);
+        expect_exit(&by_url(&cluster, 1, &[&["cluster", verb, "2"], more].concat()), 0);
     };
     drain("drain", &[]);
     let led = |id| {

@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use holdfast_tests::clients::eventually;
 use holdfast_tests::clients::tls_cluster::TlsOnlyCluster;
+use holdfast_tests::clients::wait_until;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -73,9 +73,7 @@ fn await_messages(cluster: &TlsOnlyCluster, count: u64) {
         let seq = |name: &str| device["telemetry"][name].as_u64().unwrap();
         seq("last_seq") >= seq("first_seq") + count
     };
-    eventually("a device has sent", || {
-        cluster.devices().iter().any(has_sent).then_some(())
-    });
+    wait_until("a device has sent", || cluster.devices().iter().any(has_sent));
 }
 
 #[test]
@@ -99,13 +97,7 @@ fn load_test_creates_and_deletes_only_its_own_devices() {
     cluster.expect(0, "sim audit kept");
     // A real device takes over one ID.
     cluster.expect(0, &format!("device keys lamp-5 --generate {target}"));
-    let real_device = || {
-        cluster
-            .http()
-            .get("/api/v1/devices/lamp-5/credentials")
-            .expect(200)
-            .json()
-    };
+    let real_device = || cluster.http().get_json("/api/v1/devices/lamp-5/credentials");
     let before = real_device();
     assert!(cluster.expect(0, "sim clean kept").contains("18 devices deleted"));
     let refused = cluster.expect(65, &format!("sim run short.toml {target} --out conflict"));
@@ -125,7 +117,7 @@ fn killed_load_test_deletes_its_devices_and_can_be_resumed() {
     let run = cluster.spawn(&format!("sim run long.toml {target} --out run"));
     await_messages(&cluster, 15);
     drop(run);
-    eventually("the devices are deleted", || cluster.devices().is_empty().then_some(()));
+    wait_until("the devices are deleted", || cluster.devices().is_empty());
     let before = read_json(&cluster, "run/audit.json");
 
     let mut resumed = cluster.spawn(&format!("sim run run --resume --token {}", cluster.token()));
@@ -152,7 +144,7 @@ fn drill_injects_faults_and_deletes_its_devices_even_if_it_is_killed() {
     fs::write(cluster.path("drill.toml"), DRILL.replace("\"4s\"", "\"5m\"") + drain).unwrap();
     let drill = cluster.spawn("chaos run drill.toml --dir plant --out killed");
     let has_state = |state: &str| cluster.http().get("/api/v1/cluster").json()["nodes"][2]["state"] == state;
-    eventually("node 3 is drained", || has_state("draining").then_some(()));
+    wait_until("node 3 is drained", || has_state("draining"));
     let status = cluster.expect(0, &format!("chaos status {target} --output json"));
     let status: Value = serde_json::from_str(&status).unwrap();
     assert!(status["leases"][0].is_string(), "{status}");
@@ -161,8 +153,8 @@ fn drill_injects_faults_and_deletes_its_devices_even_if_it_is_killed() {
     kill(agent, Signal::SIGSTOP).unwrap();
     drop(drill);
     kill(agent, Signal::SIGKILL).unwrap();
-    eventually("the cleanup is complete", || {
-        (has_state("up") && cluster.devices().is_empty()).then_some(())
+    wait_until("the cleanup is complete", || {
+        has_state("up") && cluster.devices().is_empty()
     });
     cluster.expect(0, &format!("chaos heal {target}"));
     cluster.expect(0, &format!("chaos inject link.latency --with ms=5 --for 1s {target}"));

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use holdfast_tests::clients::deploy;
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, holdfast_ok, DevCluster};
 use holdfast_tests::clients::raw::{self, RawMqttClient};
 use serde_json::Value;
 
@@ -45,14 +45,8 @@ fn assert_names_retained(list: &str, found: &PublicNames) {
     );
 }
 
-fn output(args: &[&str]) -> String {
-    let (code, text) = exit_and_output(&holdfast(args));
-    assert_eq!(code, 0, "{args:?}: {text}");
-    text
-}
-
 fn json(args: &[&str]) -> Value {
-    serde_json::from_str(&output(args)).unwrap()
+    serde_json::from_str(&holdfast_ok(args)).unwrap()
 }
 
 /// Collects all commands, options, values, argument counts and environment variables from the help text. Value
@@ -60,7 +54,7 @@ fn json(args: &[&str]) -> Value {
 fn commands(path: &[&str], names: &mut PublicNames) {
     let at = [&["holdfast"], path].concat().join(" ");
     names.insert(at.clone());
-    let help = output(&[path, &["-h"]].concat());
+    let help = holdfast_ok(&[path, &["-h"]].concat());
     let mut section = "";
     // A description may continue on further lines, indented to the description column.
     let mut entries: Vec<(&str, &str, String)> = Vec::new();
@@ -160,7 +154,7 @@ fn commands_and_exit_codes_are_stable() {
     commands(&[], &mut names);
     hidden_aliases(&mut names);
     assert_names_retained("commands", &names);
-    let help = output(&["--help"]).replace('\n', " ");
+    let help = holdfast_ok(&["--help"]).replace('\n', " ");
     let codes = help
         .split_once("Exit codes: ")
         .expect("the help should list the exit codes")

@@ -3,13 +3,13 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use chaos::process::ChildGuard;
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast};
+use holdfast_tests::clients::dev::{binary, exit_and_output, expect_exit, free_ports, holdfast};
+use holdfast_tests::clients::mosquitto::TestMosquitto;
 use serde_json::Value;
 
 const PASS: i32 = 0;
@@ -18,40 +18,6 @@ const BAD_INPUT: i32 = 65;
 const UNAVAILABLE: i32 = 69;
 const DISK: i32 = 74;
 const HARNESS: i32 = 75;
-
-/// Debian's mosquitto on a dedicated port.
-struct MosquittoProcess {
-    _child: ChildGuard,
-    address: SocketAddr,
-    _dir: tempfile::TempDir,
-}
-
-impl MosquittoProcess {
-    fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let address: SocketAddr = format!("127.0.0.1:{}", free_ports(1)).parse().unwrap();
-        let config = dir.path().join("m.conf");
-        let text = format!(
-            "listener {} 127.0.0.1\nallow_anonymous true\nmax_inflight_messages 1000\n",
-            address.port()
-        );
-        fs::write(&config, text).unwrap();
-        let child = Command::new("/usr/sbin/mosquitto")
-            .arg("-c")
-            .arg(&config)
-            .stderr(Stdio::null())
-            .spawn();
-        let broker = Self {
-            _child: ChildGuard(child.expect("failed to start Debian's mosquitto")),
-            address,
-            _dir: dir,
-        };
-        test_wait::until("mosquitto listens", Duration::from_secs(20), || {
-            TcpStream::connect(address).is_ok()
-        });
-        broker
-    }
-}
 
 const SMALL: &str = "name = \"small\"\nseed = 5\n[target]\nmqtt = [\"127.0.0.1:1\"]\n[run]\nconnect_rate = 1000\n\
      [[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 20\nrate = 200\nprotocols = { mqtt5 = 1, mqtt311 = 1 }\n\
@@ -165,7 +131,7 @@ fn unreachable_target_exits_as_unavailable() {
 /// Two workers run a scenario's telemetry against a third-party broker as one fleet, with one history and one report.
 #[test]
 fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
-    let broker = MosquittoProcess::start();
+    let broker = TestMosquitto::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let address = broker.address.to_string();
@@ -225,7 +191,7 @@ fn mosquitto_is_driven_by_two_workers_as_one_fleet() {
 
 #[test]
 fn violated_threshold_fails_the_run_and_junit_report() {
-    let broker = MosquittoProcess::start();
+    let broker = TestMosquitto::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let file = write(
@@ -251,7 +217,7 @@ fn violated_threshold_fails_the_run_and_junit_report() {
 /// served during the run.
 #[test]
 fn an_interrupted_run_writes_its_report() {
-    let broker = MosquittoProcess::start();
+    let broker = TestMosquitto::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     // These thresholds are evaluated only for complete runs.
@@ -305,7 +271,7 @@ fn scrape_acked(address: &str) -> Option<u64> {
 /// If the history's disk is full, sending stops, the report is written, and the exit code indicates a disk error.
 #[test]
 fn full_history_disk_stops_the_run_with_a_report() {
-    let broker = MosquittoProcess::start();
+    let broker = TestMosquitto::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let file = write(
@@ -320,8 +286,7 @@ fn full_history_disk_stops_the_run_with_a_report() {
         out.display(),
         broker.address
     );
-    let (code, text) = exit_and_output(&Command::new("bash").args(["-c", &script]).output().unwrap());
-    assert_eq!(code, DISK, "{text}");
+    let text = expect_exit(&Command::new("bash").args(["-c", &script]).output().unwrap(), DISK);
     assert!(text.contains("failed to write the history"), "{text}");
     assert!(out.join("report.html").exists(), "{text}");
 }
@@ -330,7 +295,7 @@ fn full_history_disk_stops_the_run_with_a_report() {
 /// is a single run.
 #[test]
 fn killed_simulator_can_be_resumed() {
-    let broker = MosquittoProcess::start();
+    let broker = TestMosquitto::start();
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("out");
     let file = write(dir.path(), &SMALL.replace("\"3s\"", "\"12s\""));

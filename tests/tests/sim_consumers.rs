@@ -5,12 +5,10 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use chaos::process::ChildGuard;
-use holdfast_tests::clients::dev::{exit_and_output, free_ports, holdfast};
-use holdfast_tests::harness::{eventually_true, TestCluster};
+use holdfast_tests::clients::dev::{expect_exit, free_ports, holdfast};
+use holdfast_tests::clients::mosquitto::TestMosquitto;
+use holdfast_tests::harness::TestCluster;
 use holdfast_tests::sim::{drive_connected_and, evaluate};
 use serde_json::{json, Value};
 use simulator::report::{SimulatorReport, SimulatorVerdict};
@@ -27,28 +25,11 @@ fn run(dir: &Path, text: &str, args: &[&str], expected: i32) -> (SimulatorReport
     let (file, out) = (dir.join("s.toml"), dir.join("out"));
     fs::write(&file, text).unwrap();
     let command = ["sim", "run", file.to_str().unwrap(), "--out", out.to_str().unwrap()];
-    let (code, output) = exit_and_output(&holdfast(&[&command, args].concat()));
-    assert_eq!(code, expected, "{output}");
+    let output = expect_exit(&holdfast(&[&command, args].concat()), expected);
     (
         serde_json::from_slice(&fs::read(out.join("report.json")).unwrap()).unwrap(),
         output,
     )
-}
-
-fn mosquitto() -> (ChildGuard, SocketAddr) {
-    let address = SocketAddr::from(([127, 0, 0, 1], free_ports(1)));
-    let mut config = tempfile::NamedTempFile::new().unwrap();
-    writeln!(config, "listener {} 127.0.0.1\nallow_anonymous true", address.port()).unwrap();
-    let child = Command::new("/usr/sbin/mosquitto")
-        .arg("-c")
-        .arg(config.path())
-        .stderr(Stdio::null())
-        .spawn();
-    let child = ChildGuard(child.unwrap());
-    eventually_true("mosquitto listens", Duration::from_secs(30), || {
-        TcpStream::connect(address).is_ok()
-    });
-    (child, address)
 }
 
 /// A proxy that changes the topic of every Nth publish, which the broker then acknowledges and delivers to no client.
@@ -108,7 +89,9 @@ fn assert_all_received(report: &SimulatorReport, consumers: usize) {
 
 #[test]
 fn mosquitto_delivers_the_messages_of_several_workers() {
-    let ((_broker, address), dir) = (mosquitto(), tempfile::tempdir().unwrap());
+    let broker = TestMosquitto::start();
+    let address = broker.address;
+    let dir = tempfile::tempdir().unwrap();
     let rest = "consumer = [{ protocol = 'mqtt' }, { protocol = 'mqtt', count = 3 }]\n\
                 thresholds = { end_to_end_p99 = '1m', consumer_duplicates_max = 0 }";
     let args = ["--broker", "--mqtt", &address.to_string(), "--workers", "2"];
@@ -123,7 +106,9 @@ fn mosquitto_delivers_the_messages_of_several_workers() {
 #[test]
 fn broker_that_acknowledges_and_discards_fails() {
     let check = |protocols: &str, every: u64| {
-        let ((_broker, address), dir) = (mosquitto(), tempfile::tempdir().unwrap());
+        let broker = TestMosquitto::start();
+        let address = broker.address;
+        let dir = tempfile::tempdir().unwrap();
         let text = scenario(protocols, "3s", "[run]\ndrain = '5s'\n[[consumer]]\nprotocol = 'mqtt'");
         let args = ["--broker", "--mqtt", &discarding_proxy(address, every).to_string()];
         let (report, output) = run(dir.path(), &text, &args, 1);

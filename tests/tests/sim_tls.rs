@@ -2,11 +2,11 @@
 //! Runs the simulator over TLS, with device authentication and tenants, against real clusters and their CA.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{exit_and_output, holdfast, holdfast_ok, init_ca, DevCluster};
+use holdfast_tests::clients::tools::write_secret;
 use holdfast_tests::harness::count;
 use holdfast_tests::sim::{assert_passed, drive, drive_connected_and, evaluate, operations};
 use simulator::drive::tls::{TlsClientFactory, TlsSpec};
@@ -17,11 +17,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Base64 of 32 bytes.
 const GROUP_KEY: &str = "YWJjZGVmZ2hpamtsbW5vcHFyc3R1dnd4eXowMTIzNDU=";
-
-fn write_secret(path: &Path, text: &str) {
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
-}
 
 fn scenario(cluster: &DevCluster, tls: &str, fleet: &str, phases: &str) -> String {
     format!(
@@ -102,12 +97,10 @@ fn devices_authenticate_with_client_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let ca = dir.path().join("ca");
     let ca = ca.to_str().unwrap();
-    let (code, output) = exit_and_output(&holdfast(&["cert", "init", "--cluster", "fleet", "--dir", ca]));
-    assert_eq!(code, 0, "{output}");
+    holdfast_ok(&["cert", "init", "--cluster", "fleet", "--dir", ca]);
     for number in 1..=3 {
         let id = format!("tls-shown-{number}");
-        let (code, output) = exit_and_output(&holdfast(&["cert", "issue", "--device", &id, "--dir", ca]));
-        assert_eq!(code, 0, "{output}");
+        holdfast_ok(&["cert", "issue", "--device", &id, "--dir", ca]);
     }
     let with = |name: &str, count| {
         fleet(
@@ -138,15 +131,7 @@ fn untrusted_server_gives_a_clear_error() {
     let cluster = DevCluster::shared(1);
     let dir = tempfile::tempdir().unwrap();
     let ca = dir.path().join("ca");
-    let (code, output) = exit_and_output(&holdfast(&[
-        "cert",
-        "init",
-        "--cluster",
-        "other",
-        "--dir",
-        ca.to_str().unwrap(),
-    ]));
-    assert_eq!(code, 0, "{output}");
+    init_ca("other", &ca);
     let file = dir.path().join("s.toml");
     let other = ca.join("ca.pem");
     let (other, own) = (other.to_str().unwrap(), cluster.file().ca);
@@ -238,14 +223,10 @@ fn root_rotation_keeps_devices_connected() {
             .map_err(|error| error.to_string())
     };
     let cert = |arguments: &[&str]| {
-        let (code, output) = exit_and_output(&holdfast(
-            &[&["cert"], arguments, &["--dir", ca.to_str().unwrap()]].concat(),
-        ));
-        assert_eq!(code, 0, "{arguments:?}: {output}");
+        holdfast_ok(&[&["cert"], arguments, &["--dir", ca.to_str().unwrap()]].concat());
     };
     let reload = || {
-        let (code, output) = cluster.run(&["reload"]);
-        assert_eq!(code, 0, "{output}");
+        cluster.cli_ok(&["cluster", "reload"]);
     };
     let rotate = || {
         // 1: a new root signs, and both are trusted. 2: clients with either bundle trust the nodes.
@@ -294,28 +275,10 @@ fn fleet_reconnects_after_root_rotation() {
     const DEVICES: u32 = 12;
     let cluster = DevCluster::up(1);
     let dir = tempfile::tempdir().unwrap();
-    let ca = cluster.file().ca.parent().unwrap().to_owned();
     let rotate = || {
-        let node = cluster.node(1);
-        let cert = |arguments: &[&str]| {
-            let location = ["--dir", ca.to_str().unwrap()];
-            let (code, output) = exit_and_output(&holdfast(&[&["cert"], arguments, &location].concat()));
-            assert_eq!(code, 0, "{arguments:?}: {output}");
-        };
-        cert(&["rotate"]);
-        let out = node.dir.to_str().unwrap();
-        cert(&[
-            "issue",
-            "--node",
-            "1",
-            "--name",
-            "localhost",
-            "--ip",
-            "127.0.0.1",
-            "--out",
-            out,
-        ]);
-        cert(&["rotate", "--finish"]);
+        cluster.cert(&["rotate"]);
+        cluster.reissue_certificate(1);
+        cluster.cert(&["rotate", "--finish"]);
         cluster.kill(1);
         cluster.start(1);
     };
@@ -348,8 +311,7 @@ fn tenant_fleets_with_the_same_ids_are_isolated() {
     let cluster = DevCluster::shared(1);
     let location = cluster.path().to_str().unwrap();
     for tenant in ["acme", "zeta"] {
-        let (code, output) = exit_and_output(&holdfast(&["tenant", "create", tenant, "--dir", location]));
-        assert_eq!(code, 0, "{output}");
+        holdfast_ok(&["tenant", "create", tenant, "--dir", location]);
     }
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("group.key");

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use holdfast_tests::clients::dev::{binary, exit_and_output, DevCluster};
+use holdfast_tests::clients::dev::{binary, exit_and_output, expect_exit, DevCluster};
 use holdfast_tests::harness::eventually_true;
 use nix::sys::signal::{kill, Signal};
 use nix::unistd::Pid;
@@ -106,15 +106,11 @@ fn failed_job_and_method_calls_fail_the_run() {
 #[test]
 fn capacity_search_names_the_quota() {
     let cluster = DevCluster::up(1);
-    let mut quota = Command::new(binary());
-    quota.args(["tenant", "update", "default", "--max-messages-per-sec", "60", "--dir"]);
-    let (code, text) = exit_and_output(&quota.arg(cluster.path()).output().unwrap());
-    assert_eq!(code, 0, "{text}");
+    cluster.cli_ok(&["tenant", "update", "default", "--max-messages-per-sec", "60"]);
     let scenario = ScenarioDirectory::new(6, "[run]\ndrain = '1s'\n[thresholds]\nlatency_p50 = '1s'\n");
     let mut command = scenario.command("capacity", &cluster);
     command.args(["--start-factor", "3", "--precision", "100"]);
-    let (code, text) = exit_and_output(&command.output().unwrap());
-    assert_eq!(code, 0, "{text}");
+    let text = expect_exit(&command.output().unwrap(), 0);
     let report: Value = scenario.out().read_json("capacity.json").unwrap();
     assert!(
         report["capacity"]["offered_per_second"].as_f64().unwrap() < 100.0,
@@ -145,10 +141,7 @@ fn invalid_job_is_rejected_before_the_load() {
 #[test]
 fn exhausted_device_quota_is_reported_before_the_load() {
     let cluster = DevCluster::up(1);
-    let mut quota = Command::new(binary());
-    quota.args(["tenant", "update", "default", "--max-devices", "1", "--dir"]);
-    let (code, text) = exit_and_output(&quota.arg(cluster.path()).output().unwrap());
-    assert_eq!(code, 0, "{text}");
+    cluster.cli_ok(&["tenant", "update", "default", "--max-devices", "1"]);
     let fleet = "[[fleet]]\nname = 'b'\nprofile = 'p'\ncount = 500\n\
                  credentials = { group_key_env = 'KEY', register = true }";
     let scenario = ScenarioDirectory::new(9, fleet);

@@ -12,16 +12,16 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use chaos::process::ChildGuard;
-use holdfast_tests::clients::dev::{binary, exit_and_output, free_ports, holdfast, DevCluster};
+use holdfast_tests::clients::dev::{binary, free_ports, holdfast_ok, DevCluster};
 use holdfast_tests::clients::http::TestHttpClient;
 use holdfast_tests::clients::raw::{self, RawMqttClient};
-use holdfast_tests::clients::{deploy, eventually};
+use holdfast_tests::clients::tools::write_secret;
+use holdfast_tests::clients::{deploy, eventually, wait_until};
 use holdfast_tests::harness::eventually_true;
 use serde_json::Value;
 
@@ -170,8 +170,7 @@ impl StoredDataNode {
     }
 
     fn command(&self, args: &[&str]) {
-        let (code, output) = exit_and_output(&holdfast(&[args, &["--url", &self.url, "--token", TOKEN]].concat()));
-        assert_eq!(code, 0, "{args:?}: {output}");
+        holdfast_ok(&[args, &["--url", &self.url, "--token", TOKEN]].concat());
     }
 
     /// Creates the data of feature level 1: jobs, configurations, rules, alarms, firmware, routes and consumer offsets.
@@ -184,7 +183,7 @@ impl StoredDataNode {
         };
         let send = |device: &str, body: &str| {
             let path = format!("/api/v1/devices/{device}/telemetry");
-            assert!(self.http.send("POST", &path, &[], body).status < 300);
+            assert!(self.http.post(&path, body).status < 300);
         };
         for device in ["pump", "boiler"] {
             self.command(&["device", "create", device]);
@@ -245,7 +244,7 @@ impl StoredDataNode {
     fn fill(&self) {
         let key = "bm90IGEgc2VjcmV0IHRoYXQgbWF0dGVycyBhdCBhbGw=";
         let keys = format!(r#""primary_key":"{key}","secondary_key":"{key}""#);
-        let set = |method, path: &str, tenant, body: &str| {
+        let set_in = |method, path: &str, tenant, body: &str| {
             let response = self
                 .http
                 .send(method, &format!("/api/v1/{path}"), &[("Holdfast-Tenant", tenant)], body);
@@ -255,28 +254,28 @@ impl StoredDataNode {
                 String::from_utf8_lossy(&response.body)
             );
         };
+        let set = |method, path: &str, body: &str| set_in(method, path, "default", body);
         set(
             "POST",
             "tenants",
-            "default",
             r#"{"name":"acme","hosts":["acme.example"],"quota":{"devices":9}}"#,
         );
-        eventually("the tenant is known", || {
+        wait_until("the tenant is known", || {
             let response = self
                 .http
                 .send("GET", "/api/v1/devices", &[("Holdfast-Tenant", "acme")], "");
-            (response.status == 200).then_some(())
+            response.status == 200
         });
         for tenant in ["default", "acme"] {
-            set("PUT", "devices/lamp", tenant, "{}");
-            set(
+            set_in("PUT", "devices/lamp", tenant, "{}");
+            set_in(
                 "PATCH",
                 "devices/lamp/twin",
                 tenant,
                 r#"{"tags":{"größe":[1,null,2.5]},"desired":{"lit":true}}"#,
             );
-            set("POST", "devices/lamp/telemetry", tenant, r#"{"t":21.5}"#);
-            set(
+            set_in("POST", "devices/lamp/telemetry", tenant, r#"{"t":21.5}"#);
+            set_in(
                 "PUT",
                 "enrollments/line-7",
                 tenant,
@@ -288,30 +287,26 @@ impl StoredDataNode {
         set(
             "POST",
             "devices/lamp/messages",
-            "default",
             r#"{"message_id":"blink","payload":3,"properties":{"a":"b"}}"#,
         );
         set(
             "POST",
             "devices/lamp/messages",
-            "default",
             r#"{"message_id":"late","payload":1,"ttl_secs":1}"#,
         );
-        set("PUT", "devices/fan", "default", r#"{"status":"disabled"}"#);
+        set("PUT", "devices/fan", r#"{"status":"disabled"}"#);
         set(
             "PUT",
             "devices/fan/credentials",
-            "default",
             &format!(r#"{{"type":"keys",{keys}}}"#),
         );
-        set("PUT", "devices/meter", "default", r#"{"gateway":"lamp"}"#);
-        set("PUT", "devices/gone", "default", "{}");
-        set("DELETE", "devices/gone", "default", "");
-        set("PUT", "policies/iothubowner", "default", &format!("{{{keys}}}"));
+        set("PUT", "devices/meter", r#"{"gateway":"lamp"}"#);
+        set("PUT", "devices/gone", "{}");
+        set("DELETE", "devices/gone", "");
+        set("PUT", "policies/iothubowner", &format!("{{{keys}}}"));
         set(
             "POST",
             "tokens",
-            "default",
             r#"{"name":"ingest","role":"developer","ttl_secs":31622400}"#,
         );
         let (mut client, _) = self.open_persistent_session();
@@ -321,17 +316,16 @@ impl StoredDataNode {
         set(
             "POST",
             "devices/sleeper/messages",
-            "default",
             r#"{"message_id":"wake","payload":"up"}"#,
         );
         // Earlier writes are flushed to the state store; later ones are only in the log.
-        set("POST", "cluster/nodes/1/flush", "default", "");
+        set("POST", "cluster/nodes/1/flush", "");
         eventually("a message expires", || {
             let dead = self.http.get("/api/v1/devices/lamp/messages/dead").json();
             dead["items"].get(0).cloned()
         });
-        set("POST", "devices/meter/telemetry", "default", r#"{"kWh":1}"#);
-        set("PATCH", "devices/fan/twin", "default", r#"{"desired":{"speed":2}}"#);
+        set("POST", "devices/meter/telemetry", r#"{"kWh":1}"#);
+        set("PATCH", "devices/fan/twin", r#"{"desired":{"speed":2}}"#);
     }
 }
 
@@ -350,12 +344,8 @@ fn tar(args: &[&str], archive: &Path, dir: &Path) {
 fn create_archive(name: &str) {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("node.toml"), CONFIG).unwrap();
-    fs::write(
-        dir.path().join("root_key"),
-        "bm90IGEgc2VjcmV0IHRoYXQgbWF0dGVycyBhdCBhbGw=",
-    )
-    .unwrap();
-    fs::set_permissions(dir.path().join("root_key"), fs::Permissions::from_mode(0o600)).unwrap();
+    let root_key = "bm90IGEgc2VjcmV0IHRoYXQgbWF0dGVycyBhdCBhbGw=";
+    write_secret(&dir.path().join("root_key"), root_key);
     let node = StoredDataNode::start(dir.path());
     node.fill_fleet_features();
     node.fill();
@@ -456,8 +446,7 @@ fn restore(release: &Path, stored: &BTreeMap<String, Value>) {
     ];
     let options = options.iter().flat_map(|(name, value)| [*name, value.as_str()]);
     let args: Vec<&str> = ["backup", "restore"].into_iter().chain(options).collect();
-    let (code, output) = exit_and_output(&holdfast(&args));
-    assert_eq!(code, 0, "{output}");
+    holdfast_ok(&args);
     let cluster = DevCluster::start_in(dir, &[("HOLDFAST_RETENTION_TELEMETRY_AGE", "3650d")]);
     let (http, mut found) = (cluster.http(1), Vec::new());
     for (name, before) in stored {
@@ -512,15 +501,9 @@ fn level_is_raised_on_request(release: &str, level: u64) {
         Some(levels().1).filter(|supported| *supported > level)
     });
     assert_eq!(levels(), (level, supported));
-    let raised = node
-        .http
-        .send("POST", "/api/v1/cluster/level", &[], "")
-        .expect(200)
-        .json();
+    let raised = node.http.post("/api/v1/cluster/level", "").expect(200).json();
     assert_eq!(raised["level"], supported);
-    eventually("the node uses the new level", || {
-        (levels() == (supported, supported)).then_some(())
-    });
+    wait_until("the node uses the new level", || levels() == (supported, supported));
     node.publish(5, "lamp", "telemetry", "{}");
     drop(node);
     StoredDataNode::start(dir.path());
@@ -535,7 +518,7 @@ fn a_device_that_a_release_deleted_is_purged_after_the_upgrade() {
     let node = StoredDataNode::start(dir.path());
     let twin = node.http.get("/api/v1/devices/lamp/twin").json();
     eventually("the upgrade is finished", || {
-        let raised = node.http.send("POST", "/api/v1/cluster/level", &[], "");
+        let raised = node.http.post("/api/v1/cluster/level", "");
         raised.json()["level"].as_u64().filter(|level| *level >= 2)
     });
     let purged = || node.http.metric("holdfast_devices_purged_total");
@@ -544,11 +527,7 @@ fn a_device_that_a_release_deleted_is_purged_after_the_upgrade() {
     drop(node);
 
     let node = StoredDataNode::start(dir.path());
-    let created = node
-        .http
-        .send("PUT", "/api/v1/devices/gone", &[], "{}")
-        .expect(201)
-        .json();
+    let created = node.http.put("/api/v1/devices/gone", "{}").expect(201).json();
     assert!(created["version"].as_u64() > Some(2), "{created}");
     assert_eq!(
         node.http.get("/api/v1/devices/lamp/twin").json()["desired"],
@@ -588,11 +567,11 @@ fn routes_and_sessions_work_below_feature_level_2() {
     let webhook = TcpListener::bind(("127.0.0.1", node.mqtt.port() + 3)).unwrap();
     webhook.set_nonblocking(true).unwrap();
     let route = r#"{"feed":"telemetry","to":"nowhere"}"#;
-    assert!(http.send("PUT", "/api/v1/routes/all", &[], route).status < 300);
+    assert!(http.put("/api/v1/routes/all", route).status < 300);
     let skip_one_record = |refused: u64| {
         let good = format!("good-{refused}");
         for body in ["poison", good.as_str()] {
-            http.send("POST", "/api/v1/devices/pump/telemetry", &[], format!("{body:?}"))
+            http.post("/api/v1/devices/pump/telemetry", format!("{body:?}"))
                 .expect(201);
         }
         let mut delivered = String::new();
@@ -600,7 +579,7 @@ fn routes_and_sessions_work_below_feature_level_2() {
             while let Ok((stream, _)) = webhook.accept() {
                 delivered += &serve_webhook(&stream).unwrap_or_default();
             }
-            let route = http.get("/api/v1/routes/all").expect(200).json();
+            let route = http.get_json("/api/v1/routes/all");
             (delivered.contains(&good) && route["refused"] == refused && route["behind"] == 0).then_some(route)
         })
     };
@@ -609,14 +588,14 @@ fn routes_and_sessions_work_below_feature_level_2() {
     drop(SessionOptions::persistent("lake").subscribe(node.mqtt, TOKEN).unwrap());
     assert_eq!(skip_one_record(1)["dead_letters"], 0);
     assert_eq!(unstored(), 1.0);
-    let dead_letters = http.get("/api/v1/routes/all/dead-letters").expect(200).json();
+    let dead_letters = http.get_json("/api/v1/routes/all/dead-letters");
     assert_eq!(dead_letters["items"], serde_json::json!([]));
-    http.send("DELETE", "/api/v1/routes/pager", &[], "").expect(204);
+    http.delete("/api/v1/routes/pager").expect(204);
     assert_eq!(level()["used"], 1);
 
-    eventually("the node has registered", || (level()["spoken"] != 1).then_some(()));
-    http.send("POST", "/api/v1/cluster/level", &[], "").expect(200);
-    eventually("the level is raised", || (level()["used"] != 1).then_some(()));
+    wait_until("the node has registered", || level()["spoken"] != 1);
+    http.post("/api/v1/cluster/level", "").expect(200);
+    wait_until("the level is raised", || level()["used"] != 1);
     assert_eq!(skip_one_record(2)["dead_letters"], 1);
     assert_eq!(unstored(), 1.0);
     let mut resumed = SessionOptions::persistent("lake").subscribe(node.mqtt, TOKEN).unwrap();

@@ -1,64 +1,10 @@
 //! Tests the reference fleet against a third-party broker, Debian's mosquitto.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)]
 
-use std::io::Write;
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use holdfast_tests::clients::mosquitto::TestMosquitto;
 use holdfast_tests::witness::{FleetConfig, WitnessFleet, WitnessLoad, WitnessProgress, WitnessTiming};
-
-struct RestartableMosquitto {
-    child: Option<Child>,
-    config: std::path::PathBuf,
-    address: SocketAddr,
-}
-
-impl RestartableMosquitto {
-    fn start(name: &str) -> RestartableMosquitto {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let config = std::env::temp_dir().join(format!("holdfast-{name}-{}.conf", std::process::id()));
-        let mut file = std::fs::File::create(&config).unwrap();
-        writeln!(
-            file,
-            "listener {port} 127.0.0.1\nallow_anonymous true\nmax_inflight_messages 1000"
-        )
-        .unwrap();
-        let mut broker = RestartableMosquitto {
-            child: None,
-            config,
-            address: ([127, 0, 0, 1], port).into(),
-        };
-        broker.run();
-        broker
-    }
-
-    fn run(&mut self) {
-        let child = Command::new("/usr/sbin/mosquitto")
-            .arg("-c")
-            .arg(&self.config)
-            .stderr(Stdio::null())
-            .spawn();
-        self.child = Some(child.expect("failed to start Debian's mosquitto"));
-        test_wait::until("mosquitto listens", Duration::from_secs(10), || {
-            TcpStream::connect(self.address).is_ok()
-        });
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
-    }
-}
-
-impl Drop for RestartableMosquitto {
-    fn drop(&mut self) {
-        self.kill();
-        let _ = std::fs::remove_file(&self.config);
-    }
-}
 
 fn eventually(what: &str, condition: impl FnMut() -> bool) {
     test_wait::until(what, Duration::from_secs(120), condition);
@@ -68,7 +14,7 @@ fn eventually(what: &str, condition: impl FnMut() -> bool) {
 /// are resent.
 #[test]
 fn every_publish_is_acknowledged_once_across_a_broker_restart() {
-    let mut broker = RestartableMosquitto::start("restart");
+    let broker = TestMosquitto::start();
     let per_device = 2_000;
     let config = FleetConfig {
         endpoints: vec![broker.address],
@@ -88,8 +34,9 @@ fn every_publish_is_acknowledged_once_across_a_broker_restart() {
     eventually("timed out waiting for acknowledgements", || {
         WitnessProgress::read(&fleet.progress.acknowledged) > 5_000
     });
-    broker.kill();
-    broker.run();
+    let port = broker.address.port();
+    drop(broker);
+    let _restarted = TestMosquitto::start_on(port);
     let all = 20 * u64::from(per_device);
     eventually("timed out waiting for all acknowledgements", || {
         WitnessProgress::read(&fleet.progress.acknowledged) == all
@@ -108,7 +55,7 @@ fn every_publish_is_acknowledged_once_across_a_broker_restart() {
 /// An open-loop load keeps its rate and schedule despite the window.
 #[test]
 fn open_loop_load_follows_its_schedule() {
-    let broker = RestartableMosquitto::start("open");
+    let broker = TestMosquitto::start();
     let config = FleetConfig {
         endpoints: vec![broker.address],
         devices: 10,

@@ -35,6 +35,27 @@ pub fn exit_and_output(output: &Output) -> (i32, String) {
     )
 }
 
+/// Asserts the exit code, and returns stdout and stderr combined.
+#[track_caller]
+pub fn expect_exit(output: &Output, expected: i32) -> String {
+    let (code, text) = exit_and_output(output);
+    assert_eq!(code, expected, "{text}");
+    text
+}
+
+/// Runs a command that must succeed, and returns stdout and stderr combined.
+#[track_caller]
+pub fn holdfast_ok(args: &[&str]) -> String {
+    let (code, text) = exit_and_output(&holdfast(args));
+    assert_eq!(code, 0, "{args:?}: {text}");
+    text
+}
+
+/// Creates a certificate authority in `dir`.
+pub fn init_ca(cluster: &str, dir: &Path) {
+    holdfast_ok(&["cert", "init", "--cluster", cluster, "--dir", &dir.to_string_lossy()]);
+}
+
 /// Below the kernel's ephemeral port range.
 const PORTS: Range<u16> = 20_000..32_000;
 
@@ -186,19 +207,43 @@ impl DevCluster {
 
     /// Runs `holdfast cluster COMMAND … --dir`.
     pub fn run(&self, args: &[&str]) -> (i32, String) {
-        let mut all = vec!["cluster"];
-        all.extend_from_slice(args);
-        let dir = self.path().to_str().expect("temporary paths are text");
-        all.extend_from_slice(&["--dir", dir]);
-        exit_and_output(&holdfast(&all))
+        self.cli(&[&["cluster"], args].concat())
+    }
+
+    /// Runs `holdfast ARGUMENTS --dir`.
+    pub fn cli(&self, args: &[&str]) -> (i32, String) {
+        exit_and_output(&self.output(args))
+    }
+
+    /// Like [`Self::cli`], for a command that must succeed.
+    #[track_caller]
+    pub fn cli_ok(&self, args: &[&str]) -> String {
+        expect_exit(&self.output(args), 0)
+    }
+
+    /// Like [`Self::cli`], with stdout separate from stderr.
+    pub fn output(&self, args: &[&str]) -> Output {
+        holdfast(&[args, &["--dir", self.path().to_str().expect("a UTF-8 path")]].concat())
+    }
+
+    /// Runs `holdfast cert ARGUMENTS`, which must succeed, on the cluster's certificate authority.
+    pub fn cert(&self, args: &[&str]) {
+        let ca = self.path().join("ca");
+        holdfast_ok(&[&["cert"], args, &["--dir", ca.to_str().expect("a UTF-8 path")]].concat());
+    }
+
+    /// Replaces the certificate files of node `id`.
+    pub fn reissue_certificate(&self, id: usize) {
+        let out = format!("--out={}", self.node(id).dir.display());
+        let node = format!("--node={id}");
+        self.cert(&["issue", &node, "--name=localhost", "--ip=127.0.0.1", &out]);
     }
 
     /// Runs a command that must succeed against this cluster, and returns its JSON output.
+    #[track_caller]
     pub fn run_json(&self, arguments: &[&str]) -> serde_json::Value {
-        let dir = self.path().to_str().expect("a UTF-8 path");
-        let output = holdfast(&[arguments, &["--dir", dir, "--output", "json"]].concat());
-        let (code, text) = exit_and_output(&output);
-        assert_eq!(code, 0, "{arguments:?}: {text}");
+        let output = self.output(&[arguments, &["--output", "json"]].concat());
+        expect_exit(&output, 0);
         serde_json::from_slice(&output.stdout).expect("the output is JSON")
     }
 
@@ -233,8 +278,7 @@ impl DevCluster {
     /// # Panics
     /// If the node fails to restart.
     pub fn start(&self, id: usize) {
-        let (code, text) = self.run(&["start", &id.to_string()]);
-        assert_eq!(code, 0, "cluster start {id}: {text}");
+        self.cli_ok(&["cluster", "start", &id.to_string()]);
     }
 
     /// Resident memory of node `id` in bytes; 0 if it is not running.

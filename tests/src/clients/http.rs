@@ -117,13 +117,60 @@ impl TestHttpClient {
         self.send("GET", path, &[], "")
     }
 
+    /// The body of a response that must have status 200.
+    pub fn get_json(&self, path: &str) -> Value {
+        self.get(path).expect(200).json()
+    }
+
+    pub fn put(&self, path: &str, body: impl Into<Vec<u8>>) -> TestHttpResponse {
+        self.send("PUT", path, &[], body)
+    }
+
+    pub fn post(&self, path: &str, body: impl Into<Vec<u8>>) -> TestHttpResponse {
+        self.send("POST", path, &[], body)
+    }
+
+    pub fn patch(&self, path: &str, body: impl Into<Vec<u8>>) -> TestHttpResponse {
+        self.send("PATCH", path, &[], body)
+    }
+
+    pub fn delete(&self, path: &str) -> TestHttpResponse {
+        self.send("DELETE", path, &[], "")
+    }
+
+    /// Registers a device that must not exist yet, and returns its document.
+    pub fn register(&self, device: &str) -> Value {
+        self.put(&format!("/api/v1/devices/{device}"), "").expect(201).json()
+    }
+
+    /// Waits until the node listens and a GET of `path` returns `status`.
+    pub fn wait_for_status(&self, path: &str, status: u16) {
+        super::wait_until(&format!("{}{path} returns {status}", self.base), || {
+            let response = self.try_send(Method::GET, path, &[], Vec::new());
+            response.is_some_and(|response| response.status == status)
+        });
+    }
+
+    pub fn wait_ready(&self) {
+        self.wait_for_status("/readyz", 200);
+    }
+
+    /// Waits for a restore point after `time`, and returns it.
+    pub fn wait_restorable(&self, time: &str) -> String {
+        super::eventually("all writes so far are restorable", || {
+            let backup = self.get_json("/api/v1/backups");
+            let restorable = backup["restorable"].as_str()?;
+            (restorable > time).then(|| restorable.to_owned())
+        })
+    }
+
     /// Reads all telemetry of a device, page by page.
     pub fn telemetry(&self, device: &str) -> Vec<Value> {
         let mut items = Vec::new();
         let mut after = 0;
         loop {
             let path = format!("/api/v1/devices/{device}/telemetry?limit=1000&after_seq={after}");
-            let page = self.get(&path).expect(200).json();
+            let page = self.get_json(&path);
             items.extend(page["items"].as_array().expect("items").iter().cloned());
             match page["next"].as_u64() {
                 Some(next) => after = next,

@@ -12,6 +12,7 @@ pub mod inbox;
 pub mod kafka;
 pub mod kubernetes;
 pub mod lab;
+pub mod mosquitto;
 pub mod node;
 pub mod production_cluster;
 pub mod python;
@@ -31,4 +32,10 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// After [`WAIT_TIMEOUT`], with `what` describing the expected condition.
 pub fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     crate::harness::eventually(what, WAIT_TIMEOUT, || probe().ok_or_else(|| "no result".to_owned()))
+}
+
+/// Like [`eventually`], for a boolean condition.
+#[track_caller]
+pub fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    test_wait::eventually_true(what, WAIT_TIMEOUT, condition);
 }

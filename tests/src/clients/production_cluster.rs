@@ -3,7 +3,6 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -14,6 +13,7 @@ use tempfile::TempDir;
 
 use super::dev::{binary, free_ports};
 use super::http::TestHttpClient;
+use super::tools::{files_below, write_secret};
 
 /// One to seven initial members of a production cluster.
 pub struct ProductionCluster {
@@ -53,9 +53,7 @@ impl ProductionCluster {
                  [listen]\nmqtt = \"{mqtt}\"\nhttp = \"{http}\"\npeer = \"{peer}\"\n\n\
                  [security]\nmode = \"production\"\n{security}\n\n{more}\n"
             );
-            fs::write(cluster.config(id), text).expect("written");
-            let mode = fs::Permissions::from_mode(0o600);
-            fs::set_permissions(cluster.config(id), mode).expect("it holds secrets");
+            write_secret(&cluster.config(id), &text);
         }
         cluster
     }
@@ -144,24 +142,6 @@ impl ProductionCluster {
         self.ports(id)[0]
     }
 
-    /// Every file in the nodes' data directories.
-    pub fn files(&self) -> Vec<PathBuf> {
-        let mut found = Vec::new();
-        let mut pending: Vec<PathBuf> = self.ids().map(|id| self.data(id)).collect();
-        while let Some(dir) = pending.pop() {
-            let Ok(entries) = fs::read_dir(&dir) else { continue };
-            for entry in entries.flatten() {
-                let path = entry.path();
-                if path.is_dir() {
-                    pending.push(path);
-                } else {
-                    found.push(path);
-                }
-            }
-        }
-        found
-    }
-
     /// The data files that contain one of the texts.
     pub fn files_with(&self, texts: &[&[u8]]) -> Vec<PathBuf> {
         let contains_any = |path: &PathBuf| {
@@ -169,6 +149,7 @@ impl ProductionCluster {
             let has = |text: &&[u8]| memchr::memmem::find(&bytes, text).is_some();
             texts.iter().any(has)
         };
-        self.files().into_iter().filter(contains_any).collect()
+        let files = self.ids().flat_map(|id| files_below(&self.data(id)));
+        files.filter(contains_any).collect()
     }
 }

@@ -123,11 +123,18 @@ impl RawMqttClient {
     /// # Panics
     /// If the server rejects it.
     pub fn connected(address: SocketAddr, version: u8, id: &str) -> Self {
-        let mut raw = Self::open(address);
-        raw.send(&connect(version, id, 60));
-        let (first, body) = raw.next_packet().expect("a CONNACK");
-        assert_eq!((first, body[1]), (0x20, 0), "CONNACK of success expected: {body:?}");
+        let (code, raw) = Self::login(address, &connect(version, id, 60));
+        assert_eq!(code, 0, "the connection of {id} was rejected");
         raw
+    }
+
+    /// Sends the CONNECT packet `hello` on a new connection, and returns the code of the CONNACK.
+    pub fn login(address: SocketAddr, hello: &[u8]) -> (u8, Self) {
+        let mut raw = Self::open(address);
+        raw.send(hello);
+        let (first, body) = raw.next_packet().expect("a CONNACK");
+        assert_eq!(first, 0x20, "CONNACK expected: {body:?}");
+        (body[1], raw)
     }
 
     /// Ignores write errors: the server may have closed the connection, and its response shows why.
@@ -159,12 +166,8 @@ impl RawMqttClient {
     /// On timeout.
     pub fn next_packet(&mut self) -> Option<(u8, Vec<u8>)> {
         loop {
-            if let Some((first, header, length)) = parse_fixed_header(&self.input) {
-                if self.input.len() >= header + length {
-                    let body = self.input[header..header + length].to_vec();
-                    self.input.drain(..header + length);
-                    return Some((first, body));
-                }
+            if let Some(packet) = self.take_packet() {
+                return Some(packet);
             }
             if self.fill() == 0 {
                 return None;
@@ -199,15 +202,15 @@ impl RawMqttClient {
                 Err(_) => return None,
             }
         }
-        let Some((first, header, length)) = parse_fixed_header(&self.input) else {
-            return Some(None);
-        };
-        if self.input.len() < header + length {
-            return Some(None);
-        }
-        let body = self.input[header..header + length].to_vec();
+        Some(self.take_packet())
+    }
+
+    /// Removes the first packet from the input if it is complete.
+    fn take_packet(&mut self) -> Option<(u8, Vec<u8>)> {
+        let (first, header, length) = parse_fixed_header(&self.input)?;
+        let body = self.input.get(header..header + length)?.to_vec();
         self.input.drain(..header + length);
-        Some(Some((first, body)))
+        Some((first, body))
     }
 
     fn fill(&mut self) -> usize {

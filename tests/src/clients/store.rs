@@ -121,6 +121,16 @@ impl TestObjectStore {
         ]
     }
 
+    /// The environment variables that put a cluster's archive in this store.
+    pub fn archive_variables(&self) -> [(&'static str, String); 4] {
+        [
+            ("HOLDFAST_ARCHIVE_URL", self.backup_url("archive")),
+            ("HOLDFAST_ARCHIVE_ENDPOINT", self.endpoint()),
+            ("HOLDFAST_ARCHIVE_ACCESS_KEY_ID", KEY_ID.to_owned()),
+            ("HOLDFAST_ARCHIVE_SECRET_ACCESS_KEY", SECRET.to_owned()),
+        ]
+    }
+
     /// All objects under a prefix, sorted by name.
     pub fn objects(&self, prefix: &str) -> Vec<TestStoreObject> {
         let mut found = Vec::new();

@@ -28,9 +28,12 @@ use tempfile::TempDir;
 pub use test_wait::{as_soon_as, eventually, eventually_exceeds, eventually_true};
 
 use crate::clients::dev::free_ports;
+use crate::clients::http::TestHttpClient;
 
 /// The default of `cluster up`.
 pub const DEFAULT_SHARDS: u16 = 16;
+/// The environment variable that enables fault leases.
+pub const ALLOW_DRILLS: (&str, &str) = ("HOLDFAST_CHAOS_ALLOW_DRILLS", "true");
 /// Leaves ports for nodes that are added later.
 const PORTS_PER_CLUSTER: u16 = 100;
 
@@ -145,14 +148,6 @@ struct HarnessReplicaDigest {
     error: Option<String>,
 }
 
-/// Options for the cluster to start.
-#[derive(Default)]
-pub struct TestClusterOptions {
-    pub nodes: u16,
-    /// Additional environment variables for the nodes.
-    pub env: Vec<(String, String)>,
-}
-
 pub struct TestCluster {
     pub file: LocalClusterFile,
     supervised: Vec<SupervisedNode>,
@@ -164,23 +159,24 @@ pub struct TestCluster {
 impl TestCluster {
     /// Starts `nodes` nodes and waits until every shard has a leader.
     pub fn up(nodes: u16) -> Self {
-        Self::start_with(TestClusterOptions { nodes, env: Vec::new() })
+        Self::up_with(nodes, &[])
     }
 
     /// Like [`Self::up`], for tests in which each node must lead several shards.
     pub fn up_with_default_shards(nodes: u16) -> Self {
-        Self::start_with_shards(DEFAULT_SHARDS, TestClusterOptions { nodes, env: Vec::new() })
+        Self::up_with_shards(nodes, DEFAULT_SHARDS, &[])
     }
 
-    pub fn start_with(plan: TestClusterOptions) -> Self {
-        Self::start_with_shards(shard_count(plan.nodes), plan)
+    /// Like [`Self::up`], with environment variables for the nodes.
+    pub fn up_with(nodes: u16, env: &[(&str, &str)]) -> Self {
+        Self::up_with_shards(nodes, shard_count(nodes), env)
     }
 
-    pub fn start_with_shards(shards: u16, plan: TestClusterOptions) -> Self {
+    pub fn up_with_shards(nodes: u16, shards: u16, env: &[(&str, &str)]) -> Self {
         let exclusive = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let root = TempDir::with_prefix("holdfast-test-").expect("a temporary directory");
         let dir = root.path().canonicalize().expect("the directory was just created");
-        let launcher = NodeLauncher::new(Command::new(program()).envs(plan.env), &dir.join("cluster"));
+        let launcher = NodeLauncher::new(Command::new(program()).envs(env.iter().copied()), &dir.join("cluster"));
         // Nodes are killed and paused, which would leave dead connections in a pool.
         let builder = reqwest::Client::builder().pool_max_idle_per_host(0);
         let mut cluster = Self {
@@ -191,7 +187,7 @@ impl TestCluster {
             _exclusive: exclusive,
         };
         let new = NewCluster {
-            nodes: plan.nodes,
+            nodes,
             shards: Some(shards),
             base_port: free_ports(PORTS_PER_CLUSTER),
             options: &[],
@@ -331,6 +327,12 @@ impl TestCluster {
         fs::read_to_string(self.dir().with_extension("out")).unwrap_or_default()
     }
 
+    /// Like [`Self::command`], and returns its JSON output.
+    pub fn run_json(&self, arguments: &[&str]) -> Value {
+        let output = self.command_output(&[arguments, &["--output", "json"]].concat());
+        serde_json::from_str(&output).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output}"))
+    }
+
     /// Starts a node directly from its configuration, as a supervisor would. It is killed with the cluster.
     pub fn supervise(&mut self, config: &Path) {
         let mut command = self.nodes.launcher.command();
@@ -359,6 +361,22 @@ impl TestCluster {
         if self.dir().join("cluster.json").exists() {
             self.file = cluster_file(self.dir()).expect("a valid cluster.json");
         }
+    }
+
+    /// A client for node `id` with the operator's token.
+    pub fn api(&self, id: u64) -> TestHttpClient {
+        TestHttpClient::new(self.node(id).http, &self.file.token)
+    }
+
+    /// Installs a fault lease that outlasts the test.
+    pub fn install_lease(&self, id: u64, name: &str, fault: &Value) {
+        let lease = serde_json::json!({ "fault": fault, "ttl_ms": 600_000 }).to_string();
+        let path = format!("/api/v1/chaos/leases/{name}");
+        self.api(id).put(&path, lease).expect(200);
+    }
+
+    pub fn delete_lease(&self, id: u64, name: &str) {
+        self.api(id).delete(&format!("/api/v1/chaos/leases/{name}")).expect(204);
     }
 
     /// A request to node `id` without a token.
@@ -422,6 +440,18 @@ impl TestCluster {
             (leaders.len() == usize::from(self.file.shards))
                 .then_some(leaders)
                 .ok_or_else(|| format!("{} shards are listed", status.shards.len()))
+        })
+    }
+
+    /// Waits until every shard has its preferred leader, and returns the terms.
+    pub fn wait_for_preferred_leaders(&self) -> Vec<u64> {
+        eventually("every shard has its preferred leader", Duration::from_secs(60), || {
+            let shards = self.status()?.shards;
+            let is_moving = |it: &&HarnessShardStatus| it.leader.is_none() || it.leader != it.target.first().copied();
+            match shards.iter().find(is_moving) {
+                Some(shard) => Err(format!("{shard:?}")),
+                None => Ok(shards.iter().map(|shard| shard.term).collect()),
+            }
         })
     }
 

@@ -16,7 +16,7 @@ fn untrusted_certificates_are_rejected() {
     };
     // The device requires a certificate from a trusted CA; none of these has one.
     let http = cluster.http(1);
-    http.send("PUT", "/api/v1/devices/certs", &[], "{}");
+    http.put("/api/v1/devices/certs", "{}");
     let kind = [("content-type", "application/json")];
     http.send(
         "PUT",
@@ -65,7 +65,7 @@ fn auth_failures_are_uniform_and_cause_no_lockout() {
     let http = fixture.cluster.http(1);
     let kind = [("content-type", "application/json")];
     let key = |id: &str| {
-        http.send("PUT", &format!("/api/v1/devices/{id}"), &[], "{}");
+        http.put(&format!("/api/v1/devices/{id}"), "{}");
         let path = format!("/api/v1/devices/{id}/credentials");
         let keys = http
             .send("PUT", &path, &kind, json!({"type": "keys"}).to_string())
@@ -74,7 +74,7 @@ fn auth_failures_are_uniform_and_cause_no_lockout() {
         keys["primary_key"].as_str().unwrap().to_owned()
     };
     let (right, of_disabled) = (key("oracle-1"), key("oracle-2"));
-    http.send("PATCH", "/api/v1/devices/oracle-2", &[], r#"{"status":"disabled"}"#)
+    http.patch("/api/v1/devices/oracle-2", r#"{"status":"disabled"}"#)
         .expect(200);
     let try_connect = |id: &str, password: &str| fixture.reply(&connect_as(5, id, Some(id), Some(password.as_bytes())));
     let wrong = try_connect("oracle-1", &of_disabled);
@@ -118,7 +118,7 @@ fn disabled_device_cannot_regain_access() {
     assert_eq!(raw.next_packet().unwrap().1[1], 0);
     raw.send(&subscribe(5, 1, "devices/banned/#", 1));
     assert_eq!(raw.next_packet().unwrap().0, 0x90);
-    http.send("PATCH", "/api/v1/devices/banned", &[], r#"{"status":"disabled"}"#)
+    http.patch("/api/v1/devices/banned", r#"{"status":"disabled"}"#)
         .expect(200);
     assert_eq!(raw.disconnect_reason(), 0x87);
     // Both a new session and resuming the old one are rejected.
@@ -126,7 +126,7 @@ fn disabled_device_cannot_regain_access() {
         let reply = fixture.reply(&connect5(b"banned", clean, &[], &[]));
         assert!(!is_accepted(&reply), "{reply:?}");
     }
-    let sent = http.send("POST", "/api/v1/devices/banned/telemetry", &[], "1");
+    let sent = http.post("/api/v1/devices/banned/telemetry", "1");
     assert!((400..500).contains(&sent.status), "{}", sent.status);
     assert!(
         http.telemetry("banned").is_empty(),

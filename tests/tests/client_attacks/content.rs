@@ -45,7 +45,7 @@ fn bodies_are_opaque_bytes() {
 fn twin_patches_cannot_break_a_document() {
     let fixture = BadInputFixture::new("patches");
     let http = fixture.cluster.http(1);
-    http.send("PUT", "/api/v1/devices/patches", &[], "{}");
+    http.put("/api/v1/devices/patches", "{}");
     let path = "/api/v1/devices/patches/twin";
     let wide: serde_json::Map<String, serde_json::Value> =
         (0..10_000).map(|n| (format!("key-{n}"), json!(n))).collect();
@@ -82,7 +82,7 @@ fn twin_patches_cannot_break_a_document() {
             &[400],
         ),
     ] {
-        let response = http.send("PATCH", path, &[], body);
+        let response = http.patch(path, body);
         println!("{case}: {}", response.status);
         assert!(statuses.contains(&response.status), "{case}: {}", response.status);
     }
@@ -90,7 +90,7 @@ fn twin_patches_cannot_break_a_document() {
         let response = http.send("PATCH", path, &[("If-Match", tag)], r#"{"desired":{"x":1}}"#);
         assert!(matches!(response.status, 400 | 412), "{tag}: {}", response.status);
     }
-    let twin = http.get(path).expect(200).json();
+    let twin = http.get_json(path);
     assert!(
         twin.get("admin").is_none() && twin["desired"].get("x").is_none(),
         "{twin}"

@@ -14,7 +14,7 @@ use std::net::{SocketAddr, TcpStream};
 use holdfast_tests::clients::bad_input::BadInputFixture;
 use holdfast_tests::clients::dev::{exit_and_output, holdfast, DevCluster};
 use holdfast_tests::clients::raw::{connect, connect_as, packet, publish, subscribe, text, RawMqttClient};
-use holdfast_tests::clients::{eventually, tools};
+use holdfast_tests::clients::{tools, wait_until};
 use serde_json::json;
 
 /// Builds an MQTT 5 CONNECT with the given flags and properties; `rest` follows the client id.

@@ -71,10 +71,10 @@ fn refused_connects_leak_nothing() {
         let reply = fixture.reply(&bytes);
         assert!(!is_accepted(&reply), "{reply:?}");
     }
-    eventually("the rejected connections are closed", || {
+    wait_until("the rejected connections are closed", || {
         let open = fixture.cluster.http(1).metric("holdfast_mqtt_connections ");
         // Other tests in this binary share the node.
-        (open < 100.0).then_some(())
+        open < 100.0
     });
     fixture.assert_still_serving();
 }
@@ -283,12 +283,7 @@ fn repeated_takeovers_leave_one_session() {
     }
     last.send(&publish(5, "devices/pingpong/telemetry", 1, false, b"1"));
     assert_eq!(last.puback(1), 0);
-    let device = fixture
-        .cluster
-        .http(1)
-        .get("/api/v1/devices/pingpong")
-        .expect(200)
-        .json();
+    let device = fixture.cluster.http(1).get_json("/api/v1/devices/pingpong");
     assert_eq!(
         device["connection"]["state"]
             .as_str()
@@ -402,7 +397,7 @@ fn extreme_timestamps_do_not_affect_order() {
         json!({"payload": 1, "ttl_ms": 1e300}),
         json!({"payload": 1, "ttl": "99999999999999999d"}),
     ] {
-        let response = fixture.cluster.http(1).send("POST", path, &[], body.to_string());
+        let response = fixture.cluster.http(1).post(path, body.to_string());
         assert!((400..500).contains(&response.status), "{body}: {}", response.status);
     }
     fixture.assert_still_serving();
