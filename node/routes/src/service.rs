@@ -135,10 +135,14 @@ struct RouteSupervisor {
 /// For tasks that share state with the running workers, and therefore cannot restart.
 async fn report_panic(health: Arc<NodeHealth>, name: &'static str, task: impl Future<Output = ()>) {
     if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-        health.report(
-            UnhealthyReason::TaskFailed,
-            Some(format!("{name} panicked; restart the node")),
-        );
+        // Repeated, because the recovery of another task clears the issue.
+        tokio::task::spawn_local(async move {
+            loop {
+                let detail = format!("{name} panicked; restart the node");
+                health.report(UnhealthyReason::TaskFailed, Some(detail));
+                aligned_tick::sleep(IDLE_POLL_INTERVAL).await;
+            }
+        });
     }
 }
 
