@@ -160,6 +160,8 @@ proptest! {
                 prop_assert_eq!(turns.len() as u64, tally.0.get(&ExecutionReason::Queued).copied().unwrap_or_default());
                 prop_assert_eq!(tally, self::counted(&one, job));
             }
+            // Only a running replica can be copied.
+            let _running = GroupMachine::new(one.clone(), Box::new(ShardApply::new(&one).unwrap()));
             prop_assert_eq!(omitted_from_copy(&one).pop_first(), None);
             Ok(())
         })?;
