@@ -351,7 +351,9 @@ const scenarios = {
 
     const stayed = pids();
     await start('leader-churn', 'own');
-    await page.getByRole('log').getByText('process.kill').waitFor({ timeout: DRILL_TIMEOUT_MS });
+    const output = page.getByRole('log');
+    const fail = async () => assert.fail(`the drill killed no node:\n${await output.allInnerTexts()}`);
+    await output.getByText('process.kill').waitFor({ timeout: DRILL_TIMEOUT_MS }).catch(fail);
     await click(page, 'Stop and heal');
     await page.getByRole('status').getByText('stopped').waitFor({ timeout: DRILL_TIMEOUT_MS });
     assert.deepEqual(pids(), stayed, 'no node of this cluster was restarted');
