@@ -14,7 +14,7 @@ KNOWN_FAILURES = [
     (["online reshard", "offline reshard"], "job totals", "the executions of erased devices are no longer counted"),
     (["failback"], "SQL", "recovered messages that were already archived appear twice"),
     (["failback"], "twin written on both stamps", "changes to different properties of a section are not merged"),
-    (["failback"], "edges", "an edge that was created within the lag comes back revoked"),
+    (["failback"], "edges", "an edge that was created within the lag is recovered as revoked"),
     (["failback"], "open alarms", "they are listed as conflicts, but not raised again"),
     (["failback"], "enrolled devices", "the membership is listed as a conflict, but not reapplied"),
     (["failback"], "usage", "only what is reapplied is counted"),

@@ -92,7 +92,7 @@ declare! {
             [Compared, Restored, Copied, Dropped, ByDevice, WithDevice, NotExported, NoKeys];
         EdgeState: Shard, b"c", Device(0) =>
             [Compared, Restored, Copied, Listed, ByDevice, WithDevice, NotExported, NoKeys,
-             gap failback: "only a revocation is reapplied, and a new edge comes back revoked"];
+             gap failback: "only a revocation is reapplied, and a new edge is recovered as revoked"];
         RuleState: Shard, b"r", Device(0) =>
             [Compared, Restored, Copied, Dropped, ByDevice, Searched(&[Device]), NotExported, NoKeys];
         /// `0 | rule`: an open alarm.
