@@ -7,8 +7,8 @@ use actors::expr::{Expr, ExprDialect};
 use actors::feed::FeedTopic;
 use actors::id::{NodeId, TenantId};
 use actors::time::Timestamp;
-use cluster::api::{FeedGroupKey, CURSOR_METADATA_BYTES_MAX};
-use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition};
+use cluster::api::{FeedCursor, FeedGroupKey, CURSOR_METADATA_BYTES_MAX};
+use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition, StoredDefinition};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of routes across all tenants, because every node runs every route.
@@ -99,6 +99,18 @@ impl DefinitionType for ParsedRoute {
 pub fn group(tenant: TenantId, name: &str) -> FeedGroupKey {
     let name = format!("route/{name}");
     FeedGroupKey { tenant, name }
+}
+
+/// Whether the route needs its offsets in `topic`. An unreadable route keeps all of them for its replacement.
+pub(crate) fn may_read(stored: &StoredDefinition<ParsedRoute>, topic: FeedTopic) -> bool {
+    !stored
+        .fields::<RouteDefinition>()
+        .is_ok_and(|route| route.feed != topic.name())
+}
+
+/// Whether a worker committed the offset. Requests write no metadata.
+pub(crate) fn is_claimed(cursor: &FeedCursor) -> bool {
+    !cursor.metadata.is_empty()
 }
 
 /// Identifies one process run of a node.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use actors::feed::FeedTopic;
 use actors::id::ShardMap;
 use cluster::api::{ConditionalCommit, FeedCursor, FeedGroup, FeedPartition, FeedStart};
 use cluster::catalog::{DefinitionDraft, DefinitionKind, Definitions, StoredDefinition};
@@ -14,12 +15,16 @@ use node_config::destinations::Destinations;
 use tracing::warn;
 
 use crate::dead_letter_client;
-use crate::definition::{group, ParsedRoute, RouteDefinition, RouteStartOffset, ROUTES_MAX};
+use crate::definition::{group, is_claimed, may_read, ParsedRoute, RouteDefinition, RouteStartOffset, ROUTES_MAX};
 use crate::validation::DeliveryValidator;
 
 type Cursors = BTreeMap<FeedPartition, FeedCursor>;
 
-/// An existing route of the same feed continues from its offsets. No offset is replaced until the route is stored.
+/// How often a request is evaluated while concurrent requests change the same route.
+const ATTEMPTS_MAX: usize = 16;
+
+/// An existing route of the same feed continues from its offsets. Any other route gets its offsets before it is stored,
+/// so that no later failure can make it skip a record.
 pub async fn put(
     writer: &DefinitionWriter<'_>,
     destinations: &Destinations,
@@ -28,41 +33,66 @@ pub async fn put(
 ) -> Result<StoredDefinition<ParsedRoute>, DefinitionError> {
     let client = writer.client;
     let text = serde_json::to_string(requested).expect("a route always serializes");
-    let (draft, route) = DefinitionDraft::parse(name, text).map_err(|error| Invalid(error.0))?;
+    let (draft, route) = DefinitionDraft::<ParsedRoute>::parse(name, text).map_err(|error| Invalid(error.0))?;
     DeliveryValidator::new(client, destinations).check_route(&route)?;
     if !client.backend.has_feeds() {
         let reason = "feeds are disabled: feed.retention is 0s, or a node has not been upgraded yet";
         return Err(Conflict(reason.to_owned()));
     }
-    let if_revision = writer.check::<ParsedRoute>(name).await?;
-    let definitions = client.backend.definitions();
-    let previous = definitions.find::<ParsedRoute>(client.tenant, name);
-    if previous.is_none() {
-        check_capacity(client, &definitions)?;
-        // Remove dead letters left by a deleted route of the same name.
-        dead_letter_client::remove_list(client, name, definitions.version).await?;
-    }
-    let previous = previous.and_then(|stored| stored.fields::<RouteDefinition>().ok());
-    if previous.is_some_and(|previous| previous.feed == requested.feed) {
-        return writer.commit(draft, if_revision).await;
-    }
-    let start = start_offsets(client, &route).await?;
-    // Before the route is stored, so that no later record is missed.
-    let is_initialized = create_offsets(client, name, start.clone()).await?;
-    let result = writer.commit(draft, if_revision).await;
-    if result.is_ok() && !is_initialized {
-        let reset = client
-            .backend
-            .set_group_offsets(group(client.tenant, name), Some(start), client.remaining());
-        let reset = client.finish(reset).await.map_err(TenantCallError::Write)?;
-        reset.map_err(|refused| Conflict(refused.0))?;
-    }
-    if matches!(result, Ok(_) | Err(PreconditionFailed(_))) {
-        if let Err(error) = clear_other_feeds(client, name).await {
-            warn!(route = name, %error, "failed to clear the route's offsets in other feeds");
+    let mut refusal = String::new();
+    for _ in 0..ATTEMPTS_MAX {
+        // Read first, so that the catalog is at least as new as the workers that claimed these offsets.
+        let offsets = read_offsets(client, name).await?;
+        let if_revision = writer.check::<ParsedRoute>(name).await?;
+        if if_revision.is_none() && !client.backend.sync_catalog(client.remaining()).await {
+            return Err(DefinitionError::StaleCatalog);
+        }
+        let definitions = client.backend.definitions();
+        let previous = definitions.find::<ParsedRoute>(client.tenant, name);
+        if previous.is_none() {
+            check_capacity(client, &definitions)?;
+            // Remove dead letters left by a deleted route of the same name.
+            dead_letter_client::remove_list(client, name, definitions.version).await?;
+        }
+        let continues = previous.as_ref().is_some_and(|stored| may_read(stored, route.topic))
+            && offsets.cursors.keys().any(|partition| partition.0 == route.topic);
+        let mut advance = None;
+        if !continues {
+            let start = start_offsets(client, &route).await?;
+            let prepared = prepare_offsets(&offsets, start.clone());
+            match commit_offsets(client, name, ConditionalCommit::new(&offsets, prepared.clone())).await {
+                Err(Conflict(reason)) => {
+                    refusal = reason;
+                    continue;
+                }
+                result => result?,
+            }
+            advance = (prepared != start).then_some(ConditionalCommit {
+                cursors: start,
+                expected: prepared,
+            });
+        }
+        let observed = previous.as_ref().map_or(0, |stored| stored.record.revision);
+        match writer.commit(draft.clone(), if_revision.or(Some(observed))).await {
+            Ok(stored) => {
+                if let Some(advance) = advance {
+                    if let Err(error) = commit_offsets(client, name, advance).await {
+                        warn!(route = name, %error, "failed to advance the route to its start offsets");
+                    }
+                }
+                let former = previous.and_then(|previous| previous.read().ok());
+                clear_other_feeds(client, name, former.map(|former| former.topic)).await;
+                return Ok(stored);
+            }
+            Err(PreconditionFailed(reason)) if if_revision.is_none() => refusal = reason,
+            Err(error @ PreconditionFailed(_)) => {
+                clear_other_feeds(client, name, Some(route.topic)).await;
+                return Err(error);
+            }
+            Err(error) => return Err(error),
         }
     }
-    result
+    Err(Conflict(refusal))
 }
 
 /// The leader of each shard removes the dead letters when it sees the change.
@@ -103,22 +133,32 @@ async fn start_offsets(client: TenantClient<'_>, route: &ParsedRoute) -> Result<
     Ok(try_join_all(requests).await?.into_iter().collect())
 }
 
-/// Returns `false` if the feed has offsets already. They are either stale or those of a concurrent request.
-async fn create_offsets(client: TenantClient<'_>, name: &str, start: Cursors) -> Result<bool, DefinitionError> {
-    let has_offsets = |stored: &FeedGroup| start.keys().any(|partition| stored.cursors.contains_key(partition));
-    let stored = read_offsets(client, name).await?;
-    if has_offsets(&stored) {
-        return Ok(false);
+/// Returns the offsets to write before a route is stored. Claimed offsets are those of a former route. Unclaimed ones
+/// never advance, because a concurrent request may be about to store a route that starts at them.
+fn prepare_offsets(stored: &FeedGroup, mut start: Cursors) -> Cursors {
+    for (partition, cursor) in &mut start {
+        if let Some(other) = stored.cursors.get(partition).filter(|other| !is_claimed(other)) {
+            cursor.next = cursor.next.min(other.next);
+        }
     }
-    let result = commit_offsets(client, name, ConditionalCommit::new(&stored, start.clone())).await;
-    if matches!(result, Err(Conflict(_))) && has_offsets(&read_offsets(client, name).await?) {
-        return Ok(false);
-    }
-    result.map(|()| true)
+    start
 }
 
-/// Offsets in a feed that the stored route does not read would count as lag.
-async fn clear_other_feeds(client: TenantClient<'_>, name: &str) -> Result<(), DefinitionError> {
+/// Offsets in a feed that the stored route does not read would count as lag. Unclaimed ones are cleared only in the
+/// feed that this request has `abandoned`, because the others may belong to a concurrent request.
+async fn clear_other_feeds(client: TenantClient<'_>, name: &str, abandoned: Option<FeedTopic>) {
+    match try_clear_other_feeds(client, name, abandoned).await {
+        // A conflict comes from the former feed's workers, which clear their own offsets when they stop.
+        Ok(()) | Err(Conflict(_)) => {}
+        Err(error) => warn!(route = name, %error, "failed to clear the route's offsets in other feeds"),
+    }
+}
+
+async fn try_clear_other_feeds(
+    client: TenantClient<'_>,
+    name: &str,
+    abandoned: Option<FeedTopic>,
+) -> Result<(), DefinitionError> {
     let stored = read_offsets(client, name).await?;
     let topic = |partition: &FeedPartition| partition.0;
     if stored.cursors.keys().map(topic).min() == stored.cursors.keys().map(topic).max() {
@@ -131,12 +171,12 @@ async fn clear_other_feeds(client: TenantClient<'_>, name: &str) -> Result<(), D
     let Some(route) = route.and_then(|route| route.read_or_skip()) else {
         return Ok(());
     };
-    let unset = FeedCursor {
-        next: FeedCursor::UNSET,
-        metadata: String::new(),
-    };
-    let others = stored.cursors.keys().filter(|partition| partition.0 != route.topic);
-    let cursors = others.map(|partition| (*partition, unset.clone())).collect();
+    let cursors = stored
+        .cursors
+        .iter()
+        .filter(|((feed, _), cursor)| *feed != route.topic && (is_claimed(cursor) || Some(*feed) == abandoned))
+        .map(|(partition, _)| (*partition, FeedCursor::at(FeedCursor::UNSET)))
+        .collect();
     commit_offsets(client, name, ConditionalCommit::new(&stored, cursors)).await
 }
 
@@ -159,4 +199,35 @@ async fn commit_offsets(
         .commit_offsets_if_unchanged(key, commit, client.remaining());
     let committed = client.finish(call).await.map_err(TenantCallError::Write)?;
     committed.map_err(|refused| Conflict(refused.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::id::ShardId;
+
+    use super::*;
+    use crate::definition::RouteOffsetMetadata;
+
+    #[test]
+    fn preparation_replaces_stale_offsets_and_never_advances_concurrent_ones() {
+        let cursors = |cursor| Cursors::from([((FeedTopic::Telemetry, ShardId(0)), cursor)]);
+        let claimed = |next| FeedCursor {
+            next,
+            metadata: RouteOffsetMetadata::default().text(),
+        };
+        for (existing, expected) in [
+            (Cursors::new(), 5),
+            (cursors(claimed(2)), 5),
+            (cursors(claimed(9)), 5),
+            (cursors(FeedCursor::at(2)), 2),
+            (cursors(FeedCursor::at(9)), 5),
+        ] {
+            let stored = FeedGroup {
+                cursors: existing,
+                ..FeedGroup::default()
+            };
+            let prepared = prepare_offsets(&stored, cursors(FeedCursor::at(5)));
+            assert_eq!(prepared, cursors(FeedCursor::at(expected)), "{stored:?}");
+        }
+    }
 }

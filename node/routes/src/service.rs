@@ -262,16 +262,15 @@ impl RouteSupervisor {
                 Err(reason) => SinkFactory::Invalid(reason.clone()),
             },
             limiter: RouteLimiter::new(self.capacity.clone(), tenant),
-            backend: backend.clone(),
+            backend,
             offsets: Default::default(),
             idle: Default::default(),
             accepted_at: Default::default(),
             is_rejecting: Default::default(),
             replays: self.replays.clone(),
         };
-        let (stop, at) = (CancellationToken::new(), key.clone());
-        let is_defined = Box::new(move || backend.definitions().get(&at).is_some());
-        let run = worker::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone(), is_defined);
+        let stop = CancellationToken::new();
+        let run = worker::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone());
         let task = tokio::task::spawn_local(run);
         self.running.insert(key, RunningRoute { spec, stop, task });
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use actors::id::{NodeId, ShardId};
 use cluster::api::{ConditionalCommit, FeedCursor, FeedGroup, FeedPartition, FeedQuery, FeedStart};
+use cluster::catalog::StoredDefinition;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout, Instant, MissedTickBehavior};
@@ -18,7 +19,7 @@ use tracing::{debug, warn};
 use super::dead_letters;
 use super::forwarder::forward;
 use super::route::{ActiveRoute, RouteOffset};
-use crate::definition::{RouteOffsetMetadata, RouteOwner};
+use crate::definition::{is_claimed, may_read, ParsedRoute, RouteOffsetMetadata, RouteOwner};
 
 /// Shards that this node leads.
 pub type LedShards = Rc<BTreeSet<ShardId>>;
@@ -56,18 +57,11 @@ pub struct RouteWorker {
     replay: Option<JoinHandle<()>>,
     checked_at: Option<Instant>,
     committed_at: Instant,
-    is_defined: Box<dyn Fn() -> bool>,
 }
 
-/// Runs until `stop` is cancelled and the last batches have finished. `is_defined` returns whether the route still
-/// exists; offsets are committed only while it does.
-pub async fn run(
-    route: Rc<ActiveRoute>,
-    me: RouteOwner,
-    led: watch::Receiver<LedShards>,
-    stop: CancellationToken,
-    is_defined: Box<dyn Fn() -> bool>,
-) {
+/// Runs until `stop` is cancelled and the last batches have finished. Offsets are committed only while the stored
+/// route reads the same feed.
+pub async fn run(route: Rc<ActiveRoute>, me: RouteOwner, led: watch::Receiver<LedShards>, stop: CancellationToken) {
     let mut worker = RouteWorker {
         route,
         me,
@@ -78,7 +72,6 @@ pub async fn run(
         replay: None,
         checked_at: None,
         committed_at: Instant::now(),
-        is_defined,
     };
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -99,6 +92,18 @@ pub async fn run(
 impl RouteWorker {
     fn part(&self, shard: ShardId) -> FeedPartition {
         (self.route.topic, shard)
+    }
+
+    fn definition(&self) -> Option<StoredDefinition<ParsedRoute>> {
+        self.route
+            .backend
+            .definitions()
+            .find(self.route.tenant, &self.route.name)
+    }
+
+    fn is_feed_current(&self) -> bool {
+        self.definition()
+            .is_some_and(|stored| may_read(&stored, self.route.topic))
     }
 
     async fn poll(&mut self) {
@@ -153,7 +158,7 @@ impl RouteWorker {
             .iter()
             .map(|(shard, progress)| (self.part(*shard), cursor(progress, Some(self.me))));
         cursors.extend(acquired);
-        if cursors.is_empty() || !(self.is_defined)() {
+        if cursors.is_empty() || !self.is_feed_current() {
             return;
         }
         // An unconditional commit would undo a reset that was acknowledged after `group` was read.
@@ -336,7 +341,8 @@ impl RouteWorker {
             .feed_group(self.route.group(), SHUTDOWN_DEADLINE)
             .await;
         let group = group.ok().flatten().unwrap_or_default();
-        if !(self.is_defined)() {
+        // Unclaimed offsets belong to a request that is creating the route again.
+        if self.definition().is_none() && group.cursors.values().all(is_claimed) {
             // This node's last commit may have recreated the group after its deletion.
             let mut notes = group
                 .cursors
@@ -358,9 +364,15 @@ impl RouteWorker {
         };
         let all_progress = self.route.offsets.borrow().clone();
         let own = all_progress.iter().filter(|(shard, _)| is_mine(**shard));
-        let cursors: BTreeMap<_, _> = own
+        let mut cursors: BTreeMap<_, _> = own
             .map(|(shard, progress)| (self.part(*shard), cursor(progress, None)))
             .collect();
+        if !self.is_feed_current() {
+            // A commit may have restored them after the feed changed, and they would count as lag.
+            for stale in cursors.values_mut() {
+                *stale = FeedCursor::at(FeedCursor::UNSET);
+            }
+        }
         if cursors.is_empty() {
             return;
         }

@@ -64,6 +64,7 @@ impl UnreadableDefinition {
 }
 
 /// A valid definition that is not stored yet.
+#[derive(Clone)]
 pub struct DefinitionDraft<T> {
     name: String,
     text: String,
