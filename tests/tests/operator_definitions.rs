@@ -64,6 +64,9 @@ fn every_definition_honours_preconditions() {
     send("POST", "ca/rotate", ("If-Match", tag.as_str()), "{}", 412);
     delete("ca");
 
+    send("PUT", "enrollments/a", absent, "{}", 200);
+    delete("enrollments/a");
+
     http.post("/api/v1/edges", r#"{"name":"a"}"#).expect(201);
     http.post("/api/v1/edges/a/revoke", "").expect(200);
     delete("edges/a");

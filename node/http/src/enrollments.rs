@@ -15,16 +15,18 @@ use node_api::enrollments::{
 };
 use node_auth::provisioning::allocation::Allocation;
 use node_auth::tls;
+use node_backend::RevisionCondition;
 use node_base::rfc3339;
 use serde_json::value::RawValue;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
 use super::credentials::key;
+use super::definitions::{writer, ConditionHeaders};
 use super::etag::{self, IfMatchHeader};
 use super::membership::{admin, unexpected_response};
 use super::problem::{HttpProblem, ProblemKind};
-use super::{allocations, cursor, devices};
+use super::{allocations, cursor, devices, stale_catalog};
 
 /// How long a request waits for this node to receive the latest allocation policies.
 const SYNC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -122,9 +124,24 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 }
 
 #[utoipa::path(delete, path = "/api/v1/enrollments/{id}", tag = "enrollments", operation_id = "deleteEnrollment",
-    params(("id" = String, Path, description = "Group id")),
+    params(("id" = String, Path, description = "Group id"), ConditionHeaders),
     responses((status = 204, description = "The group is deleted. Devices that registered through it remain")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
+    if let Some(condition) = writer(&context)?.condition {
+        if !context.app.backend.sync_catalog(context.remaining()).await {
+            return Err(stale_catalog::not_current());
+        }
+        let catalog = context.app.backend.catalog();
+        let group = catalog.enrollments.get(&(context.tenant, id.to_string()));
+        let is_met = match condition {
+            RevisionCondition::Exists => group.is_some(),
+            RevisionCondition::Equals(version) => version == group.map_or(0, |group| group.version),
+        };
+        if !is_met {
+            let detail = format!("enrollment group {id} does not match the precondition; read it again");
+            return Err(HttpProblem::new(ProblemKind::PreconditionFailed, detail));
+        }
+    }
     remove(&context, &id).await?;
     Ok(HttpResponse::NoContent().finish())
 }

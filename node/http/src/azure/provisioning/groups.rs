@@ -35,7 +35,8 @@ pub async fn attestation(context: HttpRequestContext, id: web::Path<String>) -> 
 
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     check_etag(&if_match(context.headers()), &read(&context, &id).await?.etag)?;
-    native::delete(context, id).await
+    native::remove(&context, &id).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 pub async fn query(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
