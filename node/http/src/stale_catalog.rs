@@ -32,16 +32,20 @@ const SESSION_PATH: &str = "/api/v1/session";
 const FAULT_LEASES_PATH: &str = "/api/v1/chaos/leases";
 
 /// Collections below `/api/v1/` whose items are in the catalog.
-const CATALOG_COLLECTIONS: [&str; 12] = [
+const CATALOG_COLLECTIONS: [&str; 16] = [
     "artifacts",
     "configurations",
+    "dashboards",
+    "decoders",
     "enrollments",
     "erasures",
     "jobs",
+    "models",
     "policies",
     "retention-policies",
     "routes",
     "rules",
+    "slos",
     "tables",
     "tenants",
     "tokens",

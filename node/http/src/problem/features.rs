@@ -91,7 +91,7 @@ impl From<RewrapError> for HttpProblem {
             RewrapError::NoRootKey | RewrapError::OtherRootKey { .. } => ProblemKind::ClusterConflict,
             RewrapError::Contended(_) => ProblemKind::Overloaded,
             RewrapError::GroupRejected(cause) => return membership::problem(cause, ProblemKind::EnrollmentNotFound),
-            RewrapError::Rejected(cause) => return membership::problem(cause, ProblemKind::RouteNotFound),
+            RewrapError::Rejected(cause) => return membership::problem(cause, ProblemKind::NotFound),
             RewrapError::Call(error) => return error.into(),
         };
         Self::new(kind, error.to_string())

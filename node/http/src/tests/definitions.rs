@@ -1,4 +1,7 @@
-//! Stored definitions that this version cannot parse are reported, and can be replaced and deleted.
+//! Stored definitions that this version cannot parse are reported, and can be replaced and deleted. A node with a
+//! stale catalog does not report a definition as missing.
+
+use std::sync::atomic::Ordering;
 
 use actors::id::TenantId;
 use cluster::catalog::{DefinitionChange, DefinitionKind, DefinitionType, Definitions};
@@ -75,5 +78,15 @@ async fn unreadable_definitions_are_reported_and_can_be_replaced_or_deleted() {
         }
         server.send_json("DELETE", &path, "").await.expect(204);
         assert_eq!(server.get(&path).await.status, 404, "{path}");
+    }
+}
+
+#[actix_web::test]
+async fn stale_catalog_does_not_report_a_definition_as_missing() {
+    let server = test_server();
+    server.fake.behind.store(true, Ordering::Relaxed);
+    for collection in ["dashboards", "decoders", "models", "routes", "rules", "slos", "tables"] {
+        let path = format!("/{collection}/{NAME}");
+        assert_eq!(server.get(&path).await.status, 503, "{path}");
     }
 }
