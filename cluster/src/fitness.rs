@@ -9,6 +9,7 @@
 //! "HoldfastNodeUnfit".
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -211,6 +212,7 @@ impl NodeHealthIssue {
 /// The current health issues of this node.
 pub struct NodeHealth {
     issues: watch::Sender<BTreeMap<UnhealthyReason, String>>,
+    failed_tasks: Mutex<BTreeMap<&'static str, String>>,
 }
 
 impl Default for NodeHealth {
@@ -221,6 +223,7 @@ impl Default for NodeHealth {
         }
         Self {
             issues: watch::channel(BTreeMap::new()).0,
+            failed_tasks: Mutex::default(),
         }
     }
 }
@@ -257,6 +260,22 @@ impl NodeHealth {
             };
             true
         });
+    }
+
+    /// Sets or clears the failure of one task. [`UnhealthyReason::TaskFailed`] lists all failed tasks.
+    pub(crate) fn report_task(&self, task: &'static str, failure: Option<String>) {
+        let mut failed = self.failed_tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        match failure {
+            Some(failure) => failed.insert(task, format!("{task}: {failure}")),
+            None => failed.remove(task),
+        };
+        let mut details: Vec<_> = failed.values().map(String::as_str).collect();
+        // The detail is truncated, and a long panic message must not hide other tasks.
+        details.sort_by_key(|detail| detail.len());
+        self.report(
+            UnhealthyReason::TaskFailed,
+            (!details.is_empty()).then(|| details.join("; ")),
+        );
     }
 
     /// All current issues, most severe first.

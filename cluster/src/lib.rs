@@ -46,7 +46,7 @@ pub mod write_gate;
 
 pub use address::NodeAddress;
 pub use clock::{EARLIEST as CLOCK_EARLIEST, OFFSET_MAX_MS as CLOCK_OFFSET_MAX_MS};
-pub use cluster_base::{address, aligned_tick, faults};
+pub use cluster_base::{address, aligned_tick, faults, task_panics};
 pub use cluster_storage as storage;
 pub use cluster_transport as transport;
 pub use erasure::ErasureMatcher;

@@ -9,6 +9,7 @@ use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::ports::CallError;
 use actors::shell::supervisor::{RestartPolicy, StopSignal, SupervisedTask, Supervisor, SupervisorHandle, TaskError};
+use cluster_base::task_panics::report_panic;
 use futures::future::BoxFuture;
 use futures::StreamExt;
 use tokio::sync::{oneshot, watch, Mutex};
@@ -517,7 +518,7 @@ impl ReplicaManager {
     fn follow_catalog_leader(&self, group: RaftGroup) {
         let role_changed = self.env.role_changed.clone();
         let (fatal, stop) = (self.env.fatal.clone(), self.env.stop.clone());
-        self.arbiters[0].spawn(async move {
+        self.arbiters[0].spawn(report_panic("the catalog role monitor", async move {
             let shard = group.shard;
             group
                 .follow_role(move |role| {
@@ -528,7 +529,7 @@ impl ReplicaManager {
             if !*stop.borrow() && !group.is_halted() {
                 fatal(group.fatal_error("the catalog's Raft task has ended"));
             }
-        });
+        }));
     }
 
     /// Registers this node in the catalog, retrying until it gets a response.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actors::id::NodeId;
 use actors::time::Clock;
+use cluster_base::task_panics::report_panic;
 use rand::rngs::StdRng;
 use rand::RngCore;
 use tokio::sync::watch;
@@ -197,7 +198,7 @@ pub async fn connect_peers(
     let inputs = (disk, peers.service.quarantine.is_some(), nonces);
     let transport = start_transport(env, inputs, peers, arbiter).await?;
     if env.faults.allowed() {
-        arbiter.spawn(env.faults.clone().run_expiry());
+        arbiter.spawn(report_panic("the fault lease expiry", env.faults.clone().run_expiry()));
     }
     peers.router.connect(transport.clone());
     Ok(transport)
@@ -349,7 +350,7 @@ pub fn start_stall_detection(
     arbiters: &[actix_rt::ArbiterHandle],
 ) {
     for (number, arbiter) in arbiters.iter().enumerate() {
-        arbiter.spawn(peers.lag.clone().run(number));
+        arbiter.spawn(report_panic("the arbiter lag monitor", peers.lag.clone().run(number)));
     }
     if let Err(error) = health_monitor.start_watchdog(machine) {
         tracing::warn!(%error, "failed to start the watchdog thread; only /readyz will report a hung disk");

@@ -8,11 +8,12 @@ use std::time::Duration;
 use actors::shell::run_on;
 use actors::shell::supervisor::{RestartPolicy, SupervisedTask, Supervisor, TaskEscalation};
 use actors::time::Clock;
+use cluster_base::task_panics;
 use futures::future::{FutureExt, LocalBoxFuture};
 use tokio::sync::watch;
 
 use crate::api::ArbiterHandle;
-use crate::fitness::{NodeHealth, UnhealthyReason};
+use crate::fitness::NodeHealth;
 use crate::handle::Cluster;
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const ISSUE_DURATION: Duration = Duration::from_secs(300);
 
 impl Cluster {
-    /// Runs a task on `arbiter` until the node stops, and restarts it if it ends or panics.
+    /// Runs a task on `arbiter` until the node stops, and restarts it if it ends or panics. `name` must be unique.
     pub fn supervise<F: Future<Output = ()> + 'static>(
         &self,
         arbiter: &ArbiterHandle,
@@ -40,6 +41,22 @@ impl Cluster {
         let cluster = self.clone();
         self.supervise(&self.running.arbiter_handles[0], name, move || run(cluster.clone()));
     }
+
+    /// Like [`Self::supervise`], on the current arbiter. Each start gets a clone of `state`.
+    pub fn supervise_local<S, F>(&self, name: &'static str, state: S, run: fn(Cluster, S) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = ()> + 'static,
+    {
+        let cluster = self.clone();
+        let start = move || run(cluster.clone(), state.clone());
+        self.supervise(&actix_rt::Arbiter::current(), name, start);
+    }
+
+    /// Reports the earlier and future [`task_panics`] of this process as a health issue of this node.
+    pub fn report_task_panics(&self) {
+        self.start_service("the panic reporter", |cluster| report_panics(cluster.health()));
+    }
 }
 
 struct ServiceTask {
@@ -54,7 +71,7 @@ impl ServiceTask {
         let (sender, failures) = watch::channel(String::new());
         let on_failure = move |TaskEscalation { task, reason, .. }| {
             tracing::error!(reason, "{task} failed; restarting");
-            sender.send_replace(format!("{task}: {reason}"));
+            sender.send_replace(reason);
         };
         arbiter.spawn(async move {
             match Supervisor::start(vec![task], clock, on_failure).await {
@@ -63,7 +80,7 @@ impl ServiceTask {
                     () = self.stopped() => {}
                     () = report_failures(&health, self.name, failures) => {}
                 },
-                Err(error) => health.report(UnhealthyReason::TaskFailed, Some(format!("{}: {error}", self.name))),
+                Err(error) => health.report_task(self.name, Some(error.to_string())),
             }
         });
     }
@@ -90,18 +107,23 @@ impl ServiceTask {
     }
 }
 
-async fn report_failures(health: &NodeHealth, task: &str, mut failures: watch::Receiver<String>) {
+async fn report_failures(health: &NodeHealth, task: &'static str, mut failures: watch::Receiver<String>) {
     loop {
         match tokio::time::timeout(ISSUE_DURATION, failures.changed()).await {
-            Ok(Ok(())) => health.report(UnhealthyReason::TaskFailed, Some(failures.borrow().clone())),
+            Ok(Ok(())) => health.report_task(task, Some(failures.borrow().clone())),
             Ok(Err(_)) => return,
-            Err(_) => {
-                // The issue names the task that failed last, and only that task clears it.
-                let detail = health.changes().borrow().get(&UnhealthyReason::TaskFailed).cloned();
-                if detail.is_some_and(|detail| detail.starts_with(task)) {
-                    health.report(UnhealthyReason::TaskFailed, None);
-                }
-            }
+            Err(_) => health.report_task(task, None),
+        }
+    }
+}
+
+async fn report_panics(health: Arc<NodeHealth>) {
+    let mut panicked = task_panics::subscribe();
+    panicked.mark_changed();
+    while panicked.changed().await.is_ok() {
+        let tasks = panicked.borrow_and_update().clone();
+        for task in tasks {
+            health.report_task(task, Some("panicked, restart the node".to_owned()));
         }
     }
 }
@@ -114,6 +136,24 @@ mod tests {
 
     use super::*;
     use crate::transport::testing::TokioTestClock;
+
+    #[tokio::test(start_paused = true)]
+    async fn panic_stays_reported_after_another_task_has_recovered() {
+        async fn fail() {
+            panic!("on purpose");
+        }
+        task_panics::report_panic("finished", async {}).await;
+        assert!(tokio::spawn(task_panics::report_panic("writer", fail())).await.is_err());
+        let health = Arc::<NodeHealth>::default();
+        tokio::spawn(report_panics(health.clone()));
+        sleep(ISSUE_DURATION * 2).await;
+
+        let panicked = "writer: panicked, restart the node";
+        health.report_task("driver", Some("ended".to_owned()));
+        assert_eq!(health.current()[0].detail, format!("driver: ended; {panicked}"));
+        health.report_task("driver", None);
+        assert_eq!(health.current()[0].detail, panicked);
+    }
 
     #[test]
     fn failing_task_restarts_and_is_reported_until_it_has_recovered() {

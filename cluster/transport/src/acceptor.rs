@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use actor_types::id::NodeId;
 use cluster_base::faults::{DisconnectKind, LinkDirection, PeerLinkFaults};
+use cluster_base::task_panics::report_panic;
 use tokio::io::AsyncRead;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -36,7 +37,9 @@ pub(super) fn start(shared: Arc<TransportShared>, listener: Box<dyn PeerListener
         pending: PendingHandshakes::new(HANDSHAKES_MAX),
         active: Arc::default(),
     };
-    tokio::spawn(async move { shutdown.run_until_cancelled(acceptor.run(listener)).await });
+    tokio::spawn(report_panic("the peer listener", async move {
+        shutdown.run_until_cancelled(acceptor.run(listener)).await
+    }));
 }
 
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actor_types::time::Clock;
 use cluster_base::faults::{ConnectOutcome, DisconnectKind, LinkDirection, PeerLinkFaults};
+use cluster_base::task_panics::report_panic;
 use tokio::io::AsyncRead;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -47,7 +48,9 @@ pub(super) fn start(shared: Arc<TransportShared>, peer: Arc<PeerState>, class: T
         failures: 0,
         version_min: AtomicU16::new(0),
     };
-    runtime.spawn(async move { closed.run_until_cancelled(dialer.run()).await });
+    runtime.spawn(report_panic("the peer dialer", async move {
+        closed.run_until_cancelled(dialer.run()).await
+    }));
 }
 
 struct Dialer {

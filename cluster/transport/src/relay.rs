@@ -11,6 +11,7 @@ use actor_types::id::NodeId;
 use actor_types::level::Level;
 use bytes::{Buf, BufMut, Bytes};
 use cluster_base::aligned_tick;
+use cluster_base::task_panics::report_panic;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -229,7 +230,9 @@ pub(super) fn start(shared: Arc<TransportShared>, peer: Arc<PeerState>) {
     }
     let (closed, runtime) = (peer.closed.clone(), shared.runtime.clone());
     let finder = RouteFinder { shared, peer };
-    runtime.spawn(async move { closed.run_until_cancelled(finder.run()).await });
+    runtime.spawn(report_panic("the relay route finder", async move {
+        closed.run_until_cancelled(finder.run()).await
+    }));
 }
 
 struct RouteFinder {

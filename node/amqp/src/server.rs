@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::quota::{Resource, SlotPool};
+use cluster::task_panics::report_panic;
 use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
@@ -101,11 +102,12 @@ impl AmqpServer {
                 };
                 let on_failure = |error| tracing::warn!(%error, "failed to accept an AMQP connection");
                 let accepting = accept_connections(listener, permits.clone(), on_failure, serve);
-                actix_rt::spawn(
+                actix_rt::spawn(report_panic(
+                    "the AMQP listener",
                     accepting.map_err(|error| tracing::error!(%error, "failed to start the AMQP listener")),
-                );
+                ));
             }
-            actix_rt::spawn(accept_piped(shared, piped));
+            actix_rt::spawn(report_panic("the AMQP WebSocket listener", accept_piped(shared, piped)));
         });
         Ok(Some(Self {
             arbiter,

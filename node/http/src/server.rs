@@ -9,6 +9,7 @@ use std::time::Duration;
 use actix_web::dev::ServerHandle;
 use actix_web::web;
 use cluster::api::ClusterStatus;
+use cluster::task_panics::report_panic;
 use node_backend::Backend;
 use node_base::clock::now;
 use node_base::observe::metrics::MetricsExporter;
@@ -58,7 +59,7 @@ pub fn serve(
     let addr = listener.local_addr()?;
     let secure = config.tls.as_ref().map(|tls| listen(&config, tls.listen)).transpose()?;
     let tls_addr = secure.as_ref().map(std::net::TcpListener::local_addr).transpose()?;
-    let upkeep = tokio::spawn(run_metrics_upkeep(metrics.clone())).abort_handle();
+    let upkeep = tokio::spawn(report_panic("the metrics upkeep", run_metrics_upkeep(metrics.clone()))).abort_handle();
     let events = LiveEdge::start(source, config.event_subscribers_max);
     let app = web::Data::new(HttpAppState {
         live: ReloadableSettings::new(&config),
@@ -79,11 +80,11 @@ pub fn serve(
     });
     let server = worker::server(&config, &app, listener, secure).inspect_err(|_| upkeep.abort())?;
     let handle = server.handle();
-    tokio::spawn(async move {
+    tokio::spawn(report_panic("the HTTP server", async move {
         if let Err(error) = server.await {
             tracing::error!(%error, "http server failed");
         }
-    });
+    }));
     tracing::info!(%addr, tls = tls_addr.map(tracing::field::display), "HTTP listener started");
     Ok(HttpServer {
         addr,

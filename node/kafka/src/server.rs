@@ -10,6 +10,7 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use cluster::config::FeedLimits;
 use cluster::quota::{Resource, SlotPool};
+use cluster::task_panics::report_panic;
 use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
@@ -86,7 +87,9 @@ impl KafkaServer {
                 config,
             });
             let coordinating = shared.clone();
-            actix_rt::spawn(async move { coordinating.groups.run().await });
+            actix_rt::spawn(report_panic("the Kafka group coordinator", async move {
+                coordinating.groups.run().await
+            }));
             let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
             let handshakes = TlsHandshakeLimiter::new(shared.config.handshake_timeout, HANDSHAKES_MAX);
             for (name, listener, tls) in bound {
@@ -100,9 +103,10 @@ impl KafkaServer {
                 };
                 let on_failure = |error| tracing::warn!(%error, "failed to accept a Kafka connection");
                 let accepting = accept_connections(listener, permits.clone(), on_failure, serve);
-                actix_rt::spawn(
+                actix_rt::spawn(report_panic(
+                    "the Kafka listener",
                     accepting.map_err(|error| tracing::error!(%error, "failed to start the Kafka listener")),
-                );
+                ));
             }
         });
         Ok(Some(Self { arbiter }))

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use actors::id::{DeviceKey, NodeId, ShardId};
 use actors::shell::LivePolicy;
 use cluster::api::{ArbiterHandle, DownlinkSink};
+use cluster::task_panics::report_panic;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::identity::Authenticator;
 use node_auth::provisioning::Registrar;
@@ -180,15 +181,18 @@ impl MqttGateway {
                 transport,
                 rate_limiters,
             };
-            first.spawn(acceptor.run(listener));
+            first.spawn(report_panic("the MQTT listener", acceptor.run(listener)));
         }
-        first.spawn(watch_leaders(shared.clone()));
-        first.spawn(watch_drain(shared.clone()));
-        first.spawn(watch_tenants(shared.clone()));
-        first.spawn(watch_policies(shared.clone()));
-        first.spawn(watch_catalog(shared.clone()));
-        first.spawn(watch_load(shared.clone()));
-        first.spawn(watch_failovers(shared.clone()));
+        first.spawn(report_panic("the MQTT leader monitor", watch_leaders(shared.clone())));
+        first.spawn(report_panic("the MQTT drain monitor", watch_drain(shared.clone())));
+        first.spawn(report_panic("the MQTT tenant monitor", watch_tenants(shared.clone())));
+        first.spawn(report_panic("the MQTT policy monitor", watch_policies(shared.clone())));
+        first.spawn(report_panic("the MQTT catalog monitor", watch_catalog(shared.clone())));
+        first.spawn(report_panic("the MQTT load monitor", watch_load(shared.clone())));
+        first.spawn(report_panic(
+            "the MQTT failover monitor",
+            watch_failovers(shared.clone()),
+        ));
         tracing::info!(
             address = address.map(tracing::field::display),
             websocket = ws_address.map(tracing::field::display),

@@ -2,8 +2,7 @@
 //! own thread, so that a slow destination does not delay devices or API requests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{pending, Future};
-use std::panic::AssertUnwindSafe;
+use std::future::pending;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use actors::id::{ShardId, ShardMap, TenantId};
 use cluster::catalog::{DefinitionKey, Tenants};
-use cluster::fitness::{NodeHealth, UnhealthyReason};
+use cluster::task_panics::report_panic;
 use cluster::{aligned_tick, Cluster};
 use futures::FutureExt as _;
 use node_backend::Backend;
@@ -69,17 +68,12 @@ impl Routes {
             // It ends only on request, which the supervisor must not count as a failure.
             notifications::run(scheduler.clone(), scheduler_stop.clone()).then(|()| pending::<()>())
         });
-        let health = cluster.health();
         arbiter.spawn(async move {
             // Affects only this thread.
             if let Err(error) = rustix::process::nice(NICE) {
                 warn!(%error, "failed to lower the priority of the routes thread");
             }
-            let reconciler = actix_rt::spawn(report_panic(
-                health.clone(),
-                "the route reconciler",
-                supervise(config, known, stopped, health),
-            ));
+            let reconciler = actix_rt::spawn(report_panic("the route reconciler", supervise(config, known, stopped)));
             let _ = reconciler.await;
             let _ = end.send(());
         });
@@ -132,26 +126,7 @@ struct RouteSupervisor {
     converged: Option<(u64, Arc<Tenants>, Arc<Destinations>)>,
 }
 
-/// For tasks that share state with the running workers, and therefore cannot restart.
-async fn report_panic(health: Arc<NodeHealth>, name: &'static str, task: impl Future<Output = ()>) {
-    if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-        // Repeated, because the recovery of another task clears the issue.
-        tokio::task::spawn_local(async move {
-            loop {
-                let detail = format!("{name} panicked; restart the node");
-                health.report(UnhealthyReason::TaskFailed, Some(detail));
-                aligned_tick::sleep(IDLE_POLL_INTERVAL).await;
-            }
-        });
-    }
-}
-
-async fn supervise(
-    config: RoutesConfig,
-    destinations: watch::Receiver<Arc<Destinations>>,
-    stop: CancellationToken,
-    health: Arc<NodeHealth>,
-) {
+async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Destinations>>, stop: CancellationToken) {
     let mut supervisor = RouteSupervisor {
         me: RouteOwner {
             node: config.backend.node(),
@@ -165,7 +140,7 @@ async fn supervise(
         config,
     };
     let monitor = dead_letters::monitor(supervisor.config.backend.clone(), supervisor.replays.clone());
-    let monitor = tokio::task::spawn_local(report_panic(health, "the dead-letter monitor", monitor));
+    let monitor = tokio::task::spawn_local(report_panic("the dead-letter monitor", monitor));
     loop {
         supervisor.reconcile(&destinations.borrow().clone());
         tokio::select! {
@@ -271,7 +246,7 @@ impl RouteSupervisor {
         };
         let stop = CancellationToken::new();
         let run = worker::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone());
-        let task = tokio::task::spawn_local(run);
+        let task = tokio::task::spawn_local(report_panic("the route worker", run));
         self.running.insert(key, RunningRoute { spec, stop, task });
     }
 }

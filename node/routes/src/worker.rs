@@ -10,6 +10,7 @@ use std::time::Duration;
 use actors::id::{NodeId, ShardId};
 use cluster::api::{ConditionalCommit, FeedCursor, FeedGroup, FeedPartition, FeedQuery, FeedStart};
 use cluster::catalog::StoredDefinition;
+use cluster::task_panics::report_panic;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{interval, timeout, Instant, MissedTickBehavior};
@@ -281,7 +282,10 @@ impl RouteWorker {
     fn start_forwarder(&mut self, shard: ShardId, progress: RouteOffset) {
         self.route.offsets.borrow_mut().insert(shard, progress);
         let stop = CancellationToken::new();
-        let handle = tokio::task::spawn_local(forward(self.route.clone(), shard, stop.clone()));
+        let handle = tokio::task::spawn_local(report_panic(
+            "the route forwarder",
+            forward(self.route.clone(), shard, stop.clone()),
+        ));
         self.waiting_since.remove(&shard);
         self.tasks.insert(shard, ForwarderTask { stop, handle });
     }

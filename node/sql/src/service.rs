@@ -8,6 +8,7 @@ use std::time::Duration;
 use actix_rt::{Arbiter, ArbiterHandle};
 use actors::id::TenantId;
 use bytes::Bytes;
+use cluster::task_panics::report_panic;
 use futures::stream::BoxStream;
 use node_api::sql::SqlRequest;
 use node_archive::Archive;
@@ -64,7 +65,7 @@ impl SqlService {
             thread: Arbiter::new().handle(),
         });
         let shared = context.clone();
-        context.thread.spawn(async move {
+        context.thread.spawn(report_panic("the SQL worker expiry", async move {
             if let Err(error) = rustix::process::nice(NICE) {
                 tracing::warn!(%error, "failed to lower the priority of the SQL thread");
             }
@@ -75,7 +76,7 @@ impl SqlService {
                 _ => {}
             }
             shared.pool.expire_idle_workers().await;
-        });
+        }));
         Self(context)
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cluster::task_panics::report_panic;
 use cluster::Cluster;
 use node_backup::export::BackupExporter;
 use node_backup::writer::{BackupShardSource, NodeBackupSource};
@@ -23,8 +24,10 @@ pub fn start(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<BackupService
     if let Some(groups) = groups(config, cluster) {
         let started = service.clone();
         let backup_groups = groups.clone();
-        actix_rt::spawn(async move { started.start(backup_groups, store_settings, writer_settings).await });
-        restore_drill::start(config, &service, groups);
+        actix_rt::spawn(report_panic("the backup startup", async move {
+            started.start(backup_groups, store_settings, writer_settings).await
+        }));
+        restore_drill::start(config, cluster, &service, groups);
     }
     Some(service)
 }

@@ -15,8 +15,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const SERIES_MAX: usize = 2_000;
 
 /// Spawns a task that runs until the node stops.
-pub fn export(cluster: Cluster, metrics: MetricsExporter) {
-    actix_rt::spawn(async move {
+pub fn export(cluster: &Cluster, metrics: MetricsExporter) {
+    cluster.supervise_local("the consumer lag exporter", metrics, |cluster, metrics| async move {
         loop {
             cluster::aligned_tick::sleep(INTERVAL).await;
             let started = tokio::time::Instant::now();

@@ -33,7 +33,7 @@ pub fn watch(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<MqttGatewa
         reloaded_max.store(config.limits.connections_max, Ordering::Relaxed);
     });
     let data_dir = control.start().node.data_dir.clone();
-    actix_rt::spawn(async move {
+    cluster.supervise_local("the disk usage monitor", data_dir, |_, data_dir| async move {
         loop {
             let dir = data_dir.clone();
             let counted = actix_rt::task::spawn_blocking(move || diagnostics::bytes_per_store(&dir)).await;
@@ -43,8 +43,10 @@ pub fn watch(control: &Arc<Control>, cluster: &Cluster, gateway: &Arc<MqttGatewa
             tokio::time::sleep(DISK_USAGE_INTERVAL).await;
         }
     });
-    let (fitness, gateway) = (cluster.health(), gateway.clone());
-    actix_rt::spawn(async move {
+    let state = (certificates, configured_max, gateway.clone());
+    cluster.supervise_local("the resource monitor", state, |cluster, state| async move {
+        let (certificates, configured_max, gateway) = state;
+        let fitness = cluster.health();
         loop {
             let (listeners, peers) = certificates.lock().unwrap_or_else(PoisonError::into_inner).clone();
             check_certificate(&fitness, UnhealthyReason::Certificate, listeners.as_ref());

@@ -19,25 +19,24 @@ const SAMPLE_OFFSET_MS: u64 = 1_000;
 const CHECKPOINT_OFFSET_MS: u64 = 2_000;
 
 /// Runs until the node stops.
-pub fn start(cluster: Cluster, metrics: MetricsExporter, http: Arc<HttpServer>) {
+pub fn start(cluster: &Cluster, metrics: MetricsExporter, http: Arc<HttpServer>) {
     // Separate tasks: neither a hung peer nor a hung disk may delay sampling.
-    let (sampled, checkpointed) = (cluster.clone(), cluster.clone());
-    actix_rt::spawn(async move {
+    cluster.supervise_local("the metrics sampler", metrics, |cluster, metrics| async move {
         let mut sampler = MetricsSampler::default();
         loop {
             if let Some(sample) = sampler.take_sample(&metrics.render(), now()) {
-                sampled.record_sample(sample);
+                cluster.record_sample(sample);
             }
             tokio::time::sleep(until_offset(now(), SAMPLE_OFFSET_MS)).await;
         }
     });
-    actix_rt::spawn(async move {
+    cluster.supervise_local("the metrics checkpoint", (), |cluster, ()| async move {
         loop {
             tokio::time::sleep(until_offset(now(), CHECKPOINT_OFFSET_MS)).await;
-            checkpointed.checkpoint_history().await;
+            cluster.checkpoint_history().await;
         }
     });
-    actix_rt::spawn(async move {
+    cluster.supervise_local("the health issue tracker", http, |cluster, http| async move {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         loop {
             http.track_health_issues(&cluster.status().await);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actors::id::ShardId;
+use cluster::Cluster;
 use node_backup::drills::DrillReport;
 use node_backup::writer::BackupShardSource;
 use node_backup::{drill_monitor, BackupService};
@@ -21,12 +22,17 @@ const DRILL_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
 const NICE: &str = "10";
 const ERROR_CHARS_MAX: usize = 2_000;
 
-pub fn start(config: &NodeConfig, service: &Arc<BackupService>, groups: Arc<dyn BackupShardSource>) {
-    let (monitored, data_dir) = (service.clone(), config.node.data_dir.clone());
+pub fn start(config: &NodeConfig, cluster: &Cluster, service: &Arc<BackupService>, groups: Arc<dyn BackupShardSource>) {
     let schedule = (config.backup.drill.interval(), config.backup.interval);
-    actix_rt::spawn(async move { drill_monitor::run(&monitored, &data_dir, schedule).await });
-    let (service, file) = (service.clone(), config.file.clone());
-    actix_rt::spawn(async move { run_when_due(&service, &*groups, &file).await });
+    let state = (service.clone(), config.node.data_dir.clone(), schedule);
+    cluster.supervise_local("the restore drill monitor", state, |_, state| async move {
+        let (service, data_dir, schedule) = state;
+        drill_monitor::run(&service, &data_dir, schedule).await;
+    });
+    let state = (service.clone(), groups, config.file.clone());
+    cluster.supervise_local("the restore drill", state, |_, (service, groups, file)| async move {
+        run_when_due(&service, &*groups, &file).await;
+    });
 }
 
 async fn run_when_due(service: &BackupService, groups: &dyn BackupShardSource, config: &Path) {

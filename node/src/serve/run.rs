@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use actix_rt::Arbiter;
 use cluster::api::ClusterStartError;
 use cluster::env::SystemEnv;
 use cluster::fitness::UnhealthyReason;
@@ -136,7 +135,8 @@ async fn serve(
     }
     // This is the only call that sets it.
     let _ = control.cluster.set(cluster.clone());
-    watch_memory(cluster.clone(), control);
+    cluster.report_task_panics();
+    watch_memory(&cluster, control);
     if cluster.quarantine().is_none() {
         cluster::services::start(&cluster);
         node_usage::start(&cluster);
@@ -165,8 +165,8 @@ async fn serve(
         }
     };
     register_reload_handlers(control, &cluster, &gateway, &http);
-    super::consumer_lag::export(cluster.clone(), metrics.clone());
-    history_sampler::start(cluster.clone(), metrics, http.clone());
+    super::consumer_lag::export(&cluster, metrics.clone());
+    history_sampler::start(&cluster, metrics, http.clone());
     let routes = routes::start(control, &cluster, images.clone());
     control.on_reload(move |config| images.apply_settings(&listeners::image_settings(config)));
     health_monitor::watch(control, &cluster, &gateway);
@@ -219,7 +219,7 @@ const LOW_USAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Monitors resident memory until the node stops. Above 7/8 of the limit, idle devices are passivated; above 15/16, new
 /// telemetry is rejected.
-fn watch_memory(cluster: Cluster, control: &Control) {
+fn watch_memory(cluster: &Cluster, control: &Control) {
     let limit = Arc::new(AtomicU64::new(u64::MAX));
     let reloaded_limit = limit.clone();
     control.on_reload(move |config| {
@@ -227,7 +227,7 @@ fn watch_memory(cluster: Cluster, control: &Control) {
         reloaded_limit.store(bytes_max, Ordering::Relaxed);
         metrics::gauge!(names::MEMORY_LIMIT).set(bytes_max as f64);
     });
-    actix_rt::spawn(async move {
+    cluster.supervise_local("the memory monitor", limit, |cluster, limit| async move {
         let mut pause = MEMORY_CHECK_INTERVAL;
         loop {
             cluster::aligned_tick::sleep(pause).await;
@@ -304,10 +304,9 @@ fn start_listeners(
     let listen = |what, addr| move |source| ServeError::Listen { what, addr, source };
     let limiters = ShardLimiters::new(config.cluster.shards);
     let audit = AuditBuffer::new();
-    let buffer = audit.clone();
-    let node = cluster.clone();
-    let flush = move || buffer.clone().run_flush_loop(Arc::new(node.clone()));
-    cluster.supervise(&Arbiter::current(), "the audit flush", flush);
+    cluster.supervise_local("the audit flush", audit.clone(), |cluster, audit| {
+        audit.run_flush_loop(Arc::new(cluster))
+    });
     let registrar = Some(listeners::registrar(config, cluster, audit.clone()));
     let dependencies = ListenerDependencies {
         tls,

@@ -1,6 +1,5 @@
 //! Publishes the security settings that are in effect, and starts to monitor device certificates.
 
-use actix_rt::Arbiter;
 use cluster::Cluster;
 use node_api::security::{NodeCertificateView, SecuritySettingsView, StoreEncryptionView};
 use node_auth::identity::SecurityMode;
@@ -22,10 +21,8 @@ pub fn report(control: &Control, cluster: &Cluster) {
     control.on_reload(move |current| {
         node.set_security_settings(serde_json::json!(settings(&start, current, keys.is_enabled)).to_string())
     });
-    let node = cluster.clone();
-    cluster.supervise(&Arbiter::current(), "the certificate expiry monitor", move || {
-        let backend = KeyWrapping(node.clone());
-        async move { node_est::expiry::monitor(&backend).await }
+    cluster.supervise_local("the certificate expiry monitor", (), |cluster, ()| async move {
+        node_est::expiry::monitor(&KeyWrapping(cluster)).await;
     });
 }
 

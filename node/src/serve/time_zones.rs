@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use actors::time_zone::{built_in_version, TimeZone};
+use cluster::task_panics::report_panic;
 use tracing::{info, warn};
 
 const SYSTEM_DIRECTORY: &str = "/usr/share/zoneinfo";
@@ -23,17 +24,20 @@ pub fn watch() {
         loaded: None,
     };
     source.refresh();
-    actix_rt::spawn(async move {
+    actix_rt::spawn(report_panic("the time zone loader", async move {
         loop {
             cluster::aligned_tick::sleep(CHECK_INTERVAL).await;
             let refreshed = tokio::task::spawn_blocking(move || {
                 source.refresh();
                 source
             });
-            let Ok(refreshed) = refreshed.await else { return };
-            source = refreshed;
+            source = match refreshed.await {
+                Ok(refreshed) => refreshed,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_) => return,
+            };
         }
-    });
+    }));
 }
 
 /// Zone names with the modification times of their files.

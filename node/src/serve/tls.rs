@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use actors::id::NodeId;
+use cluster::task_panics::report_panic;
 use cluster::transport::tls::{PeerMode, PeerTls};
 use node_auth::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use node_base::observe::metrics::names;
@@ -90,12 +91,12 @@ const PEERS: &str = "peers";
 
 /// Periodically updates the expiry gauge of a certificate.
 fn watch(role: &'static str, facts: impl Fn() -> CertificateInfo + 'static) {
-    actix_rt::spawn(async move {
+    actix_rt::spawn(report_panic("the certificate expiry gauge", async move {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             measure(role, &facts());
         }
-    });
+    }));
 }
 
 fn measure(role: &'static str, facts: &CertificateInfo) -> f64 {

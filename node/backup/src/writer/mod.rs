@@ -29,6 +29,7 @@ use std::time::Duration;
 use actors::id::DeviceKey;
 use actors::time::Timestamp;
 use cluster::catalog::ErasureChange;
+use cluster::task_panics::report_panic;
 use tokio::sync::watch;
 
 pub use problems::{BackupHealthProblem, ProblemKind};
@@ -67,7 +68,7 @@ impl BackupWriter {
             if let Err(error) = rustix::process::nice(NICE) {
                 tracing::warn!(%error, "failed to lower the priority of the backup thread");
             }
-            runtime.block_on(run(&thread_shared, stopped));
+            runtime.block_on(report_panic("the backup writer", run(&thread_shared, stopped)));
             // A running full backup read stops when its receiver is dropped.
             runtime.shutdown_background();
         })?;

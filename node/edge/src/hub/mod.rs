@@ -63,7 +63,7 @@ impl EdgeHub {
             scans: Semaphore::new(SCANS_MAX),
         });
         let running = hub.clone();
-        cluster.supervise(arbiter, "the edge service", move || running.clone().monitor());
+        cluster.supervise(arbiter, "the edge hub", move || running.clone().monitor());
         hub
     }
 

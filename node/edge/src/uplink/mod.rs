@@ -136,7 +136,7 @@ impl EdgeUplink {
             agent_contact: Mutex::default(),
         });
         let running = uplink.clone();
-        cluster.supervise(arbiter, "the edge service", move || running.clone().run());
+        cluster.supervise(arbiter, "the edge uplink", move || running.clone().run());
         Some(uplink)
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::quota::{Resource, SlotPool};
+use cluster::task_panics::report_panic;
 use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
@@ -73,9 +74,10 @@ pub(crate) fn listen(context: &Arc<SqlContext>, settings: PostgresSettings) -> i
             };
             let on_failure = |error| tracing::warn!(%error, "failed to accept a PostgreSQL connection");
             let accepting = accept_connections(listener, Arc::new(Semaphore::new(SOCKETS_MAX)), on_failure, serve);
-            actix_rt::spawn(
+            actix_rt::spawn(report_panic(
+                "the PostgreSQL listener",
                 accepting.map_err(|error| tracing::error!(%error, "failed to start the PostgreSQL listener")),
-            );
+            ));
         }
     });
     Ok(())
