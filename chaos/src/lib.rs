@@ -34,6 +34,7 @@ pub mod run;
 pub mod schedule;
 pub mod scripted;
 pub mod setup;
+pub mod signals;
 pub mod soak;
 pub mod stamps;
 pub mod target_cluster;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 use node_command::failure::{CliError, Exit};
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::SignalKind;
 
 /// With `after`, waits until the agent of that journal exits, and then cleans up its faults.
 pub fn run_fault_agent(after: Option<&Path>) -> Result<(), CliError> {
@@ -28,26 +28,10 @@ pub fn run_fault_agent(after: Option<&Path>) -> Result<(), CliError> {
 }
 
 fn watch_signals(terminated: Arc<AtomicBool>) -> Result<(), CliError> {
-    let failed = |error| CliError::new(Exit::Internal, "failed to install signal handlers").because(error);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(failed)?;
-    let entered = runtime.enter();
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    drop(entered);
-    let spawned = std::thread::Builder::new().name("signals".into()).spawn(move || {
-        runtime.block_on(async {
-            loop {
-                tokio::select! {
-                    _ = interrupt.recv() => {}
-                    _ = hangup.recv() => {}
-                    _ = terminate.recv() => terminated.store(true, Ordering::Relaxed),
-                }
-            }
-        });
-    });
-    spawned.map(drop).map_err(failed)
+    let kinds = [SignalKind::interrupt(), SignalKind::hangup(), SignalKind::terminate()];
+    crate::signals::watch(&kinds, move |kind| {
+        if kind == SignalKind::terminate() {
+            terminated.store(true, Ordering::Relaxed);
+        }
+    })
 }

@@ -10,6 +10,7 @@ use chaos::host_agent::controller::{self, ReachableAgent};
 use chaos::host_agent::init::{self, AgentInitError, NewAgent, CONTROLLER_FILE};
 use chaos::host_agent::protocol::HostedNodeId;
 use chaos::host_agent::server::{HostAgent, HostAgentError};
+use chaos::signals::Signals;
 use clap::{Args, Subcommand};
 use cluster::storage::identity::DirIdentity;
 use serde_json::json;
@@ -17,7 +18,6 @@ use simulator::run::distributed::LoadAgent;
 
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-use crate::sim::screen::Signals;
 use crate::value_parsers;
 
 #[derive(Subcommand, Debug)]

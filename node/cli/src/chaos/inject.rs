@@ -9,13 +9,13 @@ use chaos::inject::{inject_fault, InjectedFault};
 use chaos::permissions;
 use chaos::run::observe_each;
 use chaos::setup::http;
+use chaos::signals::Signals;
 use clap::Args;
 use serde_json::json;
 
 use super::{agents, environment, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-use crate::sim::screen::Signals;
 
 #[derive(Args, Clone, Debug)]
 pub struct InjectArgs {

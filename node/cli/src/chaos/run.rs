@@ -13,6 +13,7 @@ use chaos::setup::{
     ensure_no_local_drill, existing, heal_leftovers, http, register, tear_down, temporary, wait_until_healthy,
     DrillClusterOptions,
 };
+use chaos::signals::Signals;
 use chaos::{network, permissions, scripted};
 use clap::Args;
 use node_api::drills::RunKind;
@@ -24,7 +25,6 @@ use simulator::drive::clock::unix_us;
 use super::{agents, environment, plan, verdict, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode, Spinner};
-use crate::sim::screen::Signals;
 use crate::value_parsers;
 
 #[derive(Args, Clone, Debug, Default)]

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use chaos::permissions::token_error;
+use chaos::signals::Signals;
 use node_formats::numbers::grouped;
 use simulator::audit::AuditError;
 use simulator::report::conclude::{conclude, AuditMode, ConcludeError};
@@ -18,7 +19,6 @@ use simulator::scenario::LoadedScenario;
 use simulator::target::devices::{TestDevices, TestDevicesError};
 
 use super::drive::to_cli_error;
-use super::screen::Signals;
 use crate::failure::{CliError, Exit};
 use crate::output;
 

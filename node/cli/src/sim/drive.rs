@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 
+use chaos::signals::Signals;
 use clap::Args;
 use node_api::drills::RunKind;
 use node_runs::DrillRunStore;
@@ -16,7 +17,7 @@ use simulator::run::{self, RunControl, RunObserver, SimRunError, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
 use super::devices::{self, ProvisionOptions};
-use super::screen::{Signals, SimulatorDisplay};
+use super::screen::SimulatorDisplay;
 use super::{plan, verdict, ScenarioOverrideArgs};
 use crate::agent::AgentsArg;
 use crate::failure::{CliError, Exit};

@@ -1,11 +1,12 @@
-//! Live display of a run (a dashboard on a terminal, periodic lines otherwise) and handling of stop signals.
+//! Live display of a run (a dashboard on a terminal, periodic lines otherwise).
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chaos::signals::Signals;
 use indicatif::{ProgressBar, ProgressStyle};
 use node_formats::numbers::grouped;
 use simulator::report::live;
@@ -16,54 +17,6 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Counts stop signals: the first stops the run, the second aborts it.
-#[derive(Clone)]
-pub struct Signals(Arc<AtomicU8>);
-
-impl Signals {
-    /// Starts a thread that counts SIGINT and SIGTERM.
-    pub fn install() -> Result<Self, CliError> {
-        let received = Arc::new(AtomicU8::new(0));
-        let count = received.clone();
-        install(move || {
-            count.fetch_add(1, Ordering::Relaxed);
-        })?;
-        Ok(Self(received))
-    }
-
-    /// Number of signals received.
-    pub fn received(&self) -> u8 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub fn ignore() -> Result<(), CliError> {
-        install(|| {})
-    }
-}
-
-fn install(mut each: impl FnMut() + Send + 'static) -> Result<(), CliError> {
-    use tokio::signal::unix::{signal, SignalKind};
-    let failed = |error| CliError::new(Exit::Internal, "failed to install signal handlers").because(error);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(failed)?;
-    let entered = runtime.enter();
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
-    drop(entered);
-    let named = std::thread::Builder::new().name("signals".into());
-    let spawned = named.spawn(move || {
-        runtime.block_on(async {
-            loop {
-                tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
-                each();
-            }
-        });
-    });
-    spawned.map(drop).map_err(failed)
-}
 
 pub struct SimulatorDisplay {
     signals: Signals,
@@ -173,7 +126,7 @@ impl RunObserver for SimulatorDisplay {
     }
 
     fn control(&self) -> RunControl {
-        match self.signals.0.load(Ordering::Relaxed) {
+        match self.signals.received() {
             0 => RunControl::Continue,
             1 => RunControl::Stop,
             _ => RunControl::Abort,

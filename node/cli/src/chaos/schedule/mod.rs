@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use chaos::run::DrillResult;
 use chaos::schedule::history::{self, ScheduleEntry, ScheduleHistory, ScheduleOutcome};
 use chaos::schedule::readiness::cluster_skip_reason;
+use chaos::signals::Signals;
 use chaos::timestamps::now;
 use clap::Args;
 use nix::sys::signal::{kill, Signal};
@@ -26,7 +27,6 @@ use super::{agents, environment, kubernetes, plan, DrillTargetArgs};
 use crate::agent::status::AgentStatusReport;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-use crate::sim::screen::Signals;
 use timetable::{Timetable, TimetableArgs};
 
 /// Set for a child process, to the number of the run that it performs.
