@@ -1,4 +1,5 @@
-//! Unattended drills: whether a cluster can take one, and the history of their results.
+//! Unattended drills: the scheduler, whether a cluster can take a drill, and the history of results.
 
 pub mod history;
 pub mod readiness;
+pub mod scheduler;
