@@ -377,7 +377,8 @@ const scenarios = {
   // When the serving node fails, another node shows the same view, and the first page recovers after the restart.
   async survives() {
     const devices = fleet();
-    process.on('exit', () => devices.kill());
+    // After SIGTERM, the simulator would outlive the test while it waits for the removed cluster.
+    process.on('exit', () => devices.kill('SIGKILL'));
     const page = await signIn();
     await go(page, 'devices/fleet-01?show=telemetry', 'fleet-01');
     const newest = () => page.getByRole('region', { name: 'Messages' }).locator('tbody td').first().textContent();
