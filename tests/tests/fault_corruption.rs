@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use chaos::corruption::copy;
 use holdfast_tests::harness::{eventually, eventually_exceeds, eventually_true, HarnessNodeStatus, TestCluster};
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
@@ -62,19 +63,6 @@ fn manifest(state: &Path) -> PathBuf {
     let files = fs::read_dir(state).unwrap().map(|entry| entry.unwrap().path());
     let manifests = files.filter(|path| path.to_string_lossy().contains("MANIFEST"));
     manifests.max().unwrap()
-}
-
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &to);
-        } else {
-            fs::copy(entry.path(), to).unwrap();
-        }
-    }
 }
 
 /// Returns the victim's status as reported by node 1.
@@ -238,18 +226,18 @@ fn incomplete_data_directory_quarantines_the_node() {
     cluster.stop(VICTIM);
     let data = data(&cluster, VICTIM);
     let (older, newer) = (data.with_extension("older"), data.with_extension("newer"));
-    copy(&data, &older);
+    copy(&data, &older).unwrap();
     cluster.start(VICTIM);
     work.wait_for_acks(ACKS_PER_STEP);
     cluster.stop(VICTIM);
-    copy(&data, &newer);
+    copy(&data, &newer).unwrap();
     for damage in ["older", "wiped", "identity", "log files"] {
         println!("corruption: {damage}");
         fs::remove_dir_all(&data).unwrap();
         match damage {
-            "older" => copy(&older, &data),
+            "older" => copy(&older, &data).unwrap(),
             "wiped" => {}
-            _ => copy(&newer, &data),
+            _ => copy(&newer, &data).unwrap(),
         }
         match damage {
             "identity" => fs::remove_file(data.join("identity")).unwrap(),
@@ -263,7 +251,7 @@ fn incomplete_data_directory_quarantines_the_node() {
     }
     // With the intact directory restored, no repair is needed.
     fs::remove_dir_all(&data).unwrap();
-    copy(&newer, &data);
+    copy(&newer, &data).unwrap();
     cluster.start(VICTIM);
     wait_for_state(&cluster, "up");
     work.finish_and_verify(&cluster);
@@ -312,7 +300,7 @@ fn truncated_log_quarantines_the_node() {
     );
     cluster.stop(VICTIM);
     let intact = data.with_extension("whole");
-    copy(&data, &intact);
+    copy(&data, &intact).unwrap();
     let cuts = [
         (".log", FileTruncation::Keep(500)),
         (".log", FileTruncation::Keep(0)),
@@ -321,7 +309,7 @@ fn truncated_log_quarantines_the_node() {
     ];
     for (name, truncation) in cuts {
         fs::remove_dir_all(&data).unwrap();
-        copy(&intact, &data);
+        copy(&intact, &data).unwrap();
         let log = data.join("log");
         let named = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().contains(name);
         let found: Vec<PathBuf> = files(&log, "").into_iter().filter(named).collect();
@@ -338,7 +326,7 @@ fn truncated_log_quarantines_the_node() {
         cluster.stop(VICTIM);
     }
     fs::remove_dir_all(&data).unwrap();
-    copy(&intact, &data);
+    copy(&intact, &data).unwrap();
     let output = cluster.command_output(&["cluster", "start", &VICTIM.to_string()]);
     cluster.reload();
     assert!(reports_serving(&output), "{output}");
@@ -401,10 +389,10 @@ fn disk_copy_from_before_scale_out_acknowledges_nothing() {
     let data = data(&cluster, 1);
     let (stopped, snapshot) = (data.with_extension("stopped"), data.with_extension("snapshot"));
     cluster.stop(1);
-    copy(&data, &stopped);
+    copy(&data, &stopped).unwrap();
     cluster.start(1);
     cluster.pause(1);
-    copy(&data, &snapshot);
+    copy(&data, &snapshot).unwrap();
     cluster.resume(1);
     cluster.command(&["cluster", "add", "--nodes", "2"]);
     cluster.reload();
@@ -414,7 +402,7 @@ fn disk_copy_from_before_scale_out_acknowledges_nothing() {
         println!("copy: {}", older.display());
         cluster.stop(1);
         fs::remove_dir_all(&data).unwrap();
-        copy(&older, &data);
+        copy(&older, &data).unwrap();
         let output = start_and_assert_no_acks(&cluster);
         cluster.reload();
         assert!(
