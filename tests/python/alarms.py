@@ -11,14 +11,13 @@ import re
 import sys
 import threading
 import time
-import urllib.request
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
 import paho.mqtt.client as mqtt
 from aiosmtpd.controller import Controller
-from application import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, metrics, register, request_action, send
 from paho.mqtt.enums import CallbackAPIVersion
 from routes import NAME, Hook, destination, free_port, pager
 
@@ -208,11 +207,8 @@ def called() -> None:
     client.connect(host, int(port))
     client.loop_start()
 
-    def failed() -> bool:
-        texts = (urllib.request.urlopen(f"http://{node['http']}/metrics").read().decode() for node in CLUSTER["nodes"])
-        return any(re.search(r'holdfast_notices_total\{outcome="failed"\} [1-9]', text) for text in texts)
-
-    eventually("a call finds no subscription", failed)
+    failed = re.compile(r'holdfast_notices_total\{outcome="failed"\} [1-9]')
+    eventually("a call finds no subscription", lambda: failed.search(metrics()))
     client.subscribe(f"devices/{device}/methods/#")
     eventually("no notifications are pending", lambda: http("GET", "/api/v1/deliveries")[1]["items"] == [])
     client.loop_stop()
@@ -432,12 +428,7 @@ def edited() -> None:
     assert [count["reason"] for count in counts] == ["wrong_type"] and counts[0]["count"] >= len(devices), counts
 
     def is_exported() -> bool:
-        pages = [
-            urllib.request.urlopen(f"http://{node['http']}/metrics", timeout=30).read() for node in CLUSTER["nodes"]
-        ]
-        return any(
-            re.search(rb'holdfast_rule_unevaluated_total\{.*reason="wrong_type".*\} [1-9]', page) for page in pages
-        )
+        return bool(re.search(r'holdfast_rule_unevaluated_total\{.*reason="wrong_type".*\} [1-9]', metrics()))
 
     eventually("the metric counts them", is_exported)
     rule("hot", document)

@@ -7,8 +7,9 @@ import sys
 import time
 
 import cbor2
+from polling import eventually
 from secure_cluster import CACHE, ROOT, execute
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import alarms, api, kill, store
 
 RANDOM = random.Random(1)

@@ -48,6 +48,21 @@ def eventually(what: str, probe: Callable[[], Any]) -> Any:
     return poll(what, probe, TIMEOUT)
 
 
+def metrics() -> str:
+    """Returns the metrics of all nodes."""
+    pages = (urllib.request.urlopen(f"http://{node['http']}/metrics", timeout=30) for node in CLUSTER["nodes"])
+    return "".join(page.read().decode() for page in pages)
+
+
+def create_tenant(name: str) -> Any:
+    """Returns a developer token of the new tenant."""
+    assert http("POST", "/api/v1/tenants", json.dumps({"name": name}).encode())[0] == 201
+    request = b'{"name": "reader", "role": "developer", "ttl_secs": 3600}'
+    status, token = http("POST", "/api/v1/tokens", request, headers={"Holdfast-Tenant": name})
+    assert status == 201, token
+    return token
+
+
 def register(device: str, headers: dict[str, str] | None = None) -> str:
     """Registers a device before its first message."""
     assert http("PUT", f"/api/v1/devices/{device}", headers=headers)[0] == 201

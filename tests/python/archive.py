@@ -6,9 +6,9 @@ import sys
 import time
 from pathlib import Path
 
-from archive_cluster import ArchiveCluster, eventually
+from archive_cluster import ArchiveCluster
 from archive_drill import drill
-from polling import poll
+from polling import eventually, poll
 
 DAY_MS = 86_400_000
 

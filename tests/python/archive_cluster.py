@@ -1,45 +1,22 @@
 """A local cluster with an archive, and an independent reader of that archive."""
 
 import json
-import os
-import subprocess
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from polling import poll
+from local_cluster import LocalCluster
 
 Message = tuple[str, int, bytes]
 
 
-def eventually(what: str, condition: Callable[[], object]) -> None:
-    poll(what, condition, 120)
-
-
-class ArchiveCluster:
+class ArchiveCluster(LocalCluster):
     def __init__(self, binary: str, directory: Path, port: int, environment: dict[str, str]) -> None:
-        self.binary, self.directory, self.port = binary, directory, port
-        self.environment = {**os.environ, **environment}
+        super().__init__(binary, directory, port, environment)
         self.acknowledged: list[Message] = []
-
-    def run(self, *arguments: str, code: int | None = 0) -> str:
-        command = [self.binary, *arguments, "--dir", str(self.directory)]
-        result = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=180, check=False)
-        assert code in (None, result.returncode), (arguments, result.returncode, result.stdout, result.stderr)
-        return result.stdout if result.returncode == 0 else result.stdout + result.stderr
 
     def create(self, nodes: int, *options: str) -> None:
         self.up("--nodes", str(nodes), "--shards", "4", "--base-port", str(self.port), *options)
-
-    def up(self, *options: str) -> None:
-        self.run("cluster", "up", "--detach", *options)
-
-    def down(self) -> None:
-        self.run("cluster", "down", code=None)
-
-    def file(self) -> Any:
-        return json.loads((self.directory / "cluster.json").read_text())
 
     def request(self, method: str, path: str, body: bytes | None = None, node: int = 1, **headers: str) -> Any:
         file = self.file()

@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 from pathlib import Path
 
-from archive_cluster import ArchiveCluster, eventually
+from archive_cluster import ArchiveCluster
+from polling import eventually
 
 DEVICES = [f"d{number}" for number in range(8)]
 NODES = (1, 2, 3)

@@ -23,6 +23,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+from application import CLUSTER, request_action
 from azure.iot.device import (
     X509,
     IoTHubDeviceClient,
@@ -37,14 +38,8 @@ from polling import poll
 HOST = "localhost"
 DEADLINE = 60
 
-CLUSTER = json.loads(Path(sys.argv[2]).read_text())
 TOKEN = CLUSTER["token"]
 CA = Path(CLUSTER["ca"]).read_text()
-
-
-def request_action(command):
-    print(command, flush=True)
-    assert sys.stdin.readline().strip() == "ok"
 
 
 def alive():
@@ -287,6 +282,26 @@ def refusals():
     first.shutdown()
 
 
+def send_until_accepted(device, message):
+    """Retries while the SDK reports that it is disconnected. The message ID deduplicates the retries."""
+    until = time.time() + DEADLINE
+    while True:
+        try:
+            return device.send_message(message)
+        except exceptions.ClientError:
+            assert time.time() < until, "the SDK did not reconnect"
+            time.sleep(0.2)
+
+
+def send_numbered(device, sent, count):
+    """Sends the next `count` numbers and appends them to `sent`."""
+    for _ in range(count):
+        message = Message(json.dumps({"n": len(sent)}))
+        message.message_id = f"n-{len(sent)}"
+        send_until_accepted(device, message)
+        sent.append(len(sent))
+
+
 def failover():
     """Every message that the SDK reports as sent is stored once, even if its node crashes."""
     keys = register("azure-failover")
@@ -298,33 +313,16 @@ def failover():
     device.get_twin()
     sent = []
 
-    def send_until_accepted(message):
-        """Retries while the SDK reports that it is disconnected. The message ID deduplicates the retries."""
-        until = time.time() + DEADLINE
-        while True:
-            try:
-                return device.send_message(message)
-            except exceptions.ClientError:
-                assert time.time() < until, "the SDK did not reconnect"
-                time.sleep(0.2)
-
-    def send(count):
-        for _ in range(count):
-            message = Message(json.dumps({"n": len(sent)}))
-            message.message_id = f"n-{len(sent)}"
-            send_until_accepted(message)
-            sent.append(len(sent))
-
-    send(50)
+    send_numbered(device, sent, 50)
     node = PROXY.dialled[-1]
     request_action(f"kill {node}")
-    send(50)
+    send_numbered(device, sent, 50)
     assert PROXY.dialled[-1] != node, PROXY.dialled
     http("PATCH", "devices/azure-failover/twin", {"desired": {"after": 1}})
     assert patches.get(timeout=DEADLINE)["after"] == 1
     assert device.get_twin()["desired"]["after"] == 1
     request_action(f"start {node}")
-    send(10)
+    send_numbered(device, sent, 10)
     device.shutdown()
     numbers = [item["body"]["n"] for item in stored("azure-failover")]
     assert numbers == sent, f"sent {len(sent)}, stored {numbers}"
@@ -340,25 +338,11 @@ def restored():
     device.get_twin()
     sent = []
 
-    def send(count):
-        for _ in range(count):
-            message = Message(json.dumps({"n": len(sent)}))
-            message.message_id = f"n-{len(sent)}"
-            until = time.time() + DEADLINE
-            while True:
-                try:
-                    device.send_message(message)
-                    break
-                except exceptions.ClientError:
-                    assert time.time() < until, "the SDK did not reconnect"
-                    time.sleep(0.2)
-            sent.append(len(sent))
-
-    send(20)
+    send_numbered(device, sent, 20)
     http("PATCH", "devices/azure-restored/twin", {"desired": {"before": 1}})
     before = patches.get(timeout=DEADLINE)["$version"]
     request_action("disaster")
-    send(20)
+    send_numbered(device, sent, 20)
     http("PATCH", "devices/azure-restored/twin", {"desired": {"after": 1}})
     patch = patches.get(timeout=DEADLINE)
     assert patch["after"] == 1 and patch["$version"] > before, (before, patch)

@@ -11,8 +11,9 @@ from typing import Any
 from azure.iot.device import IoTHubDeviceClient, IoTHubModuleClient, MethodResponse, ProvisioningDeviceClient
 from azure.iot.hub import IoTHubRegistryManager
 from azure.storage.blob import BlobClient
+from polling import eventually
 from secure_cluster import run_node
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 
 KEY = base64.b64encode(bytes(range(32))).decode()
 

@@ -14,9 +14,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from polling import eventually
 from secure_cluster import assert_secrets_are_hidden, execute
 from soak import IS_SOAK
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 
 
 class EstClient:

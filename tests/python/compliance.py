@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from certificates import EstClient
+from polling import eventually
 from secure_cluster import ROOT, append, config, execute
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 
 
 @contextmanager

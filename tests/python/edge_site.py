@@ -10,7 +10,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from stamp_cluster import Stamp, eventually
+from polling import eventually
+from stamp_cluster import Stamp
 
 NAME = "plant-7"
 

@@ -1,12 +1,10 @@
 """Edge nodes with real devices. Usage: edges.py SCENARIO BINARY DIRECTORY BASE_PORT"""
 
-import http.server
 import json
 import os
 import shutil
 import signal
 import sys
-import threading
 import time
 import urllib.request
 from datetime import datetime
@@ -14,8 +12,10 @@ from typing import Any
 
 import paho.mqtt.client as mqtt
 from edge_site import NAME, Site
+from mock_webhook import start_webhook
 from paho.mqtt.enums import CallbackAPIVersion
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 
 class Device:
@@ -106,17 +106,9 @@ def outage(cloud: Stamp, edge: Stamp) -> None:
 
 def webhook(node: Stamp, name: str) -> list[bytes]:
     received: list[bytes] = []
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            received.append(self.rfile.read(int(self.headers["Content-Length"])))
-            self.send_response(204)
-            self.end_headers()
-
-    server = http.server.HTTPServer(("127.0.0.1", 0), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    port = start_webhook(received.append)
     with (node.directory / "node-1" / "node.toml").open("a") as file:
-        file.write(f'\n[destinations.{name}]\nurl = "http://127.0.0.1:{server.server_port}"\n')
+        file.write(f'\n[destinations.{name}]\nurl = "http://127.0.0.1:{port}"\n')
     node.run("cluster", "reload")
     return received
 

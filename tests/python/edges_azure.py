@@ -6,7 +6,8 @@ from typing import Any
 
 from azure.iot.device import IoTHubDeviceClient, MethodResponse, ProxyOptions
 from edge_site import Proxy, Site
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 
 def gateway(cloud: Stamp, edge: Stamp) -> None:

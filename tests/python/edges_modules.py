@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from edge_site import NAME, Site
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "edge_aggregate.py"
 

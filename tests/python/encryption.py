@@ -9,8 +9,9 @@ import subprocess
 import sys
 
 from edge_site import Site
+from polling import eventually
 from secure_cluster import CACHE, append, assert_secrets_are_hidden, config, execute, files_with, restart, secret_file
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 
 
 def new_root_key() -> str:

@@ -3,32 +3,21 @@
 import hashlib
 import json
 import sys
-import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from archive_cluster import eventually
 from erasure_cluster import PUBLIC, SECRET, ErasureCluster
+from mock_webhook import start_webhook
+from polling import eventually
 
 DAY_MS = 86_400_000
 EVERYWHERE = {".log", ".sst", "telemetry", "changes", "archive", "audit"}
 
 
-class RejectingWebhook(BaseHTTPRequestHandler):
+def reject_secret(body: bytes) -> int:
     """Makes dead letters of the records and notifications that contain the secret."""
-
-    def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers["Content-Length"]))
-        self.send_response(422 if SECRET.encode() in body else 204)
-        self.end_headers()
-
-
-def start_webhook() -> int:
-    server = ThreadingHTTPServer(("127.0.0.1", 0), RejectingWebhook)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    return server.server_port
+    return 422 if SECRET.encode() in body else 204
 
 
 def counts(report: Any) -> dict[str, int]:
@@ -42,7 +31,7 @@ def values(cluster: ErasureCluster, device: str) -> list[int]:
 def whole_device(cluster: ErasureCluster) -> None:
     cluster.enable_stores()
     cluster.create(3)
-    cluster.add_webhook(start_webhook())
+    cluster.add_webhook(start_webhook(reject_secret))
     rule = 'raise = "body.place <> \'home\'"\nthen = [{ webhook = "hook" }]\n'
     cluster.run("rule", "put", cluster.scratch("away.toml", rule))
     others = [f"car-7{number}" for number in range(8)]
@@ -100,7 +89,7 @@ def some_messages(cluster: ErasureCluster) -> None:
     now_ms = int(time.time() * 1000)
     cluster.enable_stores()
     cluster.create(1)
-    cluster.add_webhook(start_webhook())
+    cluster.add_webhook(start_webhook(reject_secret))
     cluster.register("car")
     send(1, 9, "d-41", PUBLIC)
     send(2, 5, "d-41", SECRET)

@@ -9,7 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from archive_cluster import ArchiveCluster, eventually
+from archive_cluster import ArchiveCluster
+from polling import eventually
 from pyarrow import parquet
 
 # Neither has a repetition, so LZ4 leaves its first occurrence in a block readable.

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from application import CLUSTER, TIMEOUT, eventually, http, register, request_action, send
+from application import CLUSTER, TIMEOUT, create_tenant, eventually, http, register, request_action, send
 from soak import SEND_PAUSE_SECONDS
 
 SCENARIO, _, LIBRARY = sys.argv[1].partition(":")
@@ -305,11 +305,7 @@ def unauthorized() -> None:
     """A tenant reads only its own records, a policy key is accepted, and a revoked token is rejected."""
     unique = uuid.uuid4().hex[:8]
     tenant = {"Holdfast-Tenant": f"t{unique}"}
-    assert http("POST", "/api/v1/tenants", json.dumps({"name": f"t{unique}"}).encode())[0] == 201
-    status, token = http(
-        "POST", "/api/v1/tokens", b'{"name": "reader", "role": "developer", "ttl_secs": 3600}', 1, tenant
-    )
-    assert status == 201, token
+    token = create_tenant(f"t{unique}")
     send(register(f"mine-{unique}"), b"1")
     send(register(f"theirs-{unique}", tenant), b"2", tenant)
 

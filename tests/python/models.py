@@ -4,8 +4,9 @@ import json
 import sys
 
 from edges import webhook
+from polling import eventually
 from secure_cluster import ROOT, execute, run_node
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import alarms, api, series, sql, store
 
 FILE = ROOT / "examples/pump.json"

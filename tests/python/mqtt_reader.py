@@ -13,7 +13,7 @@ from collections import defaultdict
 from typing import Any
 
 import paho.mqtt.client as mqtt
-from application import CLUSTER, TIMEOUT, eventually, http, register, request_action, send
+from application import CLUSTER, TIMEOUT, create_tenant, eventually, http, register, request_action, send
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
@@ -210,11 +210,7 @@ def unauthorized() -> None:
     """A tenant receives only its own messages, and an invalid token is rejected."""
     unique = uuid.uuid4().hex[:8]
     tenant = {"Holdfast-Tenant": f"t{unique}"}
-    assert http("POST", "/api/v1/tenants", json.dumps({"name": f"t{unique}"}).encode())[0] == 201
-    status, token = http(
-        "POST", "/api/v1/tokens", b'{"name": "reader", "role": "developer", "ttl_secs": 3600}', 1, tenant
-    )
-    assert status == 201, token
+    token = create_tenant(f"t{unique}")
     theirs = Reader("devices/+/telemetry/#", password=token["token"]).ready()
     own = Reader("devices/+/telemetry/#", user=f"ops@t{unique}").ready()
     ours = Reader("devices/+/telemetry/#").ready()

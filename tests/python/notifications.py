@@ -22,7 +22,7 @@ from typing import Any
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 from alarms import rule, tag
-from application import CLUSTER, eventually, http, register, request_action, send
+from application import CLUSTER, eventually, http, metrics, register, request_action, send
 from routes import CERTIFICATE, DIRECTORY, PRIVATE_KEY, destination, free_port, put
 
 # Every secret contains this; the caller searches the log for it.
@@ -79,12 +79,6 @@ def command(words: str) -> str:
     """Runs a holdfast command and returns its exit code and output."""
     request_action(f"holdfast {words}")
     return (DIRECTORY / "command.txt").read_text(encoding="utf-8")
-
-
-def metrics() -> str:
-    """Returns the metrics of the single node."""
-    with urllib.request.urlopen(f"http://{CLUSTER['nodes'][0]['http']}/metrics", timeout=20) as response:
-        return str(response.read().decode())
 
 
 def slack_error(body: Any) -> str | None:

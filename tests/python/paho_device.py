@@ -12,20 +12,13 @@ import urllib.error
 import urllib.request
 
 import paho.mqtt.client as mqtt
+from application import CLUSTER, request_action
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 from polling import poll
 
 TIMEOUT = 60
-with open(sys.argv[2], encoding="utf-8") as file:
-    CLUSTER = json.load(file)
-
-
-def request_action(line):
-    """Requests a fault and waits until it has been injected."""
-    print(line, flush=True)
-    assert sys.stdin.readline() == "ok\n"
 
 
 def http(method, path, body=None, node=1, headers=None):

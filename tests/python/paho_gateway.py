@@ -8,7 +8,8 @@ import sys
 import threading
 
 import paho.mqtt.client as mqtt
-from paho_device import Device, eventually, http, request_action, telemetry
+from application import request_action
+from paho_device import Device, eventually, http, telemetry
 
 PREFIX = sys.argv[1].replace(":", "-")
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import cbor2
 from edge_site import Site
 from edges import webhook
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import alarms, api, series, sql, store
 
 PROTO = """

@@ -14,3 +14,7 @@ def poll(what: str, probe: Callable[[], Any], timeout: float) -> Any:
         time.sleep(0.03 + min((now - probed) * 10, (now - started) / 4, 0.5))
         probed = time.monotonic()
     return found
+
+
+def eventually(what: str, condition: Callable[[], object]) -> None:
+    poll(what, condition, 120)

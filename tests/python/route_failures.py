@@ -6,10 +6,9 @@ Usage: route_failures.py SCENARIO CLUSTER_JSON. Exits with code 0 if all asserti
 import itertools
 import json
 import sys
-import urllib.request
 from typing import Any
 
-from application import CLUSTER, eventually, http, register, request_action, send
+from application import eventually, http, metrics, register, request_action, send
 from mock_kafka import PASSWORD, USER, MockKafka
 from routes import DIRECTORY, Hook, destination, pager, put, show
 
@@ -18,13 +17,8 @@ LETTERS = "/api/v1/routes/all/dead-letters"
 
 def metric(name: str, label: str = "") -> float:
     """Returns the sum of a metric over all nodes."""
-    total = 0.0
-    for node in CLUSTER["nodes"]:
-        headers = {"Authorization": "Bearer " + CLUSTER["token"]}
-        with urllib.request.urlopen(urllib.request.Request(f"http://{node['http']}/metrics", headers=headers)) as page:
-            lines = page.read().decode().splitlines()
-        total += sum(float(line.split()[-1]) for line in lines if line.startswith(name + "{") and label in line)
-    return total
+    lines = metrics().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(name + "{") and label in line)
 
 
 def status(field: str) -> Any:

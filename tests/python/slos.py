@@ -4,13 +4,13 @@ import json
 import shutil
 import signal
 import sys
-import threading
 import time
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
+from mock_webhook import start_webhook
+from polling import eventually
 from secure_cluster import CACHE, execute, run_node
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import alarms, api, connect, kill, store
 
 
@@ -26,19 +26,15 @@ def put(cluster: Stamp, name: str, indicator: str, **fields: object) -> Any:
 def add_pager(cluster: Stamp) -> list[tuple[str, str]]:
     received = []
 
-    class Pager(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            received.append((body["type"], body["data"]["rule"]))
-            self.send_response(204)
-            self.end_headers()
+    def receive(text: bytes) -> None:
+        body = json.loads(text)
+        received.append((body["type"], body["data"]["rule"]))
 
-    server = HTTPServer(("127.0.0.1", 0), Pager)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    port = start_webhook(receive)
     cluster.down()
     secret = cluster.scratch("pager.secret", "whsec_" + "A" * 32)
     for file in cluster.directory.glob("node-*/node.toml"):
-        destination = f'url = "http://127.0.0.1:{server.server_port}"\nsecret_file = "{secret}"'
+        destination = f'url = "http://127.0.0.1:{port}"\nsecret_file = "{secret}"'
         file.write_text(f"{file.read_text()}\n[destinations.pager]\n{destination}\n")
     cluster.up()
     return received

@@ -4,7 +4,7 @@ import select
 from typing import Any
 
 import psycopg
-from archive_cluster import eventually
+from polling import eventually
 from sql_cluster import Connection, SqlCluster, failure, fetch
 from sql_queries import FORBIDDEN
 

@@ -7,7 +7,7 @@ import select
 import signal
 from pathlib import Path
 
-from archive_cluster import eventually
+from polling import eventually
 from sql_cluster import Connection, SqlCluster, failure, fetch
 
 ENDLESS = "SELECT sum(value % 7) FROM generate_series(1, 1000000000000)"

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any
 
 import duckdb
-from archive_cluster import eventually
+from polling import eventually
 from sql_cluster import SITES, START, SqlCluster, fetch
 from sql_queries import COMPARED, EXPECTED, POSTGRES_RESULTS, UNSUPPORTED
 

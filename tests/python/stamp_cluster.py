@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
@@ -12,11 +11,7 @@ from email.message import Message
 from pathlib import Path
 from typing import Any
 
-from polling import poll
-
-
-def eventually(what: str, condition: Callable[[], object]) -> None:
-    poll(what, condition, 120)
+from local_cluster import LocalCluster
 
 
 @dataclass
@@ -26,31 +21,16 @@ class Response:
     body: Any
 
 
-class Stamp:
+class Stamp(LocalCluster):
     def __init__(self, binary: str, directory: Path, port: int) -> None:
-        self.binary, self.directory, self.port, self.name = binary, directory, port, directory.name
-        self.environment = {**os.environ, "HOLDFAST_STAMP_NAME": self.name}
-
-    def run(self, *arguments: str, code: int | None = 0) -> str:
-        command = [self.binary, *arguments, "--dir", str(self.directory)]
-        result = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=180, check=False)
-        assert code in (None, result.returncode), (arguments, result.returncode, result.stdout, result.stderr)
-        return result.stdout if result.returncode == 0 else result.stdout + result.stderr
+        self.name = directory.name
+        super().__init__(binary, directory, port, {"HOLDFAST_STAMP_NAME": self.name})
 
     def result(self, *arguments: str) -> Any:
         return json.loads(self.run(*arguments, "--output", "json"))
 
     def create(self, nodes: int = 1, shards: int = 4) -> None:
         self.up("--nodes", str(nodes), "--shards", str(shards), "--base-port", str(self.port))
-
-    def up(self, *options: str) -> None:
-        self.run("cluster", "up", "--detach", *options)
-
-    def down(self) -> None:
-        self.run("cluster", "down", code=None)
-
-    def file(self) -> Any:
-        return json.loads((self.directory / "cluster.json").read_text())
 
     def signal(self, number: signal.Signals) -> None:
         for node in self.file()["nodes"]:

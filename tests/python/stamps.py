@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from confluent_kafka import Consumer
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 DEVICES = [f"pump-{number}" for number in range(24)]
 SECRET = "Zq7xKp2Wm9Rt4Vb6"

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any
 
 from azure.iot.device import IoTHubDeviceClient, ProvisioningDeviceClient, ProxyOptions
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 # The certificates of a local cluster have these two names.
 TENANTS = {"localhost": "north", "127.0.0.1": "south"}

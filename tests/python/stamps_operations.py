@@ -17,7 +17,8 @@ from typing import Any
 
 from kafka import KafkaConsumer
 from kafka.errors import KafkaConnectionError
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 TELEMETRY = "/api/v1/devices/pump-1/telemetry"
 

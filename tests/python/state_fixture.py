@@ -19,8 +19,9 @@ from edge_site import NAME as EDGE
 from edge_site import Site
 from paho.mqtt.client import Client
 from paho.mqtt.enums import CallbackAPIVersion
+from polling import eventually
 from secure_cluster import append, config
-from stamp_cluster import Stamp, eventually
+from stamp_cluster import Stamp
 
 TENANT = "acme"
 HOST = "acme.example"

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from encryption import new_root_key
-from stamp_cluster import eventually
+from polling import eventually
 from state_expectations import BY_DESIGN, KNOWN_FAILURES, REASSIGNED
 from state_fixture import PUMPS, SHARDS, TENANT, Cluster, Fixture
 from state_probes import PROBES

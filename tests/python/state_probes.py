@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from certificates import EstClient
-from stamp_cluster import eventually
+from polling import eventually
 from state_fixture import EDGE, KEY, MODEL, MODULES, PUMPS, TENANT, Cluster, Fixture
 
 Reader = Callable[[Cluster, Fixture], list[Any]]

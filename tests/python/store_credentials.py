@@ -8,8 +8,9 @@ import threading
 import time
 from urllib.parse import parse_qs, urlsplit
 
+from polling import eventually
 from secure_cluster import append, assert_secrets_are_hidden, config, restart, secret_file
-from stamp_cluster import Stamp, eventually, run_scenario
+from stamp_cluster import Stamp, run_scenario
 
 SECRET, SESSION = "the-secret-access-key", "the-session-token"
 

@@ -8,7 +8,8 @@ import sys
 from typing import Any
 from xml.etree import ElementTree
 
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 
 DEVICES = ("kept", "deleted", "erased")
 

@@ -11,7 +11,8 @@ from typing import Any
 
 from paho.mqtt.client import Client
 from paho.mqtt.enums import CallbackAPIVersion
-from stamp_cluster import Stamp, eventually
+from polling import eventually
+from stamp_cluster import Stamp
 
 
 def api(cluster: Stamp, method: str, path: str, body: object = None) -> Any:

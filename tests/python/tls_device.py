@@ -12,16 +12,10 @@ import sys
 from pathlib import Path
 
 import paho.mqtt.client as mqtt
+from application import CLUSTER, request_action
 
 TIMEOUT = 60
 DEVICES = 200
-CLUSTER = json.loads(Path(sys.argv[2]).read_text())
-
-
-def request_action(line):
-    """Requests an action from the test and waits until it is complete."""
-    print(line, flush=True)
-    assert sys.stdin.readline() == "ok\n"
 
 
 def address(kind, node=1):

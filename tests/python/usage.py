@@ -6,7 +6,8 @@ import sys
 import threading
 from typing import Any
 
-from stamp_cluster import Stamp, eventually, run_scenario
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import api, connect, kill, sql, store
 
 
