@@ -76,9 +76,6 @@ impl TimeSource {
     }
 
     /// Returns the event time, or `None` if the protocol carried none. `body` resolves names that start with `body`.
-    ///
-    /// # Errors
-    /// Fails if the time is invalid or the field is missing.
     pub fn read<'a>(
         &self,
         telemetry: &'a TelemetryMessage,
@@ -114,9 +111,6 @@ impl TimeSource {
 }
 
 /// The device time from a message's properties; `None` if there is no time property.
-///
-/// # Errors
-/// Fails if there are time properties but none is valid.
 pub fn from_properties(properties: &[(String, String)]) -> Result<Option<Timestamp>, TimeError> {
     let mut result = Ok(None);
     for name in TIME_PROPERTIES {

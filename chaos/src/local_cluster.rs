@@ -209,9 +209,6 @@ impl LocalCluster {
     }
 
     /// The node that leads the most shards, and their number.
-    ///
-    /// # Errors
-    /// Same as [`Self::leaders`]; also fails if no shard has a leader.
     pub fn busiest_leader(&self) -> Result<(u64, usize), HarnessError> {
         let leaders = self.leaders()?;
         let count = |id: u64| leaders.iter().filter(|leader| **leader == id).count();

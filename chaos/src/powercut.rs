@@ -94,9 +94,6 @@ pub fn mirror(dir: &Path, node: u64) -> PathBuf {
 }
 
 /// Reads the shim's counters.
-///
-/// # Errors
-/// Fails if the shim is not preloaded into the node.
 pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
     let mut page = [0u8; 7 * 8];
     File::open(mirror.join("control"))?.read_exact_at(&mut page, 0)?;
@@ -116,9 +113,6 @@ pub fn read_counters(mirror: &Path) -> io::Result<ShimCounters> {
 }
 
 /// Sets whether the node's syncs report success without persisting data. The effect shows at the next power cut.
-///
-/// # Errors
-/// Fails if the shim is not preloaded into the node.
 pub fn set_ignore_syncs(mirror: &Path, ignore: bool) -> io::Result<()> {
     let control = File::options().write(true).open(mirror.join("control"))?;
     control.write_all_at(&u64::from(ignore).to_ne_bytes(), IGNORE_SYNCS_OFFSET)

@@ -337,8 +337,6 @@ pub fn tear_down(environment: DrillEnvironment) {
     }
 }
 
-/// # Errors
-/// Another drill is using an agent (75).
 pub fn register(agents: Option<&mut DrillAgents>, owner: &FaultOwner) -> Result<(), CliError> {
     agents
         .map_or(Ok(()), |agents| agents.register(owner))

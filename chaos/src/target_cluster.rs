@@ -132,9 +132,6 @@ impl TargetCluster {
     }
 
     /// Reads the current `cluster.json`.
-    ///
-    /// # Errors
-    /// Fails if it is missing or belongs to another cluster.
     fn file(&self) -> Result<LocalClusterFile, TargetClusterError> {
         let dir = self.directory()?;
         let file = cluster_file(dir)?;
@@ -176,8 +173,6 @@ impl TargetCluster {
         self.dir.as_ref().map_or_else(address, |dir| dir.display().to_string())
     }
 
-    /// # Errors
-    /// Fails if the cluster is known only by address.
     pub fn directory(&self) -> Result<&Path, TargetClusterError> {
         let dir = self.dir.as_deref();
         dir.ok_or_else(|| {

@@ -278,9 +278,6 @@ impl CatalogAdmin {
     }
 
     /// Waits until the local catalog is up to date (read index).
-    ///
-    /// # Errors
-    /// Fails if this node is not the catalog leader.
     pub async fn sync_catalog(&self) -> Result<(), CallError> {
         self.group()?.read_index().await.map_err(|leader| CallError::NotLeader {
             shard: ShardId::CATALOG,

@@ -79,9 +79,6 @@ impl BackgroundWorker {
     }
 
     /// Runs a job and waits for its result.
-    ///
-    /// # Errors
-    /// Fails if the job is rejected or panics.
     pub async fn call<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.run(move || {

@@ -173,9 +173,6 @@ impl Cluster {
     }
 
     /// Reads telemetry in seq order, after a linearizable read of the device.
-    ///
-    /// # Errors
-    /// `Refused(NotRegistered)`, or any read error.
     pub async fn telemetry(
         &self,
         device: &DeviceKey,
@@ -257,9 +254,6 @@ impl Cluster {
 
     /// Returns one digest per replica, all at the same log index: `index` if given, or else a newly written marker. A
     /// replica that no longer has the digest for `index` reports an error text.
-    ///
-    /// # Errors
-    /// `NotLeader` if the shard has no leader or does not exist.
     pub async fn digest(
         &self,
         shard: ShardId,

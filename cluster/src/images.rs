@@ -154,8 +154,6 @@ impl ImageStore {
         self.writes.call(move || files.resume(id)).await?
     }
 
-    /// # Errors
-    /// Fails on a disk error or if the disk is nearly full.
     pub async fn write(&self, mut part: PartialImage, bytes: Bytes) -> io::Result<PartialImage> {
         if !self.disk.has_space_for(bytes.len() as u64) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -252,9 +250,6 @@ impl ImageUpload {
     }
 
     /// Waits until the image is durable and returns its id and size.
-    ///
-    /// # Errors
-    /// Fails if the digest differs from `expected`, or as for [`Self::write`].
     pub async fn finish(mut self, expected: Option<ImageId>) -> Result<(ImageId, u64), ImageUploadError> {
         if self.bytes == 0 {
             return Err(ImageUploadError::Empty);

@@ -129,8 +129,6 @@ impl CredentialsKind {
 }
 
 impl DeviceCredentials {
-    /// # Errors
-    /// Fails if a key or thumbprint has an invalid length, or no thumbprint is given.
     pub fn check(&self) -> Result<(), Refusal> {
         let bad = |reason: String| Err(Refusal::CredentialsInvalid { reason });
         match self {

@@ -60,9 +60,6 @@ impl CloudToDeviceMessage {
 }
 
 /// Validates a message, which needs no device state.
-///
-/// # Errors
-/// `MessageInvalid`, naming the violated rule, or `MessageTooLarge`.
 pub fn check_message(message: &CloudToDeviceMessage, ttl_secs: Option<u32>, policy: &Policy) -> Result<(), Refusal> {
     let reject = |reason: String| Err(Refusal::MessageInvalid { reason });
     if DeviceId::parse(&message.id).is_err() {

@@ -174,9 +174,6 @@ impl KeyProtection {
     }
 
     /// Returns the key in its storage form, wrapped with the current root key.
-    ///
-    /// # Errors
-    /// Fails if it is wrapped with an unavailable root key, or wrapping fails.
     pub fn for_storage(self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, Refusal> {
         let Some(wrapper) = self.0 else { return Ok(key.clone()) };
         if key.wrapped().is_some_and(|wrapped| wrapped.root == wrapper.root()) {
@@ -187,9 +184,6 @@ impl KeyProtection {
     }
 
     /// Like [`Self::for_storage`], for a client-supplied key, which must not be wrapped already.
-    ///
-    /// # Errors
-    /// Fails if the key has an invalid length, or wrapping fails.
     pub fn import(self, key: &SecretKey, owner: &KeyOwner<'_>) -> Result<SecretKey, Refusal> {
         key.check()?;
         if key.wrapped().is_some() {

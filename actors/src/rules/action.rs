@@ -229,9 +229,6 @@ impl ActionSpec {
 }
 
 /// Parses `remind` into milliseconds.
-///
-/// # Errors
-/// Fails if it is out of range, or if `then` has no destination.
 pub(super) fn reminder_interval(text: Option<&str>, then: &[RuleAction]) -> Result<Option<u64>, String> {
     let Some(text) = text else { return Ok(None) };
     let notifies = |action: &RuleAction| matches!(action, RuleAction::Notify(notification) if notification.target.destination().is_some());

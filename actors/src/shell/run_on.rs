@@ -14,9 +14,6 @@ use super::supervisor::{StopSignal, TaskError};
 type TaskResult = Result<(), TaskError>;
 
 /// Runs `body` on `arbiter` and returns its result. Dropping the future cancels the body at its next await.
-///
-/// # Errors
-/// Fails if `body` fails or panics, or if the arbiter has stopped.
 pub async fn run_on<F, B>(arbiter: ArbiterHandle, stop: StopSignal, body: F) -> Result<(), TaskError>
 where
     F: FnOnce(StopSignal) -> B + Send + 'static,

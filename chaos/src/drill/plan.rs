@@ -104,9 +104,6 @@ fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, schedule: &mut Vec<Planne
 }
 
 /// Plans a single fault that starts immediately.
-///
-/// # Errors
-/// Returns the key and reason of each validation error.
 pub fn single(
     kind: &str,
     on: &str,

@@ -169,9 +169,6 @@ pub fn ignore_syncs(site: &TargetCluster, node: u64) -> InjectionOutcome {
 }
 
 /// Path of the node's clock offset file.
-///
-/// # Errors
-/// Fails if the clock library is not preloaded into the nodes.
 pub fn clock(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
     let clocks = site.clocks.as_ref().ok_or_else(|| {
         let reason = "per-node clocks are not enabled; let the drill start the cluster with cluster.clocks = {}";
@@ -196,9 +193,6 @@ pub fn clock_at_start(site: &TargetCluster, node: u64, ms: i64) -> InjectionOutc
 }
 
 /// The node's mirror directory, which tracks synced data.
-///
-/// # Errors
-/// Fails if the power-cut library is not preloaded into the nodes.
 pub fn mirror(site: &TargetCluster, node: u64) -> Result<PathBuf, TargetClusterError> {
     let shim = site.mirror.as_ref().ok_or_else(|| {
         let reason =

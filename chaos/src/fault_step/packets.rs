@@ -131,9 +131,6 @@ pub enum PacketRules {
 
 impl PacketRules {
     /// Chooses the names before anything is installed, so that the cleanup can be journaled first.
-    ///
-    /// # Errors
-    /// Fails if the drill has no network namespace of its own.
     pub fn plan(
         site: &TargetCluster,
         node: u64,

@@ -71,9 +71,6 @@ impl ManagedNode {
 
     /// Finds the node. A process that has no data directory open is never accepted, so a stale pid file cannot direct
     /// a signal to another program.
-    ///
-    /// # Errors
-    /// Fails if the node is not running or the agent may not inspect it.
     pub fn inspect(&self) -> Result<NodeProcessInfo, TargetClusterError> {
         let pid = match self.pid_file.as_ref().map(|file| self.dir.join(file)) {
             Some(file) => {

@@ -18,9 +18,6 @@ const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessrev
 impl KubernetesTarget {
     /// Finds the pod of every node by its IP address. Names would not do, because deployments of one manifest in
     /// different namespaces have the same pod names and cluster ID.
-    ///
-    /// # Errors
-    /// Fails unless every node has its own pod in the StatefulSet.
     pub fn match_pods(&mut self, site: &TargetCluster) -> Result<(), KubernetesError> {
         let set = self.stateful_set()?;
         self.uid.clone_from(&set.metadata.uid);

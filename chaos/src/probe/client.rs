@@ -17,8 +17,6 @@ pub enum ProbeClient {
 }
 
 impl ProbeClient {
-    /// # Errors
-    /// Fails if a file, program or environment variable that the probe needs is unusable.
     pub fn new(spec: &ProbeSpec, dir: &Path) -> Result<Self, KeyProblem> {
         let (kind, timeout) = (spec.kind(), spec.sample_timeout());
         let open = |endpoint| {

@@ -124,8 +124,6 @@ impl ProbeEndpoint {
     }
 }
 
-/// # Errors
-/// Fails unless `text` is an HTTP or HTTPS URL without credentials.
 pub fn parse_url(text: &str) -> Result<Url, &'static str> {
     let url = Url::parse(text)
         .ok()

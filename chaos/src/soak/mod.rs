@@ -45,9 +45,6 @@ pub struct SoakOptions {
 }
 
 /// Runs rounds until the time is over or one fails. `first` holds the output directory and the first round's settings.
-///
-/// # Errors
-/// Fails if the first round cannot start or the output directory cannot be written.
 pub fn run(
     drill: &Drill,
     first: &DrillRunOptions,

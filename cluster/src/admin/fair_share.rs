@@ -72,9 +72,6 @@ impl AnyAdminRequest {
 }
 
 /// Checks the tenant's share of the number of firmware images and of their bytes.
-///
-/// # Errors
-/// Fails if the image needs capacity that is reserved for other tenants.
 pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &ImageChange) -> Result<(), ShareExceeded> {
     let ImageChange::Add {
         tenant,

@@ -461,9 +461,6 @@ pub fn level_on_disk(store: &dyn StateStore) -> io::Result<Level> {
 
 /// Replaces the catalog in the store, and deletes the reference to the root key unless `keeps_root` is set. The group
 /// must not be running.
-///
-/// # Errors
-/// Same as [`on_disk`]; also fails if the catalog group does not exist.
 pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bool) -> io::Result<()> {
     let shard = ShardId::CATALOG;
     let meta = store.get(&keys::meta(shard))?;

@@ -190,8 +190,6 @@ impl WindowPlan {
 }
 
 impl SettingsText {
-    /// # Errors
-    /// Fails if the condition or desired properties are invalid.
     pub fn read(&self) -> Result<ConfigurationSettings, String> {
         ConfigurationSettings::read(condition(&self.condition)?, &self.desired)
     }

@@ -205,9 +205,6 @@ impl Tenants {
 
     /// Adds a tenant of another stamp under its own id. It replaces a tenant with the same name, and another one with
     /// its id gets a new id. The caller checks that they are empty.
-    ///
-    /// # Errors
-    /// Fails if the tenant limit is reached, or a host name or the id scope is taken.
     pub fn add_standby(&mut self, tenant: TenantRecord) -> Result<(), TenantRefusal> {
         if let Some(namesake) = self.by_name(&tenant.name).map(|known| known.id) {
             self.unindex(namesake);

@@ -9,9 +9,6 @@ use crate::payload::PAYLOAD_APP;
 use crate::raft::group::{ProposeError, RaftGroup};
 
 /// Proposes a command, waits until it is applied locally, and returns whether it was accepted.
-///
-/// # Errors
-/// Fails if this node is not the catalog leader or loses leadership.
 pub async fn write_catalog(group: &RaftGroup, command: &CatalogCommand) -> Result<bool, ProposeError> {
     let mut payload = vec![PAYLOAD_APP];
     codec::encode_into(&mut payload, command);

@@ -83,9 +83,6 @@ impl DataKeyStore {
     }
 
     /// A key for a store that is being restored. It exists only in memory until [`Self::copy_to`].
-    ///
-    /// # Errors
-    /// Fails without a root key or random bytes.
     pub fn for_restore(roots: KeyProtection, now: Timestamp) -> io::Result<Self> {
         let store = Self {
             roots,
@@ -115,9 +112,6 @@ impl DataKeyStore {
     }
 
     /// Applies the mode and wraps the keys with the current root key. Call it before the first write to a store.
-    ///
-    /// # Errors
-    /// Fails on a disk error, or if encryption is requested without a root key.
     pub fn start(&self, mode: EncryptionMode, is_new: bool, now: Timestamp) -> io::Result<()> {
         let mut file = self.file();
         let was_enabled = file.is_enabled;

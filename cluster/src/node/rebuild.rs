@@ -53,9 +53,6 @@ impl ReplicaManager {
 
     /// Requests the state from each source in turn until one has sent it, without a deadline. The group can be opened
     /// afterwards.
-    ///
-    /// # Errors
-    /// Fails on a local disk error or if there is no other replica.
     pub async fn rebuild(&self, rebuild: &ReplicaRebuild, sources: &[NodeId]) -> io::Result<()> {
         let shard = rebuild.shared.shard;
         // Without the catalog the members are unknown, but peers in the ledger may still connect.

@@ -247,8 +247,6 @@ pub fn replica_manager(
     })
 }
 
-/// # Errors
-/// Fails if the local catalog cannot be read, or if it lists this node as removed.
 pub fn read_catalog(
     config: &ClusterConfig,
     replicas: &Arc<ReplicaManager>,

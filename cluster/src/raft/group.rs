@@ -288,9 +288,6 @@ impl RaftGroup {
     }
 
     /// Like [`Self::propose`], but returns the result.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
     pub async fn propose_and_wait(&self, payload: Bytes) -> ProposeResult {
         let (tx, rx) = tokio::sync::oneshot::channel();
         self.propose(payload, move |result| {
@@ -301,17 +298,11 @@ impl RaftGroup {
     }
 
     /// Commits and applies an empty entry, after which all earlier proposals have completed.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
     pub async fn barrier(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_BARRIER])).await
     }
 
     /// Makes every replica compute a digest at the returned position.
-    ///
-    /// # Errors
-    /// Fails if this node is not the leader or loses leadership.
     pub async fn digest_marker(&self) -> ProposeResult {
         self.propose_and_wait(Bytes::from_static(&[PAYLOAD_DIGEST])).await
     }

@@ -87,8 +87,6 @@ impl<'v> ReferenceResolver<'v> {
         }
     }
 
-    /// # Errors
-    /// `InvalidData` if the row is not a valid reference or a pack is missing.
     pub fn resolve(&mut self, key: &[u8], value: &[u8]) -> io::Result<Vec<u8>> {
         let mut fields = FieldReader(value.strip_prefix(&MARKER).ok_or_else(corrupt)?);
         let group = fields.number().ok_or_else(corrupt)?;

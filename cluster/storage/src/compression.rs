@@ -41,9 +41,6 @@ pub fn original_len(value: &[u8]) -> usize {
 }
 
 /// Returns the original of any value.
-///
-/// # Errors
-/// `InvalidData` if it is corrupt.
 pub fn decompress<V: AsRef<[u8]> + From<Vec<u8>>>(value: V) -> io::Result<V> {
     let Some(block) = value.as_ref().strip_prefix(&[MARKER]) else {
         return Ok(value);

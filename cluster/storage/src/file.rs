@@ -26,9 +26,6 @@ pub fn replace_raw(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Returns the body, or `None` if the file does not exist.
-///
-/// # Errors
-/// `InvalidData` if the file is corrupt or unreadable.
 pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => sealed::open_raw(&bytes).map(|body| Some(body.to_vec())),

@@ -281,9 +281,6 @@ pub struct DirLock {
 
 impl DirLock {
     /// Creates the directory if it is missing and takes its lock.
-    ///
-    /// # Errors
-    /// `InUse`, with the holder's PID if it is known.
     pub fn acquire(dir: &Path) -> Result<Self, IdentityError> {
         create_dir(dir)?;
         let path = dir.join(LOCK);

@@ -30,9 +30,6 @@ pub struct KnownPeers {
 
 impl KnownPeers {
     /// Returns the default if the file does not exist.
-    ///
-    /// # Errors
-    /// `InvalidData` if the file is corrupt.
     pub fn read(dir: &Path) -> io::Result<Self> {
         match file::read(&dir.join(FILE))? {
             Some(body) => codec::decode(&body).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string())),

@@ -142,9 +142,6 @@ pub trait LogStore: Send + Sync + 'static {
 
     /// Returns the unpurged entries of `range`, without gaps: at least one if any exists, then up to about `bytes_max`
     /// bytes. Sees everything submitted before.
-    ///
-    /// # Errors
-    /// `InvalidData` for a gap or a checksum mismatch.
     fn entries(&self, shard: ShardId, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>>;
 
     /// Index of the last entry, if any.
@@ -153,9 +150,6 @@ pub trait LogStore: Send + Sync + 'static {
     fn record(&self, shard: ShardId, record: LogRecord) -> io::Result<Option<Bytes>>;
 
     /// Verifies the files on disk, bypassing in-memory data, as at startup.
-    ///
-    /// # Errors
-    /// `InvalidData` if durable data cannot be read.
     fn check_files(&self) -> io::Result<()> {
         Ok(())
     }

@@ -55,9 +55,6 @@ impl DelayedFrames {
 }
 
 /// Writes a sealed frame with the fault's effects applied.
-///
-/// # Errors
-/// The stream failed, or the fault resets it in the middle of the frame.
 pub async fn write_with_faults(
     stream: &mut (impl AsyncWrite + Unpin),
     frame: &mut [u8],

@@ -261,9 +261,6 @@ impl Transport {
     /// Starts listening and connecting to all peers. The tasks run on the current tokio runtime until
     /// [`shutdown`](Self::shutdown); dropping the handle does not stop them.
     ///
-    /// # Errors
-    /// The configuration is invalid (the error names the field), or listening on the address failed.
-    ///
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start(

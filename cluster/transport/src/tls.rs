@@ -97,8 +97,6 @@ impl fmt::Debug for PeerTls {
 }
 
 impl PeerTls {
-    /// # Errors
-    /// The identity does not name `me`, or no root can be used.
     pub fn new(cluster_id: &str, me: NodeId, identity: PeerIdentity, mode: PeerMode) -> io::Result<Self> {
         check_identity(cluster_id, me, &identity)?;
         Self::new_unchecked(cluster_id, identity, mode)

@@ -332,9 +332,6 @@ impl<T> AmqpSession<T> {
     }
 
     /// Handles a transfer frame. Returns the message once it is complete.
-    ///
-    /// # Errors
-    /// The transfer exceeds the window, credit or size limit, or has no delivery ID.
     pub fn on_transfer(
         &mut self,
         out: &mut Vec<u8>,

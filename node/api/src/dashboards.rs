@@ -72,9 +72,6 @@ pub struct DashboardList {
 
 impl DashboardSpec {
     /// Also accepts a [`DashboardView`], so that a response can be saved again.
-    ///
-    /// # Errors
-    /// Returns the invalid key and the reason.
     pub fn parse(mut fields: Map<String, Value>) -> Result<Self, (String, String)> {
         fields.retain(|key, _| !["name", "updated_at", "by"].contains(&key.as_str()));
         let panels = fields

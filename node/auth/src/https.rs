@@ -100,9 +100,6 @@ pub fn service_client(url: &Url, ca_file: Option<&Path>, timeout: Duration) -> R
 }
 
 /// Returns the status and the body, which is null if it is not JSON.
-///
-/// # Errors
-/// The request failed, or the response has more than 1 MiB.
 pub async fn fetch_json(request: reqwest::RequestBuilder) -> Result<(StatusCode, serde_json::Value), String> {
     let cause = |error: reqwest::Error| {
         let error: &dyn std::error::Error = &error.without_url();

@@ -188,9 +188,6 @@ impl BenchArgs {
 }
 
 /// Parses `200MB`, `1.5 gb`, `5GiB` or plain bytes.
-///
-/// # Errors
-/// Fails if the text is malformed or the size is not between 1 B and 100 GB.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let (digits, unit) = text.split_at(text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).len());
@@ -215,9 +212,6 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Parses the history per node of an aged cluster.
-///
-/// # Errors
-/// Fails if the text is no size, or below 1 MB, which indicates a forgotten unit.
 pub fn parse_aged_size(text: &str) -> Result<u64, String> {
     match parse_size(text)? {
         size @ 1_000_000.. => Ok(size),

@@ -98,9 +98,6 @@ pub(super) fn check(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
 }
 
 /// Splits a list of URLs.
-///
-/// # Errors
-/// A URL is malformed, or is plain HTTP to another machine.
 pub fn parse_upstream(text: &str) -> Result<Vec<String>, &'static str> {
     let checked = text.split(',').map(|url| {
         let url = url.trim().trim_end_matches('/').to_ascii_lowercase();

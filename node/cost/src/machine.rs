@@ -70,9 +70,6 @@ impl MachineProfile {
     }
 
     /// With only the section `ingest`, the reference machine is scaled to its speed.
-    ///
-    /// # Errors
-    /// The text is not a report with the section `capacity` or `ingest`.
     pub fn from_bench(json: &str, warnings: &mut Vec<String>) -> Result<Self, String> {
         let file: BenchFile = serde_json::from_str(json).map_err(|error| error.to_string())?;
         let ours = file.measures.iter().filter(|it| it.who == "holdfast");

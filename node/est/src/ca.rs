@@ -123,9 +123,6 @@ impl DeviceCa {
     }
 
     /// `certificates` contains the issuing certificate and optionally its chain, in any order.
-    ///
-    /// # Errors
-    /// They are not a valid CA and its key, or there is no root key.
     pub fn import(
         tenant: TenantId,
         (certificates, key): (&str, &str),
@@ -225,9 +222,6 @@ impl DeviceCa {
     }
 
     /// Wraps the key with the current root key. Returns whether that changed it.
-    ///
-    /// # Errors
-    /// The previous root key is missing.
     pub fn rewrap(&mut self, tenant: TenantId, roots: KeyProtection) -> Result<bool, DeviceCaError> {
         let key = roots
             .for_storage(&self.data_key, &KeyOwner::DeviceCa(tenant))
@@ -245,9 +239,6 @@ impl DeviceCa {
     }
 
     /// Issues a client certificate, which does not outlive the CA.
-    ///
-    /// # Errors
-    /// The CA has expired, or this node lacks its root key.
     pub fn issue(
         &self,
         (device, tenant): (&DeviceKey, &str),

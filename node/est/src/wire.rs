@@ -14,9 +14,6 @@ const RSA_BYTES_MIN: usize = 257;
 const DER_SEQUENCE: u8 = 0x30;
 
 /// Returns the public key of a request in base64, PEM or DER. Its subject and extensions are ignored.
-///
-/// # Errors
-/// The request is malformed or not signed by its key, or the key is weak or of an unsupported type.
 pub fn requested_key(body: &[u8]) -> Result<SubjectPublicKeyInfo, &'static str> {
     const MALFORMED: &str = "the body is not a PKCS#10 certificate request in base64, PEM or DER";
     const UNSUPPORTED: &str =

@@ -9,8 +9,6 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
 use super::problem::HttpProblem;
 
-/// # Errors
-/// Returns 503 if the node is quarantined.
 pub fn service(context: &HttpRequestContext) -> Result<&Archive, HttpProblem> {
     Ok(&context.data_services()?.archive)
 }

@@ -151,8 +151,6 @@ pub async fn erase(context: &HttpRequestContext, device: DeviceKey) -> Result<()
     backups.erase(device, now()).await.map_err(HttpProblem::from)
 }
 
-/// # Errors
-/// Returns 409 if backups are disabled.
 pub fn service(context: &HttpRequestContext) -> Result<&BackupService, HttpProblem> {
     context.app.config.backups.as_deref().ok_or_else(|| {
         let detail = "backups are disabled on this node because backup.url is not set; nothing was done";

@@ -116,9 +116,6 @@ pub async fn read(
 
 impl HttpRequestBody {
     /// Parses the body as `T`. Its content type must be one of `types` or absent.
-    ///
-    /// # Errors
-    /// Returns 415 for another content type, or 400 with the position and cause of a parse error.
     pub fn json<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         self.expect_type(types)?;
         serde_json::from_slice(&self.without_bom()).map_err(|e| bad_json(&e))
@@ -137,9 +134,6 @@ impl HttpRequestBody {
     }
 
     /// As [`Self::object`], for a type that holds numbers in 64 bits.
-    ///
-    /// # Errors
-    /// As [`Self::json`], or 400 that names a number which would be rounded.
     pub fn exact_object<T: DeserializeOwned>(&self, types: &[&str]) -> Result<T, HttpProblem> {
         let object = self.object(types)?;
         let checked = node_api::json_numbers::check(&String::from_utf8_lossy(&self.without_bom()));

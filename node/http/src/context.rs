@@ -185,9 +185,6 @@ impl HttpRequestContext {
 
     /// Resolves a device id from a path within the caller's tenant. HTTP clients normalize `.` and `..` out of paths,
     /// so legacy devices with those ids are written `~.` and `~..`.
-    ///
-    /// # Errors
-    /// Returns 400 for an invalid id, or 403 if a device addresses another device.
     pub fn device(&self, id: &str) -> Result<DeviceKey, HttpProblem> {
         let id = match id {
             "~." => ".",
@@ -339,8 +336,6 @@ impl HttpRequestContext {
         Ok(())
     }
 
-    /// # Errors
-    /// Returns 503 if the node is quarantined.
     pub fn data_services(&self) -> Result<&DataServices, HttpProblem> {
         let quarantined = || HttpProblem::new(ProblemKind::NotReady, "this node is quarantined; use another node");
         self.app.config.data_services.as_ref().ok_or_else(quarantined)

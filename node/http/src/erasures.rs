@@ -108,8 +108,6 @@ pub async fn verify(context: HttpRequestContext, id: web::Path<String>) -> Resul
     Ok(HttpResponse::Ok().json(context.until_abandoned(search).await??))
 }
 
-/// # Errors
-/// Returns 503 if the node is quarantined.
 pub fn service(context: &HttpRequestContext) -> Result<&ErasureService, HttpProblem> {
     Ok(&context.data_services()?.erasures)
 }

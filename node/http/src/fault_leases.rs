@@ -11,8 +11,6 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::problem::{HttpProblem, ProblemKind};
 
-/// # Errors
-/// Returns 403 if drills are not allowed.
 pub(super) fn allowed(context: &HttpRequestContext) -> Result<Arc<Faults>, HttpProblem> {
     let faults = context.app.backend.faults().filter(|faults| faults.allowed());
     faults.ok_or_else(|| {

@@ -113,9 +113,6 @@ async fn store(context: &HttpRequestContext, device: &DeviceKey, command: Comman
 }
 
 /// Returns the tenant's rate meter if the tenant may send another message now.
-///
-/// # Errors
-/// Returns 429 with the time to wait.
 pub fn check_rate_limit(app: &HttpAppState, tenant: TenantId) -> Result<Arc<Meter>, HttpProblem> {
     let meter = app.backend.meter(tenant);
     let Some(wait) = meter.wait(Instant::now()) else {

@@ -18,8 +18,6 @@ use super::context::{params, HttpRequestContext};
 use super::problem::{HttpProblem, ProblemKind};
 use super::respond::{bad_param, number};
 
-/// # Errors
-/// Returns 503 while the node is starting.
 pub(super) fn control(context: &HttpRequestContext) -> Result<Arc<Control>, HttpProblem> {
     let control = context.app.control.get().cloned();
     control.ok_or_else(|| HttpProblem::new(ProblemKind::NotReady, "the node is still starting; retry shortly"))

@@ -16,8 +16,6 @@ pub fn receipt(response: &mut HttpResponseBuilder, receipt: Option<Receipt>) {
     }
 }
 
-/// # Errors
-/// Returns 400 unless the text is a number in 1..=1000.
 pub fn limit(text: Option<&str>, default: u32) -> Result<u32, HttpProblem> {
     match text {
         None => Ok(default),

@@ -14,8 +14,6 @@ use crate::problem::{HttpProblem, ProblemKind};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// # Errors
-/// 409 during a rolling upgrade.
 pub fn require_level(app: &HttpAppState) -> Result<(), HttpProblem> {
     let detail =
         "not every node supports this feature yet; complete the upgrade with `holdfast cluster upgrade --finish`";

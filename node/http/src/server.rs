@@ -43,9 +43,6 @@ pub struct HttpServer {
 }
 
 /// Binds the listeners and starts serving on dedicated worker threads.
-///
-/// # Errors
-/// `InvalidInput` if a setting is out of range; otherwise the error from binding the address.
 pub fn serve(
     config: HttpConfig,
     backend: Arc<dyn Backend>,

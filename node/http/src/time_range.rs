@@ -14,9 +14,6 @@ const LENGTH_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const LEADER_CLOCK_AHEAD_MS: u64 = 1_000;
 
 /// `to` defaults to `now`, and `from` to 24 hours before `to`.
-///
-/// # Errors
-/// Returns 400 if a time is invalid or the range is empty.
 pub fn parse_range(from: Option<&str>, to: Option<&str>, now: Timestamp) -> Result<TimeRange, HttpProblem> {
     let to = to.filter(|text| !is_now(text));
     let end = to.map(|text| parse_time("to", text, now)).transpose()?;

@@ -178,9 +178,6 @@ impl ImageServer {
     }
 
     /// Returns a signed URL for a job created by a rule, where no request supplies an origin.
-    ///
-    /// # Errors
-    /// The tenant has no such image, or no base URL is configured.
     pub fn link_from_config(
         &self,
         (tenant, id): (TenantId, ImageId),
@@ -199,9 +196,6 @@ impl ImageServer {
     }
 
     /// Verifies a link and returns the image's tenant and size in bytes.
-    ///
-    /// # Errors
-    /// The link is invalid or expired, or this node does not have the image yet.
     pub fn verify_link(&self, link: &SignedImageLink, now: Timestamp) -> Result<(TenantId, u64), DownloadError> {
         let images = self.images();
         let mut owners = images.owners(link.id).peekable();

@@ -108,9 +108,6 @@ impl LiveFilter {
     }
 
     /// Adds a condition, combined with any existing one by AND.
-    ///
-    /// # Errors
-    /// Fails if the condition is invalid or too expensive.
     pub fn add_condition(&mut self, text: &str) -> Result<(), InvalidLiveFilter> {
         let condition = Expr::parse(text, ExprDialect::Event)?;
         let combined = match self.condition.take() {

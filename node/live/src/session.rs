@@ -60,9 +60,6 @@ pub enum LiveSubscribeError {
 
 impl LiveSession {
     /// Subscribes from now on, or after `cursor` for the shards that it names.
-    ///
-    /// # Errors
-    /// Fails if the subscriber limit is reached or the node is stopping.
     pub async fn start(
         hub: &Addr<LiveHub>,
         source: Arc<dyn LiveSource>,

@@ -39,9 +39,6 @@ impl ClusterDirectory {
     }
 
     /// Checks `--no-archive` for an existing cluster.
-    ///
-    /// # Errors
-    /// The cluster has an archive (65).
     pub fn ensure_no_archive(&self) -> Result<(), CliError> {
         if self.archive_toml().is_empty() {
             return Ok(());

@@ -53,9 +53,6 @@ impl CaDirectory {
     }
 
     /// Opens an existing CA.
-    ///
-    /// # Errors
-    /// There is none (69), or its root is corrupt or accessible to other users (65).
     pub fn open(dir: &Path) -> Result<Self, CliError> {
         let file = dir.join(ROOT);
         let pem = match fs::read_to_string(&file) {
@@ -142,9 +139,6 @@ impl CaDirectory {
     }
 
     /// Switches to a new signing root. The old root stays trusted, but its key is deleted.
-    ///
-    /// # Errors
-    /// A rotation is already in progress (65), or a write fails (74).
     pub fn rotate(&mut self, validity: Duration) -> Result<(), CliError> {
         if self.trusted()?.len() > 1 {
             return Err(CliError::new(Exit::BadInput, "a rotation is already in progress")

@@ -98,9 +98,6 @@ pub struct DirectoryLock(#[allow(dead_code)] File);
 
 impl ClusterDirectory {
     /// Opens an existing cluster directory.
-    ///
-    /// # Errors
-    /// There is no cluster (69), or `cluster.json` is unreadable (74) or corrupt (65).
     pub fn open(path: &Path) -> Result<Self, CliError> {
         let path = absolute(path)?;
         match read_file(&path)? {
@@ -148,9 +145,6 @@ impl ClusterDirectory {
     }
 
     /// Check before starting nodes: the configuration files of a copied cluster may point to data outside the copy.
-    ///
-    /// # Errors
-    /// A node would use the data of the original cluster (65).
     pub fn ensure_own_data(&self) -> Result<(), CliError> {
         let Some(former) = self.previous_location.as_ref().filter(|former| former.still_exists) else {
             return Ok(());
@@ -177,9 +171,6 @@ impl ClusterDirectory {
     }
 
     /// Like [`Self::open`], but returns `None` if the directory is missing or empty.
-    ///
-    /// # Errors
-    /// As [`Self::open`], or the directory contains other files (65).
     pub fn find(path: &Path) -> Result<Option<Self>, CliError> {
         let path = absolute(path)?;
         if let Some(file) = read_file(&path)? {
@@ -236,9 +227,6 @@ impl ClusterDirectory {
     }
 
     /// Takes the lock, creating the directory if necessary.
-    ///
-    /// # Errors
-    /// Another command holds the lock (69), or a disk operation fails (74).
     pub fn lock(path: &Path) -> Result<DirectoryLock, CliError> {
         let path = absolute(path)?;
         create_private_dir(&path)?;
@@ -307,9 +295,6 @@ impl ClusterDirectory {
     }
 
     /// Writes a node's changed addresses to its configuration. All other settings are kept.
-    ///
-    /// # Errors
-    /// The configuration is unreadable or invalid (65), or the write fails (74).
     pub fn rewrite_node_file(&self, node: &NodeEntry) -> Result<(), CliError> {
         let mut document = read_document(&node.config)?;
         let generated = parse_generated(&self.node_toml(node));

@@ -44,9 +44,6 @@ async fn invite_next(directory: &ClusterDirectory, client: &ApiClient, token: &s
 }
 
 /// Plans the invited node, separately from the nodes that `cluster up` starts.
-///
-/// # Errors
-/// It is already invited (65), or its ports are out of range.
 fn plan_invited_node(directory: &ClusterDirectory, id: u64) -> Result<NodeEntry, CliError> {
     let dir = directory.path.join(format!("{INVITED_PREFIX}{id}"));
     let config = dir.join("node.toml");

@@ -35,9 +35,6 @@ pub fn client<'a>(
 
 /// Checks that this cluster is the one listening and updates the paths in `cluster.json`. Call this before passing the
 /// file to a tool that relies on its paths and addresses.
-///
-/// # Errors
-/// Fails if no node is running (69) or the directory has no cluster.
 pub fn verify_cluster(dir: &Path) -> Result<(), CliError> {
     let directory = ClusterDirectory::open(dir)?;
     let refused = |node: &NodeEntry| mismatch_reason(node, directory.previous_location.is_some());

@@ -58,9 +58,6 @@ pub const TOKEN_FILE: &str = "join-token";
 impl ClusterDirectory {
     /// Returns `document`, the configuration of `node`, with the settings of the first other node. Files that these
     /// settings name in the directory of that node are copied.
-    ///
-    /// # Errors
-    /// The other node's configuration is unreadable or invalid (65), or a file cannot be copied (74).
     pub fn with_shared_settings(&self, node: &NodeEntry, mut document: DocumentMut) -> Result<DocumentMut, CliError> {
         let others = self.file.nodes.iter().filter(|other| other.config.exists());
         // The configuration of a replaced node may be damaged like its data.
@@ -149,9 +146,6 @@ impl VisitMut for FileCopier<'_> {
 
 /// Writes the configuration of an invited node. It may run on another host, so it also gets the first node's network
 /// settings, and a copy of the files that the local nodes share.
-///
-/// # Errors
-/// The template's file or a file that it references cannot be read, or the result is invalid.
 pub fn configure_invited(directory: &ClusterDirectory, node: &NodeEntry, join: &[SeedNode]) -> Result<(), CliError> {
     let template = &directory.file.nodes[0];
     let text = node_config::read_text(&template.config).map_err(bad_config)?;

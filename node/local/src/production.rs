@@ -82,8 +82,6 @@ pub struct GeneratedNode {
     pub https: NodeAddress,
 }
 
-/// # Errors
-/// Fails if a host is invalid or duplicated, the directory is not empty (65), or a write fails (74).
 pub fn generate(plan: &ProductionPlan<'_>) -> Result<GeneratedCluster, CliError> {
     validate_hosts(plan.hosts)?;
     let saved_ca = plan.saved.ca.map(CaDirectory::open).transpose()?;

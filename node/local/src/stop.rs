@@ -52,9 +52,6 @@ pub fn shards_losing_quorum(view: &ClusterView, node: u64) -> usize {
 }
 
 /// Stops all running nodes concurrently. Kills those that miss the deadline and prints a warning.
-///
-/// # Errors
-/// Fails if a process survives SIGKILL (69) or a write fails (74).
 pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressLine) -> Result<Vec<u64>, CliError> {
     let _lock = ClusterDirectory::lock(&directory.path)?;
     let mut running: Vec<(NodeEntry, RunningNodeProcess)> = Vec::new();
@@ -77,9 +74,6 @@ pub async fn stop_all(directory: &mut ClusterDirectory, progress: &mut ProgressL
 }
 
 /// Stops one process. Kills it and prints a warning if it misses the deadline.
-///
-/// # Errors
-/// Fails if the process survives SIGKILL (69).
 pub async fn stop_process(
     node: &NodeEntry,
     process: RunningNodeProcess,

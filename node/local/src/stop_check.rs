@@ -21,8 +21,6 @@ const REPLICAS_MIN: usize = 3;
 pub const EARLIER_LEADER_ADVICE: &str = "a leader of the previous version can restart a copy for as long as \
     devices write, so reduce or pause the load until the node has caught up";
 
-/// # Errors
-/// Fails if a shard still depends on the node after `wait`.
 pub async fn wait_until_safe(target: &ClusterAccess, id: u64, wait: Duration) -> Result<(), CliError> {
     let warnings = poll(target, id, wait).await?;
     let progress = ProgressLine::new();

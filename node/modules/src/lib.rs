@@ -46,9 +46,6 @@ pub struct AgentSettings {
 }
 
 /// Runs until `stop` resolves, then stops the modules. They keep running while the node is unreachable.
-///
-/// # Errors
-/// The state directory is unusable, or another agent uses it.
 pub async fn run(settings: AgentSettings, stop: impl Future<Output = ()>) -> io::Result<()> {
     let _lock = store::lock_root(&settings)?;
     let mut agent = ModuleAgent {

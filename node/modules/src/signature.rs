@@ -18,8 +18,6 @@ pub fn digest(file: &Path) -> io::Result<ImageId> {
     Ok(ImageId(hasher.finalize().into()))
 }
 
-/// # Errors
-/// The file has no unencrypted Ed25519 private key.
 pub fn sign(artifact: ImageId, key_file: &Path) -> Result<String, String> {
     let key = blocks(key_file)?
         .iter()

@@ -14,9 +14,6 @@ pub struct TopicAliases(Vec<Option<ByteString>>);
 
 impl TopicAliases {
     /// Resolves the alias of `publish` to its topic and removes the alias. Up to `max` aliases are stored.
-    ///
-    /// # Errors
-    /// The alias exceeds `max` or is undefined, or its topic is longer than any valid topic.
     pub fn resolve(&mut self, publish: &mut Publish, max: u16) -> Result<(), ProtocolViolation> {
         let alias = publish.properties.as_mut().and_then(|p| p.topic_alias.take());
         let Some(alias) = alias else {

@@ -274,8 +274,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// # Errors
-    /// The packet exceeds the client's maximum size.
     pub(super) fn send_combined_ack(&mut self, combined: CombinedAck) -> Result<(), DisconnectCause> {
         if self.is_client_disconnected() {
             return Ok(());

@@ -201,9 +201,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// Discards the queue once its deadline has passed.
-    ///
-    /// # Errors
-    /// The queued DISCONNECT violates the protocol.
     pub(super) fn expire_input(&mut self) -> Result<(), DisconnectCause> {
         if self.input_deadline().is_none_or(|end| self.now < end) {
             return Ok(());

@@ -120,9 +120,6 @@ struct MqttTlsAcceptor {
 
 impl MqttGateway {
     /// Starts the listeners and assigns connections to the arbiters round-robin.
-    ///
-    /// # Errors
-    /// An address cannot be bound, or `arbiters` is empty.
     pub fn start(
         config: GatewayConfig,
         devices: Arc<dyn DevicePort>,

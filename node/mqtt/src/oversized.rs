@@ -29,9 +29,6 @@ pub(super) struct OversizedPublish {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Starts to skip the packet at the front of the input. Returns `false` if too little has arrived to identify it.
-    ///
-    /// # Errors
-    /// The packet is not a publish, or exceeds `SKIP_BYTES_MAX`.
     pub(super) fn skip_oversized(&mut self) -> Result<bool, DisconnectCause> {
         const PUBLISH: u8 = 3;
         let too_large = Err(ProtocolViolation::PacketTooLarge);

@@ -17,8 +17,6 @@ pub(super) struct QuotaGrant {
 }
 
 impl QuotaGrant {
-    /// # Errors
-    /// `Busy`: a quota is exhausted.
     pub(super) async fn request(shared: &GatewayContext, key: &DeviceKey) -> Result<Self, ConnectRejection> {
         let (devices, tenant) = (&*shared.devices, key.tenant);
         let slot = devices.connection_slot(tenant).await;

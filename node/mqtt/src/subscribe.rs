@@ -244,8 +244,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// # Errors
-    /// Fails if the SUBACK exceeds the client's maximum packet size.
     pub(super) fn send_suback(
         &mut self,
         packet_id: NonZeroU16,

@@ -18,9 +18,6 @@ const BODY_BYTES_MAX: usize = 1024 * 1024;
 
 /// Validates a message's names and sizes, which needs no device state. The gateway checks before it sends the command,
 /// and the device checks again.
-///
-/// # Errors
-/// `TelemetryInvalid`, naming the violated limit.
 pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
     let reject = |reason: String| Err(Refusal::TelemetryInvalid { reason });
     if !telemetry.stream.is_empty() && !is_stream_name(&telemetry.stream) {

@@ -100,8 +100,6 @@ pub struct ConfigurationSettings {
 }
 
 impl ConfigurationSettings {
-    /// # Errors
-    /// Fails if `desired` is not a JSON object or contains `null`.
     pub fn read(condition: Option<Expr>, desired: &str) -> Result<Self, String> {
         let desired = parse_object(desired).map_err(|error| error.to_string())?;
         let desired = leaves(&desired);

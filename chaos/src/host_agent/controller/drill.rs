@@ -29,8 +29,6 @@ pub struct DrillAgents {
 }
 
 impl DrillAgents {
-    /// # Errors
-    /// Fails if an agent's node is not in this cluster, or two agents manage the same node.
     pub fn new(agents: Vec<ReachableAgent>, site: &TargetCluster) -> Result<Self, String> {
         let mut by_node = BTreeMap::new();
         for agent in &agents {
@@ -84,9 +82,6 @@ impl DrillAgents {
     }
 
     /// Registers the drill with the agents that manage nodes, and monitors them from now on.
-    ///
-    /// # Errors
-    /// Fails if an agent is unreachable or in use by another drill.
     pub fn register(&mut self, owner: &FaultOwner) -> Result<(), String> {
         let request = ControllerRequest::Register {
             drill: self.id,

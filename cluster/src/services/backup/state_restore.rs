@@ -45,9 +45,6 @@ pub struct StateRestore {
 
 impl StateRestore {
     /// Creates `dir` and an empty store in it.
-    ///
-    /// # Errors
-    /// Fails on a disk error, or if the directory is not empty.
     pub fn create(dir: &Path, data_keys: DataKeyStore) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         if dir.read_dir()?.next().is_some() {
@@ -78,9 +75,6 @@ impl StateRestore {
     }
 
     /// Starts the restore of a Raft group. Several groups may be restored concurrently.
-    ///
-    /// # Errors
-    /// Fails if the backup was written by a later version.
     pub fn group(&self, header: FullBackupHeader) -> io::Result<GroupRowWriter> {
         if header.level > Level::MAX_SUPPORTED {
             let reason = format!(

@@ -45,8 +45,6 @@ pub fn clear(dir: &Path) -> io::Result<()> {
 }
 
 impl CheckpointView {
-    /// # Errors
-    /// A file cannot be linked or opened; `InvalidData` if it is corrupt.
     pub fn open(live: &DB, dir: &Path, options: &Options, faults: Option<Arc<dyn DiskFaults>>) -> io::Result<Self> {
         clear(dir)?;
         // Created first, so that a failure removes the checkpoint.

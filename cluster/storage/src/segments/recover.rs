@@ -57,9 +57,6 @@ pub fn recover(dir: &dyn SegmentDirectory, salt: u32) -> Result<Option<Recovered
 }
 
 /// Verifies the files of a running log up to the durable position `synced`.
-///
-/// # Errors
-/// `InvalidData` if data before that position cannot be read.
 pub fn check(files: &BTreeMap<u32, Arc<dyn SegmentFile>>, synced: SegmentPosition, salt: u32) -> io::Result<()> {
     let Some(first) = files.keys().next() else {
         return Ok(());

@@ -24,9 +24,6 @@ pub fn devicebound(device: &str) -> String {
 }
 
 /// Returns the MQTT topic and payload of a telemetry message.
-///
-/// # Errors
-/// The body is neither bytes nor text.
 pub fn telemetry(device: &str, message: AmqpMessage) -> Result<(String, Vec<u8>), MalformedAmqp> {
     // If the creation time is an application property, it enters the property bag with the other properties.
     let created_at = message.annotation(AZURE_TIME_PROPERTY).and_then(AmqpValue::to_text);
@@ -105,9 +102,6 @@ pub fn twin_response(correlation: AmqpValue, status: i32, version: Option<i64>, 
 }
 
 /// Translates a device's method response to an MQTT topic and payload.
-///
-/// # Errors
-/// The status is missing, or the correlation ID is missing or unsupported.
 pub fn method_response(message: AmqpMessage) -> Result<(String, Vec<u8>), MalformedAmqp> {
     let status = message
         .application_property("IoThub-status")

@@ -213,8 +213,6 @@ impl<'b> AmqpReader<'b> {
         }
     }
 
-    /// # Errors
-    /// The value is malformed, or the values of this reader together exceed the limit on the decoded size.
     pub fn value(&mut self) -> Result<AmqpValue, MalformedAmqp> {
         self.read_nested(DEPTH_MAX)
     }

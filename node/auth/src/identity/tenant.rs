@@ -38,9 +38,6 @@ pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Re
 }
 
 /// Returns the tenant identified by the user name and host names, or the default tenant if they identify none.
-///
-/// # Errors
-/// Fails if the names conflict or the tenant is disabled.
 pub fn resolve(
     claim: ClaimedTenant,
     requested: RequestedHosts<'_>,

@@ -139,8 +139,6 @@ impl RootCa {
         &self.facts.organisation
     }
 
-    /// # Errors
-    /// Fails if a name is not valid in a certificate, or the certificate would outlive the root.
     pub fn issue(&self, subject: CertificateSubject<'_>, validity: Validity) -> Result<IssuedCertificate, CaError> {
         let until = OffsetDateTime::from(validity.start + validity.lifetime).unix_timestamp();
         if until > self.facts.not_after {

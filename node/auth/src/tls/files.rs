@@ -169,9 +169,6 @@ pub fn bundle(file: &Path, bytes_max: u64) -> Result<Vec<CertificateDer<'static>
 }
 
 /// Parses the certificates in a PEM string.
-///
-/// # Errors
-/// Fails if there are none, or a block is malformed.
 pub fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found = blocks(text).map_err(|bad| bad.to_string())?;
     let found = found.into_iter().filter(|block| block.label == "CERTIFICATE");

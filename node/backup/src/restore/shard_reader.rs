@@ -74,9 +74,6 @@ impl ShardReader {
     }
 
     /// A device of a shard that was read.
-    ///
-    /// # Errors
-    /// The device was erased, or the disk failed.
     pub fn device(&self, shard: &GroupReplay, key: &DeviceKey) -> Result<DeviceState, RestoreError> {
         let device = shard.device(key)?;
         let created = device.registration.as_ref().map(|registration| registration.created_at);

@@ -106,9 +106,6 @@ impl Spool {
     }
 
     /// Durably stores an erasure record.
-    ///
-    /// # Errors
-    /// Fails if the disk is full or failed, or too many erasures are pending.
     pub fn store_erasure(&mut self, name: &str, document: Vec<u8>) -> io::Result<()> {
         if self.erasures.len() >= ERASURES_MAX {
             return Err(io::Error::other(

@@ -440,9 +440,6 @@ pub enum MetricsInstallError {
 
 impl MetricsExporter {
     /// Installs the global metrics recorder.
-    ///
-    /// # Errors
-    /// `AlreadyInstalled` on the second call in a process.
     pub fn install() -> Result<Self, MetricsInstallError> {
         let (metrics, recorder) = Self::detached()?;
         metrics::set_global_recorder(recorder).map_err(|_| MetricsInstallError::AlreadyInstalled)?;

@@ -73,16 +73,11 @@ impl AgentsArg {
         })
     }
 
-    /// # Errors
-    /// The file is invalid (65), or an agent is unreachable (69).
     pub fn reach_all(&self) -> Result<Vec<ReachableAgent>, CliError> {
         controller::require_all(controller::query(&self.endpoints()?)).map_err(unreachable)
     }
 
     /// The agents that generate load; empty without the option.
-    ///
-    /// # Errors
-    /// As [`Self::reach_all`], or no agent allows load (65).
     pub fn for_load(&self) -> Result<Vec<Arc<dyn LoadAgent>>, CliError> {
         let agents = controller::load_agents(&self.reach_all()?);
         if self.file.is_some() && agents.is_empty() {

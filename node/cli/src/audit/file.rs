@@ -131,9 +131,6 @@ impl ChainConsumer for AuditExportWriter {
 }
 
 /// Streams an exported log to `reader`.
-///
-/// # Errors
-/// `Disk`, or `BadInput` with the number of the malformed line.
 pub fn read(path: &Path, reader: &mut dyn ChainConsumer) -> Result<(), CliError> {
     let file = File::open(path).map_err(|error| disk(path, "read", &error))?;
     let mut file = BufReader::new(file);

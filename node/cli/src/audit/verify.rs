@@ -160,9 +160,6 @@ impl AuditVerifier {
     }
 
     /// Finishes verification and returns the chain heads and the number of records.
-    ///
-    /// # Errors
-    /// `Violation`, naming the first invalid record.
     pub fn finish(&mut self) -> Result<(Vec<ChainView>, usize), CliError> {
         for known in &self.saved_heads {
             if known.last > 0 && !self.chains.iter().any(|chain| chain.head.chain == known.chain) {

@@ -10,9 +10,6 @@ use crate::agent::AgentsArg;
 use crate::failure::{CliError, Exit};
 
 /// Returns the agents if the option is set. Changes nothing.
-///
-/// # Errors
-/// No cluster is selected (64), the agents do not allow the faults (65), or one is unreachable (69).
 pub fn check(
     option: &AgentsArg,
     site: Option<&TargetCluster>,

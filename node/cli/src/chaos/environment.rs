@@ -10,9 +10,6 @@ use crate::failure::{CliError, Exit};
 use crate::remote_cluster::RemoteCluster;
 
 /// Resolves the running cluster that the arguments select, if any.
-///
-/// # Errors
-/// The arguments are incomplete (64), the token is rejected (65), or the cluster is unreachable (69).
 pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError> {
     if let Some(dir) = target.local_dir() {
         node_local::listener_check::verify_cluster(dir)?;

@@ -8,9 +8,6 @@ use super::DrillTargetArgs;
 use crate::failure::{CliError, Exit};
 
 /// Matches the nodes with their pods and checks the permissions for `plan`, if `--kubernetes` is set.
-///
-/// # Errors
-/// No cluster is selected (64), a check failed (65), or Kubernetes is unreachable (69).
 pub fn attach(args: &DrillTargetArgs, site: Option<&mut TargetCluster>, plan: &[PlannedFault]) -> Result<(), CliError> {
     let Some(set) = &args.kubernetes else { return Ok(()) };
     let site = site.ok_or_else(|| {

@@ -7,8 +7,6 @@ use crate::failure::CliError;
 use crate::nodes::{self, NodeSelection};
 use crate::output::OutputMode;
 
-/// # Errors
-/// Fails if a node rejects its configuration (65) or does not respond (69).
 pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliError> {
     let responses = nodes::request_each(&reach, |client| async move { client.reload_node().await }).await?;
     if reach.target.url.is_none() {

@@ -39,9 +39,6 @@ pub struct ProvisionOptions {
 }
 
 /// Checks the token, and creates devices with credentials if the cluster requires them.
-///
-/// # Errors
-/// The token is insufficient or a device ID is taken (65), or the cluster is unreachable (69).
 pub fn provision(
     loaded: &mut LoadedScenario,
     out: &Path,

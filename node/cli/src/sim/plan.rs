@@ -61,9 +61,6 @@ pub struct ProfilesArgs {
 }
 
 /// Loads a scenario and applies the command-line overrides.
-///
-/// # Errors
-/// 65 with file, line and key; 74 if the file cannot be read.
 pub fn load(file: &Path, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, CliError> {
     read(file, &super::target::resolve(changes)?).map_err(|error| load_error(&error))
 }

@@ -24,9 +24,6 @@ pub struct SimTokenArgs {
 
 impl SimTokenArgs {
     /// Provides the token to the stored run in `dir`.
-    ///
-    /// # Errors
-    /// The run reads its token from a file (64).
     pub fn apply_to_run(&self, dir: &Path) -> Result<(), CliError> {
         let (Some(token), Ok(loaded)) = (&self.token, scenario::load_without_files(&dir.join("scenario.toml"))) else {
             return Ok(());

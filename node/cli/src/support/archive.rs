@@ -46,8 +46,6 @@ pub struct ArchiveSummary {
 }
 
 impl Archive {
-    /// # Errors
-    /// Fails if the file exists (65) or cannot be created (74).
     pub fn create(file: &Path, root: &str, redactor: Redactor) -> Result<Self, CliError> {
         if file.exists() {
             return Err(super::file_exists_error(file));

@@ -93,9 +93,6 @@ impl EdgeHub {
 
     /// Returns the edge's state if `public_key` is its key and it may connect. The read is linearizable, so a
     /// revocation applies to the next request.
-    ///
-    /// # Errors
-    /// `Denied` with the reason.
     pub async fn authorize(&self, edge: &DeviceKey, public_key: &[u8]) -> Result<DeviceState> {
         self.check_exists(edge)?;
         let state = call_for_state(&self.cluster, edge, EdgeCommand::ReadForWrite).await?;

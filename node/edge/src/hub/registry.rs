@@ -46,9 +46,6 @@ pub struct EdgeStatus {
 
 impl EdgeHub {
     /// Creates an edge, or gives it a new token. Returns [`Self::server_seed`].
-    ///
-    /// # Errors
-    /// `Invalid` if the name is taken or a limit is reached.
     pub async fn create(&self, by: AuditOrigin, edge: &DeviceKey, invitation: EdgeInvitation) -> Result<[u8; 32]> {
         if self.cluster.level() < Level::EDGES {
             return Err(EdgeError::Invalid(
@@ -100,8 +97,6 @@ impl EdgeHub {
         names.map(|name| DeviceKey::new(tenant, name)).collect()
     }
 
-    /// # Errors
-    /// `NotFound` if one of the edges does not exist.
     pub async fn statuses(&self, edges: Vec<DeviceKey>) -> Result<Vec<EdgeStatus>> {
         edges.iter().try_for_each(|edge| self.check_exists(edge))?;
         if !edges.is_empty() {
@@ -157,8 +152,6 @@ impl EdgeHub {
             .collect())
     }
 
-    /// # Errors
-    /// `Invalid` if the edge is not revoked or still has devices.
     pub async fn delete(&self, by: AuditOrigin, edge: &DeviceKey) -> Result<()> {
         let assigned = self
             .devices(edge)

@@ -35,8 +35,6 @@ pub struct UplinkStatus {
 }
 
 impl EdgeUplink {
-    /// # Errors
-    /// Fails while the node starts, or if its disk cannot be read.
     pub async fn status(&self) -> Result<UplinkStatus> {
         let state = read_state(&self.cluster, &self.key()).await?;
         let heads = self.heads()?;

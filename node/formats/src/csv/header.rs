@@ -17,8 +17,6 @@ pub struct CsvColumnSpec {
     pub aliases: &'static [&'static str],
 }
 
-/// # Errors
-/// Fails if no row contains all the columns, or a column is ambiguous.
 pub fn find(source: CsvTextFile, required: &[CsvColumnSpec]) -> Result<CsvTable, CsvTableError> {
     let mut first = String::new();
     source.lines()?.next(&mut first)?;

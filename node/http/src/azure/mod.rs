@@ -159,8 +159,6 @@ fn etag_mismatch() -> HttpProblem {
     )
 }
 
-/// # Errors
-/// Fails if the body names another module than the path.
 fn check_module(device: &actors::id::DeviceKey, named: Option<&str>) -> Result<(), HttpProblem> {
     match named.filter(|named| !named.is_empty() && Some(*named) != device.device.module()) {
         None => Ok(()),

@@ -33,9 +33,6 @@ pub struct RestoreGeneration {
 
 impl RestoreGeneration {
     /// Determines the salt and whether this node joins running peers.
-    ///
-    /// # Errors
-    /// The store cannot be read, or the other machines would reject the node (65, 69).
     pub async fn determine(
         config: &NodeConfig,
         request: &BackupRestoreRequest,

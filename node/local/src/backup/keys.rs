@@ -16,9 +16,6 @@ use crate::root_key::{read_keyring, unlock};
 
 /// Returns the keys of `named`, or else of the configuration. Without either, it searches the environment and the
 /// files that the cluster's nodes used for `needed`.
-///
-/// # Errors
-/// The key is not there, or the KMS does not decrypt it.
 pub async fn find(
     needed: RootId,
     (named, node): (Option<&Path>, Option<&NodeConfig>),

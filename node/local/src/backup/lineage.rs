@@ -12,9 +12,6 @@ use super::store::store_failure;
 const OVERRIDE_ADVICE: &str = "to copy devices from another cluster on purpose, add --allow-unrelated-backup";
 
 /// Checks that the backup is the cluster's own or related to it by a restore.
-///
-/// # Errors
-/// The backup is unrelated (65), or the cluster's lineage cannot be read.
 pub async fn check(cluster: &ApiClient, request: &BackupRestoreRequest) -> Result<(), CliError> {
     let LineageView { name, mut ancestors } = cluster_lineage(cluster).await?;
     let own = BackupHistory::named(&name);

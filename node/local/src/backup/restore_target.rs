@@ -28,9 +28,6 @@ pub struct RestoreTarget {
 
 impl RestoreTarget {
     /// Locks and marks the directory, removing the files of an interrupted restore.
-    ///
-    /// # Errors
-    /// The directory contains anything other than an interrupted restore.
     pub fn prepare(dir: &Path) -> Result<Self, CliError> {
         let disk = |error: io::Error| CliError::disk(format!("failed to write to {}", dir.display()), &error);
         // Check before locking, so that no lock file is created in a rejected directory.
@@ -104,9 +101,6 @@ impl RestoreTarget {
 }
 
 /// Lists the files that an interrupted restore left in `dir`, excluding its marker.
-///
-/// # Errors
-/// The directory contains anything else (65).
 fn leftovers(dir: &Path) -> Result<Vec<PathBuf>, CliError> {
     let reject = |summary: String| {
         CliError::new(Exit::BadInput, summary)
@@ -167,9 +161,6 @@ pub fn root_key_file<'a>(named: Option<&'a Path>, node: Option<&'a NodeConfig>) 
 
 /// Returns the content of a file that contains all of `roots`: the given file or, if it still exists, the key file of a
 /// node of the original cluster. Returns `Ok(None)` if no key is needed.
-///
-/// # Errors
-/// No file contains all the keys.
 pub async fn root_key(
     roots: &BTreeSet<RootId>,
     named: Option<&Path>,

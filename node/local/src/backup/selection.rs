@@ -28,9 +28,6 @@ pub struct BackupSelector<'a> {
 
 impl BackupSelector<'_> {
     /// Selects the backup.
-    ///
-    /// # Errors
-    /// No backup matches (65), or several do (64).
     pub async fn select(&self, store: &BlobStore) -> Result<BackupHistory, CliError> {
         let all = histories(store, None).await.map_err(store_failure)?;
         let named = |name: &str| all.iter().find(|history| history.folder == name).cloned();

@@ -31,9 +31,6 @@ pub struct RestoreSelection<'a> {
 impl RestoreSelection<'_> {
     /// Returns the request for a restore to one node, and the node configuration, if any. `running` names the backup of
     /// the cluster into which devices are restored.
-    ///
-    /// # Errors
-    /// The store cannot be read, or the backup is ambiguous.
     pub async fn resolve(
         &self,
         is_drill: bool,

@@ -35,9 +35,6 @@ pub struct NodeRestore {
 
 impl NodeRestore {
     /// Locks and marks the data directory. `is_relative` is whether the restore point is relative to now.
-    ///
-    /// # Errors
-    /// The directory is in use or contains data, or the configuration lists no members.
     pub fn prepare(config: NodeConfig, request: &BackupRestoreRequest, is_relative: bool) -> Result<Self, CliError> {
         let dir = config.node.data_dir.clone();
         let disk = |error: io::Error| CliError::disk(format!("failed to write to {}", dir.display()), &error);
@@ -178,9 +175,6 @@ fn in_use(dir: &Path, pid: Option<u32>) -> CliError {
 }
 
 /// Loads the `--config` file as the service would.
-///
-/// # Errors
-/// It is missing or invalid, or its data directory is in use or contains data.
 pub fn config(file: Option<&Path>) -> Result<NodeConfig, CliError> {
     let file = file.ok_or_else(|| {
         CliError::new(Exit::Usage, "no node configuration was given")

@@ -58,8 +58,6 @@ struct ImportLine {
 }
 
 impl DeviceImportArgs {
-    /// # Errors
-    /// Fails if the file is malformed, a request is rejected, or any device was not imported.
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         let client = client(&self.target)?.with_deadline(REQUEST_DEADLINE);
         let spooled = self.spool().map_err(|error| self.invalid(error.into()))?;
