@@ -126,20 +126,47 @@ impl CallError {
 pub type CallResult = Result<CallReply, CallError>;
 
 /// A callback that is invoked exactly once. If dropped without a result (panic, shutdown), it reports `Unknown`.
-pub struct ReplyTo(Option<Box<dyn FnOnce(CallResult) + Send>>);
+pub struct ReplyTo {
+    callback: Option<Box<dyn FnOnce(CallResult) + Send>>,
+    is_deferrable: bool,
+}
 
 impl ReplyTo {
     pub fn new(callback: impl FnOnce(CallResult) + Send + 'static) -> Self {
-        Self(Some(Box::new(callback)))
+        Self {
+            callback: Some(Box::new(callback)),
+            is_deferrable: false,
+        }
     }
 
     /// Discards the result, for commands that have no caller.
     pub fn discard() -> Self {
-        Self(None)
+        Self {
+            callback: None,
+            is_deferrable: false,
+        }
+    }
+
+    /// Sets whether the caller accepts the batching delay, so that its command shares a commit with later ones.
+    #[must_use]
+    pub fn deferrable(mut self, is_deferrable: bool) -> Self {
+        self.is_deferrable = is_deferrable;
+        self
+    }
+
+    pub fn is_deferrable(&self) -> bool {
+        self.is_deferrable
+    }
+
+    /// Passes the result through `convert` first.
+    #[must_use]
+    pub fn map(self, convert: impl FnOnce(CallResult) -> CallResult + Send + 'static) -> Self {
+        let is_deferrable = self.is_deferrable;
+        Self::new(move |result| self.send(convert(result))).deferrable(is_deferrable)
     }
 
     pub fn send(mut self, result: CallResult) {
-        if let Some(callback) = self.0.take() {
+        if let Some(callback) = self.callback.take() {
             callback(result);
         }
     }
@@ -147,7 +174,7 @@ impl ReplyTo {
 
 impl Drop for ReplyTo {
     fn drop(&mut self) {
-        if let Some(callback) = self.0.take() {
+        if let Some(callback) = self.callback.take() {
             callback(Err(CallError::Unknown));
         }
     }

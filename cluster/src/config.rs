@@ -45,6 +45,7 @@ pub struct ClusterConfig {
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
+    pub batching_delay: BatchingDelay,
     /// How long a gateway may be unreachable before its devices are marked offline.
     pub gateway_grace: Duration,
     /// Telemetry older than this is trimmed.
@@ -78,6 +79,21 @@ pub struct ClusterConfig {
     pub peer_tls: Option<Arc<PeerTls>>,
     /// Set if this node is an edge, which is a cluster of one node and one shard.
     pub edge: Option<Arc<crate::edge_admission::EdgeAdmission>>,
+}
+
+/// The longest time that a deferrable command waits for others to share its commit (`docs/adr/0113`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BatchingDelay(pub Duration);
+
+impl BatchingDelay {
+    /// The smaller part, because a frame costs much less than a log entry.
+    pub fn at_gateway(self) -> Duration {
+        self.0 / 8
+    }
+
+    pub fn at_leader(self) -> Duration {
+        self.0 - self.at_gateway()
+    }
 }
 
 impl ClusterConfig {

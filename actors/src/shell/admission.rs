@@ -42,9 +42,9 @@ impl ShardAdmission {
             return None;
         }
         let budget = Arc::clone(budget);
-        Some(ReplyTo::new(move |result| {
+        Some(reply.map(move |result| {
             budget.release(1);
-            reply.send(result);
+            result
         }))
     }
 

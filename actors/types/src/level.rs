@@ -108,6 +108,8 @@ impl Level {
     pub const SHARED_PACKS: Self = Self(2);
     /// Shard leaders compress large log entries.
     pub const COMPRESSED_ENTRIES: Self = Self(2);
+    /// A forwarded command states whether it accepts the batching delay.
+    pub const DEFERRED_CALLS: Self = Self(3);
     /// Snapshots are compressed, and contain the rows as they are stored.
     pub const STORED_SNAPSHOTS: Self = Self(3);
     /// Nodes report in-sync replicas and commit latencies. Nothing is stored, so this depends only on the level that

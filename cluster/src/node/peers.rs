@@ -25,8 +25,8 @@ use crate::requests::protocol::{AnyRequest, RpcResult};
 use crate::requests::rebuilds::RebuildRegistry;
 use crate::requests::RequestService;
 use crate::router::protocol::{
-    LeadershipAnnouncement, WireFormat, KIND_CALL, KIND_CALL_EXTENDED, KIND_DOWNLINK, KIND_LEADERSHIPS, KIND_METHOD,
-    KIND_REQUEST, KIND_REQUEST_EXTENDED, KIND_TIME, KIND_UNHEALTHY,
+    LeadershipAnnouncement, WireFormat, KIND_CALL, KIND_CALL_DEFERRED, KIND_CALL_EXTENDED, KIND_DOWNLINK,
+    KIND_LEADERSHIPS, KIND_METHOD, KIND_REQUEST, KIND_REQUEST_EXTENDED, KIND_TIME, KIND_UNHEALTHY,
 };
 use crate::router::Router;
 use crate::shard::presence::GatewayLiveness;
@@ -263,7 +263,12 @@ impl PeerRegistry {
         }
     }
 
-    fn call(&self, from: NodeId, form: WireFormat, body: &[u8], answer: PeerResponder) {
+    fn call(&self, from: NodeId, kind: u8, body: &[u8], answer: PeerResponder) {
+        let form = if kind == KIND_CALL {
+            WireFormat::Original
+        } else {
+            WireFormat::Extended
+        };
         #[cfg_attr(not(feature = "planted"), allow(unused_mut))]
         let Ok(mut call) = form.decode_call(body) else {
             return;
@@ -283,7 +288,8 @@ impl PeerRegistry {
             let reply = ReplyTo::new(move |result| respond_to_call(form, answer, super::planted::acknowledged(result)));
             return self.router.submit_local(shard, call.key, call.command, reply);
         }
-        let reply = ReplyTo::new(move |result| respond_to_call(form, answer, result));
+        let reply =
+            ReplyTo::new(move |result| respond_to_call(form, answer, result)).deferrable(kind == KIND_CALL_DEFERRED);
         self.router.submit_local(shard, call.key, call.command, reply);
     }
 
@@ -325,8 +331,9 @@ pub struct PeerHandler(pub Arc<PeerRegistry>);
 impl TransportHandler for PeerHandler {
     fn request(&self, from: NodeId, class: TrafficClass, kind: u8, body: Bytes, answer: PeerResponder) {
         match (class, kind) {
-            (TrafficClass::Device, KIND_CALL) => self.0.call(from, WireFormat::Original, &body, answer),
-            (TrafficClass::Device, KIND_CALL_EXTENDED) => self.0.call(from, WireFormat::Extended, &body, answer),
+            (TrafficClass::Device, KIND_CALL | KIND_CALL_EXTENDED | KIND_CALL_DEFERRED) => {
+                self.0.call(from, kind, &body, answer)
+            }
             (TrafficClass::Device, KIND_REQUEST) => self.0.serve_request(WireFormat::Original, &body, answer),
             (TrafficClass::Device | TrafficClass::Snapshot, KIND_REQUEST_EXTENDED) => {
                 self.0.serve_request(WireFormat::Extended, &body, answer)

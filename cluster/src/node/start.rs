@@ -142,6 +142,7 @@ pub fn rpc_client(
     (scans, feeds): (BackgroundWorker, BackgroundWorker),
 ) -> Arc<RpcClient> {
     let mut router = Router::new(config.node_id, config.shards);
+    router.set_batching_delay(config.batching_delay);
     router.level = disk.level.clone();
     let router = Arc::new(router);
     let service = Arc::new(RequestService {

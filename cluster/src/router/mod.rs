@@ -3,6 +3,7 @@
 //! Tracks shard leaders, forwards commands for shards led by other nodes, and maps every result to an outcome, a
 //! retryable rejection, or *unknown*.
 
+mod deferred;
 mod leaders;
 pub mod protocol;
 
@@ -13,17 +14,19 @@ use std::time::Duration;
 
 use actors::device::Command;
 use actors::id::{DeviceKey, NodeId, ShardId, ShardMap};
-use actors::level::CurrentLevel;
+use actors::level::{CurrentLevel, Level};
 use actors::ports::{CallError, ReplyTo};
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::config::BatchingDelay;
 use crate::raft::group::RaftRole;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::shard::stages;
 use crate::transport::{SendError, TrafficClass, Transport};
+use deferred::DeferredCalls;
 use leaders::LeaderTracker;
-use protocol::{ForwardedCall, ShardLeadership, WireFormat};
+use protocol::{ForwardedCall, ShardLeadership, WireFormat, KIND_CALL_DEFERRED};
 
 /// Timeout of a forwarded command. A leadership change ends the wait earlier.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(5);
@@ -54,6 +57,7 @@ pub struct Router {
     changes: watch::Sender<u64>,
     transport: OnceLock<Transport>,
     outstanding: Arc<Mutex<OutstandingCalls>>,
+    deferred: DeferredCalls,
     epoch: AtomicU64,
     /// The feature level that all members support.
     pub level: Arc<CurrentLevel>,
@@ -70,6 +74,7 @@ impl Router {
             changes: watch::channel(0).0,
             transport: OnceLock::new(),
             outstanding: Arc::default(),
+            deferred: DeferredCalls::new(shards, BatchingDelay::default()),
             epoch: AtomicU64::new(0),
             level: Arc::default(),
             trace: OnceLock::new(),
@@ -251,9 +256,7 @@ impl Router {
         self.outstanding.lock().expect("lock is not poisoned")
     }
 
-    /// Makes one attempt at the currently known leader.
-    pub fn submit(&self, key: DeviceKey, command: Command, reply: ReplyTo) {
-        let shard = self.shard_of(&key);
+    fn dispatch(&self, shard: ShardId, key: DeviceKey, command: Command, reply: ReplyTo) {
         let command = command.at_level(self.level.get());
         match self.leader(shard) {
             Some(leader) if leader != self.node => self.forward(leader, shard, key, command, reply),
@@ -285,7 +288,13 @@ impl Router {
             key,
             command,
         };
-        let form = WireFormat::at(self.level.get());
+        let level = self.level.get();
+        let form = WireFormat::at(level);
+        let kind = if reply.is_deferrable() && level >= Level::DEFERRED_CALLS {
+            KIND_CALL_DEFERRED
+        } else {
+            form.call_kind()
+        };
         let mut body = Vec::with_capacity(CALL_BYTES);
         form.encode_call(&mut body, &call);
         let body = Bytes::from(body);
@@ -309,7 +318,7 @@ impl Router {
         transport.request_with(
             leader,
             TrafficClass::Device,
-            form.call_kind(),
+            kind,
             body,
             FORWARD_DEADLINE,
             Box::new(done),

@@ -13,6 +13,8 @@ pub const KIND_CALL: u8 = 32;
 /// [`KIND_CALL`] from level 1 on: [`CommandExtension`] follows the call, and [`ResponseExtension`] follows the
 /// response.
 pub const KIND_CALL_EXTENDED: u8 = 42;
+/// [`KIND_CALL_EXTENDED`] for a command that accepts the batching delay. Requires [`Level::DEFERRED_CALLS`].
+pub const KIND_CALL_DEFERRED: u8 = 44;
 /// An [`AnyRequest`](crate::requests::protocol::AnyRequest). The response is an `RpcResult`.
 pub const KIND_REQUEST: u8 = 33;
 /// [`KIND_REQUEST`] from level 1 on: a [`crate::requests::protocol::RpcResponseExtension`] follows the

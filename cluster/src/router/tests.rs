@@ -35,14 +35,14 @@ fn record(results: &RecordedResults, result: CallResult) {
     }
 }
 
-fn router(node: &TransportTestNode, leader: NodeId) -> Router {
-    let router = Router::new(node.id, 1);
+fn router(node: &TransportTestNode, leader: NodeId) -> Arc<Router> {
+    let router = Arc::new(Router::new(node.id, 1));
     router.connect(node.transport.clone());
     router.on_peer_leaderships(leader, &[first_term_leadership(leader)]);
     router
 }
 
-fn call(router: &Router) -> RecordedResults {
+fn call(router: &Arc<Router>) -> RecordedResults {
     let results = RecordedResults::default();
     let recorder = results.clone();
     let reply = ReplyTo::new(move |result| record(&recorder, result));
@@ -77,7 +77,7 @@ fn unsent_call_is_reported_as_not_committed() {
 
 #[test]
 fn call_to_unreachable_shard_is_rejected() {
-    let router = Router::new(1, 1);
+    let router = Arc::new(Router::new(1, 1));
     let results = call(&router);
     let expected = Err(CallError::NotLeader {
         shard: ShardId(0),
@@ -177,7 +177,7 @@ fn reelected_leader_is_not_treated_as_former() {
 
 #[test]
 fn leadership_watchers_see_only_changes() {
-    let router = Router::new(1, 2);
+    let router = Arc::new(Router::new(1, 2));
     let changes = router.leadership_changes();
     router.on_peer_leaderships(2, &[first_term_leadership(2)]);
     router.on_peer_leaderships(2, &[first_term_leadership(2)]);
@@ -192,7 +192,7 @@ fn leadership_watchers_see_only_changes() {
 
 #[test]
 fn epoch_never_decreases() {
-    let router = Router::new(1, 1);
+    let router = Arc::new(Router::new(1, 1));
     router.set_epoch(5);
     router.set_epoch(3);
     assert_eq!(router.epoch(), 5);
@@ -222,4 +222,28 @@ fn call_results_round_trip() {
             );
         }
     }
+}
+
+/// Without a replica, each command is answered at the moment when it is dispatched.
+#[tokio::test(start_paused = true)]
+async fn deferred_commands_wait_briefly_and_are_never_overtaken() {
+    let delay = BatchingDelay(Duration::from_millis(80));
+    let mut router = Router::new(1, 1);
+    router.set_batching_delay(delay);
+    let router = Arc::new(router);
+    let (answered, answers) = std::sync::mpsc::channel();
+    let submit = |number: u8, is_deferrable| {
+        let answered = answered.clone();
+        let reply = ReplyTo::new(move |_| _ = answered.send(number)).deferrable(is_deferrable);
+        router.submit(device("lamp"), Command::ReadDevice, reply);
+        answers.try_iter().collect::<Vec<_>>()
+    };
+    assert_eq!(submit(1, true), [1], "an idle node does not wait");
+    assert!(submit(2, true).is_empty());
+    assert_eq!(submit(3, false), [2, 3]);
+    assert!(submit(4, true).is_empty());
+    tokio::time::sleep(delay.at_gateway() + Duration::from_millis(2)).await;
+    assert_eq!(answers.try_recv(), Ok(4));
+    tokio::time::sleep(delay.0).await;
+    assert_eq!(submit(5, true), [5]);
 }

@@ -1,8 +1,8 @@
 //! The journal of a shard leader: batches the events that devices produce into Raft proposals, and responds in
 //! submission order.
 //!
-//! Batching needs no timer, because the next batch grows while a proposal is in flight. There is one journal per
-//! leadership term, and the first failure ends it.
+//! The next batch grows while a proposal is in flight. A batch of only deferrable commands also waits for the next tick
+//! of the batching delay (`docs/adr/0113`). There is one journal per leadership term, and the first failure ends it.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -15,12 +15,16 @@ use actors::level::{CurrentLevel, Level};
 use actors::ports::{CallError, CallReply, Downlink, EventJournal, ReplyTo, Submission, Ticket};
 use actors::wire::receipt::Receipt;
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use tokio::sync::{mpsc, Notify};
+use tokio::time::Instant;
 
 use super::batch::BatchBuilder;
 use super::fence::CatalogFence;
 use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot};
 use super::reads;
+use crate::aligned_tick;
+use crate::config::BatchingDelay;
 use crate::quota::Meters;
 use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
 use crate::storage::compression::ValueCompressor;
@@ -57,6 +61,8 @@ struct JournalBatch {
     fence_entry: Option<Bytes>,
     /// A fence entry covers this batch. It takes no more items, because later ones may use a newer catalog.
     is_sealed: bool,
+    /// Set while all its items are deferrable.
+    deferred_until: Option<Instant>,
 }
 
 impl JournalBatch {
@@ -76,7 +82,7 @@ impl JournalBatch {
 struct InFlightProposal {
     id: u64,
     batch: JournalBatch,
-    proposed: tokio::time::Instant,
+    proposed: Instant,
     result: Option<ProposeResult>,
     /// Permit of the round in which this batch was proposed.
     _permit: ProposalPermit,
@@ -89,6 +95,7 @@ pub struct ShardJournal {
     fence: OnceCell<Rc<CatalogFence>>,
     meters: OnceCell<Arc<Meters>>,
     level: OnceCell<Arc<CurrentLevel>>,
+    delay: Cell<BatchingDelay>,
     compressor: RefCell<ValueCompressor>,
     waiting: RefCell<VecDeque<JournalBatch>>,
     in_flight: RefCell<VecDeque<InFlightProposal>>,
@@ -119,7 +126,7 @@ impl EventJournal for ShardJournal {
             super::messages::count_deliveries(&item, &self.group.shared, meters);
         }
         let mut waiting = self.waiting.borrow_mut();
-        // If a batch is waiting, the task has already been woken and has requested a permit.
+        // If a batch is waiting, the task has already been woken, and waits for its tick or a permit.
         let is_first = waiting.is_empty();
         if waiting.back().is_none_or(JournalBatch::is_full) {
             waiting.push_back(JournalBatch::with_capacity(self.batch_capacity.get()));
@@ -127,6 +134,7 @@ impl EventJournal for ShardJournal {
         let batch = waiting.back_mut().expect("the queue is not empty");
         let position =
             (!item.events.is_empty()).then(|| batch.builder.push(&item.key, item.prev_version, item.at, &item.events));
+        let is_deferrable = item.reply.is_deferrable();
         batch.pending.push(PendingItem {
             key: item.key,
             position,
@@ -135,7 +143,11 @@ impl EventJournal for ShardJournal {
             downlinks: item.downlinks,
         });
         batch.last = ticket;
-        if is_first {
+        if is_first && is_deferrable {
+            batch.deferred_until = Some(aligned_tick::next(self.delay.get().at_leader()));
+        }
+        let ends_delay = (!is_deferrable || batch.is_full()) && batch.deferred_until.take().is_some();
+        if is_first || ends_delay {
             self.work.notify_one();
         }
         ticket
@@ -155,6 +167,7 @@ impl ShardJournal {
             fence: OnceCell::new(),
             meters: OnceCell::new(),
             level: OnceCell::new(),
+            delay: Cell::default(),
             compressor: RefCell::default(),
             waiting: RefCell::default(),
             in_flight: RefCell::default(),
@@ -194,6 +207,7 @@ impl ShardJournal {
         }
         batch.last = batch.last.max(Ticket(self.tickets.get()));
         batch.barriers.push(done);
+        batch.deferred_until = None;
         self.work.notify_one();
     }
 
@@ -225,6 +239,8 @@ impl ShardJournal {
     pub async fn run(self: Rc<Self>, mut stop: tokio::sync::watch::Receiver<bool>) {
         let (tx, mut results) = mpsc::unbounded_channel::<(u64, ProposeResult)>();
         loop {
+            // Read first, so that a tick in between is not missed.
+            let tick = self.deferred_until();
             self.propose_waiting(&tx).await;
             if self.failed.get() && self.is_idle() {
                 return;
@@ -239,6 +255,7 @@ impl ShardJournal {
                     self.settle();
                 }
                 () = self.work.notified() => {}
+                Some(()) = OptionFuture::from(tick.map(tokio::time::sleep_until)) => {}
                 _ = stop.wait_for(|stopped| *stopped) => {
                     self.fail(None);
                     return self.abandon();
@@ -247,10 +264,17 @@ impl ShardJournal {
         }
     }
 
+    /// The tick that the first waiting batch still waits for.
+    fn deferred_until(&self) -> Option<Instant> {
+        let tick = self.waiting.borrow().front()?.deferred_until;
+        tick.filter(|tick| *tick > Instant::now())
+    }
+
     async fn propose_waiting(&self, tx: &mpsc::UnboundedSender<(u64, ProposeResult)>) {
         while self.in_flight.borrow().len() < IN_FLIGHT_MAX {
             let permit = self.slot.take();
-            if self.paused.get() || self.failed.get() || self.waiting.borrow().is_empty() {
+            let is_ready = !self.waiting.borrow().is_empty() && self.deferred_until().is_none();
+            if self.paused.get() || self.failed.get() || !is_ready {
                 return;
             }
             let Some(permit) = permit else {
@@ -303,7 +327,7 @@ impl ShardJournal {
         let payload = payload.or_else(|| batch.fence_entry.clone());
         self.batch_items.record(batch.pending.len() as f64);
         permit.record_messages(batch.pending.len());
-        let proposed = tokio::time::Instant::now();
+        let proposed = Instant::now();
         self.in_flight.borrow_mut().push_back(InFlightProposal {
             id,
             batch,
@@ -520,6 +544,10 @@ impl ShardJournal {
             shard: self.group.shard,
             leader,
         }
+    }
+
+    pub fn set_batching_delay(&self, delay: BatchingDelay) {
+        self.delay.set(delay);
     }
 
     pub fn set_level(&self, level: Arc<CurrentLevel>) {

@@ -436,6 +436,7 @@ impl ShardRuntime {
         );
         journal.set_fence(fence.clone());
         journal.set_meters(env.meters.clone());
+        journal.set_batching_delay(env.config.batching_delay);
         journal.set_level(env.level.clone());
         let task = JournalTask {
             attempt: self.attempt,
@@ -677,7 +678,8 @@ impl ShardRuntime {
         }
         let result = due.and_then(|due| {
             for (key, command) in due {
-                serving.host.deliver(key, command, ReplyTo::discard())?;
+                let reply = ReplyTo::discard().deferrable(matches!(command, Command::TrimTelemetry { .. }));
+                serving.host.deliver(key, command, reply)?;
             }
             serving.host.on_settled()?;
             if sweep {

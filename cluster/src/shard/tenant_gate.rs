@@ -119,7 +119,7 @@ impl TenantGate {
         if epoch == 0 && lease.is_none() {
             return reply;
         }
-        ReplyTo::new(move |mut result| {
+        reply.map(move |mut result| {
             if let Ok(CallReply {
                 receipt: Some(receipt),
                 answer,
@@ -133,7 +133,7 @@ impl TenantGate {
             if result.is_ok() && lease.is_some_and(|freshness| !freshness.writes.is_open(tenant)) {
                 result = Err(CallError::Unknown);
             }
-            reply.send(result);
+            result
         })
     }
 }

@@ -124,6 +124,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         heartbeat: Duration::from_millis(40),
         election_min: Duration::from_millis(200),
         election_max: Duration::from_millis(400),
+        batching_delay: crate::config::BatchingDelay::default(),
         gateway_grace: Duration::from_secs(1),
         telemetry_age_max: Duration::from_secs(3600),
         feed: FeedLimits::default(),

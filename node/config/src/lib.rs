@@ -260,6 +260,7 @@ pub struct RaftSection {
     pub heartbeat: Duration,
     pub election_min: Duration,
     pub election_max: Duration,
+    pub batching_delay: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -555,6 +556,7 @@ impl NodeConfig {
             heartbeat: self.raft.heartbeat,
             election_min: self.raft.election_min,
             election_max: self.raft.election_max,
+            batching_delay: cluster::config::BatchingDelay(self.raft.batching_delay),
             gateway_grace: self.limits.gateway_grace,
             telemetry_age_max: self.retention.telemetry_age,
             feed: self.feed,

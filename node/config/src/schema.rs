@@ -52,6 +52,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
             heartbeat: millis(reader.integer("raft", "heartbeat_ms", Some(100), 10..=10_000)),
             election_min: millis(reader.integer("raft", "election_min_ms", Some(400), 50..=60_000)),
             election_max: millis(reader.integer("raft", "election_max_ms", Some(600), 60..=120_000)),
+            batching_delay: millis(reader.integer("raft", "batching_delay_ms", Some(70), 0..=250)),
         },
         storage: Storage {
             encryption: reader.optional_boolean("storage", "encryption"),

@@ -14,6 +14,7 @@ use actors::id::{DeviceId, DeviceKey};
 use actors::ports::{CallError, CallReply, CallResult, ReplyTo};
 use rand::Rng;
 
+use super::cadence::SendCadence;
 use super::inflight::{CompletionAction, InFlightOutcome, InFlightQueue, RetryDelayRange};
 use super::mailbox::{ConnectionMailbox, InFlightResponse, SessionChannel};
 use super::messages::{MessageDeliveryState, SETTLEMENT};
@@ -246,7 +247,7 @@ impl GatewayChildren {
     }
 
     /// Submits all commands that are due.
-    pub fn submit_due(&mut self, now: Instant) {
+    pub fn submit_due(&mut self, cadence: &SendCadence, now: Instant) {
         let mut idle = Vec::new();
         let mut opening = self.busy_children().filter(|child| child.is_opening()).count();
         for channel in &self.busy {
@@ -259,7 +260,7 @@ impl GatewayChildren {
                 child.start_opening();
                 opening += 1;
             }
-            child.submit_due(*channel, &self.open, now);
+            child.submit_due(*channel, &self.open, cadence, now);
             let is_due = child.announce_at.or(child.check_at).is_some();
             if child.inflight.is_empty() && !is_due && !child.is_opening() && !child.needs_session {
                 idle.push(*channel);
@@ -397,7 +398,7 @@ impl GatewayChild {
         };
     }
 
-    fn submit_due(&mut self, channel: SessionChannel, open: &OpenSession, now: Instant) {
+    fn submit_due(&mut self, channel: SessionChannel, open: &OpenSession, cadence: &SendCadence, now: Instant) {
         match &mut self.session {
             ChildSessionState::Idle => {
                 if self.check_at.is_some_and(|at| at <= now) {
@@ -424,7 +425,10 @@ impl GatewayChild {
             ChildSessionState::Open(guard) => {
                 let generation = guard.generation;
                 while let Some(due) = self.inflight.due(now) {
-                    self.submit(channel, due.number, due.attempt, due.command);
+                    let reply = self
+                        .reply_to(channel, due.number, due.attempt)
+                        .deferrable(cadence.may_defer(&due.command));
+                    self.shared.devices.submit(self.key.clone(), due.command, reply);
                 }
                 if self.announce_at.is_some_and(|at| at <= now) {
                     self.announce_at = None;
@@ -437,16 +441,20 @@ impl GatewayChild {
     }
 
     fn submit(&self, channel: SessionChannel, number: u64, attempt: u32, command: Command) {
+        let reply = self.reply_to(channel, number, attempt);
+        self.shared.devices.submit(self.key.clone(), command, reply);
+    }
+
+    fn reply_to(&self, channel: SessionChannel, number: u64, attempt: u32) -> ReplyTo {
         let mailbox = self.mailbox.clone();
-        let reply = ReplyTo::new(move |result| {
+        ReplyTo::new(move |result| {
             mailbox.respond(InFlightResponse {
                 channel,
                 number,
                 attempt,
                 result,
             });
-        });
-        self.shared.devices.submit(self.key.clone(), command, reply);
+        })
     }
 
     fn opened(&mut self, result: CallResult, now: Instant) -> Result<(), Refusal> {

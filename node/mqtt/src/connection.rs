@@ -19,6 +19,7 @@ use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::alias::TopicAliases;
+use super::cadence::{SendCadence, DEVICE_PAUSE_MIN, GATEWAY_PAUSE_MIN};
 use super::children::GatewayChildren;
 use super::denial::Denial;
 use super::desired::DesiredVersionTracker;
@@ -61,6 +62,7 @@ pub struct MqttConnection<S> {
     pub(super) dialect: Dialect,
     pub(super) socket: Socket<S>,
     pub(super) inflight: InFlightQueue,
+    pub(super) cadence: SendCadence,
     pub(super) downlinks: DownlinkQueue,
     pub(super) methods: ConnectionMethodCalls,
     pub(super) messages: MessageDeliveryState,
@@ -118,6 +120,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             methods: ConnectionMethodCalls::default(),
             messages: MessageDeliveryState::new(admitted.messages),
             pending_chunks: 0,
+            cadence: SendCadence::new(now),
             inflight: InFlightQueue::new(admitted.generation, pause),
             session: SessionGuard::new(&shared, &admitted.key, admitted.generation, admitted.mailbox),
             slot: admitted.slot,
@@ -220,6 +223,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.session.granted(contents.granted);
         self.got_response |= !contents.responses.is_empty();
         for response in contents.responses {
+            if response.result.is_err() {
+                self.cadence.on_failure();
+            }
             if response.channel != OWN_CHANNEL {
                 self.on_child_response(response)?;
             } else if response.number == ANNOUNCEMENT {
@@ -354,6 +360,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         while let Some(finished) = self.inflight.pop_finished() {
             let latency = self.now.duration_since(finished.since);
             self.session.complete(finished.bytes, latency);
+            self.cadence.on_response(self.now);
             metrics::answered(latency);
             self.count_stored(&finished, latency);
             self.send_outcome(finished.after, finished.outcome)?;
@@ -420,7 +427,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Processes a packet, or holds it until there is capacity.
     pub(super) fn process_packet(&mut self, incoming: ClientPacket) -> Result<(), DisconnectCause> {
         match incoming {
-            ClientPacket::Publish(publish) => self.on_publish(publish),
+            ClientPacket::Publish(publish) => {
+                let pause_min = if self.children.is_some() {
+                    GATEWAY_PAUSE_MIN
+                } else {
+                    DEVICE_PAUSE_MIN
+                };
+                self.cadence.on_publish(self.now, pause_min);
+                self.on_publish(publish)
+            }
             ClientPacket::PubAck { packet_id, accepted } => {
                 let version = self.downlinks.acknowledged(packet_id);
                 self.desired_acknowledged(version);
@@ -527,7 +542,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             submitted = true;
         }
         if let Some(children) = &mut self.children {
-            children.submit_due(self.now);
+            children.submit_due(&self.cadence, self.now);
         }
         if submitted {
             metrics::admitted(self.now.elapsed());
@@ -552,6 +567,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 result,
             });
         });
+        let reply = reply.deferrable(self.cadence.may_defer(&command));
         self.shared.devices.submit(self.key.clone(), command, reply);
     }
 

@@ -7,6 +7,7 @@
 
 mod alias;
 mod buffered;
+mod cadence;
 mod child_requests;
 mod children;
 mod chunks;

@@ -160,11 +160,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// While commits are slow, the socket is read only when a response arrives, not for every packet. A read costs as
-    /// much as several messages, and only a ping would be answered any sooner.
+    /// much as several messages, and only a ping would be answered any sooner. That does not hold during the
+    /// batching delay, which a command ends.
     fn defers_reads(&self) -> bool {
         let polled_recently = self.now < self.polled_at + READ_PAUSE_MAX;
         polled_recently
             && !self.got_response
+            && !self.cadence.is_slow()
             && self.inflight.unacknowledged() > 0
             && self.session.limiter().is_slow(self.now)
     }

@@ -110,6 +110,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         heartbeat: Duration::from_millis(100),
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(600),
+        batching_delay: cluster::config::BatchingDelay(Duration::from_millis(70)),
         gateway_grace: Duration::from_millis(settings.gateway_grace_ms),
         telemetry_age_max: retention.unwrap_or(Duration::from_secs(30 * 24 * 3600)),
         feed: FeedLimits {

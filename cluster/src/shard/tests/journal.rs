@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use actors::device::{Command, CommandResponse};
 use actors::id::GatewayId;
@@ -10,6 +11,7 @@ use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, EventJournal,
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::config::BatchingDelay;
 use crate::raft::group::RaftGroup;
 use crate::shard::batch::ShardBatchItem;
 use crate::shard::journal::ShardJournal;
@@ -37,6 +39,7 @@ struct JournalHarness {
     downlinks: Rc<RefCell<Vec<Downlink>>>,
     submitted: usize,
     barriers_submitted: usize,
+    is_deferrable: bool,
 }
 
 impl JournalHarness {
@@ -59,6 +62,7 @@ impl JournalHarness {
             downlinks,
             submitted: 0,
             barriers_submitted: 0,
+            is_deferrable: false,
         }
     }
 
@@ -81,7 +85,7 @@ impl JournalHarness {
             at: item.as_ref().map_or_else(Default::default, |item| item.at),
             events: item.map(|item| item.events).unwrap_or_default(),
             outcome: Ok(CommandResponse::Done),
-            reply: ReplyTo::new(move |result| record(&answers, number, result)),
+            reply: ReplyTo::new(move |result| record(&answers, number, result)).deferrable(self.is_deferrable),
             downlinks,
         })
     }
@@ -377,4 +381,42 @@ fn every_item_gets_exactly_one_response() {
             let _ = harness.stop.send(true);
         });
     }
+}
+
+#[test]
+fn deferred_items_share_one_entry_and_delay_no_other_request() {
+    type EndDelay = fn(&mut JournalHarness);
+    run(async {
+        let replicas = TestReplicaSet::start(1).await;
+        let group = &replicas.all[0].group;
+        let mut harness = JournalHarness::new(group);
+        let mut fleet = TestFleet::default();
+        let lamp = device("lamp");
+        harness.submit(fleet.decide(&lamp, &Command::register()));
+        harness.all_answered().await;
+        harness
+            .journal
+            .set_batching_delay(BatchingDelay(Duration::from_secs(86_400)));
+        let requests: [EndDelay; 2] = [JournalHarness::barrier, |harness| _ = harness.submit(None)];
+        for request in requests {
+            let before = group.applied_index();
+            harness.is_deferrable = true;
+            for _ in 0..5 {
+                harness.submit(fleet.decide(&lamp, &telemetry(vec![1])));
+                // Takes as long as the item's own commit would.
+                group.barrier().await.unwrap();
+            }
+            harness.is_deferrable = false;
+            request(&mut harness);
+            harness.all_answered().await;
+            assert_eq!(group.applied_index(), before + 5 + 1);
+        }
+        harness
+            .journal
+            .set_batching_delay(BatchingDelay(Duration::from_millis(20)));
+        harness.is_deferrable = true;
+        harness.submit(fleet.decide(&lamp, &telemetry(vec![1])));
+        harness.all_answered().await;
+        assert!(harness.results_in_order().iter().all(Result::is_ok));
+    });
 }
