@@ -13,7 +13,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal as RaftFatal;
 use openraft::{Config, Instant as _, LinearizerOption, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
 use tokio::time::Instant;
 
 use super::catch_up::CatchUpLimits;
@@ -29,6 +28,7 @@ use super::quiescence::Quiescence;
 use super::quorum::LeadershipState;
 use super::retire::{retired, RetiredReplica};
 use super::rpc::{self, WireAppendResponse, WireVoteRequest};
+use super::runtime::RaftRuntime;
 use super::snapshot::{SnapshotReceiver, SnapshotSender, SnapshotTarget, TransferError};
 use super::types::{
     term_of, ClientWriteError, CompletionCallback, EntryPayload, RaftEntry, RaftHandle, RaftPayload, RaftVote,
@@ -45,7 +45,7 @@ const LEASE: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 
 /// Runs a task with its own seed for openraft's random number generator.
 pub fn seeded<F: Future>(seed: u64, task: F) -> impl Future<Output = F::Output> {
-    DeterministicRng::<TokioRuntime>::scope(seed, task)
+    DeterministicRng::<RaftRuntime>::scope(seed, task)
 }
 
 /// A handle to the local replica of a Raft group.

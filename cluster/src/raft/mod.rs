@@ -21,6 +21,7 @@ mod quiescence;
 mod quorum;
 pub mod retire;
 pub mod rpc;
+mod runtime;
 pub mod snapshot;
 mod snapshot_pacer;
 mod tail;

@@ -6,8 +6,9 @@ use actors::id::NodeId;
 use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft_rt::deterministic_rng::DeterministicRng;
-use openraft_rt_tokio::TokioRuntime;
 use serde::{Deserialize, Serialize};
+
+use super::runtime::RaftRuntime;
 
 /// Standard Raft (one leader per term), so that (term, index) permanently identifies an entry.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
@@ -25,7 +26,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type MembershipEdit = openraft::impls::ChangeMembers<u64, ()>;
     type Payload = EntryPayload;
     type Entry = openraft::impls::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = DeterministicRng<TokioRuntime>;
+    type AsyncRuntime = DeterministicRng<RaftRuntime>;
     type Responder<T>
         = CompletionCallback<T>
     where
