@@ -104,7 +104,8 @@ impl GroupLink {
     /// node acts on immediately.
     pub(super) fn commit_linger(&self) -> Duration {
         if self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
-            self.quiescence.timing.heartbeat
+            // A new reader waits for up to two intervals.
+            self.quiescence.timing.node_interval() * 3 / 2
         } else {
             COMMIT_LINGER
         }
