@@ -178,6 +178,10 @@ impl KeySpace {
         self.range_with(RowKind::RuleState, &[&tenant.0.to_be_bytes()])
     }
 
+    pub fn due_index(self) -> KeyRange {
+        self.range(RowKind::DueIndex)
+    }
+
     /// The open alarm of a rule.
     pub fn alarm(self, device: &DeviceKey, rule: &str) -> Vec<u8> {
         self.of_rule(RowKind::Alarm, device, rule)

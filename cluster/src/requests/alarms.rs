@@ -141,6 +141,13 @@ fn read_notifications(
     query: &NotificationQuery,
     page: &mut NotificationPage,
 ) -> std::io::Result<bool> {
+    // This is polled, and most shards have no notification.
+    let (space, index) = shared.pinned_index(keys::KeySpace::due_index)?;
+    let all = space.due_of(DueKind::Notifications);
+    if index.first(&all.from, &all.to)?.is_none() {
+        page.next = None;
+        return Ok(true);
+    }
     let (space, view) = shared.pinned()?;
     let KeyRange { mut from, to } = if query.with_dead {
         space.due_of(DueKind::Notifications)

@@ -64,7 +64,7 @@ impl DueSweeper {
         {
             return Ok(due);
         }
-        let (space, view) = shared.pinned()?;
+        let (space, view) = shared.pinned_index(KeySpace::due_index)?;
         for (kind, command) in DUE_COMMANDS {
             let keys = self.due_before(space, &*view, kind, now)?;
             due.extend(keys.into_iter().map(|key| (key, command.clone())));
@@ -79,7 +79,7 @@ impl DueSweeper {
             if scanned >= TRIMMED_MESSAGES_MAX && view.first(&overdue.from, &overdue.to)?.is_none() {
                 break;
             }
-            let (command, messages) = expiry.trim(space, &*view, &key)?;
+            let (command, messages) = expiry.trim(shared, space, &*view, &key)?;
             due.extend(command.map(|command| (key, command)));
             scanned += messages + TRIM_COST_MESSAGES;
         }

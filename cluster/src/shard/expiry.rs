@@ -4,12 +4,13 @@
 use std::io;
 use std::time::Duration;
 
-use actors::device::Command;
+use actors::device::{Command, TelemetryHead};
 use actors::id::DeviceKey;
 use actors::time::{Clock, ClockSteps, Timestamp};
 
 use super::{packs, rows};
 use crate::keys::KeySpace;
+use crate::raft::machine::GroupShared;
 use crate::storage::StateView;
 
 /// Expired messages are stored for up to one part in this many of the retention period.
@@ -70,18 +71,43 @@ impl TelemetryExpiry {
         self.steps.elapsed_ms(stored_at, self.now) > self.age_ms
     }
 
-    /// Returns the command that trims a device's expired telemetry, if needed, and the number of messages scanned.
+    /// Returns the command that trims a device's expired telemetry, if needed, and the number of messages scanned. `view`
+    /// may lack the buffered messages.
     pub(super) fn trim(
         &self,
+        shared: &GroupShared,
         space: KeySpace,
         view: &dyn StateView,
         key: &DeviceKey,
     ) -> io::Result<(Option<Command>, usize)> {
-        let stored = rows::load(view, space, key)?.telemetry;
-        let (mut before_seq, mut oldest_at, mut scanned) = (stored.first_seq, None, 0);
-        packs::messages(view, space, key, stored.first_seq, &mut |message| {
+        let head = match shared.telemetry_head(key) {
+            Some(head) => head,
+            None => rows::load_telemetry_head(view, space, key)?,
+        };
+        match self.scan(space, view, key, &head)? {
+            // Only the current rows can show that no message remains.
+            (Some(Command::TrimTelemetry { oldest_at: None, .. }), _) => {
+                let (space, view) = shared.pinned()?;
+                self.scan(space, &*view, key, &rows::load_telemetry_head(&*view, space, key)?)
+            }
+            found => Ok(found),
+        }
+    }
+
+    fn scan(
+        &self,
+        space: KeySpace,
+        view: &dyn StateView,
+        key: &DeviceKey,
+        head: &TelemetryHead,
+    ) -> io::Result<(Option<Command>, usize)> {
+        let mut before_seq = head.first_seq;
+        let mut oldest_at = None;
+        let mut scanned = 0;
+        packs::messages(view, space, key, head.first_seq, &mut |message| {
             if self.has_expired(message.enqueued_at) && scanned < TRIM_MESSAGES_MAX {
-                (before_seq, scanned) = (message.seq + 1, scanned + 1);
+                before_seq = message.seq + 1;
+                scanned += 1;
                 return true;
             }
             oldest_at = Some(message.enqueued_at);
@@ -89,9 +115,9 @@ impl TelemetryExpiry {
         })?;
         if oldest_at.is_none() {
             // The newest messages may have been erased.
-            before_seq = before_seq.max(stored.last_seq.saturating_add(1));
+            before_seq = before_seq.max(head.last_seq.saturating_add(1));
         }
-        let is_needed = before_seq > stored.first_seq || oldest_at != stored.oldest_at;
+        let is_needed = before_seq > head.first_seq || oldest_at != head.oldest_at;
         Ok((
             is_needed.then_some(Command::TrimTelemetry { before_seq, oldest_at }),
             scanned,

@@ -6,7 +6,7 @@ use std::io;
 use actors::device::{CloseCause, Command};
 use actors::id::{DeviceKey, GatewayId, TenantId};
 
-use crate::keys::{self, KeyRange};
+use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::{GroupMeta, GroupShared};
 
 /// Maximum number of devices marked offline per sweep.
@@ -51,7 +51,7 @@ impl GatewayLossDetector {
             self.unreachable_since_ms.clear();
             return Ok(lost);
         }
-        let (space, view) = shared.pinned()?;
+        let (space, view) = shared.pinned_index(KeySpace::gateways)?;
         let mut found = Vec::new();
         let mut unreachable = BTreeMap::new();
         let KeyRange { mut from, to } = space.gateways();

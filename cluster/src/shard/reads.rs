@@ -33,7 +33,7 @@ const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Lists telemetry after `query.after_seq` within the query's time range, ordered by seq.
 pub fn telemetry(shared: &GroupShared, key: &DeviceKey, query: &TelemetryQuery) -> io::Result<TelemetryPage> {
     let (space, view) = shared.pinned()?;
-    let retained = rows::load(&*view, space, key)?.telemetry;
+    let retained = rows::load_telemetry_head(&*view, space, key)?;
     let limit = query.limit.clamp(1, 1000) as usize;
     let mut page = TelemetryPage {
         rows: Vec::new(),
@@ -70,9 +70,7 @@ pub fn hide_expired(shared: Arc<GroupShared>, key: DeviceKey, expiry: TelemetryE
         reply.send(result.and_then(|mut response| {
             match &mut response.answer {
                 CommandResponse::Device(device) if expiry.has_expired(device.created_at) => {
-                    // No write-back is needed: the sweep writes messages to the store before they can expire.
-                    let (view, seqs) = (shared.store.view(), (device.first_seq, device.last_seq));
-                    let first = skip_older(&*view, shared.space(), &key, seqs, &|at| expiry.has_expired(at));
+                    let first = first_unexpired(&shared, &key, (device.first_seq, device.last_seq), expiry);
                     device.first_seq = first.map_err(|_| CallError::Unknown)?;
                 }
                 _ => {}
@@ -80,6 +78,23 @@ pub fn hide_expired(shared: Arc<GroupShared>, key: DeviceKey, expiry: TelemetryE
             Ok(response)
         }));
     })
+}
+
+fn first_unexpired(
+    shared: &GroupShared,
+    key: &DeviceKey,
+    seqs: (u64, u64),
+    expiry: TelemetryExpiry,
+) -> io::Result<u64> {
+    let has_expired = |at| expiry.has_expired(at);
+    let view = shared.store.view();
+    let first = skip_older(&*view, shared.space(), key, seqs, &has_expired)?;
+    if first > seqs.1 || row_of(&*view, shared.space(), key, first)?.is_some() {
+        return Ok(first);
+    }
+    // All stored messages have expired, so buffered ones may have too.
+    let (space, view) = shared.pinned()?;
+    skip_older(&*view, space, key, (first, seqs.1), &has_expired)
 }
 
 /// Finds, by binary search, the first seq in `first..=last` whose time is not too old. Timestamps increase

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use actors::device::{DeviceDeadlines, DeviceState, TwinSection};
+use actors::device::{DeviceDeadlines, DeviceState, TelemetryHead, TwinSection};
 use actors::id::{DeviceKey, GatewayId};
 use actors::time::Timestamp;
 use actors::usage::DeviceUsage;
@@ -84,6 +84,12 @@ impl RowSource for dyn StateView {
 /// Loads a device's state, or the default state if the device has no row.
 pub fn load(from: &(impl RowSource + ?Sized), space: KeySpace, key: &DeviceKey) -> io::Result<DeviceState> {
     Ok(load_with_usage(from, space, key)?.0)
+}
+
+/// Reads only the core row.
+pub fn load_telemetry_head(view: &dyn StateView, space: KeySpace, key: &DeviceKey) -> io::Result<TelemetryHead> {
+    let core = view.get(&space.device(key))?;
+    core.map_or(Ok(TelemetryHead::default()), |core| Ok(decode_core(&core)?.0.telemetry))
 }
 
 /// Like [`load`], including the changes that are not written back yet.

@@ -41,8 +41,7 @@ use crate::{aligned_tick, feed};
 const TICK: Duration = Duration::from_millis(50);
 /// Interval between a leader's sweeps of the due and gateway indexes.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// Number of time slots per interval over which busy shards are spread. A sweep writes out buffered state, which blocks
-/// the devices.
+/// Number of time slots per interval over which busy shards are spread. A sweep blocks the devices.
 const SWEEP_SLOTS: u32 = 20;
 /// Number of slots for idle shards, aligned with times at which the thread wakes anyway.
 const IDLE_SWEEP_SLOTS: u32 = 5;

@@ -9,6 +9,7 @@ mod digests;
 mod halt;
 mod meta;
 mod mismatched;
+mod overlay;
 mod replay;
 mod shared;
 mod snapshots;

@@ -29,7 +29,7 @@ pub(super) struct MachineCore {
 }
 
 impl MachineCore {
-    fn space(&self, shard: ShardId) -> KeySpace {
+    pub(super) fn space(&self, shard: ShardId) -> KeySpace {
         KeySpace {
             shard,
             generation: self.meta.generation,

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
 use actors::device::jobs::ExecutionCounts;
-use actors::device::{DeviceState, JobId, VersionFloor};
+use actors::device::{DeviceState, JobId, TelemetryHead, VersionFloor};
 use actors::feed::FeedId;
 use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
@@ -65,6 +65,11 @@ impl GroupShared {
     /// The applied state of a device, if it is in memory. Devices with buffered changes always are.
     pub fn device(&self, key: &DeviceKey) -> Option<DeviceState> {
         self.query(|shard| shard.tables.cache.get(key).cloned())
+    }
+
+    /// The retained messages of a device that is in memory.
+    pub fn telemetry_head(&self, key: &DeviceKey) -> Option<TelemetryHead> {
+        self.query(|shard| Some(shard.tables.cache.get(key)?.telemetry.clone()))
     }
 
     /// The registration time of a device that is in memory.
