@@ -30,6 +30,9 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_DISK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// With less space than this, a compaction backlog could outgrow the disk within one tick.
 const BYTES_PER_TICK_MAX: u64 = 1 << 30;
+/// The pause after a group's write-back, as a multiple of its duration, and the limit of all pauses before one flush.
+const PAUSE_FACTOR: u32 = 8;
+const PAUSES_MAX: Duration = Duration::from_secs(1);
 /// Upper limit for the unflushed bytes that trigger a flush. Each node uses a slightly different limit.
 pub const FLUSH_BYTES: u64 = 32 * 1024 * 1024;
 
@@ -188,9 +191,15 @@ impl Flusher {
         let groups = self.peers.groups();
         let mut applied = BTreeMap::new();
         for group in &groups {
+            let started = Instant::now();
             applied.insert(group.shard, group.shared.checkpoint()?);
-            // Each group takes milliseconds, and devices share this thread.
-            tokio::task::yield_now().await;
+            // Each group takes milliseconds, and devices share this thread. A commit needs many of its turns.
+            let pause = (started.elapsed() * PAUSE_FACTOR).min(PAUSES_MAX / groups.len() as u32);
+            if pause < Duration::from_millis(1) {
+                tokio::task::yield_now().await;
+            } else {
+                tokio::time::sleep(pause).await;
+            }
         }
         let shards: Vec<ShardId> = groups.iter().map(|group| group.shard).collect();
         let (state, log, dir, pending_watermarks) = (
