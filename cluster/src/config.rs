@@ -61,6 +61,9 @@ pub struct ClusterConfig {
     pub active_devices_max: usize,
     /// Size of the RocksDB block cache.
     pub block_cache_bytes: usize,
+    pub compaction_threads: u16,
+    /// Table files that RocksDB keeps open.
+    pub open_files_max: u32,
     pub encryption: crate::data_keys::EncryptionMode,
     /// Maximum time before applied state is flushed to disk; the log is retained until then. 1 s..=10 min.
     pub flush_interval: Duration,

@@ -88,7 +88,8 @@ data:
     peer_key_file = "/run/secrets/holdfast-peers/node-1.key"
 
     [limits]
-    # Below the pod's memory limit, so that idle devices are evicted before the OOM killer runs.
+    # Below the pod's memory limit, so that idle devices are evicted before the OOM killer runs. It is set because
+    # most of the pod's limit is for workers. The block cache and the connection limit are derived from it.
     memory_bytes_max = 3221225472
 
     [log]

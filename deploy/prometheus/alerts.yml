@@ -227,8 +227,7 @@ groups:
           runbook: docs/operations.md#holdfastmanyopenfiles
 
       - alert: HoldfastMemoryHigh
-        # Assumes the default limits.memory_bytes_max of 4 GiB.
-        expr: process_resident_memory_bytes{job="holdfast"} > 4.5 * 1024 * 1024 * 1024
+        expr: process_resident_memory_bytes{job="holdfast"} > 1.125 * holdfast_memory_limit_bytes
         for: 5m
         labels: { severity: ticket }
         annotations:

@@ -371,6 +371,8 @@ fn open_state(
         faults: context.faults.clone(),
         cipher: cipher.clone(),
         disk_bytes: context.machine.disk_space().size(data_dir).unwrap_or(u64::MAX),
+        compaction_threads: context.config.compaction_threads,
+        open_files_max: Some(context.config.open_files_max),
         ..StateOptions::new(cache.clone())
     };
     let found = match damage.state.clone() {

@@ -134,6 +134,8 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         active_devices_max: 1024,
         encryption: Default::default(),
         block_cache_bytes: 0,
+        compaction_threads: 1,
+        open_files_max: 512,
         unsafe_skip_log_fsync: false,
         log_entries_retained: crate::config::LOG_ENTRIES_RETAINED,
         unsafe_skip_vote_fsync: false,

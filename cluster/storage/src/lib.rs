@@ -220,7 +220,7 @@ pub struct CompactionLoad {
     pub is_stalling_writes: bool,
     /// Whether further bulk writes would soon cause a stall.
     pub is_backlogged: bool,
-    /// Free disk space that the next compaction may need.
+    /// Free disk space that the next concurrent compactions may need.
     pub space_bytes: u64,
     /// The same for level 0. If that compaction does not fit, flushes eventually stop.
     pub level0_space_bytes: u64,

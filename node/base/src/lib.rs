@@ -10,6 +10,7 @@ pub mod diagnostics;
 pub mod limiter;
 pub mod listener;
 pub mod lock;
+pub mod machine_resources;
 pub mod observe;
 pub mod pipe;
 pub mod program;

@@ -29,6 +29,7 @@ mod schema;
 mod security;
 mod seeds;
 pub mod settings;
+mod sizing;
 pub mod stamp;
 #[cfg(test)]
 mod tests;
@@ -268,6 +269,8 @@ pub struct Storage {
     /// See [`NodeConfig::storage_encryption`].
     pub encryption: Option<bool>,
     pub block_cache_bytes: usize,
+    pub compaction_threads: u16,
+    pub open_files_max: u32,
     /// Maximum time before applied state is flushed to disk.
     pub flush_interval: Duration,
     pub log_retention_bytes: usize,
@@ -439,7 +442,7 @@ fn invalid(file: &Path, location: ValueSource, reason: &str) -> ConfigError {
 }
 
 /// Like [`load`], but from the given text and variables. Also returns the known keys. Reads only the files named by
-/// keys ending in `_file`.
+/// keys ending in `_file`, and the machine's limits.
 pub fn parse(
     file: &Path,
     text: &str,
@@ -456,6 +459,7 @@ pub fn parse(
     if read.problems.is_empty() {
         config.settings = settings::from_known_keys(&read.known, file);
         config.settings.extend(named);
+        sizing::show_defaults(&mut config);
         config.warnings = read.warnings;
         Ok((config, read.known))
     } else {
@@ -568,6 +572,8 @@ impl NodeConfig {
             passivate_after: self.limits.passivate_after,
             active_devices_max: self.limits.active_devices_max,
             block_cache_bytes: self.storage.block_cache_bytes,
+            compaction_threads: self.storage.compaction_threads,
+            open_files_max: self.storage.open_files_max,
             encryption: self.storage_encryption(),
             flush_interval: self.storage.flush_interval,
             log_entries_retained: cluster::config::LOG_ENTRIES_RETAINED,

@@ -12,10 +12,12 @@ use actors::wire::text::quoted;
 use cluster::address::is_host;
 use cluster::config::ClusterMember;
 use cluster::NodeAddress;
+use node_base::machine_resources::MachineResources;
 use node_base::observe::logs::{LogFormat, FILTER_DEFAULT};
 
 use super::reader::ConfigReader;
 use super::seeds::{self, SeedNode};
+use super::sizing::NodeSizing;
 use super::{
     archive, artifacts, backup, destinations, feed, members, messages, security, tls, Chaos, ClusterSection,
     DevicesSection, LimitsSection, Listen, LogSection, NodeConfig, NodeSection, RaftSection, Retention, Storage,
@@ -31,12 +33,15 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
     let directory = file.parent().unwrap_or(Path::new("")).to_owned();
     let node = node(reader, &directory);
     let data_dir = node.data_dir.clone();
+    let cluster = cluster(reader, &directory, node.id);
+    let listen = listen(reader);
+    let sizing = NodeSizing::read(reader).derive(MachineResources::detect(), nodes_on_machine(&cluster, &listen));
     let mut config = NodeConfig {
         file: file.to_owned(),
-        cluster: cluster(reader, &directory, node.id),
+        cluster,
         node,
-        listen: listen(reader),
-        limits: limits(reader),
+        listen,
+        limits: limits(reader, &sizing),
         retention: Retention {
             telemetry_age: reader.duration("retention", "telemetry_age", secs(30 * DAY), secs(1)..=secs(3650 * DAY)),
             telemetry_count: reader.integer(
@@ -56,7 +61,9 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         },
         storage: Storage {
             encryption: reader.optional_boolean("storage", "encryption"),
-            block_cache_bytes: size(reader, "storage", "block_cache_bytes", 128 * MIB, MIB, 1 << 40),
+            block_cache_bytes: sizing.cache_bytes as usize,
+            compaction_threads: sizing.compaction_threads as u16,
+            open_files_max: sizing.table_files as u32,
             flush_interval: reader.duration("storage", "flush_interval", secs(30), secs(1)..=secs(600)),
             log_retention_bytes: size(reader, "storage", "log_retention_bytes", 2048 * MIB, 0, 16_384 * MIB),
             snapshot_bytes_per_second: size(reader, "storage", "snapshot_bytes_per_second", 32 * MIB, MIB, 1 << 40),
@@ -96,6 +103,15 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
     super::encryption::check(reader, &config);
     super::uploads::check(reader, &config);
     config
+}
+
+/// If peers connect over loopback, all nodes of the cluster share this machine.
+fn nodes_on_machine(cluster: &ClusterSection, listen: &Listen) -> u64 {
+    if listen.peer.ip().is_loopback() {
+        cluster.members.len().max(cluster.join.len() + 1) as u64
+    } else {
+        1
+    }
 }
 
 fn node(reader: &mut ConfigReader<'_>, directory: &Path) -> NodeSection {
@@ -190,16 +206,14 @@ fn listen(reader: &mut ConfigReader<'_>) -> Listen {
     }
 }
 
-fn limits(reader: &mut ConfigReader<'_>) -> LimitsSection {
+fn limits(reader: &mut ConfigReader<'_>, sizing: &NodeSizing<u64>) -> LimitsSection {
     let policy = Policy::default();
     let section = "limits";
     let mut count = |name, default: usize, low, high| size(reader, section, name, default as u64, low, high);
-    let connections_max = count("connections_max", 18_000, 1, 1_000_000);
     let connect_rate_min = count("connect_rate_min", 150, 10, 8_000) as u32;
     let packet_bytes_max = count("packet_bytes_max", 320 * KIB as usize, 1024, 16 * MIB);
     let receive_maximum = count("receive_maximum", policy.packet_ids_max, 1, 65_535) as u16;
     let gateway_children_max = count("gateway_children_max", 1_000, 1, 65_536);
-    let memory_bytes_max = count("memory_bytes_max", 4096 * MIB as usize, 256 * MIB, 1 << 44);
     let inflight_bytes_max = count("inflight_bytes_max", 256 * MIB as usize, MIB, 1 << 36);
     let buffer_bytes_max = count("buffer_bytes_max", 256 * MIB as usize, MIB, 1 << 36);
     let http_body_bytes_max = count("http_body_bytes_max", 256 * KIB as usize, 1024, 2 * MIB);
@@ -216,7 +230,7 @@ fn limits(reader: &mut ConfigReader<'_>) -> LimitsSection {
     let subscriptions_max = count("subscriptions_max", policy.subscriptions_max, 1, 1024);
     let mut time = |name, default, low, high| reader.duration(section, name, default, low..=high);
     LimitsSection {
-        connections_max,
+        connections_max: sizing.connections as usize,
         connect_rate_min,
         connect_timeout: time("connect_timeout", secs(5), millis(100), secs(300)),
         tls_handshake_timeout: time("tls_handshake_timeout", secs(30), millis(100), secs(300)),
@@ -226,7 +240,7 @@ fn limits(reader: &mut ConfigReader<'_>) -> LimitsSection {
         inflight_bytes_max,
         buffer_bytes_max,
         slow_reader_timeout: time("slow_reader_timeout", secs(30), secs(1), secs(3600)),
-        memory_bytes_max: memory_bytes_max as u64,
+        memory_bytes_max: sizing.memory_bytes,
         http_body_bytes_max,
         http_response_bytes_max,
         http_connections_max,

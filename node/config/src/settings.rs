@@ -187,7 +187,10 @@ pub fn changes(old: &NodeConfig, new: &NodeConfig) -> Vec<ConfigChange> {
     for setting in &new.settings {
         let before = old.settings.iter().find(|before| before.key == setting.key);
         let (from, to) = (shown(before), shown(Some(setting)));
-        if from != to {
+        // A default that follows another key or the machine is no reason to ask for a restart.
+        let is_default =
+            setting.origin == ValueSource::Unset && before.is_some_and(|before| before.origin == ValueSource::Unset);
+        if from != to && (!is_default || is_reloadable(&setting.key)) {
             changes.push(change(&setting.key, from, to));
         }
     }

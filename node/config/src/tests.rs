@@ -585,6 +585,7 @@ fn changes_report_reloadability() {
         "operator_token = \"fedcba9876543210\"",
     );
     let changes = settings::changes(&before, &settings_of(&text, &[]));
+    let derived = before.limits.connections_max.to_string();
     let shown: Vec<(&str, &str, &str, bool)> = changes
         .iter()
         .map(|c| (c.key.as_str(), c.from.as_str(), c.to.as_str(), c.reloadable))
@@ -592,11 +593,19 @@ fn changes_report_reloadability() {
     assert_eq!(
         shown,
         [
-            ("limits.connections_max", "18000", "7", true),
+            ("limits.connections_max", derived.as_str(), "7", true),
             ("limits.packet_bytes_max", "327680", "4096", false),
             ("security.operator_token", "\"[secret]\"", "\"[changed secret]\"", true),
         ]
     );
+}
+
+#[test]
+fn changing_the_memory_limit_needs_no_restart() {
+    let limited = |mib: u64| settings_of(&with("limits", &format!("memory_bytes_max = {}", mib << 20)), &[]);
+    let changes = settings::changes(&limited(256), &limited(512));
+    let keys: Vec<&str> = changes.iter().map(|change| change.key.as_str()).collect();
+    assert_eq!(keys, ["limits.memory_bytes_max", "limits.connections_max"]);
 }
 
 #[test]

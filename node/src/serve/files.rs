@@ -8,8 +8,8 @@ use super::ServeError;
 
 /// Minimum open file limit for a node.
 const FILES_MIN: u64 = 192;
-/// Maximum number of descriptors reserved for tables, segments, peers and event loops.
-const RESERVED_MAX: u64 = 976;
+/// Maximum number of descriptors reserved for segments, peers and event loops.
+const RESERVED_MAX: u64 = 464;
 /// Descriptors that every node opens before the first connection.
 const RESERVED_MIN: u64 = 96;
 
@@ -23,9 +23,9 @@ pub struct DescriptorBudget {
 }
 
 impl DescriptorBudget {
-    /// Divides `files` descriptors, given the configured connection limits.
-    pub fn new(files: u64, mqtt: usize, http: usize) -> Self {
-        let reserved = RESERVED_MAX.min(RESERVED_MIN + files / 4);
+    /// Divides `files` descriptors, given the configured limits.
+    pub fn new(files: u64, tables: u32, mqtt: usize, http: usize) -> Self {
+        let reserved = RESERVED_MAX.min(RESERVED_MIN + files / 8) + u64::from(tables);
         let available = usize::try_from(files.saturating_sub(reserved)).unwrap_or(usize::MAX);
         let http = http.min((available / 8).max(8));
         Self {
@@ -41,19 +41,27 @@ pub fn allowed() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft)
 }
 
-/// Effective connection limits for this configuration.
+/// Effective connection limits for the configuration that the node started with.
 pub fn budget(config: &NodeConfig) -> DescriptorBudget {
-    let limits = &config.limits;
-    DescriptorBudget::new(allowed(), limits.connections_max, limits.http_connections_max)
+    budget_beside(config.storage.open_files_max, config)
 }
 
-pub fn check() -> Result<(), ServeError> {
+/// Effective connection limits while the store may open `tables` files, a number that a reload does not change.
+pub fn budget_beside(tables: u32, config: &NodeConfig) -> DescriptorBudget {
+    let limits = &config.limits;
+    DescriptorBudget::new(allowed(), tables, limits.connections_max, limits.http_connections_max)
+}
+
+pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
+    let needed = FILES_MIN.max(2 * u64::from(config.storage.open_files_max));
     let files = allowed();
-    if files >= FILES_MIN {
+    if files >= needed {
         return Ok(());
     }
-    let message =
-        format!("this process may open {files} files, but a node needs at least {FILES_MIN}; raise `ulimit -n`");
+    let message = format!(
+        "this process may open {files} files, but a node needs at least {needed} ({FILES_MIN}, or twice \
+         storage.open_files_max); raise `ulimit -n`"
+    );
     Err(ServeError::TooFewFiles(message))
 }
 
@@ -64,17 +72,17 @@ mod tests {
     #[test]
     fn connections_never_use_reserved_descriptors() {
         let configured = (18_000, 1_024);
-        let plenty = DescriptorBudget::new(20_000, configured.0, configured.1);
+        let plenty = DescriptorBudget::new(20_000, 512, configured.0, configured.1);
         assert_eq!((plenty.mqtt, plenty.http), configured);
         for files in [FILES_MIN, 256, 1_024, 4_096, 19_000, 20_000, u64::MAX] {
-            let budget = DescriptorBudget::new(files, configured.0, configured.1);
+            let budget = DescriptorBudget::new(files, (files / 8).min(65_536) as u32, configured.0, configured.1);
             let all = (budget.mqtt + budget.http) as u64 + budget.reserved;
             assert!(
                 all <= files && budget.mqtt >= 32 && budget.http >= 8,
                 "{files}: {budget:?}"
             );
         }
-        let small = DescriptorBudget::new(20_000, 7, 8);
+        let small = DescriptorBudget::new(20_000, 512, 7, 8);
         assert_eq!((small.mqtt, small.http), (7, 8));
     }
 }

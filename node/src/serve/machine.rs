@@ -18,8 +18,6 @@ use super::ServeError;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// The open file limit is not raised above this.
-pub const OPEN_FILES_MAX: u64 = 20_000;
 /// Takes 512 KiB of kernel memory.
 const PREALLOCATED_FILES_MAX: u64 = 65_536;
 
@@ -65,15 +63,12 @@ pub fn check_ports(listen: &Listen) -> Result<(), ServeError> {
     Ok(())
 }
 
-/// Raises the open file limit as far as the system allows, up to [`OPEN_FILES_MAX`].
-///
-/// Returns the new limit.
+/// Raises the open file limit to `target`.
 ///
 /// # Errors
 /// Returns the system error; the limit is unchanged.
-pub fn raise_open_files() -> nix::Result<u64> {
+pub fn raise_open_files(target: u64) -> nix::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    let target = hard.min(OPEN_FILES_MAX).max(soft);
     if target > soft {
         setrlimit(Resource::RLIMIT_NOFILE, target, hard)?;
     }
@@ -81,5 +76,5 @@ pub fn raise_open_files() -> nix::Result<u64> {
     // of during a reconnect storm. The table never shrinks.
     let highest = i32::try_from(target.min(PREALLOCATED_FILES_MAX)).unwrap_or(1) - 1;
     let _ = fcntl(std::io::stderr(), FcntlArg::F_DUPFD_CLOEXEC(highest)).and_then(nix::unistd::close);
-    Ok(target)
+    Ok(())
 }

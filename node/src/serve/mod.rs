@@ -39,7 +39,6 @@ use std::path::PathBuf;
 use cluster::api::ClusterStartError;
 use cluster::fatal::FatalError;
 
-pub use machine::OPEN_FILES_MAX;
 pub use run::{run, LifecycleHooks};
 
 /// Exit code when a second signal interrupts the shutdown.

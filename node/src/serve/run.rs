@@ -18,6 +18,7 @@ use node_backup::BackupService;
 use node_base::audit::AuditBuffer;
 use node_base::clock::{self, SystemClock};
 use node_base::limiter::ShardLimiters;
+use node_base::machine_resources::MachineResources;
 use node_base::observe::logs;
 use node_base::observe::metrics::{names, MetricsExporter};
 use node_base::signals;
@@ -84,14 +85,15 @@ fn run_logged(config: NodeConfig, log: logs::LogHandle, events: LifecycleHooks) 
     // thread.
     std::mem::forget(machine::claim(&config.node.data_dir)?);
     machine::check_ports(&config.listen)?;
-    match machine::raise_open_files() {
-        Ok(_) => log_file_limit(&config),
-        Err(error) => warn!(%error, "failed to raise the open file limit"),
+    let resources = MachineResources::detect();
+    if let Err(error) = machine::raise_open_files(resources.open_files) {
+        warn!(%error, "failed to raise the open file limit");
     }
+    log_limits(&config, resources);
     if let (SecurityMode::Production, Some(warning)) = (config.security.mode, node_base::version::build_warning()) {
         warn!("{warning}");
     }
-    files::check()?;
+    files::check(&config)?;
     for warning in &config.warnings {
         warn!(%warning, "the configuration is valid but probably not intended");
     }
@@ -367,8 +369,12 @@ fn register_reload_handlers(
     let start = policy.get();
     control.on_reload(move |config| policy.set(config.reloaded_policy(&start)));
     let mqtt = gateway.clone();
+    let tables = control.start().storage.open_files_max;
     control.on_reload(move |config| {
-        mqtt.set_limits(files::budget(config).mqtt, config.limits.inflight_bytes_max);
+        mqtt.set_limits(
+            files::budget_beside(tables, config).mqtt,
+            config.limits.inflight_bytes_max,
+        );
     });
     let server = http.clone();
     control.on_reload(move |config| match listeners::http_config(config) {
@@ -452,16 +458,27 @@ fn log_listeners(config: &NodeConfig, cluster: &Cluster) {
     }
 }
 
-fn log_file_limit(config: &NodeConfig) {
-    let (files, budget) = (files::allowed(), files::budget(config));
-    let (mqtt, http) = (budget.mqtt, budget.http);
-    if (mqtt, http) == (config.limits.connections_max, config.limits.http_connections_max) {
-        return info!(files, "open file limit");
-    }
-    warn!(
+fn log_limits(config: &NodeConfig, resources: MachineResources) {
+    let files = files::allowed();
+    let files::DescriptorBudget { mqtt, http, .. } = files::budget(config);
+    info!(
+        cpus = resources.cpus,
+        memory_bytes = resources.memory_bytes,
         files,
-        mqtt, http, "the open file limit allows fewer connections than configured; raise `ulimit -n`"
+        workers = config.node.workers,
+        memory_bytes_max = config.limits.memory_bytes_max,
+        connections_max = mqtt,
+        block_cache_bytes = config.storage.block_cache_bytes,
+        compaction_threads = config.storage.compaction_threads,
+        open_files_max = config.storage.open_files_max,
+        "resource limits"
     );
+    if (mqtt, http) != (config.limits.connections_max, config.limits.http_connections_max) {
+        warn!(
+            files,
+            mqtt, http, "the open file limit allows fewer connections than configured; raise `ulimit -n`"
+        );
+    }
 }
 
 /// Logs panics with their location and message.

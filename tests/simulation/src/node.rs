@@ -126,6 +126,8 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         active_devices_max: 100_000,
         encryption: Default::default(),
         block_cache_bytes: 0,
+        compaction_threads: 1,
+        open_files_max: 512,
         flush_interval: Duration::from_millis(settings.flush_interval_ms),
         log_entries_retained: settings.log_entries_retained,
         catch_up: cluster::config::CatchUpSettings {

@@ -11,22 +11,21 @@ use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster_base::fatal::is_corruption;
 use cluster_base::faults::DiskFaults;
 use nix::sys::resource::{getrlimit, Resource};
 use rocksdb::{BlockBasedOptions, Cache, Env, ErrorKind, Options};
 
+use self::space::LevelSizes;
 use super::corruption_detection::{unreadable, unreadable_from_text};
 use super::StorageOpenError;
 
 pub use state::{RocksState, StateOptions};
 
-/// Maximum number of open files per instance. A node may hold 20,000 descriptors, mostly for devices.
-const OPEN_FILES_MAX: i32 = 512;
-/// One flush thread and one compaction thread, shared by all stores of the process.
-const BACKGROUND_JOBS: i32 = 2;
+/// See [`StateOptions::open_files_max`].
+const DEFAULT_OPEN_FILES_MAX: u64 = 512;
 /// Nice value of the background threads. On a machine with few cores, a flush would otherwise delay devices by 100 ms.
 /// It is low enough that a busy machine still flushes.
 const BACKGROUND_NICE: i32 = 10;
@@ -52,17 +51,20 @@ impl BlockCache {
 }
 
 /// Returns the base options for a store in `dir`.
-fn base_options(cache: &BlockCache, dir: &Path) -> Options {
-    start_background();
+fn base_options(state: &StateOptions, dir: &Path) -> Options {
+    let compactions = LevelSizes::new(state.disk_bytes, state.compaction_threads).compactions;
+    start_background(compactions);
     // Parse the option string first, because that discards a previously set cache. A flush at shutdown would only hide
     // failures to replay unflushed state from the log.
+    let text =
+        format!("avoid_flush_during_shutdown=true;max_background_flushes=1;max_background_compactions={compactions}");
     let mut options = Options::default()
-        .get_options_from_string("avoid_flush_during_shutdown=true")
-        .expect("the option text is a constant");
+        .get_options_from_string(text)
+        .expect("RocksDB knows these options");
     options.create_if_missing(true);
     options.set_paranoid_checks(true);
-    options.set_max_open_files(open_files());
-    options.set_max_background_jobs(BACKGROUND_JOBS);
+    let open_files = state.open_files_max.map_or_else(default_open_files, u64::from);
+    options.set_max_open_files(i32::try_from(open_files).unwrap_or(i32::MAX));
     options.set_bytes_per_sync(1 << 20);
     // Write tables with direct I/O. This avoids a copy, and avoids dirty pages that the file system would write before
     // a log sync returns.
@@ -75,7 +77,7 @@ fn base_options(cache: &BlockCache, dir: &Path) -> Options {
     options.set_max_log_file_size(4 << 20);
     options.set_auto_tuned_ratelimiter(TABLE_BYTES_PER_SECOND, 10_000, 10);
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(&cache.0);
+    table.set_block_cache(&state.cache.0);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     // Indexes and filters take over 1 % of the data, and so outgrow the cache. A miss must load kilobytes, not megabytes.
@@ -89,29 +91,31 @@ fn base_options(cache: &BlockCache, dir: &Path) -> Options {
 }
 
 /// Returns the open file limit, which is lower if the process has a low descriptor limit.
-fn open_files() -> i32 {
+fn default_open_files() -> u64 {
     let (allowed, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or_default();
-    i32::try_from(allowed / 8).unwrap_or(i32::MAX).clamp(16, OPEN_FILES_MAX)
+    (allowed / 8).clamp(16, DEFAULT_OPEN_FILES_MAX)
 }
 
-/// Starts the flush and compaction threads, once per process. RocksDB only offers normal or lowest priority, so they
-/// are started from a thread with the intended nice value, which they inherit.
-fn start_background() {
-    static STARTED: Once = Once::new();
-    STARTED.call_once(|| {
-        let starter = std::thread::spawn(|| {
+/// Starts the flush thread and the missing compaction threads, which all stores of the process share. RocksDB only
+/// offers normal or lowest priority, so they inherit the intended nice value from the thread that starts them.
+fn start_background(compactions: u16) {
+    static STARTED: Mutex<u16> = Mutex::new(0);
+    let mut running = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if compactions > *running {
+        *running = compactions;
+        let starter = std::thread::spawn(move || {
             if let Err(error) = rustix::process::nice(BACKGROUND_NICE) {
                 tracing::warn!(%error, "failed to lower the priority of flush and compaction threads");
             }
             let mut env = Env::new()?;
-            env.set_high_priority_background_threads(BACKGROUND_JOBS / 2);
-            env.set_background_threads(BACKGROUND_JOBS / 2);
+            env.set_high_priority_background_threads(1);
+            env.set_background_threads(i32::from(compactions));
             Ok::<_, rocksdb::Error>(())
         });
         if !matches!(starter.join(), Ok(Ok(()))) {
             tracing::warn!("failed to start flush and compaction threads; they will start on demand");
         }
-    });
+    }
 }
 
 /// Whether `dir`, which need not exist yet, supports direct I/O. Probes with an unnamed temporary file; a false
@@ -225,6 +229,25 @@ mod tests {
         assert!(!is_read_failure(
             "IO error: While pread offset 0 len 5: x: Too many open files"
         ));
+    }
+
+    #[test]
+    fn limits_reach_rocksdb_and_compactions_fit_the_disk() {
+        for (disk_gib, compactions) in [(1_u64, 1), (128, 2), (1_024, 3)] {
+            let dir = tempfile::tempdir().unwrap();
+            let options = StateOptions {
+                disk_bytes: disk_gib << 30,
+                compaction_threads: 3,
+                open_files_max: Some(77),
+                ..StateOptions::new(BlockCache::new(64 << 10))
+            };
+            drop(RocksState::open(dir.path(), options).unwrap());
+            let mut files = dir.path().read_dir().unwrap().flatten();
+            let file = files.find(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
+            let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            assert!(text.contains(&format!("max_background_compactions={compactions}\n")));
+            assert!(text.contains("max_open_files=77\n"));
+        }
     }
 
     #[test]

@@ -10,6 +10,8 @@ use crate::{CompactionLoad, StateOp};
 
 /// The input limit of a compaction, in files of the target size.
 const COMPACTION_FILES_MAX: u64 = 16;
+/// Limits the space of concurrent compactions, 1 GiB each, to a small part of the disk.
+const DISK_BYTES_PER_COMPACTION: u64 = 64 << 30;
 /// Writes slow down at 3 unflushed memtables, and at 40 files in level 0.
 const BACKLOG_MEMTABLES: u64 = 2;
 const BACKLOG_FILES: u64 = 24;
@@ -19,12 +21,16 @@ const BACKLOG_FILES: u64 = 24;
 #[derive(Clone, Copy)]
 pub struct LevelSizes {
     pub file_bytes: u64,
+    /// Maximum concurrent compactions, at least 1.
+    pub compactions: u16,
 }
 
 impl LevelSizes {
-    pub fn for_disk_of(bytes: u64) -> Self {
+    pub fn new(disk_bytes: u64, compaction_threads: u16) -> Self {
+        let fitting = u16::try_from(disk_bytes / DISK_BYTES_PER_COMPACTION).unwrap_or(u16::MAX);
         Self {
-            file_bytes: (bytes / 256).clamp(1 << 20, 64 << 20),
+            file_bytes: (disk_bytes / 256).clamp(1 << 20, 64 << 20),
+            compactions: compaction_threads.min(fitting).max(1),
         }
     }
 
@@ -50,6 +56,8 @@ impl LevelSizes {
         let levels: Vec<u64> = mib.map(|mib| mib << 20).collect();
         // The files of level 0 span all keys, so they are compacted with the entire next level, whatever its size.
         let first: u64 = levels.iter().take(number("rocksdb.base-level") as usize + 1).sum();
+        let each = COMPACTION_FILES_MAX * self.file_bytes;
+        let concurrent = first.max(each) + u64::from(self.compactions - 1) * each;
         CompactionLoad {
             level0_space_bytes: first,
             stored_bytes: levels.iter().sum(),
@@ -57,7 +65,7 @@ impl LevelSizes {
             is_stalling_writes: number("rocksdb.is-write-stopped") + number("rocksdb.actual-delayed-write-rate") > 0,
             is_backlogged: number("rocksdb.num-immutable-mem-table") >= BACKLOG_MEMTABLES
                 || number("rocksdb.num-files-at-level0") >= BACKLOG_FILES,
-            space_bytes: first.max((COMPACTION_FILES_MAX * self.file_bytes).min(levels.iter().sum())),
+            space_bytes: concurrent.min(levels.iter().sum()),
         }
     }
 }

@@ -43,6 +43,10 @@ pub struct StateOptions {
     pub memtable_bytes: usize,
     /// The size of the disk, which limits the size of compactions.
     pub disk_bytes: u64,
+    /// Maximum concurrent compactions. A small disk allows fewer.
+    pub compaction_threads: u16,
+    /// Table files that stay open. If `None`, few enough for a temporary store beside the node's own.
+    pub open_files_max: Option<u32>,
     pub faults: Option<Arc<dyn DiskFaults>>,
     pub has_space: HasSpace,
     pub cipher: ValueCipher,
@@ -55,6 +59,8 @@ impl StateOptions {
             must_exist: false,
             memtable_bytes: 64 << 20,
             disk_bytes: u64::MAX,
+            compaction_threads: 1,
+            open_files_max: None,
             faults: None,
             has_space: disk_space::unmonitored(),
             cipher: ValueCipher::default(),
@@ -94,7 +100,7 @@ impl RocksState {
             db: Arc::new(db),
             options: Arc::new(rocks),
             loads_started: AtomicU32::new(0),
-            sizes: LevelSizes::for_disk_of(options.disk_bytes),
+            sizes: LevelSizes::new(options.disk_bytes, options.compaction_threads),
             deleted: DeletedRanges::default(),
             dir: dir.to_owned(),
             faults: options.faults,
@@ -369,9 +375,9 @@ pub(super) fn corrupt_row(key: &[u8], reason: &io::Error) -> io::Error {
 }
 
 fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
-    let mut rocks = base_options(&options.cache, dir);
+    let mut rocks = base_options(options, dir);
     rocks.set_env(&rocksdb_encryption::environment(options.cipher.clone()));
-    LevelSizes::for_disk_of(options.disk_bytes).configure(&mut rocks, options.memtable_bytes);
+    LevelSizes::new(options.disk_bytes, options.compaction_threads).configure(&mut rocks, options.memtable_bytes);
     rocks.set_compression_type(DBCompressionType::Lz4);
     rocks.set_max_write_buffer_number(4);
     rocks.set_min_write_buffer_number_to_merge(1);
