@@ -243,6 +243,15 @@ impl LocalCluster {
         Ok(self.processes()?.iter().filter_map(ProcessHandle::resident_bytes).sum())
     }
 
+    /// The sum of [`ProcessHandle::anonymous_bytes`] over all nodes.
+    pub fn anonymous_bytes(&self) -> Result<u64, HarnessError> {
+        Ok(self
+            .processes()?
+            .iter()
+            .filter_map(ProcessHandle::anonymous_bytes)
+            .sum())
+    }
+
     /// Reads `cluster.json` again, because pids change.
     pub fn reload(&mut self) -> Result<(), HarnessError> {
         self.file = cluster_file(self.dir()).map_err(|error| HarnessError::Failed(error.to_string()))?;

@@ -43,7 +43,7 @@ fn hello(cluster_id: &str, node: u64) -> Vec<u8> {
 fn invalid_peer_connections_are_closed() {
     let cluster = DevCluster::shared(3);
     let peer = cluster.node(1).peer;
-    let before = cluster.resident_bytes(1);
+    let before = cluster.anonymous_bytes(1);
     let id: serde_json::Value =
         serde_json::from_slice(&std::fs::read(cluster.path().join("cluster.json")).unwrap()).unwrap();
     let id = id["cluster_id"].as_str().unwrap().to_owned();
@@ -96,7 +96,7 @@ fn invalid_peer_connections_are_closed() {
     wait_until("every peer is connected", || {
         http.metric("holdfast_peer_connected{") >= 2.0
     });
-    assert!(cluster.resident_bytes(1).saturating_sub(before) < 64 << 20);
+    assert!(cluster.anonymous_bytes(1).saturating_sub(before) < 64 << 20);
     cluster.assert_no_panic();
 }
 

@@ -345,8 +345,8 @@ fn slow_reader_is_throttled_and_closed() {
     assert!(
         fixture
             .cluster
-            .resident_bytes(1)
-            .saturating_sub(fixture.resident_before)
+            .anonymous_bytes(1)
+            .saturating_sub(fixture.anonymous_before)
             < GROWTH_BYTES_MAX
     );
     wait_until("the slow reader is closed and counted", || {

@@ -342,10 +342,10 @@ fn client_hello() -> Vec<u8> {
 struct HandshakeFixture {
     cluster: std::sync::Arc<DevCluster>,
     node: DevClusterNode,
-    resident_before: u64,
+    anonymous_before: u64,
 }
 
-/// Allowed temporary growth of a node's resident memory.
+/// Allowed temporary growth of a node's anonymous memory.
 const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
 impl HandshakeFixture {
@@ -353,7 +353,7 @@ impl HandshakeFixture {
         let cluster = DevCluster::shared(1);
         Self {
             node: cluster.node(1),
-            resident_before: cluster.resident_bytes(1),
+            anonymous_before: cluster.anonymous_bytes(1),
             cluster,
         }
     }
@@ -373,8 +373,8 @@ impl HandshakeFixture {
         );
         assert_eq!(code, 0, "{id}: {printed}");
         RawMqttClient::connected(self.node.mqtt, 5, id);
-        let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
-        assert!(grown < GROWTH_BYTES_MAX, "{id}: resident memory grew by {grown} bytes");
+        let grown = self.cluster.anonymous_bytes(1).saturating_sub(self.anonymous_before);
+        assert!(grown < GROWTH_BYTES_MAX, "{id}: anonymous memory grew by {grown} bytes");
         self.cluster.assert_no_panic();
         assert!(self.cluster.is_running(1));
     }

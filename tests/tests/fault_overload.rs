@@ -449,16 +449,16 @@ fn clients_that_never_read_cost_bounded_memory() {
     const CLIENTS: usize = 100;
     let cluster = TestCluster::up_with(1, &[("HOLDFAST_LIMITS_SLOW_READER_TIMEOUT", "5s")]);
     let mut healthy = RawMqttClient::connected(cluster.mqtt()[0], 5, "healthy");
-    let resident = || cluster.process(1).resident_bytes().unwrap();
-    let before = resident();
+    let anonymous = || cluster.process(1).anonymous_bytes().unwrap();
+    let before = anonymous();
     let clients = non_reading_clients(&cluster, CLIENTS);
     for packet_id in 1..=20 {
         healthy.send(&raw::publish(5, "devices/healthy/telemetry", packet_id, false, b"1"));
         assert_eq!(healthy.puback(packet_id), 0);
     }
-    let mut peak = resident();
+    let mut peak = anonymous();
     eventually("non-reading clients are closed", Duration::from_secs(60), || {
-        peak = peak.max(resident());
+        peak = peak.max(anonymous());
         let open = cluster.counter(1, "holdfast_mqtt_connections");
         (open <= 1.0).then_some(()).ok_or(format!("{open} are open"))
     });
@@ -466,7 +466,7 @@ fn clients_that_never_read_cost_bounded_memory() {
         peak.saturating_sub(before),
         CLIENTS as u64 * UNREAD_BYTES_MAX + NOISE_BYTES,
     );
-    println!("resident memory grew by {} KiB of {}", grown >> 10, limit >> 10);
+    println!("anonymous memory grew by {} KiB of {}", grown >> 10, limit >> 10);
     assert!(grown < limit, "{CLIENTS} clients that never read cost {grown} bytes");
     drop(clients);
 }
@@ -518,7 +518,7 @@ fn clients_that_never_acknowledge_cost_bounded_memory() {
             raw
         })
         .collect();
-    let before = cluster.process(1).resident_bytes().unwrap();
+    let before = cluster.process(1).anonymous_bytes().unwrap();
     let http = holdfast_tests::harness::client(Duration::from_secs(20));
     let url = |number: usize| format!("http://{}/api/v1/devices/mute-{number}/twin", cluster.http()[0]);
     cluster.runtime().block_on(async {
@@ -535,8 +535,8 @@ fn clients_that_never_acknowledge_cost_bounded_memory() {
             }
         }
     });
-    let grown = cluster.process(1).resident_bytes().unwrap().saturating_sub(before);
-    println!("resident memory grew by {} KiB", grown >> 10);
+    let grown = cluster.process(1).anonymous_bytes().unwrap().saturating_sub(before);
+    println!("anonymous memory grew by {} KiB", grown >> 10);
     assert!(
         grown < 128 << 20,
         "{CLIENTS} clients that never acknowledge cost {grown} bytes"

@@ -12,8 +12,8 @@ use holdfast_tests::harness::{client, eventually, TestCluster};
 /// Normal memory fluctuation of a busy node, from unflushed memtables and the allocator.
 const NOISE_BYTES: u64 = 64 << 20;
 
-fn resident(cluster: &TestCluster) -> u64 {
-    cluster.process(1).resident_bytes().unwrap()
+fn anonymous(cluster: &TestCluster) -> u64 {
+    cluster.process(1).anonymous_bytes().unwrap()
 }
 
 fn post(cluster: &TestCluster, bodies: &[(String, String)]) {
@@ -51,11 +51,11 @@ fn fill(cluster: &TestCluster, device: &str, megabytes: usize) {
     }
 }
 
-/// Like [`fill`], one megabyte at a time; returns the node's peak resident memory in bytes.
+/// Like [`fill`], one megabyte at a time; returns the node's peak anonymous memory in bytes.
 fn peak_memory_during_fill(cluster: &TestCluster, device: &str, megabytes: usize) -> u64 {
     let filled = (0..megabytes).map(|_| {
         fill(cluster, device, 1);
-        resident(cluster)
+        anonymous(cluster)
     });
     filled.max().unwrap_or(0)
 }
@@ -76,7 +76,7 @@ fn pages_that_are_not_read_cost_bounded_memory() {
     );
     fill(&cluster, "full", 5);
     let page = "/api/v1/devices/full/telemetry?limit=1000";
-    let before = resident(&cluster);
+    let before = anonymous(&cluster);
     let non_readers: Vec<TcpStream> = (0..CLIENTS).map(|_| send_unread(&cluster, page, "")).collect();
     let status = || {
         let url = format!("http://{}{page}", cluster.http()[0]);
@@ -87,17 +87,17 @@ fn pages_that_are_not_read_cost_bounded_memory() {
     };
     let mut peak = 0;
     eventually("a request is rejected with 429", Duration::from_secs(30), || {
-        peak = peak.max(resident(&cluster));
+        peak = peak.max(anonymous(&cluster));
         let status = status()?;
         (status == 429).then_some(()).ok_or(status.to_string())
     });
     eventually("requests are served again", Duration::from_secs(60), || {
-        peak = peak.max(resident(&cluster));
+        peak = peak.max(anonymous(&cluster));
         let status = status()?;
         (status == 200).then_some(()).ok_or(status.to_string())
     });
     let (grown, limit) = (peak.saturating_sub(before), 2 * RESPONSE_BUDGET + NOISE_BYTES);
-    println!("resident memory grew by {} KiB of {}", grown >> 10, limit >> 10);
+    println!("anonymous memory grew by {} KiB of {}", grown >> 10, limit >> 10);
     assert!(grown < limit, "{CLIENTS} pages that are not read cost {grown} bytes");
     drop(non_readers);
 }
@@ -126,7 +126,7 @@ fn live_events_that_are_not_read_cost_bounded_memory() {
     // Buffering the 30 MB load for each subscriber would take 1.2 GB. The limit allows for the log's 64 MB memtables,
     // one or two of which may be waiting to be flushed.
     let (grown, limit) = (peak.saturating_sub(before), 400 << 20);
-    println!("resident memory grew by {} KiB of {}", grown >> 10, limit >> 10);
+    println!("anonymous memory grew by {} KiB of {}", grown >> 10, limit >> 10);
     assert!(
         grown < limit,
         "{} subscribers that do not read cost {grown} bytes",
@@ -149,7 +149,7 @@ fn downlinks_that_are_not_read_cost_bounded_memory() {
             raw
         })
         .collect();
-    let before = resident(&cluster);
+    let before = anonymous(&cluster);
     let mut peak = 0;
     let http = client(Duration::from_secs(60));
     let payload = "x".repeat(100 << 10);
@@ -173,11 +173,11 @@ fn downlinks_that_are_not_read_cost_bounded_memory() {
             assert!([404, 429, 504].contains(&status), "a call ended with {status}");
             refused += usize::from(status != 504);
         }
-        peak = peak.max(resident(&cluster));
+        peak = peak.max(anonymous(&cluster));
     }
     let (grown, limit) = (peak.saturating_sub(before), DEVICES as u64 * (1 << 20) + NOISE_BYTES);
     println!(
-        "resident memory grew by {} KiB of {}, {refused} calls refused",
+        "anonymous memory grew by {} KiB of {}, {refused} calls refused",
         grown >> 10,
         limit >> 10
     );

@@ -1,6 +1,6 @@
-//! Measures resident memory per idle connection and per registered device, both active and passivated.
+//! Measures anonymous memory per idle connection and per registered device, both active and passivated.
 //!
-//! The result is the growth of all nodes' resident memory divided by the count, so it includes what the stores cache
+//! The result is the growth of all nodes' anonymous memory divided by the count, so it includes what the stores cache
 //! for these devices on every replica. Two clusters that differ only in the passivation timeout give the cost of an
 //! active device.
 
@@ -56,11 +56,11 @@ fn per_connection(args: &BenchArgs, cluster: &LocalCluster, interrupt: &Interrup
     };
     let _warm = hold(WARM_UP_DEVICES, "warm")?;
     interrupt.sleep(SETTLING)?;
-    let before = cluster.resident_bytes()?;
+    let before = cluster.anonymous_bytes()?;
     let devices = args.idle_connections;
     let _idle = hold(devices, "idle")?;
     interrupt.sleep(Duration::from_secs(2))?;
-    let after = cluster.resident_bytes()?;
+    let after = cluster.anonymous_bytes()?;
     Ok(after.saturating_sub(before) as f64 / f64::from(devices))
 }
 
@@ -86,7 +86,7 @@ fn per_device(
         .push(("HOLDFAST_LIMITS_PASSIVATE_AFTER", passivate_after.to_owned()));
     let cluster = LocalCluster::up(launcher, plan, interrupt)?;
     register(&cluster, "warm", WARM_UP_DEVICES, interrupt)?;
-    let before = cluster.resident_bytes()?;
+    let before = cluster.anonymous_bytes()?;
     let started = Instant::now();
     register(&cluster, "reg", args.registered_devices, interrupt)?;
     let rate = f64::from(args.registered_devices) / started.elapsed().as_secs_f64();
@@ -94,7 +94,7 @@ fn per_device(
         "1s" => wait_passive(&cluster, interrupt)?,
         _ => cluster.counter(ACTIVE_GAUGE),
     };
-    let after = cluster.resident_bytes()?;
+    let after = cluster.anonymous_bytes()?;
     Ok(PerDeviceMemory {
         bytes: after.saturating_sub(before) as f64 / f64::from(args.registered_devices),
         active: active.unwrap_or(f64::NAN),

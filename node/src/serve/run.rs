@@ -177,14 +177,12 @@ async fn serve(
     keys::log_protection(&config);
     super::security::report(control, &cluster);
     notify::ready();
-    let (serving, is_edge) = (log_when_serving(cluster.clone()), config.edge.is_some());
+    let serving = log_when_serving(cluster.clone());
     actix_rt::spawn(async move {
         serving.await;
-        if is_edge {
-            // The first election and the first connection upstream are part of the startup.
-            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
-            super::startup_pages::release();
-        }
+        // The first run of each task and an edge's first connection upstream are part of the startup.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        super::startup_pages::release();
     });
     let key_mismatch = keys::watch_root_key(config.clone(), cluster.clone());
     tokio::select! {

@@ -1,5 +1,7 @@
-//! Removes the code that ran only during startup from the resident set of an edge. The kernel maps 64 KiB around every
+//! Removes the code that ran only during startup from the resident set of a node. The kernel maps 64 KiB around every
 //! page that is executed, so argument parsing and initialization leave much of the binary mapped.
+//!
+//! This frees no memory by itself: the pages stay in the page cache until the kernel reclaims them.
 
 /// Pages that are needed again are mapped from the page cache.
 #[allow(unsafe_code)]

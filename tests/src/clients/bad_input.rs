@@ -5,24 +5,24 @@ use std::sync::Arc;
 use super::dev::DevCluster;
 use super::raw::{publish, RawMqttClient};
 
-/// Allowed growth of an idle node's resident memory: well above the limits for one client, and well below what
+/// Allowed growth of an idle node's anonymous memory: well above the limits for one client, and well below what
 /// retaining the input would take.
 pub const GROWTH_BYTES_MAX: u64 = 192 << 20;
 
 /// A node that receives invalid input, with its memory baseline for the final check.
 pub struct BadInputFixture {
     pub cluster: Arc<DevCluster>,
-    pub resident_before: u64,
+    pub anonymous_before: u64,
     pub name: &'static str,
 }
 
 impl BadInputFixture {
     pub fn new(name: &'static str) -> Self {
         let cluster = DevCluster::shared(1);
-        let resident_before = cluster.resident_bytes(1);
+        let anonymous_before = cluster.anonymous_bytes(1);
         Self {
             cluster,
-            resident_before,
+            anonymous_before,
             name,
         }
     }
@@ -54,10 +54,10 @@ impl BadInputFixture {
             good.send(&publish(version, format!("devices/{id}/telemetry"), 1, false, b"{}"));
             assert_eq!(good.puback(1), 0);
         }
-        let grown = self.cluster.resident_bytes(1).saturating_sub(self.resident_before);
+        let grown = self.cluster.anonymous_bytes(1).saturating_sub(self.anonymous_before);
         assert!(
             grown < GROWTH_BYTES_MAX,
-            "{}: resident memory grew by {grown} bytes",
+            "{}: anonymous memory grew by {grown} bytes",
             self.name
         );
         self.cluster.assert_no_panic();

@@ -281,9 +281,9 @@ impl DevCluster {
         self.cli_ok(&["cluster", "start", &id.to_string()]);
     }
 
-    /// Resident memory of node `id` in bytes; 0 if it is not running.
-    pub fn resident_bytes(&self, id: usize) -> u64 {
-        self.process(id).and_then(|it| it.resident_bytes()).unwrap_or(0)
+    /// Anonymous memory of node `id` in bytes; 0 if it is not running.
+    pub fn anonymous_bytes(&self, id: usize) -> u64 {
+        self.process(id).and_then(|it| it.anonymous_bytes()).unwrap_or(0)
     }
 
     pub fn is_running(&self, id: usize) -> bool {
