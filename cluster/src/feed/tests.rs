@@ -310,6 +310,25 @@ fn retention_by_size_trims_the_largest_tenant_and_spares_older_records_of_others
 }
 
 #[test]
+fn retention_by_size_counts_the_records_of_earlier_runs() {
+    run(async {
+        let replicas = TestReplicaSet::start(1).await;
+        let (group, mut fleet) = (&replicas.leader().await.group, TestFleet::default());
+        assert!(enable(group).await);
+        let limits = FeedLimits {
+            bytes: 250_000,
+            ..FeedLimits::default()
+        };
+        for (records, is_trimmed) in [(0..10, false), (10..20, false), (20..30, true)] {
+            report(group, &mut fleet, records, 10_000).await;
+            group.shared.write_back().unwrap();
+            trim(&group.shared, (fleet.now, &ClockSteps::default()), limits, &[].into()).unwrap();
+            assert_eq!(first_retained(group, FEED) > 0, is_trimmed);
+        }
+    });
+}
+
+#[test]
 fn a_clock_correction_does_not_age_records() {
     const DAY_MS: u64 = 86_400_000;
     run(async {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
 
 use actors::feed::{FeedId, FeedTopic};
 use actors::id::TenantId;
@@ -13,6 +15,18 @@ use crate::config::FeedLimits;
 use crate::keys::{self, KeyRange, KeySpace};
 use crate::raft::machine::GroupShared;
 use crate::storage::{StateBatch, StateOp, StateView};
+
+/// What the last retention run of a replica counted, so that the next one reads only new and expired summaries.
+#[derive(Default)]
+pub struct FeedSizes(Mutex<BTreeMap<(KeySpace, FeedId), CountedBatches>>);
+
+#[derive(Clone, Copy, Default)]
+struct CountedBatches {
+    /// The end offset of the last one.
+    end: u64,
+    /// An upper bound of their size, because a batch that is extended counts again.
+    bytes: u64,
+}
 
 /// Lists the feeds of a shard.
 pub fn feeds(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<FeedId>> {
@@ -66,32 +80,58 @@ pub fn trim_below(
     removable_end: &dyn Fn(FeedId) -> u64,
 ) -> io::Result<u64> {
     let space = shared.space();
+    let published = shared.published();
+    let mut known = published.feed_sizes.0.lock().unwrap_or_else(PoisonError::into_inner);
     let view = shared.store.view();
+    let mut sizes = BTreeMap::new();
+    for feed in feeds(&*view, space)? {
+        let mut size = known.get(&(space, feed)).copied().unwrap_or_default();
+        if view
+            .first(&space.feed_summary(feed, size.end), &space.feed_summaries(feed).to)?
+            .is_none()
+        {
+            // The feed is empty, or was replaced by a shorter one.
+            size = CountedBatches::default();
+        }
+        scan_batches(&*view, space, feed, size.end, &mut |end, note| {
+            size.end = end;
+            size.bytes += note.bytes;
+            true
+        })?;
+        sizes.insert((space, feed), size);
+    }
+    let may_exceed_limit = sizes.values().map(|size| size.bytes).sum::<u64>() > limits.bytes;
     let age_ms = u64::try_from(limits.age.as_millis()).unwrap_or(u64::MAX);
     let (mut removed_bytes, mut below) = (0, BTreeMap::<FeedId, u64>::new());
     let mut retained = BTreeMap::<TenantId, BTreeMap<(Timestamp, FeedId, u64), u64>>::new();
-    for feed in feeds(&*view, space)? {
+    for (&(_, feed), size) in &mut sizes {
         let mut is_expired = true;
+        let mut unexpired_bytes = 0;
         let removable_end = removable_end(feed);
-        for (end, note) in batches(&*view, space, feed)? {
-            if end > removable_end {
-                break;
-            }
+        scan_batches(&*view, space, feed, 0, &mut |end, note| {
             // Only a prefix of a feed can be removed.
-            is_expired &= steps.has_elapsed(note.at, note.at.plus_millis(age_ms), now);
+            is_expired &= end <= removable_end && steps.has_elapsed(note.at, note.at.plus_millis(age_ms), now);
             if is_expired {
                 removed_bytes += note.bytes;
+                size.bytes = size.bytes.saturating_sub(note.bytes);
                 below.insert(feed, end);
-            } else {
+                return true;
+            }
+            unexpired_bytes += note.bytes;
+            if end <= removable_end {
                 let of_tenant = retained.entry(feed.tenant).or_default();
                 of_tenant.insert((note.at, feed, end), note.bytes);
             }
+            may_exceed_limit
+        })?;
+        if may_exceed_limit {
+            size.bytes = unexpired_bytes;
         }
     }
-    let sizes = retained
+    let mut largest: BinaryHeap<(u64, TenantId)> = retained
         .iter()
-        .map(|(tenant, batches)| (batches.values().sum(), *tenant));
-    let mut largest: BinaryHeap<(u64, TenantId)> = sizes.collect();
+        .map(|(tenant, batches)| (batches.values().sum(), *tenant))
+        .collect();
     let mut total: u64 = largest.iter().map(|(bytes, _)| bytes).sum();
     while total > limits.bytes {
         let Some((bytes, tenant)) = largest.pop() else { break };
@@ -113,17 +153,31 @@ pub fn trim_below(
     if !ops.is_empty() && shared.space() == space {
         shared.write(StateBatch { ops })?;
     }
+    *known = sizes;
+    published.feed_trimmed_bytes.fetch_add(removed_bytes, Ordering::Relaxed);
     Ok(removed_bytes)
 }
 
-/// The stored batches of a feed, oldest first, each with its end offset.
-fn batches(view: &dyn StateView, space: KeySpace, feed: FeedId) -> io::Result<Vec<(u64, BatchIndexEntry)>> {
-    let KeyRange { from, to } = space.feed_summaries(feed);
-    let mut batches = Vec::new();
-    view.scan(&from, &to, &mut |key, value| {
-        batches.push(keys::parse_feed_summary(key).zip(codec::decode::<BatchIndexEntry>(value).ok()));
-        true
+/// Calls `each` with the end offset and summary of the batches that end beyond `after`, until it returns `false`.
+fn scan_batches(
+    view: &dyn StateView,
+    space: KeySpace,
+    feed: FeedId,
+    after: u64,
+    each: &mut dyn FnMut(u64, BatchIndexEntry) -> bool,
+) -> io::Result<()> {
+    let from = space.feed_summary(feed, after.saturating_add(1));
+    let mut is_corrupt = false;
+    view.scan(&from, &space.feed_summaries(feed).to, &mut |key, value| {
+        let batch = keys::parse_feed_summary(key).zip(codec::decode::<BatchIndexEntry>(value).ok());
+        is_corrupt = batch.is_none();
+        batch.is_some_and(|(end, note)| each(end, note))
     })?;
-    let batches: Option<Vec<_>> = batches.into_iter().collect();
-    batches.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "failed to decode the feed index"))
+    if is_corrupt {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "failed to decode the feed index",
+        ));
+    }
+    Ok(())
 }

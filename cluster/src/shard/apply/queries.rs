@@ -16,6 +16,7 @@ use crate::api::{
     ConsumerSession, DeadLetterCount, FeedGroup, FeedGroupKey, OutboxHeads, ReceiptHistory, ReplicationPage,
     TenantShard,
 };
+use crate::feed::trimming::FeedSizes;
 use crate::feed::FeedEnd;
 use crate::raft::machine::GroupShared;
 use crate::skip_index::SkipIndex;
@@ -29,6 +30,9 @@ pub struct ShardPublished {
     pub outbox: watch::Sender<OutboxHeads>,
     /// Notified when feed records or replication records are appended.
     pub feed_appended: Arc<Notify>,
+    pub feed_sizes: FeedSizes,
+    /// The bytes that feed retention has removed since the replica was opened.
+    pub feed_trimmed_bytes: AtomicU64,
     /// Skip index over the stored devices.
     pub index: Arc<SkipIndex>,
 }
