@@ -8,6 +8,7 @@ pub mod disk;
 #[cfg(test)]
 mod disk_fault_tests;
 pub mod downlink_counters;
+mod expired_space;
 pub mod flusher;
 mod full_disks;
 pub mod health_monitor;

@@ -101,3 +101,18 @@ pub fn heartbeats_due(view: &dyn StateView, space: KeySpace, now: Timestamp) -> 
     })?;
     Ok(due)
 }
+
+/// The running totals of each tenant.
+pub fn totals(view: &dyn StateView, space: KeySpace) -> io::Result<Vec<UsageCounts>> {
+    let KeyRange { from, to } = space.range(RowKind::UsageHead);
+    let mut totals = Vec::new();
+    view.scan(&from, &to, &mut |_, value| {
+        totals.push(
+            codec::decode::<UsageLedger>(value)
+                .map(|ledger| ledger.current.totals)
+                .map_err(invalid),
+        );
+        true
+    })?;
+    totals.into_iter().collect()
+}
