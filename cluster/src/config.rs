@@ -50,6 +50,8 @@ pub struct ClusterConfig {
     pub gateway_grace: Duration,
     /// Telemetry older than this is trimmed.
     pub telemetry_age_max: Duration,
+    /// The limit for the telemetry payloads in this node's replicas. Without one, the node never trims by size.
+    pub telemetry_bytes_max: Option<u64>,
     pub feed: FeedLimits,
     /// The policy applied to devices. Can be reloaded at runtime.
     pub policy: LivePolicy,

@@ -191,6 +191,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} is predicted to be full within a day"
           runbook: docs/operations.md#holdfastdiskfilling
 
+      - alert: HoldfastTelemetryOverLimit
+        expr: holdfast_telemetry_retained_bytes > 1.1 * holdfast_telemetry_limit_bytes
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Telemetry on {{ $labels.instance }} stays above its size limit"
+          runbook: docs/operations.md#holdfasttelemetryoverlimit
+
       - alert: HoldfastSlowDisk
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(holdfast_log_sync_seconds_bucket[5m]))) > 0.1

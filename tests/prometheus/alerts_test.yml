@@ -121,6 +121,26 @@ tests:
               summary: Shards led by a may use outdated rules, configurations and tenants
               runbook: docs/operations.md#holdfaststalecatalog
 
+  - name: retention by size falls behind
+    interval: 1m
+    input_series:
+      - series: 'holdfast_telemetry_limit_bytes{job="holdfast", instance="a"}'
+        values: '100x35'
+      - series: 'holdfast_telemetry_retained_bytes{job="holdfast", instance="a"}'
+        values: '120x35'
+      - series: 'holdfast_telemetry_limit_bytes{job="holdfast", instance="b"}'
+        values: '100x35'
+      - series: 'holdfast_telemetry_retained_bytes{job="holdfast", instance="b"}'
+        values: '101x35'
+    alert_rule_test:
+      - eval_time: 32m
+        alertname: HoldfastTelemetryOverLimit
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a }
+            exp_annotations:
+              summary: Telemetry on a stays above its size limit
+              runbook: docs/operations.md#holdfasttelemetryoverlimit
+
   - name: a stalled fsync
     interval: 15s
     input_series:

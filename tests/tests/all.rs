@@ -95,6 +95,7 @@ mod sim_consumers;
 mod sim_kinds;
 mod sim_tls;
 mod sim_verdicts;
+mod size_retention;
 mod stamps;
 mod state_operations;
 mod stored_data;

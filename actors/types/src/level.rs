@@ -115,6 +115,8 @@ impl Level {
     /// Nodes report in-sync replicas and commit latencies. Nothing is stored, so this depends only on the level that
     /// the queried node supports.
     pub const PROGRESS_REPORTS: Self = Self(3);
+    /// Nodes send each other the cutoffs of retention by size.
+    pub const SIZE_RETENTION: Self = Self(3);
     /// The catalog removes a definition only if it has a given revision.
     pub const CONDITIONAL_REMOVAL: Self = Self(3);
     /// The highest level that this binary supports.

@@ -32,6 +32,7 @@ pub mod reports;
 pub mod running;
 mod schema_cache;
 pub mod scrub;
+mod size_retention;
 mod slow_node;
 mod snapshot_space;
 mod space_reclaimer;

@@ -22,6 +22,7 @@ use super::reachability::ReachabilityMonitor;
 use super::rebalancer::Rebalancer;
 use super::replicas::{run_on, ReplicaManager};
 use super::scrub::ScrubTask;
+use super::size_retention::SizeRetentionTask;
 use super::slow_node::SlowNodeDetector;
 use super::space_reclaimer::SpaceReclaimer;
 use super::stagger::own_limit;
@@ -133,6 +134,15 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         supervised!("policy_installer", installer),
         supervised!("catalog_monitor", catalog_monitor),
     ]);
+    if let Some(bytes_max) = context.env.config.telemetry_bytes_max {
+        let task = Arc::new(SizeRetentionTask {
+            bytes_max,
+            peers: peers.clone(),
+            rpc: rpc.clone(),
+            level: context.replicas.env.level.clone(),
+        });
+        tasks.push(supervised!("size_retention", task));
+    }
     (tasks, handles)
 }
 

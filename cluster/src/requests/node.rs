@@ -12,6 +12,7 @@ use crate::api::{ListenerAddresses, ScrubReport, ShardGroupStatus, ShardProgress
 use crate::metrics_history::{HistoryTier, MetricsSample, ResourceSample};
 use crate::quota::NodeUsage;
 use crate::raft::group::RaftGroup;
+use crate::shard::size_limit::SizeCutoff;
 use crate::transport::Transport;
 
 /// The shard leaders that this node is connected to. Sent from [`actors::level::Level::REACHABLE_LEADERS`] on.
@@ -209,6 +210,24 @@ impl NodeRequest for GetResourceSamples {
             .metrics_history
             .tier(self.tier)
             .after(service.router.node, self.after))
+    }
+}
+
+/// Asks the node to trim these shards whenever it leads them. Sent from [`actors::level::Level::SIZE_RETENTION`] on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AdvanceSizeCutoff {
+    pub shards: Vec<ShardId>,
+    pub cutoff: SizeCutoff,
+}
+
+impl NodeRequest for AdvanceSizeCutoff {
+    type Response = ();
+
+    async fn handle(self, service: &RequestService) -> Result<(), CallError> {
+        for handle in self.shards.iter().filter_map(|shard| service.router.handle(*shard)) {
+            handle.group.shared.published().size_cutoff.advance(self.cutoff);
+        }
+        Ok(())
     }
 }
 

@@ -38,8 +38,8 @@ use super::jobs::{
     DriverReport, ListJobExecutions, LowestRolloutPositions, RolloutPositions, TallyForDriver, TallyJobs,
 };
 use super::node::{
-    GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetProgressReport, GetResourceSamples, GetTenantUsage,
-    NodeProgressReport, NodeReport, ReachableLeaders, StartFlush, StartScrub,
+    AdvanceSizeCutoff, GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetProgressReport, GetResourceSamples,
+    GetTenantUsage, NodeProgressReport, NodeReport, ReachableLeaders, StartFlush, StartScrub,
 };
 use super::replicas::{
     AckedEntry, ApplyMembershipStep, GetDigest, ListAckedEntries, ListMemberships, MarkDigest, SendState,
@@ -174,6 +174,7 @@ requests! {
     ReadDeviceUsage,
     GetResourceSamples,
     GetProgressReport,
+    AdvanceSizeCutoff,
 }
 
 one_of! {

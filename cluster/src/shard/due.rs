@@ -10,6 +10,7 @@ use actors::rules::RuleRequest;
 use actors::time::Timestamp;
 
 use super::expiry::TelemetryExpiry;
+use super::size_limit::SizeCutoff;
 use crate::keys::{self, DueKind, KeyRange, KeySpace};
 use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::StateView;
@@ -48,11 +49,16 @@ pub struct DueSweeper {
     /// Nothing is due in this interval unless more entries are applied.
     nothing_due: Option<Range<Timestamp>>,
     skipped: BTreeSet<TenantId>,
+    /// The cutoff at the last sweep.
+    cutoff: Option<SizeCutoff>,
 }
 
 impl DueSweeper {
     /// Returns the commands that may be due. Each device makes the final decision.
     pub fn sweep(&mut self, shared: &GroupShared, expiry: TelemetryExpiry) -> io::Result<Vec<(DeviceKey, Command)>> {
+        if std::mem::replace(&mut self.cutoff, expiry.cutoff) != expiry.cutoff {
+            self.nothing_due = None;
+        }
         let (now, applied) = (expiry.now, shared.with_meta(GroupMeta::applied_index));
         let is_unchanged = std::mem::replace(&mut self.applied, applied) == applied;
         let mut due = Vec::new();

@@ -8,6 +8,7 @@ use actors::device::{Command, TelemetryHead};
 use actors::id::DeviceKey;
 use actors::time::{Clock, ClockSteps, Timestamp};
 
+use super::size_limit::SizeCutoff;
 use super::{packs, rows};
 use crate::keys::KeySpace;
 use crate::raft::machine::GroupShared;
@@ -29,6 +30,7 @@ pub struct TelemetryExpiry {
     delay_ms: u64,
     /// Trims may be this late before they are no longer spread over time.
     slack_ms: u64,
+    pub cutoff: Option<SizeCutoff>,
 }
 
 impl TelemetryExpiry {
@@ -41,6 +43,7 @@ impl TelemetryExpiry {
             age_ms,
             delay_ms,
             slack_ms: delay_ms,
+            cutoff: None,
         }
     }
 
@@ -57,18 +60,29 @@ impl TelemetryExpiry {
         Self { delay_ms: 0, ..self }
     }
 
+    /// Also expires what retention by size deletes. A cutoff in the future stems from a wrong clock.
+    #[must_use]
+    pub fn with_cutoff(self, cutoff: Option<SizeCutoff>) -> Self {
+        let cutoff = cutoff.filter(|cutoff| cutoff.until <= self.now);
+        Self { cutoff, ..self }
+    }
+
     /// A device is trimmed when its oldest message has this age.
     pub fn trim_age_ms(&self) -> u64 {
-        self.age_ms.saturating_add(self.delay_ms)
+        let by_size = self.cutoff.map_or(u64::MAX, |cutoff| self.now.0 - cutoff.until.0);
+        self.age_ms.saturating_add(self.delay_ms).min(by_size)
     }
 
     /// If a message is older than this, trimming has fallen behind.
     pub fn overdue_before(&self) -> Timestamp {
-        self.now.minus_millis(self.trim_age_ms().saturating_add(self.slack_ms))
+        let is_urgent = self.cutoff.is_some_and(|cutoff| cutoff.is_urgent);
+        let slack_ms = if is_urgent { 0 } else { self.slack_ms };
+        self.now.minus_millis(self.trim_age_ms().saturating_add(slack_ms))
     }
 
     pub fn has_expired(&self, stored_at: Timestamp) -> bool {
         self.steps.elapsed_ms(stored_at, self.now) > self.age_ms
+            || self.cutoff.is_some_and(|cutoff| stored_at <= cutoff.until)
     }
 
     /// Returns the command that trims a device's expired telemetry, if needed, and the number of messages scanned. `view`

@@ -27,6 +27,7 @@ pub mod replication;
 pub mod rows;
 pub mod runtime;
 pub mod search;
+pub mod size_limit;
 pub mod stages;
 mod tallies;
 pub(crate) mod telemetry_scan;

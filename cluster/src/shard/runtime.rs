@@ -721,6 +721,7 @@ impl ShardRuntime {
             if self.group.voters().into_iter().any(&*self.env.is_disk_low_on) {
                 expiry = expiry.without_delay();
             }
+            expiry = expiry.with_cutoff(config.telemetry_bytes_max.and(shared.published().size_cutoff.get()));
             serving.sweeps.skip_tenants(self.tenants.inactive());
             due = serving.sweeps.sweep(shared, expiry)?;
             let rules = config.policy.get().rules;

@@ -127,6 +127,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         batching_delay: crate::config::BatchingDelay::default(),
         gateway_grace: Duration::from_secs(1),
         telemetry_age_max: Duration::from_secs(3600),
+        telemetry_bytes_max: None,
         feed: FeedLimits::default(),
         policy: Default::default(),
         shard_queue_max: 1024,

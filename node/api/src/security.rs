@@ -57,6 +57,8 @@ pub struct SecuritySettingsView {
     pub operator_token: bool,
     pub audit_retention_secs: u64,
     pub telemetry_retention_secs: u64,
+    /// The limit of retention by size; null if there is none.
+    pub telemetry_retention_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

@@ -251,6 +251,8 @@ pub struct LimitsSection {
 pub struct Retention {
     pub telemetry_age: Duration,
     pub telemetry_count: u64,
+    /// Payload bytes per node, if they are limited.
+    pub telemetry_bytes: Option<u64>,
     /// Records retained per audit log chain.
     pub audit_records: u32,
     pub audit_age: Duration,
@@ -563,6 +565,7 @@ impl NodeConfig {
             batching_delay: cluster::config::BatchingDelay(self.raft.batching_delay),
             gateway_grace: self.limits.gateway_grace,
             telemetry_age_max: self.retention.telemetry_age,
+            telemetry_bytes_max: self.retention.telemetry_bytes,
             feed: self.feed,
             policy: LivePolicy::new(Policy {
                 keys: self.key_protection(),

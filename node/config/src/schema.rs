@@ -50,6 +50,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
                 Some(Policy::default().telemetry_count_max),
                 1..=1 << 40,
             ),
+            telemetry_bytes: telemetry_bytes(reader),
             audit_records: size(reader, "retention", "audit_records", 100_000, 1_000, 10_000_000) as u32,
             audit_age: reader.duration("retention", "audit_age", secs(400 * DAY), secs(DAY)..=secs(3650 * DAY)),
         },
@@ -204,6 +205,19 @@ fn listen(reader: &mut ConfigReader<'_>) -> Listen {
         remote: tls::remote(reader),
         ws_origins: origins(reader),
     }
+}
+
+fn telemetry_bytes(reader: &mut ConfigReader<'_>) -> Option<u64> {
+    let bytes = reader.bytes("retention", "telemetry_bytes", 0, 0..=1 << 50);
+    // A forgotten unit would delete nearly everything.
+    if (1..MIB).contains(&bytes) {
+        reader.reject(
+            "retention",
+            "telemetry_bytes",
+            "must be at least 1MiB, or 0B for no limit",
+        );
+    }
+    (bytes > 0).then_some(bytes)
 }
 
 fn limits(reader: &mut ConfigReader<'_>, sizing: &NodeSizing<u64>) -> LimitsSection {

@@ -239,6 +239,7 @@ fn errors_name_file_line_and_key() {
         &[],
         "node.toml:12: retention.telemetry_age: \"3 weeks\" is not a duration",
     );
+    assert_rejected(&with("retention", "telemetry_bytes = 500"), &[], "at least 1MiB");
     assert_rejected(&with("retention", "telemetry_age = 3"), &[], "must be a duration");
     assert_rejected(
         &with("retention", "telemetry_age = \"0s\""),

@@ -85,5 +85,6 @@ fn settings(start: &NodeConfig, current: &NodeConfig, is_storage_encrypted: bool
         operator_token: current.security.operator_token.is_some(),
         audit_retention_secs: current.retention.audit_age.as_secs(),
         telemetry_retention_secs: start.retention.telemetry_age.as_secs(),
+        telemetry_retention_bytes: start.retention.telemetry_bytes,
     }
 }

@@ -113,6 +113,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         batching_delay: cluster::config::BatchingDelay(Duration::from_millis(70)),
         gateway_grace: Duration::from_millis(settings.gateway_grace_ms),
         telemetry_age_max: retention.unwrap_or(Duration::from_secs(30 * 24 * 3600)),
+        telemetry_bytes_max: None,
         feed: FeedLimits {
             age: retention.unwrap_or(FeedLimits::default().age),
             ..FeedLimits::default()

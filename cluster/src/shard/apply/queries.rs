@@ -19,6 +19,7 @@ use crate::api::{
 use crate::feed::trimming::FeedSizes;
 use crate::feed::FeedEnd;
 use crate::raft::machine::GroupShared;
+use crate::shard::size_limit::RequestedCutoff;
 use crate::skip_index::SkipIndex;
 
 /// What a shard publishes to readers that do not lock its state machine.
@@ -35,6 +36,7 @@ pub struct ShardPublished {
     pub feed_trimmed_bytes: AtomicU64,
     /// Skip index over the stored devices.
     pub index: Arc<SkipIndex>,
+    pub size_cutoff: RequestedCutoff,
 }
 
 impl ShardApply {

@@ -9,5 +9,6 @@ mod journal;
 mod reads;
 mod runtime;
 mod searching;
+mod size_limit;
 mod sweeps;
 mod tombstones;

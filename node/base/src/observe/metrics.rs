@@ -88,6 +88,12 @@ metrics_table! {
         "Size of the logs that are retained for lagging replicas, snapshots and backups.";
     SNAPSHOT_SENT_BYTES Counter "holdfast_snapshot_sent_bytes_total" [] "bytes"
         "Bytes of snapshots sent to other replicas, after compression.";
+    TELEMETRY_LIMIT_BYTES Gauge "holdfast_telemetry_limit_bytes" [] "bytes"
+        "The value of retention.telemetry_bytes, if it is set.";
+    TELEMETRY_RETAINED_BYTES Gauge "holdfast_telemetry_retained_bytes" [] "bytes"
+        "Telemetry payload in this node's replicas. Measured only with retention by size.";
+    TELEMETRY_OLDEST_AGE Gauge "holdfast_telemetry_oldest_age_seconds" [] "seconds"
+        "Age of the oldest telemetry in this node's replicas. Measured only with retention by size.";
     STATE_UNFLUSHED_BYTES Gauge "holdfast_state_unflushed_bytes" [] "bytes"
         "Bytes of in-memory state not yet flushed to disk.";
     STATE_COMPACTION_DEBT Gauge "holdfast_state_compaction_debt_bytes" [] "bytes"
@@ -639,6 +645,7 @@ mod tests {
                     || [
                         names::PROCESS_START,
                         names::COMMIT_LATENCY,
+                        names::TELEMETRY_OLDEST_AGE,
                         names::DEVICE_CA_EXPIRY,
                         names::SLO_EVALUATED,
                         names::CLOCK_OFFSET,

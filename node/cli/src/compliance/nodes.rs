@@ -89,9 +89,11 @@ pub fn controls(view: &Result<ClusterSecurityView, CliError>, args: &ComplianceA
             &|it| {
                 let [audit, telemetry] =
                     [it.settings.audit_retention_secs, it.settings.telemetry_retention_secs].map(Duration::from_secs);
+                let size = it.settings.telemetry_retention_bytes.map(node_config::bytes::show);
+                let size = size.map_or_else(String::new, |size| format!(" or {size}"));
                 vec![check(
                     audit >= args.since,
-                    format!("audit records {}, telemetry {}", show(audit), show(telemetry)),
+                    format!("audit records {}, telemetry {}{size}", show(audit), show(telemetry)),
                 )]
             },
         ),

@@ -1,0 +1,212 @@
+//! Measures the telemetry of a node's replicas, and finds the time up to which it must be deleted to meet the size
+//! limit (`docs/adr/0115`).
+//!
+//! Both use the same views, so the result does not depend on how far trimming or compaction has come.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use actors::device::TelemetryHead;
+use actors::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{packs, rows};
+use crate::keys::{self, KeyRange, KeySpace};
+use crate::storage::StateView;
+
+/// A cutoff frees one part in this many of the limit, because each trim costs a state load and a log entry.
+const STEP_DIVISOR: u64 = 16;
+/// A cutoff must not apply to old messages that arrive much later, such as those of a tenant that moves here.
+const CUTOFF_LIFETIME: Duration = Duration::from_secs(3600);
+/// Maximum number of distinct times in a [`BytesByTime`].
+const BUCKETS_MAX: usize = 1 << 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SizeCutoff {
+    /// Messages stored at or before this time are deleted.
+    pub until: Timestamp,
+    /// The limit is exceeded by more than a step, so trims are not spread over time.
+    pub is_urgent: bool,
+}
+
+/// The latest cutoff that any replica of a shard has requested.
+#[derive(Default)]
+pub struct RequestedCutoff(Mutex<Option<(SizeCutoff, Instant)>>);
+
+impl RequestedCutoff {
+    pub fn advance(&self, cutoff: SizeCutoff) {
+        let now = Instant::now();
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if current.is_none_or(|(known, ends)| ends <= now || known.until <= cutoff.until) {
+            *current = Some((cutoff, now + CUTOFF_LIFETIME));
+        }
+    }
+
+    pub fn get(&self) -> Option<SizeCutoff> {
+        let (cutoff, ends) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (Instant::now() < ends).then_some(cutoff)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RetainedTelemetry {
+    pub payload_bytes: u64,
+    pub oldest_at: Option<Timestamp>,
+}
+
+/// Reads the telemetry of several replicas. Its methods block.
+pub struct TelemetrySurvey<'a> {
+    pub replicas: Vec<(KeySpace, Box<dyn StateView>)>,
+    /// Once this returns `true`, the methods fail with `Interrupted`.
+    pub is_cancelled: &'a dyn Fn() -> bool,
+}
+
+impl TelemetrySurvey<'_> {
+    /// Sums the devices, because the totals of a tenant stay in their shard when resharding moves its devices.
+    pub fn measure(&self) -> io::Result<RetainedTelemetry> {
+        let mut retained = RetainedTelemetry::default();
+        for (space, view) in &self.replicas {
+            self.scan_devices(*space, &**view, |_, head, bytes| {
+                retained.payload_bytes += bytes;
+                retained.oldest_at = retained.oldest_at.into_iter().chain(head.oldest_at).min();
+                Ok(())
+            })?;
+        }
+        Ok(retained)
+    }
+
+    /// Returns the earliest cutoff that leaves a step of free space, if the limit is exceeded.
+    pub fn cutoff(
+        &self,
+        retained: RetainedTelemetry,
+        bytes_max: u64,
+        now: Timestamp,
+    ) -> io::Result<Option<SizeCutoff>> {
+        let excess = retained.payload_bytes.saturating_sub(bytes_max);
+        let Some(oldest_at) = retained.oldest_at.filter(|_| excess > 0) else {
+            return Ok(None);
+        };
+        let step = bytes_max / STEP_DIVISOR;
+        let needed = excess + step;
+        // At a constant rate, the first window suffices.
+        let share = 1.25 * needed as f64 / retained.payload_bytes as f64;
+        let mut window_ms = (now.0.saturating_sub(oldest_at.0) as f64 * share) as u64 + 1;
+        loop {
+            let end = oldest_at.plus_millis(window_ms).min(now);
+            let found = self.oldest_bytes(needed, end)?;
+            if found.is_complete() || end == now {
+                return Ok(found.is_complete().then_some(SizeCutoff {
+                    until: found.end,
+                    is_urgent: excess > step,
+                }));
+            }
+            window_ms *= 2;
+        }
+    }
+
+    fn oldest_bytes(&self, needed: u64, end: Timestamp) -> io::Result<BytesByTime> {
+        let mut found = BytesByTime::new(needed, end);
+        for (space, view) in &self.replicas {
+            self.scan_devices(*space, &**view, |row, head, _| {
+                if head.oldest_at.is_none_or(|at| at > found.end) {
+                    return Ok(());
+                }
+                let key = keys::parse_device(row).ok_or_else(|| rows::invalid("invalid device key"))?;
+                packs::messages(&**view, *space, &key, head.first_seq, &mut |message| {
+                    found.add(message.enqueued_at, message.telemetry.body.len() as u64) && !(self.is_cancelled)()
+                })
+            })?;
+        }
+        Ok(found)
+    }
+
+    /// Calls `each` with the key, telemetry head and retained payload bytes of every core row.
+    fn scan_devices(
+        &self,
+        space: KeySpace,
+        view: &dyn StateView,
+        mut each: impl FnMut(&[u8], TelemetryHead, u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let KeyRange { from, to } = space.devices();
+        let mut result = Ok(());
+        view.scan_stored(&from, &to, &mut |row, value| {
+            result =
+                rows::decode_core(value).and_then(|(state, usage)| each(row, state.telemetry, usage.retained_bytes));
+            if (self.is_cancelled)() {
+                result = Err(io::ErrorKind::Interrupted.into());
+            }
+            result.is_ok()
+        })?;
+        result
+    }
+}
+
+/// A histogram of the oldest `needed` bytes among messages that are added in any order.
+struct BytesByTime {
+    needed: u64,
+    /// Later messages are not needed.
+    end: Timestamp,
+    /// By the last millisecond of each bucket.
+    buckets: BTreeMap<u64, u64>,
+    /// The width of a bucket in milliseconds, which is a power of two, minus one.
+    mask: u64,
+    total: u64,
+}
+
+impl BytesByTime {
+    fn new(needed: u64, end: Timestamp) -> Self {
+        Self {
+            needed,
+            end,
+            buckets: BTreeMap::new(),
+            mask: 0,
+            total: 0,
+        }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.total >= self.needed
+    }
+
+    /// Returns `false` if the message is too new to matter.
+    fn add(&mut self, at: Timestamp, bytes: u64) -> bool {
+        if at > self.end {
+            return false;
+        }
+        *self.buckets.entry(at.0 | self.mask).or_default() += bytes;
+        self.total += bytes;
+        while self.buckets.len() > BUCKETS_MAX {
+            self.mask = self.mask * 2 + 1;
+            for (time, sum) in std::mem::take(&mut self.buckets) {
+                *self.buckets.entry(time | self.mask).or_default() += sum;
+            }
+        }
+        while self.is_complete() {
+            let Some(newest) = self.buckets.last_entry() else { break };
+            self.end = self.end.min(Timestamp(*newest.key()));
+            if self.total - *newest.get() < self.needed {
+                break;
+            }
+            self.total -= newest.remove();
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_histogram_is_precise_with_bounded_memory() {
+        let mut found = BytesByTime::new(100_000, Timestamp(u64::MAX));
+        for number in 0..150_000 {
+            found.add(Timestamp(number * 7 % 150_000), 1);
+        }
+        assert!((99_999..100_004).contains(&found.end.0), "{:?}", found.end);
+        assert!(found.buckets.len() <= BUCKETS_MAX);
+    }
+}
