@@ -18,6 +18,8 @@ const QUIET_BYTES_MAX: i64 = 256 << 10;
 /// A quiet node rewrites up to this many bytes per deleted byte, and any other node one.
 const QUIET_REWRITE_FACTOR: i64 = 8;
 const DELETED_BYTES_MIN: i64 = 1 << 20;
+/// The deletions before a replica's first check may be compacted already. They pay only for a small store.
+const EARLIER_BYTES_MAX: i64 = 2 << 20;
 
 /// The running totals of one replica.
 #[derive(Clone, Copy, Default)]
@@ -62,7 +64,11 @@ pub struct ExpiredSpace {
 impl ExpiredSpace {
     pub fn record(&mut self, replicas: BTreeMap<KeySpace, ReplicaTotals>) {
         for (space, now) in &replicas {
-            let before = self.replicas.get(space).unwrap_or(now);
+            let Some(before) = self.replicas.get(space) else {
+                let earlier = now.with_overhead(now.payload_bytes - now.retained_payload_bytes);
+                self.deleted_bytes += earlier.min(EARLIER_BYTES_MAX);
+                continue;
+            };
             let ingested = now.payload_bytes - before.payload_bytes;
             let expired = ingested - (now.retained_payload_bytes - before.retained_payload_bytes);
             self.ingested_bytes += now.with_overhead(ingested);

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::id::ShardId;
 use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::time::Instant;
 
@@ -58,7 +59,8 @@ impl SpaceReclaimer {
     }
 
     async fn read_totals(&self) -> io::Result<BTreeMap<KeySpace, ReplicaTotals>> {
-        let replicas: Vec<_> = self.peers.groups().iter().map(|group| group.shared.clone()).collect();
+        let mut replicas: Vec<_> = self.peers.groups().iter().map(|group| group.shared.clone()).collect();
+        replicas.retain(|shared| shared.shard != ShardId::CATALOG);
         let read = move || -> io::Result<BTreeMap<KeySpace, ReplicaTotals>> {
             replicas.iter().map(|shared| ReplicaTotals::read(shared)).collect()
         };
