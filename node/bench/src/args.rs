@@ -7,7 +7,7 @@ use chaos::harness::parse_duration;
 use chaos::local_cluster::LocalClusterOptions;
 use clap::{Args, ValueEnum};
 
-use crate::sustained::SustainedSystem;
+use crate::systems::ComparedSystem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BenchSection {
@@ -110,7 +110,7 @@ pub struct BenchArgs {
     pub sustained_duration: Duration,
     /// System to compare with in `sustained`; may be repeated [default: all that are installed]
     #[arg(long, value_name = "SYSTEM", value_enum)]
-    pub compare: Vec<SustainedSystem>,
+    pub compare: Vec<ComparedSystem>,
     /// The holdfast binary of an earlier release, to compare with in `sustained`
     #[arg(long, value_name = "FILE", required_if_eq("compare", "baseline"))]
     pub baseline: Option<PathBuf>,

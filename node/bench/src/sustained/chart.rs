@@ -1,7 +1,8 @@
 //! Draws the medians of the sustained section as an SVG bar chart. Bars are linear and scaled per workload.
 
-use super::{SustainedSystem, WorkloadSamples, METRICS};
+use super::{WorkloadSamples, METRICS};
 use crate::report::{number, SampleSummary};
+use crate::systems::ComparedSystem;
 use crate::BenchArgs;
 
 const MARGIN: usize = 16;
@@ -63,10 +64,10 @@ fn median(values: &[f64]) -> Option<f64> {
     SampleSummary::of(values).map(|summary| summary.median)
 }
 
-fn bar((x, y): (usize, usize), system: SustainedSystem, value: f64, largest: f64) -> String {
+fn bar((x, y): (usize, usize), system: ComparedSystem, value: f64, largest: f64) -> String {
     let colour = match system {
-        SustainedSystem::Holdfast => "#0f766e",
-        SustainedSystem::Encryption | SustainedSystem::Archive => "#5eb5ab",
+        ComparedSystem::Holdfast => "#0f766e",
+        ComparedSystem::Encryption | ComparedSystem::Archive => "#5eb5ab",
         _ => "#94a3b8",
     };
     let (width, top) = ((BAR_MAX * value / largest).ceil() as usize, y - 12);

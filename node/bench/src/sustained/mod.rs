@@ -3,8 +3,6 @@
 //! The systems take turns, each on an empty directory, so that no deferred work of one runs during another's turn.
 
 mod chart;
-mod nats;
-mod systems;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +12,8 @@ use node_formats::numbers::LatencyPercentiles;
 
 use crate::fleet::{BenchFleet, BenchLoad, BenchPayload};
 use crate::report::{BenchReport, MeasuredSystem, SampleSummary};
+use crate::systems::{ComparedSystem, SystemLauncher};
 use crate::{log_progress, workers, BenchArgs};
-use systems::SystemLauncher;
-
-pub use systems::SustainedSystem;
 
 const DRAIN: Duration = Duration::from_secs(2);
 
@@ -30,7 +26,7 @@ const METRICS: [(&str, &str, &str); 3] = [
 const THROUGHPUT: usize = 0;
 
 /// The samples of each of the [`METRICS`], one per repetition. A failed run is NaN.
-type WorkloadSamples = BTreeMap<SustainedSystem, [Vec<f64>; 3]>;
+type WorkloadSamples = BTreeMap<ComparedSystem, [Vec<f64>; 3]>;
 
 struct SustainedWorkload {
     name: &'static str,
@@ -81,20 +77,20 @@ pub fn measure(
     for workload in &WORKLOADS {
         let samples = measure_maximum(&launcher, &systems, workload, report)?;
         add_results(report, workload, &samples);
-        let maximum = SampleSummary::of(&samples[&SustainedSystem::Holdfast][THROUGHPUT]);
+        let maximum = SampleSummary::of(&samples[&ComparedSystem::Holdfast][THROUGHPUT]);
         results.push((workload.name, samples));
         save_chart(&results)?;
         if let Some(maximum) = maximum.filter(|_| workload.payload == BenchPayload::Json) {
             measure_latency(&launcher, workload, maximum.median, report)?;
         }
-        systems.retain(|system| !matches!(system, SustainedSystem::Encryption | SustainedSystem::Archive));
+        systems.retain(|system| !matches!(system, ComparedSystem::Encryption | ComparedSystem::Archive));
     }
     Ok(())
 }
 
 fn measure_maximum(
     launcher: &SystemLauncher<'_>,
-    systems: &[SustainedSystem],
+    systems: &[ComparedSystem],
     workload: &SustainedWorkload,
     report: &mut BenchReport,
 ) -> Result<WorkloadSamples, HarnessError> {
@@ -115,7 +111,7 @@ fn measure_maximum(
                     log_progress(&format!("{name}: {rate:.0} msg/s, {cpu:.1} ms/1k, {bytes:.0} B/msg"));
                     values
                 }
-                Err(HarnessError::Failed(reason)) if system != SustainedSystem::Holdfast => {
+                Err(HarnessError::Failed(reason)) if system != ComparedSystem::Holdfast => {
                     log_progress(&format!("{name} failed: {reason}"));
                     report.note(format!("{name} failed: {reason}"));
                     [f64::NAN; 3]
@@ -135,14 +131,14 @@ fn add_results(report: &mut BenchReport, workload: &SustainedWorkload, samples: 
         let name = format!("sustained, {}: {metric}", workload.name);
         for (system, values) in samples {
             let (who, name) = match system {
-                SustainedSystem::Holdfast => (MeasuredSystem::Holdfast, name.clone()),
-                SustainedSystem::Mosquitto => (MeasuredSystem::Mosquitto, name.clone()),
+                ComparedSystem::Holdfast => (MeasuredSystem::Holdfast, name.clone()),
+                ComparedSystem::Mosquitto => (MeasuredSystem::Mosquitto, name.clone()),
                 _ => (MeasuredSystem::Other, format!("{name}, {}", system.name())),
             };
             report.add_for(who, name, unit, &values[index]);
         }
-        if let Some(baseline) = samples.get(&SustainedSystem::Baseline) {
-            let own = &samples[&SustainedSystem::Holdfast][index];
+        if let Some(baseline) = samples.get(&ComparedSystem::Baseline) {
+            let own = &samples[&ComparedSystem::Holdfast][index];
             let ratio = report.add_ratio(format!("{name}, relative to the baseline"), own, &baseline[index]);
             match workload.targets[index] {
                 Some(target) if index == THROUGHPUT => ratio.at_least(target),
@@ -169,7 +165,7 @@ fn measure_latency(
         let run = |_| {
             let (values, latency) = sample(
                 launcher,
-                SustainedSystem::Holdfast,
+                ComparedSystem::Holdfast,
                 (workload.payload, load),
                 launcher.args.time,
             )?;
@@ -193,7 +189,7 @@ fn measure_latency(
 /// attributed to the measured messages.
 fn sample(
     launcher: &SystemLauncher<'_>,
-    system: SustainedSystem,
+    system: ComparedSystem,
     (payload, load): (BenchPayload, BenchLoad),
     duration: Duration,
 ) -> Result<([f64; 3], LatencyPercentiles), HarnessError> {

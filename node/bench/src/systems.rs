@@ -1,4 +1,4 @@
-//! The systems that the sustained section compares, and how each is started.
+//! The systems that the benchmark compares, and how each is started.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,9 +9,9 @@ use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
 use chaos::process::ProcessHandle;
 use clap::ValueEnum;
 
-use super::nats::NatsCluster;
 use crate::fleet::{BenchLoad, BenchPayload, FleetSpec};
 use crate::mosquitto::MosquittoBroker;
+use crate::nats::NatsCluster;
 use crate::report::BenchReport;
 use crate::{archive, BenchArgs};
 
@@ -21,7 +21,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 const NATS_CONNECT_RATE: u32 = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum SustainedSystem {
+pub enum ComparedSystem {
     /// No other system
     #[value(name = "none")]
     Holdfast,
@@ -39,7 +39,7 @@ pub enum SustainedSystem {
     NatsSync,
 }
 
-impl SustainedSystem {
+impl ComparedSystem {
     pub fn name(self) -> &'static str {
         match self {
             Self::Holdfast => "Holdfast",
@@ -102,19 +102,19 @@ impl<'a> SystemLauncher<'a> {
     }
 
     /// The selected systems that can run here. Notes the guarantee of each, or why it is missing.
-    pub fn available(&self, report: &mut BenchReport) -> Vec<SustainedSystem> {
+    pub fn available(&self, report: &mut BenchReport) -> Vec<ComparedSystem> {
         if self.baseline.is_some_and(ClusterLauncher::is_development_build) {
             report.warn_of_development_build("the baseline");
         }
         let selected = &self.args.compare;
-        let mut systems = SustainedSystem::value_variants().to_vec();
+        let mut systems = ComparedSystem::value_variants().to_vec();
         systems
-            .retain(|system| *system == SustainedSystem::Holdfast || selected.is_empty() || selected.contains(system));
+            .retain(|system| *system == ComparedSystem::Holdfast || selected.is_empty() || selected.contains(system));
         systems.retain(|system| {
             let missing = match system {
-                SustainedSystem::Baseline if self.baseline.is_none() => "--baseline FILE",
-                SustainedSystem::Mosquitto if !MosquittoBroker::is_installed() => "/usr/sbin/mosquitto",
-                SustainedSystem::Nats | SustainedSystem::NatsSync if NatsCluster::binary().is_none() => {
+                ComparedSystem::Baseline if self.baseline.is_none() => "--baseline FILE",
+                ComparedSystem::Mosquitto if !MosquittoBroker::is_installed() => "/usr/sbin/mosquitto",
+                ComparedSystem::Nats | ComparedSystem::NatsSync if NatsCluster::binary().is_none() => {
                     "nats-server 2.10 or newer"
                 }
                 _ => {
@@ -128,22 +128,21 @@ impl<'a> SystemLauncher<'a> {
         systems
     }
 
-    pub fn start(&self, system: SustainedSystem) -> Result<RunningSystem, HarnessError> {
+    pub fn start(&self, system: ComparedSystem) -> Result<RunningSystem, HarnessError> {
         let launcher = match (system, self.baseline) {
-            (SustainedSystem::Mosquitto, _) => {
+            (ComparedSystem::Mosquitto, _) => {
                 return MosquittoBroker::start(self.interrupt).map(RunningSystem::Mosquitto)
             }
-            (SustainedSystem::Nats | SustainedSystem::NatsSync, _) => {
+            (ComparedSystem::Nats | ComparedSystem::NatsSync, _) => {
                 let parent = self.args.dir.clone().unwrap_or_else(std::env::temp_dir);
-                let (base_port, syncs_always) = (self.current.free_base_port(3)?, system == SustainedSystem::NatsSync);
+                let (base_port, syncs_always) = (self.current.free_base_port(3)?, system == ComparedSystem::NatsSync);
                 return NatsCluster::start(&parent, base_port, syncs_always, self.interrupt).map(RunningSystem::Nats);
             }
-            (SustainedSystem::Baseline, Some(baseline)) => baseline,
+            (ComparedSystem::Baseline, Some(baseline)) => baseline,
             _ => self.current,
         };
-        let encryption =
-            (system == SustainedSystem::Encryption).then(|| ("HOLDFAST_STORAGE_ENCRYPTION", "true".into()));
-        let (archive, env) = (system == SustainedSystem::Archive, Vec::from_iter(encryption));
+        let encryption = (system == ComparedSystem::Encryption).then(|| ("HOLDFAST_STORAGE_ENCRYPTION", "true".into()));
+        let (archive, env) = (system == ComparedSystem::Archive, Vec::from_iter(encryption));
         let cluster = LocalCluster::up(
             launcher,
             LocalClusterOptions {
