@@ -43,7 +43,7 @@ pub struct CostArgs {
     /// Length of the forecast (1..120)
     #[arg(long, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=120))]
     months: u32,
-    /// Output of `holdfast bench --section capacity --output json` [default: a reference machine]
+    /// Output of `holdfast bench --section fleet --section capacity --output json` [default: a reference machine]
     #[arg(long, value_name = "FILE", value_parser = value_parsers::path())]
     bench: Option<PathBuf>,
     /// Price list [default: the built-in one]
@@ -180,7 +180,7 @@ fn read_machine(file: Option<&Path>, warnings: &mut Vec<String>) -> Result<Machi
                 format!("failed to read the benchmark {}", file.display()),
             )
             .because(reason)
-            .advise("create it with `holdfast bench --section capacity --output json`")
+            .advise("create it with `holdfast bench --section fleet --section capacity --output json`")
         })
 }
 

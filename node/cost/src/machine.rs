@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::sizing::CONNECTED_DEVICE_BYTES_PER_NODE;
+
 /// The names under which the benchmark reports the values of a [`MachineProfile`].
 pub mod measures {
     /// Each load has the measures `capacity, LOAD: rate`, `CPU` and `memory`. The last load is the maximum.
@@ -11,6 +13,13 @@ pub mod measures {
     /// The size of the measured messages, and the number of devices that send them.
     pub const PAYLOAD_BYTES: u32 = 256;
     pub const DEVICES: u32 = 1_000;
+
+    /// The section `fleet` reports `fleet, LOAD, EXPIRY: QUANTITY`, where the load is a rate or `maximum`.
+    pub const EXPIRY_BY_AGE: &str = "expiry by age";
+    pub const FLEET_THROUGHPUT: &str = "throughput";
+    pub const FLEET_CPU: &str = "server CPU";
+    pub const FLEET_MEMORY: &str = "memory";
+    pub const FLEET_DEVICES: &str = "fleet: connected devices";
 
     pub fn of_load(load: &str, quantity: &str) -> String {
         format!("capacity, {load}: {quantity}")
@@ -28,7 +37,7 @@ pub struct LoadPoint {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct MachineProfile {
-    /// From idle to the maximum rate with one message in flight per device.
+    /// From idle to the maximum rate. Memory includes [`measures::DEVICES`] connected devices.
     pub(crate) loads: Vec<LoadPoint>,
     pub(crate) telemetry_row_bytes: f64,
     pub(crate) feed_row_bytes: f64,
@@ -44,6 +53,46 @@ struct BenchMedian {
     name: String,
     who: String,
     median: f64,
+}
+
+impl BenchFile {
+    fn has_section(&self, section: &str) -> bool {
+        self.measures.iter().any(|it| it.name.starts_with(section))
+    }
+
+    fn median(&self, name: &str, min: f64) -> Result<f64, String> {
+        match self.measures.iter().find(|it| it.name.ends_with(name)) {
+            Some(it) if (min..1e12).contains(&it.median) => Ok(it.median),
+            Some(it) => Err(format!("the measure {:?} is out of range", it.name)),
+            None => Err(format!("the measure {name:?} is missing")),
+        }
+    }
+
+    /// The loads of the section `fleet` while messages expire by age, rising to its maximum.
+    fn fleet_loads(&self) -> Result<Vec<LoadPoint>, String> {
+        let extra_devices = self.median(measures::FLEET_DEVICES, 1.0)? - f64::from(measures::DEVICES);
+        let suffix = |quantity: &str| format!(", {}: {quantity}", measures::EXPIRY_BY_AGE);
+        let point = |load: &str| -> Result<LoadPoint, String> {
+            let value = |quantity: &str| self.median(&format!("{load}{}", suffix(quantity)), 0.001);
+            let messages_per_sec = value(measures::FLEET_THROUGHPUT)?;
+            Ok(LoadPoint {
+                messages_per_sec,
+                cpu_cores: messages_per_sec * value(measures::FLEET_CPU)? / 1e6,
+                memory_bytes_per_node: value(measures::FLEET_MEMORY)? - extra_devices * CONNECTED_DEVICE_BYTES_PER_NODE,
+            })
+        };
+        let maximum = point("fleet, maximum")?;
+        let throughput = suffix(measures::FLEET_THROUGHPUT);
+        let names = self
+            .measures
+            .iter()
+            .filter_map(|it| it.name.strip_suffix(throughput.as_str()));
+        let mut loads = names.map(point).collect::<Result<Vec<_>, _>>()?;
+        loads.retain(|load| load.messages_per_sec < maximum.messages_per_sec);
+        loads.sort_by(|a, b| a.messages_per_sec.total_cmp(&b.messages_per_sec));
+        loads.push(maximum);
+        Ok(loads)
+    }
 }
 
 impl MachineProfile {
@@ -69,17 +118,38 @@ impl MachineProfile {
         }
     }
 
-    /// With only the section `ingest`, the reference machine is scaled to its speed.
+    /// The section `fleet` provides the loads from its lowest rate up, and `capacity` the lighter loads and the disk
+    /// space. With only the section `ingest`, the reference machine is scaled to its speed.
+    ///
+    /// # Errors
+    /// The text is not a report with one of these sections, or a section is incomplete.
     pub fn from_bench(json: &str, warnings: &mut Vec<String>) -> Result<Self, String> {
-        let file: BenchFile = serde_json::from_str(json).map_err(|error| error.to_string())?;
-        let ours = file.measures.iter().filter(|it| it.who == "holdfast");
-        let median = |name: &str, min: f64| match ours.clone().find(|it| it.name.ends_with(name)) {
-            Some(it) if (min..1e12).contains(&it.median) => Ok(it.median),
-            Some(it) => Err(format!("the measure {:?} is out of range", it.name)),
-            None => Err(format!("the measure {name:?} is missing")),
+        let mut file: BenchFile = serde_json::from_str(json).map_err(|error| error.to_string())?;
+        file.measures.retain(|it| it.who == "holdfast");
+        if !file.has_section(measures::FLEET_DEVICES) {
+            return Self::without_fleet(&file, warnings);
+        }
+        let fleet = file.fleet_loads()?;
+        let mut profile = if file.has_section("capacity") {
+            Self::without_fleet(&file, warnings)?
+        } else {
+            warnings.push(
+                "the benchmark lacks the section capacity, so light loads and disk are those of a reference machine"
+                    .to_owned(),
+            );
+            Self::reference()
         };
-        let has_capacity = ours.clone().any(|it| it.name.starts_with("capacity"));
-        if let (false, Ok(ms_per_1k)) = (has_capacity, median("devices, window 1: server CPU", 0.001)) {
+        let lowest = fleet[0];
+        profile
+            .loads
+            .retain(|load| load.messages_per_sec < lowest.messages_per_sec && load.cpu_cores < lowest.cpu_cores);
+        profile.loads.extend(fleet);
+        Ok(profile)
+    }
+
+    fn without_fleet(file: &BenchFile, warnings: &mut Vec<String>) -> Result<Self, String> {
+        let has_capacity = file.has_section("capacity");
+        if let (false, Ok(ms_per_1k)) = (has_capacity, file.median("devices, window 1: server CPU", 0.001)) {
             warnings.push(
                 "the benchmark lacks the section capacity, so memory and disk are those of a reference machine"
                     .to_owned(),
@@ -95,7 +165,7 @@ impl MachineProfile {
         let mut loads = Vec::<LoadPoint>::new();
         for load in measures::LOADS {
             let value = |quantity, min| {
-                median(
+                file.median(
                     &measures::of_load(load, quantity),
                     if loads.is_empty() { 0.0 } else { min },
                 )
@@ -111,8 +181,8 @@ impl MachineProfile {
         }
         Ok(Self {
             loads,
-            telemetry_row_bytes: median(measures::TELEMETRY_ROW, 0.0)?,
-            feed_row_bytes: median(measures::FEED_ROW, 0.0)?,
+            telemetry_row_bytes: file.median(measures::TELEMETRY_ROW, 0.0)?,
+            feed_row_bytes: file.median(measures::FEED_ROW, 0.0)?,
         })
     }
 

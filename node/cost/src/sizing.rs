@@ -17,6 +17,8 @@ const BUFFER_BYTES_MAX: f64 = 1.3 * GB;
 const TLS_CONNECTION_BYTES: f64 = 21e3;
 const CONNECTION_BYTES: f64 = 12e3;
 const ACTIVE_DEVICE_BYTES: f64 = 1.5e3;
+/// In the benchmark's cluster of three nodes.
+pub const CONNECTED_DEVICE_BYTES_PER_NODE: f64 = (CONNECTION_BYTES + ACTIVE_DEVICE_BYTES) / REPLICAS;
 /// The defaults of `limits.passivate_after` and `feed.retention`.
 const ACTIVE_SECS: f64 = 300.0;
 const FEED_SECS: f64 = DAY_SECS;
@@ -101,7 +103,7 @@ impl SizingModel<'_> {
         let nodes = (highest.ceil() + 1.0).max(REPLICAS);
 
         let expected = machine.at_rate(rate * REPLICAS / nodes);
-        let measured_bytes = f64::from(measures::DEVICES) * (CONNECTION_BYTES + ACTIVE_DEVICE_BYTES) / REPLICAS;
+        let measured_bytes = f64::from(measures::DEVICES) * CONNECTED_DEVICE_BYTES_PER_NODE;
         ClusterSize {
             nodes: nodes as u64,
             limit,

@@ -104,6 +104,29 @@ fn a_cluster_carries_its_load_with_one_node_down() {
 }
 
 #[test]
+fn a_fleet_report_is_used_up_to_its_maximum_with_expiry() {
+    let read = |maximum: f64| {
+        let row = |name: &str, median: f64| serde_json::json!({ "name": name, "who": "holdfast", "median": median });
+        let mut rows = vec![row(measures::FLEET_DEVICES, 10_000.0)];
+        for (load, rate, cpu_us) in [
+            ("1000 msg/s, no expiry", 1_000.0, 400.0),
+            ("1000 msg/s, expiry by age", 1_000.0, 500.0),
+            ("5000 msg/s, expiry by age", 4_500.0, 200.0),
+            ("maximum, expiry by age", maximum, 250.0),
+        ] {
+            for (quantity, median) in [("throughput", rate), ("server CPU", cpu_us), ("memory", 2e8)] {
+                rows.push(row(&format!("fleet, {load}: {quantity}"), median));
+            }
+        }
+        MachineProfile::from_bench(&serde_json::json!({ "measures": rows }).to_string(), &mut Vec::new())
+    };
+    let loads = read(4_000.0).unwrap().loads;
+    let points: Vec<_> = loads.iter().map(|it| (it.messages_per_sec, it.cpu_cores)).collect();
+    assert!(points.ends_with(&[(1_000.0, 0.5), (4_000.0, 1.0)]), "{points:?}");
+    assert!(read(0.0).is_err(), "no rate was sustained");
+}
+
+#[test]
 fn the_count_limit_ends_the_retention_of_fast_devices() {
     let bytes = |days: f64| forecast(fleet(10.0, 1e6), days * DAY_SECS).months[0].size.data_bytes;
     assert!(bytes(9.0) < bytes(11.0) && bytes(11.0) == bytes(30.0));
