@@ -83,5 +83,15 @@ def benchmark(stamp: Stamp, _: Stamp) -> None:
     assert "nothing is stored" in ElementTree.parse(chart).getroot().itertext()
 
 
+def fleet_benchmark(stamp: Stamp, _: Stamp) -> None:
+    stamp.directory.mkdir()
+    command = ["bench", "--section", "fleet", "--fleet-parts", "load", "--fleet-devices", "20", "--fleet-rates", "100"]
+    command += ["--fleet-expiry", "count", "--fleet-retention", "1s", "--fleet-duration", "2s", "--warm-up", "1s"]
+    command += ["--repetitions", "1", "--compare", "none", "--output", "json"]
+    measures = {it["name"]: it["median"] for it in json.loads(stamp.run(*command))["measures"]}
+    for metric in ("throughput", "server CPU", "p99", "memory", "state store"):
+        assert measures[f"fleet, 100 msg/s, expiry by count: {metric}"] > 0
+
+
 if __name__ == "__main__":
-    run_scenario([stored_once, compressed_log, benchmark], sys.argv[1:])
+    run_scenario([stored_once, compressed_log, benchmark, fleet_benchmark], sys.argv[1:])

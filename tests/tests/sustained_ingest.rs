@@ -16,3 +16,8 @@ fn compressed_entries_are_replayed_after_a_crash() {
 fn the_benchmark_reports_each_system_and_draws_a_chart() {
     run_script("HOLDFAST_PYTHON", "sustained_ingest.py", "benchmark");
 }
+
+#[test]
+fn the_fleet_benchmark_measures_while_messages_expire() {
+    run_script("HOLDFAST_PYTHON", "sustained_ingest.py", "fleet_benchmark");
+}

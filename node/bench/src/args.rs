@@ -7,6 +7,7 @@ use chaos::harness::parse_duration;
 use chaos::local_cluster::LocalClusterOptions;
 use clap::{Args, ValueEnum};
 
+use crate::fleet_section::FleetSectionArgs;
 use crate::systems::ComparedSystem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -18,6 +19,9 @@ pub enum BenchSection {
     /// CPU and disk writes per message over a minute, compared with an earlier release, Mosquitto and NATS JetStream;
     /// takes up to 25 minutes per repetition and runs only if selected
     Sustained,
+    /// Many devices that each send rarely while messages expire, compared with an earlier release, Mosquitto and NATS
+    /// JetStream; takes up to an hour per repetition and runs only if selected
+    Fleet,
     /// Round trips of method calls
     Methods,
     /// Two and five times the cluster's capacity: goodput, rejections, latency, memory, recovery
@@ -108,10 +112,10 @@ pub struct BenchArgs {
     /// Duration of each throughput measurement in `sustained`
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub sustained_duration: Duration,
-    /// System to compare with in `sustained`; may be repeated [default: all that are installed]
+    /// System to compare with in `sustained` and `fleet`; may be repeated [default: all that are installed]
     #[arg(long, value_name = "SYSTEM", value_enum)]
     pub compare: Vec<ComparedSystem>,
-    /// The holdfast binary of an earlier release, to compare with in `sustained`
+    /// The holdfast binary of an earlier release, to compare with in `sustained` and `fleet`
     #[arg(long, value_name = "FILE", required_if_eq("compare", "baseline"))]
     pub baseline: Option<PathBuf>,
     /// Write the results of `sustained` as an SVG chart
@@ -156,6 +160,8 @@ pub struct BenchArgs {
     /// Messages to archive and query for `sql`
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub sql_rows: u32,
+    #[command(flatten)]
+    pub fleet_section: Box<FleetSectionArgs>,
 }
 
 impl BenchArgs {
@@ -165,6 +171,7 @@ impl BenchArgs {
                 section,
                 BenchSection::Scale
                     | BenchSection::Sustained
+                    | BenchSection::Fleet
                     | BenchSection::Nodes
                     | BenchSection::Edge
                     | BenchSection::Capacity

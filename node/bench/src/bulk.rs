@@ -16,8 +16,20 @@ const PRECONDITION_FAILED: u16 = 412;
 
 /// Registers `{prefix}-1` to `{prefix}-{count}` over HTTP, spread over all nodes.
 pub fn register(cluster: &LocalCluster, prefix: &str, count: u32, interrupt: &Interrupt) -> Result<(), HarnessError> {
+    register_with(cluster, prefix, count, interrupt, |_| DeviceUpdateBody::default())
+}
+
+/// Like [`register`], with the settings that `body_of` returns for each number.
+pub fn register_with(
+    cluster: &LocalCluster,
+    prefix: &str,
+    count: u32,
+    interrupt: &Interrupt,
+    body_of: impl Fn(u32) -> DeviceUpdateBody,
+) -> Result<(), HarnessError> {
     send_each(cluster, count, interrupt, async |client, number| {
-        let (id, body) = (format!("{prefix}-{number}"), DeviceUpdateBody::default());
+        let id = format!("{prefix}-{number}");
+        let body = body_of(number);
         match client.create_device(&id, &body).await {
             // An earlier attempt with an unknown outcome has created the device.
             Err(error) if error.status() == Some(PRECONDITION_FAILED) => Ok(()),

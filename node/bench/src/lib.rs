@@ -18,6 +18,7 @@ mod edge;
 mod encryption;
 mod failover;
 mod fleet;
+mod fleet_section;
 mod idle;
 mod ingest;
 mod kafka_consumer;
@@ -114,6 +115,7 @@ enum SectionRunner {
 const SECTIONS: &[(BenchSection, SectionRunner)] = &[
     (BenchSection::Ingest, Cluster(ingest::measure)),
     (BenchSection::Sustained, Launcher(sustained::measure)),
+    (BenchSection::Fleet, Launcher(fleet_section::measure)),
     (BenchSection::Twin, Cluster(twin::measure)),
     (BenchSection::Methods, Cluster(methods::measure)),
     (BenchSection::Overload, Cluster(overload::measure)),

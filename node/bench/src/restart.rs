@@ -34,11 +34,7 @@ pub fn measure(
     bulk::register(&cluster, "reg", args.restart_devices, interrupt)?;
     let stored = fill(&cluster, args.restart_bytes, interrupt)?;
     log_progress(&format!("restart: kill -9 of all nodes with {stored} messages stored"));
-    for process in cluster.processes()? {
-        process.kill().map_err(|e| HarnessError::new("killing the nodes", e))?;
-    }
-    let started = Instant::now();
-    cluster.start_all()?;
+    let started = kill_and_start(&mut cluster)?;
     let led = started.elapsed().as_secs_f64();
     let wrote = first_writes(&cluster, started, interrupt)?;
     let label = format!(
@@ -49,6 +45,16 @@ pub fn measure(
     report.add(format!("{label}: every shard has a leader"), "s", &[led]);
     report.add(format!("{label}: a write acknowledged in every shard"), "s", &[wrote]);
     Ok(())
+}
+
+/// Kills and starts all nodes, and waits until every shard has a leader. Returns when the nodes were started.
+pub fn kill_and_start(cluster: &mut LocalCluster) -> Result<Instant, HarnessError> {
+    for process in cluster.processes()? {
+        process.kill().map_err(|e| HarnessError::new("killing the nodes", e))?;
+    }
+    let started = Instant::now();
+    cluster.start_all()?;
+    Ok(started)
 }
 
 /// Stores at least `bytes` of telemetry and returns the number of acknowledged messages.

@@ -9,7 +9,7 @@ use chaos::local_cluster::LocalCluster;
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
 use crate::report::BenchReport;
 use crate::sampling::{CpuWindow, DRAIN};
-use crate::{bulk, log_progress, BenchArgs};
+use crate::{bulk, log_progress, restart, BenchArgs};
 
 /// Registered devices in the baseline cluster.
 const FEW: u32 = 1_000;
@@ -56,11 +56,7 @@ pub fn measure(
         .add_ratio("scale: cost per message, many / few devices", &many, &few)
         .at_most(COST_RATIO_MAX);
     log_progress("scale: kill -9 of all nodes");
-    for process in cluster.processes()? {
-        process.kill().map_err(|e| HarnessError::new("killing the nodes", e))?;
-    }
-    let started = Instant::now();
-    cluster.start_all()?;
+    let started = restart::kill_and_start(&mut cluster)?;
     let name = format!(
         "scale: restart with {} registered, every shard has a leader",
         args.scale_devices

@@ -1,5 +1,6 @@
 //! The systems that the benchmark compares, and how each is started.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use clap::ValueEnum;
 use crate::fleet::{BenchLoad, BenchPayload, FleetSpec};
 use crate::mosquitto::MosquittoBroker;
 use crate::nats::NatsCluster;
-use crate::report::BenchReport;
-use crate::{archive, BenchArgs};
+use crate::report::{BenchReport, MeasuredSystem};
+use crate::{archive, log_progress, BenchArgs};
 
 /// A slow server must not be sent its full windows again.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -49,6 +50,37 @@ impl ComparedSystem {
             Self::Mosquitto => "Mosquitto",
             Self::Nats => "NATS JetStream",
             Self::NatsSync => "NATS JetStream, sync always",
+        }
+    }
+
+    pub fn is_holdfast(self) -> bool {
+        !matches!(self, Self::Mosquitto | Self::Nats | Self::NatsSync)
+    }
+
+    /// The column and the name under which a metric of this system is reported.
+    pub fn row(self, metric: String) -> (MeasuredSystem, String) {
+        match self {
+            Self::Holdfast => (MeasuredSystem::Holdfast, metric),
+            Self::Mosquitto => (MeasuredSystem::Mosquitto, metric),
+            _ => (MeasuredSystem::Other, format!("{metric}, {}", self.name())),
+        }
+    }
+
+    /// Turns a failed run into a note, unless it was a run of this build.
+    pub fn tolerate_failure<T>(
+        self,
+        run: &str,
+        result: Result<T, HarnessError>,
+        report: &mut BenchReport,
+    ) -> Result<Option<T>, HarnessError> {
+        match result {
+            Err(HarnessError::Failed(reason)) if self != Self::Holdfast => {
+                let note = format!("{run} failed: {reason}");
+                log_progress(&note);
+                report.note(note);
+                Ok(None)
+            }
+            result => result.map(Some),
         }
     }
 
@@ -102,12 +134,17 @@ impl<'a> SystemLauncher<'a> {
     }
 
     /// The selected systems that can run here. Notes the guarantee of each, or why it is missing.
-    pub fn available(&self, report: &mut BenchReport) -> Vec<ComparedSystem> {
+    pub fn available(
+        &self,
+        report: &mut BenchReport,
+        is_in_section: impl Fn(ComparedSystem) -> bool,
+    ) -> Vec<ComparedSystem> {
         if self.baseline.is_some_and(ClusterLauncher::is_development_build) {
             report.warn_of_development_build("the baseline");
         }
         let selected = &self.args.compare;
         let mut systems = ComparedSystem::value_variants().to_vec();
+        systems.retain(|system| is_in_section(*system));
         systems
             .retain(|system| *system == ComparedSystem::Holdfast || selected.is_empty() || selected.contains(system));
         systems.retain(|system| {
@@ -128,34 +165,39 @@ impl<'a> SystemLauncher<'a> {
         systems
     }
 
-    pub fn start(&self, system: ComparedSystem) -> Result<RunningSystem, HarnessError> {
-        let launcher = match (system, self.baseline) {
-            (ComparedSystem::Mosquitto, _) => {
-                return MosquittoBroker::start(self.interrupt).map(RunningSystem::Mosquitto)
-            }
-            (ComparedSystem::Nats | ComparedSystem::NatsSync, _) => {
+    /// `plan` applies only to Holdfast.
+    pub fn start(&self, system: ComparedSystem, plan: LocalClusterOptions) -> Result<RunningSystem, HarnessError> {
+        match system {
+            ComparedSystem::Mosquitto => MosquittoBroker::start(self.interrupt).map(RunningSystem::Mosquitto),
+            ComparedSystem::Nats | ComparedSystem::NatsSync => {
                 let parent = self.args.dir.clone().unwrap_or_else(std::env::temp_dir);
-                let (base_port, syncs_always) = (self.current.free_base_port(3)?, system == ComparedSystem::NatsSync);
-                return NatsCluster::start(&parent, base_port, syncs_always, self.interrupt).map(RunningSystem::Nats);
+                let base_port = self.current.free_base_port(3)?;
+                let syncs_always = system == ComparedSystem::NatsSync;
+                NatsCluster::start(&parent, base_port, syncs_always, self.interrupt).map(RunningSystem::Nats)
             }
+            _ => Ok(RunningSystem::Holdfast(Box::new(self.start_cluster(system, plan)?))),
+        }
+    }
+
+    /// Starts one of the Holdfast systems.
+    pub fn start_cluster(
+        &self,
+        system: ComparedSystem,
+        mut plan: LocalClusterOptions,
+    ) -> Result<LocalCluster, HarnessError> {
+        let launcher: &'static dyn ClusterLauncher = match (system, self.baseline) {
             (ComparedSystem::Baseline, Some(baseline)) => baseline,
             _ => self.current,
         };
-        let encryption = (system == ComparedSystem::Encryption).then(|| ("HOLDFAST_STORAGE_ENCRYPTION", "true".into()));
-        let (archive, env) = (system == ComparedSystem::Archive, Vec::from_iter(encryption));
-        let cluster = LocalCluster::up(
-            launcher,
-            LocalClusterOptions {
-                archive,
-                env,
-                ..self.args.plan()
-            },
-            self.interrupt,
-        )?;
+        if system == ComparedSystem::Encryption {
+            plan.env.push(("HOLDFAST_STORAGE_ENCRYPTION", "true".into()));
+        }
+        let archive = system == ComparedSystem::Archive;
+        let cluster = LocalCluster::up(launcher, LocalClusterOptions { archive, ..plan }, self.interrupt)?;
         if archive && !cluster.file.archive {
             Err(HarnessError::Failed("holdfast-worker is not installed".into()))
         } else {
-            Ok(RunningSystem::Holdfast(Box::new(cluster)))
+            Ok(cluster)
         }
     }
 }
@@ -176,6 +218,14 @@ impl RunningSystem {
         }
     }
 
+    pub fn endpoints(&self) -> Vec<SocketAddr> {
+        match self {
+            Self::Holdfast(cluster) => cluster.mqtt(),
+            Self::Mosquitto(broker) => vec![broker.address],
+            Self::Nats(cluster) => cluster.endpoints.clone(),
+        }
+    }
+
     /// All systems get MQTT 3.1.1, because NATS supports no other version.
     pub fn fleet(&self, args: &BenchArgs, payload: BenchPayload, load: BenchLoad) -> FleetSpec {
         let mut fleet = FleetSpec {
@@ -185,14 +235,10 @@ impl RunningSystem {
             uses_mqtt5: false,
             threads: args.threads,
             ack_timeout: CLIENT_TIMEOUT,
-            ..FleetSpec::new(Vec::new(), "bench", args.devices, load)
+            ..FleetSpec::new(self.endpoints(), "bench", args.devices, load)
         };
-        match self {
-            Self::Holdfast(cluster) => fleet.endpoints = cluster.mqtt(),
-            Self::Mosquitto(broker) => fleet.endpoints = vec![broker.address],
-            Self::Nats(cluster) => {
-                (fleet.endpoints, fleet.connect_rate) = (cluster.endpoints.clone(), NATS_CONNECT_RATE)
-            }
+        if matches!(self, Self::Nats(_)) {
+            fleet.connect_rate = NATS_CONNECT_RATE;
         }
         fleet
     }

@@ -11,7 +11,7 @@ use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
 use node_formats::numbers::LatencyPercentiles;
 
 use crate::fleet::{BenchFleet, BenchLoad, BenchPayload};
-use crate::report::{BenchReport, MeasuredSystem, SampleSummary};
+use crate::report::{BenchReport, SampleSummary};
 use crate::systems::{ComparedSystem, SystemLauncher};
 use crate::{log_progress, workers, BenchArgs};
 
@@ -65,7 +65,8 @@ pub fn measure(
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
     let launcher = SystemLauncher::new(args, launcher, interrupt)?;
-    let (mut systems, mut results) = (launcher.available(report), Vec::new());
+    let mut systems = launcher.available(report, |_| true);
+    let mut results = Vec::new();
     let is_development_build = report.development_build;
     let save_chart = |results: &[_]| match &args.chart {
         Some(file) => std::fs::write(file, chart::render(args, results, is_development_build))
@@ -106,17 +107,13 @@ fn measure_maximum(
                 system.name(),
                 args.repetitions
             );
-            let values = match sample(launcher, system, (workload.payload, load), args.sustained_duration) {
-                Ok((values @ [rate, cpu, bytes], _)) => {
+            let result = sample(launcher, system, (workload.payload, load), args.sustained_duration);
+            let values = match system.tolerate_failure(&name, result, report)? {
+                Some((values @ [rate, cpu, bytes], _)) => {
                     log_progress(&format!("{name}: {rate:.0} msg/s, {cpu:.1} ms/1k, {bytes:.0} B/msg"));
                     values
                 }
-                Err(HarnessError::Failed(reason)) if system != ComparedSystem::Holdfast => {
-                    log_progress(&format!("{name} failed: {reason}"));
-                    report.note(format!("{name} failed: {reason}"));
-                    [f64::NAN; 3]
-                }
-                Err(error) => return Err(error),
+                None => [f64::NAN; 3],
             };
             for (samples, value) in samples.entry(system).or_default().iter_mut().zip(values) {
                 samples.push(value);
@@ -130,11 +127,7 @@ fn add_results(report: &mut BenchReport, workload: &SustainedWorkload, samples: 
     for (index, (metric, unit, _)) in METRICS.into_iter().enumerate() {
         let name = format!("sustained, {}: {metric}", workload.name);
         for (system, values) in samples {
-            let (who, name) = match system {
-                ComparedSystem::Holdfast => (MeasuredSystem::Holdfast, name.clone()),
-                ComparedSystem::Mosquitto => (MeasuredSystem::Mosquitto, name.clone()),
-                _ => (MeasuredSystem::Other, format!("{name}, {}", system.name())),
-            };
+            let (who, name) = system.row(name.clone());
             report.add_for(who, name, unit, &values[index]);
         }
         if let Some(baseline) = samples.get(&ComparedSystem::Baseline) {
@@ -193,7 +186,7 @@ fn sample(
     (payload, load): (BenchPayload, BenchLoad),
     duration: Duration,
 ) -> Result<([f64; 3], LatencyPercentiles), HarnessError> {
-    let server = launcher.start(system)?;
+    let server = launcher.start(system, launcher.args.plan())?;
     let processes = server.processes()?;
     let usage = || {
         [
