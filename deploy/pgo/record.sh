@@ -35,6 +35,12 @@ run_scenario mixed
 sleep 40 # An idle cluster.
 "$holdfast" cluster down --dir "$cluster"
 
+cluster=$work/expiring
+HOLDFAST_RETENTION_TELEMETRY_AGE=20s LLVM_PROFILE_FILE=$work/raw/%p.profraw \
+  "$holdfast" cluster up --dir "$cluster" --detach --no-archive --shards 64
+run_scenario fleet
+"$holdfast" cluster down --dir "$cluster"
+
 # In the text format, a function is a paragraph that lists its counters on separate lines.
 "$profdata" merge --sparse --text "$work/raw" -o - | awk -v min=$count_min '
   BEGIN { RS = ""; FS = "\n"; ORS = "\n\n" }
