@@ -79,7 +79,7 @@ pub enum BenchSection {
          holdfast bench --section restart --restart-devices 200000 --restart-bytes 5GB\n  holdfast bench --section \
          scale --scale-devices 1000000 --scale-connected 18000\n\n\
          Takes about twenty minutes with the defaults. Mosquitto is measured where /usr/sbin/mosquitto is \
-         installed, NATS where nats-server 2.10 or newer is on the PATH, and DuckDB where python3 can import it."
+         installed, NATS where nats-server 2.9 or newer is on the PATH, and DuckDB where python3 can import it."
 )]
 pub struct BenchArgs {
     /// Section to run; may be repeated [default: all but those that run only if selected]

@@ -13,8 +13,9 @@ use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimMqttVersion};
 use tempfile::TempDir;
 
+const VERSION_MIN: (u32, u32) = (2, 9);
 /// The first version with `sync_interval`.
-const VERSION_MIN: (u32, u32) = (2, 10);
+const SYNC_VERSION_MIN: (u32, u32) = (2, 10);
 const START_DEADLINE: Duration = Duration::from_secs(60);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -26,10 +27,11 @@ pub struct NatsCluster {
 
 impl NatsCluster {
     /// An installed server that is new enough.
-    pub fn binary() -> Option<&'static str> {
+    pub fn binary(syncs_always: bool) -> Option<&'static str> {
+        let minimum = if syncs_always { SYNC_VERSION_MIN } else { VERSION_MIN };
         ["nats-server", "/usr/sbin/nats-server"].into_iter().find(|binary| {
             let output = Command::new(binary).arg("--version").output();
-            output.is_ok_and(|output| version(&String::from_utf8_lossy(&output.stdout)) >= Some(VERSION_MIN))
+            output.is_ok_and(|output| version(&String::from_utf8_lossy(&output.stdout)) >= Some(minimum))
         })
     }
 
@@ -41,7 +43,7 @@ impl NatsCluster {
         interrupt: &Interrupt,
     ) -> Result<Self, HarnessError> {
         let failed = |error: io::Error| HarnessError::new("failed to start nats-server", error);
-        let binary = Self::binary().ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
+        let binary = Self::binary(syncs_always).ok_or_else(|| failed(io::ErrorKind::NotFound.into()))?;
         let dir = tempfile::Builder::new()
             .prefix("holdfast-")
             .tempdir_in(parent)
@@ -99,7 +101,8 @@ impl NatsCluster {
             ..SimConnectOptions::new("subscriber", 0)
         };
         let mut client = SimMqttClient::open(self.endpoints[0], SimMqttVersion::V311, &options).await?;
-        client.subscribe_and_wait("#").await
+        // In version 2.9, `#` also matches the server's own events.
+        client.subscribe_and_wait("devices/#").await
     }
 }
 
@@ -119,7 +122,7 @@ mod tests {
             ("nats-server: v2.9.10\n", false),
             ("", false),
         ] {
-            assert_eq!(version(output) >= Some(VERSION_MIN), is_supported, "{output}");
+            assert_eq!(version(output) >= Some(SYNC_VERSION_MIN), is_supported, "{output}");
         }
     }
 }

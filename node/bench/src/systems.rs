@@ -151,9 +151,8 @@ impl<'a> SystemLauncher<'a> {
             let missing = match system {
                 ComparedSystem::Baseline if self.baseline.is_none() => "--baseline FILE",
                 ComparedSystem::Mosquitto if !MosquittoBroker::is_installed() => "/usr/sbin/mosquitto",
-                ComparedSystem::Nats | ComparedSystem::NatsSync if NatsCluster::binary().is_none() => {
-                    "nats-server 2.10 or newer"
-                }
+                ComparedSystem::Nats if NatsCluster::binary(false).is_none() => "nats-server 2.9 or newer",
+                ComparedSystem::NatsSync if NatsCluster::binary(true).is_none() => "nats-server 2.10 or newer",
                 _ => {
                     report.note(format!("{}, durability: {}", system.name(), system.durability()));
                     return true;
