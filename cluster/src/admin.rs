@@ -44,8 +44,8 @@ pub use tokens::{
 
 use crate::audit::{AuditContext, AuditEvent, AuditRecordKind};
 use crate::catalog::{
-    write_catalog, AccessControl, Catalog, CatalogCommand, DefinitionChange, Definitions, ErasureChange, ImageChange,
-    ImageRegistry, JobRegistry, PolicyChange, TenantChange, TenantRecord, Tenants,
+    write_catalog, AccessControl, Catalog, CatalogCommand, CatalogLimits, DefinitionChange, Definitions, ErasureChange,
+    ImageChange, ImageRegistry, JobRegistry, PolicyChange, TenantChange, TenantRecord, Tenants,
 };
 use crate::one_of::one_of;
 use crate::raft::group::{ProposeError, RaftGroup};
@@ -291,6 +291,10 @@ impl CatalogAdmin {
             leader: None,
         };
         self.group.get().cloned().ok_or(unknown)
+    }
+
+    fn limits(&self) -> CatalogLimits {
+        CatalogLimits::at(*self.level.borrow())
     }
 
     pub fn current_catalog(&self) -> Arc<Catalog> {

@@ -117,6 +117,8 @@ impl Level {
     pub const PROGRESS_REPORTS: Self = Self(3);
     /// Nodes send each other the cutoffs of retention by size.
     pub const SIZE_RETENTION: Self = Self(3);
+    /// Each API token and enrollment group has its own row, and the cluster-wide limits of the catalog are higher.
+    pub const CREDENTIAL_ROWS: Self = Self(3);
     /// The catalog removes a definition only if it has a given revision.
     pub const CONDITIONAL_REMOVAL: Self = Self(3);
     /// The highest level that this binary supports.

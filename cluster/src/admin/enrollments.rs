@@ -4,7 +4,7 @@ use actors::id::TenantId;
 use serde::{Deserialize, Serialize};
 
 use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
-use crate::catalog::enrollment::{GROUPS_MAX, GROUPS_TOTAL_MAX};
+use crate::catalog::enrollment::GROUPS_MAX;
 use crate::catalog::{CatalogCommand, EnrollmentGroup};
 
 /// Enrollment groups with their ids.
@@ -33,12 +33,6 @@ impl AdminRequest for PutEnrollment {
             .check(&id)
             .map_err(|reason| rejected(AdminRejectionKind::Invalid, reason))?;
         (group.created, group.updated) = (admin.clock.now(), admin.clock.now());
-        let key = (tenant, id.clone());
-        let existing = admin
-            .current_catalog()
-            .enrollments
-            .get(&key)
-            .map(|existing| existing.version);
         let command = CatalogCommand::PutEnrollment {
             tenant,
             id: id.clone(),
@@ -48,9 +42,11 @@ impl AdminRequest for PutEnrollment {
         if admin.write(command).await? {
             return admin.enrollments(tenant, Some(id));
         }
-        if existing.is_none() && !admin.current_catalog().has_capacity_for_group(tenant) {
+        let limits = admin.limits();
+        if !admin.current_catalog().has_capacity_for_group(tenant, &id, limits) {
+            let total_max = limits.enrollment_groups_max;
             let reason = format!(
-                "the limit of {GROUPS_MAX} enrollment groups per tenant, or {GROUPS_TOTAL_MAX} per cluster, is \
+                "the limit of {GROUPS_MAX} enrollment groups per tenant, or {total_max} per cluster, is \
                  reached; delete some"
             );
             return Err(rejected(AdminRejectionKind::Conflict, reason));

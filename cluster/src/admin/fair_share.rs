@@ -4,13 +4,12 @@
 //! version apply the log identically.
 
 use actors::id::TenantId;
+use actors::time::Timestamp;
 
 use super::{rejected, AdminError, AdminRejectionKind, AnyAdminRequest, CatalogAdmin};
-use crate::catalog::access::TENANT_TOKENS_TOTAL_MAX;
-use crate::catalog::enrollment::GROUPS_TOTAL_MAX;
 use crate::catalog::images::IMAGES_MAX;
 use crate::catalog::policy::POLICIES_TOTAL_MAX;
-use crate::catalog::{ImageChange, ImageRegistry, PolicyChange, Tenants};
+use crate::catalog::{ApiToken, ApiTokenTable, CatalogLimits, ImageChange, ImageRegistry, PolicyChange, Tenants};
 use crate::quota::{Resource, ShareExceeded, SharedLimit};
 
 impl AnyAdminRequest {
@@ -32,18 +31,13 @@ impl AnyAdminRequest {
         let catalog = admin.current_catalog();
         let checked = match self {
             Self::AddApiToken(add) if !access.tokens.contains_key(&add.id) => {
-                let now = admin.clock.now();
-                let valid = access.tokens.values().filter(|token| token.expires > now);
-                let owners = valid.filter_map(|token| token.tenant);
-                let limit = (Resource::ApiTokens, TENANT_TOKENS_TOTAL_MAX, "the cluster's API tokens");
-                let tenant = add.token.tenant;
-                tenant.map_or(Ok(()), |tenant| check_one_more(&tenants, tenant, limit, owners))
+                check_token_share(&access.tokens, &tenants, &add.token, admin.limits(), admin.clock.now())
             }
             Self::PutEnrollment(put) if !catalog.enrollments.contains_key(&(put.tenant, put.id.clone())) => {
                 let owners = catalog.enrollments.keys().map(|(tenant, _)| *tenant);
                 let limit = (
                     Resource::EnrollmentGroups,
-                    GROUPS_TOTAL_MAX,
+                    admin.limits().enrollment_groups_max,
                     "the cluster's enrollment groups",
                 );
                 check_one_more(&tenants, put.tenant, limit, owners)
@@ -100,6 +94,31 @@ pub fn check_image_share(images: &ImageRegistry, tenants: &Tenants, change: &Ima
     } else {
         Err(ShareExceeded("the storage for firmware images (artifacts.bytes_max)"))
     }
+}
+
+/// Sign-ins and other tokens are counted separately, each against its own limit.
+fn check_token_share(
+    tokens: &ApiTokenTable,
+    tenants: &Tenants,
+    new: &ApiToken,
+    limits: CatalogLimits,
+    now: Timestamp,
+) -> Result<(), ShareExceeded> {
+    let Some(tenant) = new.tenant else { return Ok(()) };
+    let is_sign_in = new.subject().is_some();
+    let (limit, description) = if is_sign_in {
+        (limits.sign_ins_max, "the cluster's sign-ins")
+    } else {
+        (limits.tenant_tokens_max, "the cluster's API tokens")
+    };
+    if SharedLimit::new(limit as u64).is_uncontended(tokens.len() as u64 + 1) {
+        return Ok(());
+    }
+    let valid = tokens
+        .values()
+        .filter(|token| token.expires > now && token.subject().is_some() == is_sign_in);
+    let owners = valid.filter_map(|token| token.tenant);
+    check_one_more(tenants, tenant, (Resource::ApiTokens, limit, description), owners)
 }
 
 /// Checks that the tenant may add one entry. `owners` yields the tenant of each existing entry.

@@ -115,16 +115,16 @@ impl AdminRequest for AddApiToken {
         let reason = match token.tenant {
             _ if token.subject().is_some() => format!(
                 "the limit of {} sign-ins is reached; revoke some, or shorten oidc.session_lifetime",
-                crate::catalog::sign_ins::TOTAL_MAX
+                admin.limits().sign_ins_max
             ),
             Some(_) => format!(
                 "the limit of {} valid tokens per tenant, or {} across all tenants, is reached; revoke some",
                 access::TOKENS_PER_TENANT_MAX,
-                access::TENANT_TOKENS_TOTAL_MAX
+                admin.limits().tenant_tokens_max
             ),
             None => format!(
                 "the limit of {} valid tokens is reached; revoke some",
-                access::TOKENS_MAX
+                admin.limits().tokens_max
             ),
         };
         Err(rejected(AdminRejectionKind::Conflict, reason))

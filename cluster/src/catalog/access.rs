@@ -11,13 +11,10 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::policy::{AccessPolicy, PolicyChange};
+use super::{ApiTokenTable, CatalogLimits};
 
-/// Maximum number of stored tokens. Expired tokens are evicted when a limit is reached.
-pub const TOKENS_MAX: usize = 1_000;
 /// Maximum number of tokens per tenant.
 pub const TOKENS_PER_TENANT_MAX: usize = 100;
-/// Maximum for all tenants combined. The remainder is reserved for cluster-wide tokens.
-pub const TENANT_TOKENS_TOTAL_MAX: usize = 900;
 /// Token prefix, which makes tokens recognisable in logs and pasted text.
 pub const PREFIX: &str = "hft";
 /// Number of random bytes in a token.
@@ -35,8 +32,7 @@ pub const SCOPES_MAX: usize = 32;
 pub struct AccessControl {
     /// Incremented on every change.
     pub version: u64,
-    /// By id.
-    pub tokens: BTreeMap<String, ApiToken>,
+    pub tokens: ApiTokenTable,
     /// By tenant and name.
     pub policies: BTreeMap<(TenantId, String), AccessPolicy>,
 }
@@ -78,11 +74,11 @@ pub enum AccessChange {
 
 impl AccessControl {
     /// Returns `false` if the change was rejected. A no-op counts as accepted.
-    pub(super) fn apply(&mut self, change: AccessChange) -> bool {
+    pub(super) fn apply(&mut self, change: AccessChange, limits: CatalogLimits) -> bool {
         match change {
-            AccessChange::AddToken { id, token } => self.add(id, token),
+            AccessChange::AddToken { id, token } => self.add(id, token, limits),
             AccessChange::AddFirst { id, token } => {
-                (self.version == 0 || self.tokens.contains_key(&id)) && self.add(id, token)
+                (self.version == 0 || self.tokens.contains_key(&id)) && self.add(id, token, limits)
             }
             AccessChange::RevokeToken { id } => {
                 let known = self.tokens.remove(&id).is_some();
@@ -93,7 +89,7 @@ impl AccessControl {
         }
     }
 
-    fn add(&mut self, id: String, token: ApiToken) -> bool {
+    fn add(&mut self, id: String, token: ApiToken, limits: CatalogLimits) -> bool {
         if let Some(known) = self.tokens.get(&id) {
             return known.hash == token.hash;
         }
@@ -101,12 +97,12 @@ impl AccessControl {
             return false;
         }
         if token.subject().is_some() {
-            if !self.make_room_for_sign_in(&token) {
+            if !self.make_room_for_sign_in(&token, limits.sign_ins_max) {
                 return false;
             }
-        } else if !self.has_capacity_for(token.tenant, Timestamp(0)) {
+        } else if !self.has_capacity_for(token.tenant, Timestamp(0), limits) {
             // Check before evicting: a rejected change must not modify the state.
-            if !self.has_capacity_for(token.tenant, token.created) {
+            if !self.has_capacity_for(token.tenant, token.created, limits) {
                 return false;
             }
             self.tokens.retain(|_, known| known.expires > token.created);
@@ -117,17 +113,18 @@ impl AccessControl {
     }
 
     /// Checks the per-tenant and cluster-wide limits, ignoring tokens that had expired by `at`.
-    fn has_capacity_for(&self, tenant: Option<TenantId>, at: Timestamp) -> bool {
-        let valid = || {
-            self.tokens
-                .values()
-                .filter(|known| known.expires > at && known.subject().is_none())
-        };
-        let count = |of: &dyn Fn(Option<TenantId>) -> bool| valid().filter(|known| of(known.tenant)).count();
-        let fits = tenant.is_none()
-            || (count(&|of| of == tenant) < TOKENS_PER_TENANT_MAX
-                && count(&|of| of.is_some()) < TENANT_TOKENS_TOTAL_MAX);
-        fits && valid().count() < TOKENS_MAX
+    fn has_capacity_for(&self, tenant: Option<TenantId>, at: Timestamp, limits: CatalogLimits) -> bool {
+        let counts = |known: &ApiToken| known.expires > at && known.subject().is_none();
+        let own = tenant.into_iter().flat_map(|tenant| self.tokens.for_tenant(tenant));
+        if own.filter(|&(_, known)| counts(known)).count() >= TOKENS_PER_TENANT_MAX {
+            return false;
+        }
+        if self.tokens.len() < limits.tenant_tokens_max {
+            return true;
+        }
+        let valid: Vec<&ApiToken> = self.tokens.values().filter(|&known| counts(known)).collect();
+        let of_tenants = valid.iter().filter(|known| known.tenant.is_some());
+        valid.len() < limits.tokens_max && (tenant.is_none() || of_tenants.count() < limits.tenant_tokens_max)
     }
 }
 
@@ -173,7 +170,15 @@ fn is_hex(text: &str, bytes: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use actors::level::Level;
+
     use super::*;
+
+    const LIMITS: CatalogLimits = CatalogLimits::at(Level::FIRST);
+
+    fn apply(access: &mut AccessControl, change: AccessChange) -> bool {
+        access.apply(change, LIMITS)
+    }
 
     fn token(secret: &str, created: u64) -> ApiToken {
         ApiToken {
@@ -224,20 +229,26 @@ mod tests {
     #[test]
     fn add_is_idempotent_and_rejects_other_secret() {
         let mut access = AccessControl::default();
-        assert!(access.apply(add(1, 0)) && access.apply(add(1, 5)));
+        assert!(apply(&mut access, add(1, 0)) && apply(&mut access, add(1, 5)));
         assert_eq!((access.version, access.tokens.len()), (1, 1));
-        assert_eq!(access.tokens["000000000001"].created, Timestamp(0));
+        assert_eq!(access.tokens.get("000000000001").unwrap().created, Timestamp(0));
         let conflicting = AccessChange::AddToken {
             id: "000000000001".into(),
             token: token("other", 0),
         };
-        assert!(!access.apply(conflicting));
-        assert!(access.apply(AccessChange::RevokeToken {
-            id: "000000000001".into()
-        }));
-        assert!(!access.apply(AccessChange::RevokeToken {
-            id: "000000000001".into()
-        }));
+        assert!(!apply(&mut access, conflicting));
+        assert!(apply(
+            &mut access,
+            AccessChange::RevokeToken {
+                id: "000000000001".into()
+            }
+        ));
+        assert!(!apply(
+            &mut access,
+            AccessChange::RevokeToken {
+                id: "000000000001".into()
+            }
+        ));
         assert_eq!((access.version, access.tokens.len()), (2, 0));
     }
 
@@ -256,14 +267,14 @@ mod tests {
             }
         };
         let mut access = AccessControl::default();
-        assert!(access.apply(add(0, 0)), "it expires at 10");
+        assert!(apply(&mut access, add(0, 0)), "it expires at 10");
         for number in 1..=TOKENS_PER_TENANT_MAX as u64 {
-            assert!(access.apply(of_tenant(number, 5)));
+            assert!(apply(&mut access, of_tenant(number, 5)));
         }
         let before = access.clone();
-        assert!(!access.apply(of_tenant(999, 12)));
+        assert!(!apply(&mut access, of_tenant(999, 12)));
         assert_eq!(access, before);
-        assert!(access.apply(of_tenant(999, 15)), "the others have expired");
+        assert!(apply(&mut access, of_tenant(999, 15)), "the others have expired");
         assert_eq!(access.tokens.len(), 1);
     }
 
@@ -275,26 +286,29 @@ mod tests {
             token: token(&number.to_string(), 0),
         };
         let mut access = AccessControl::default();
-        assert!(access.apply(first(1)));
-        assert!(!access.apply(first(2)) && access.tokens.len() == 1);
-        assert!(access.apply(first(1)), "a retry after a lost response succeeds");
-        assert!(access.apply(AccessChange::RevokeToken {
-            id: "000000000001".into()
-        }));
-        assert!(!access.apply(first(1)) && !access.apply(first(3)) && access.tokens.is_empty());
+        assert!(apply(&mut access, first(1)));
+        assert!(!apply(&mut access, first(2)) && access.tokens.len() == 1);
+        assert!(apply(&mut access, first(1)), "a retry after a lost response succeeds");
+        assert!(apply(
+            &mut access,
+            AccessChange::RevokeToken {
+                id: "000000000001".into()
+            }
+        ));
+        assert!(!apply(&mut access, first(1)) && !apply(&mut access, first(3)) && access.tokens.is_empty());
         let mut access = AccessControl::default();
-        assert!(access.apply(add(7, 0)));
-        assert!(!access.apply(first(1)), "a token already exists");
+        assert!(apply(&mut access, add(7, 0)));
+        assert!(!apply(&mut access, first(1)), "a token already exists");
     }
 
     #[test]
     fn token_limit_evicts_expired_tokens() {
         let mut access = AccessControl::default();
-        for number in 0..TOKENS_MAX as u64 {
-            assert!(access.apply(add(number, 0)));
+        for number in 0..LIMITS.tokens_max as u64 {
+            assert!(apply(&mut access, add(number, 0)));
         }
-        assert!(!access.apply(add(5_000, 9)), "all are valid");
-        assert!(access.apply(add(5_000, 10)), "all have expired");
+        assert!(!apply(&mut access, add(5_000, 9)), "all are valid");
+        assert!(apply(&mut access, add(5_000, 10)), "all have expired");
         assert_eq!(access.tokens.len(), 1);
     }
 
@@ -310,13 +324,16 @@ mod tests {
                 tenant,
                 ..token(&id, created)
             };
-            access.apply(AccessChange::AddToken { id, token })
+            apply(&mut access, AccessChange::AddToken { id, token })
         };
         let mut many = |tenant, count| (0..count).filter(|_| add(tenant, 0)).count();
         assert_eq!(many(Some(1), TOKENS_PER_TENANT_MAX + 5), TOKENS_PER_TENANT_MAX);
         let of_others: usize = (2..20).map(|tenant| many(Some(tenant), TOKENS_PER_TENANT_MAX)).sum();
-        assert_eq!(of_others, TENANT_TOKENS_TOTAL_MAX - TOKENS_PER_TENANT_MAX);
-        assert_eq!(many(None, TOKENS_MAX), TOKENS_MAX - TENANT_TOKENS_TOTAL_MAX);
+        assert_eq!(of_others, LIMITS.tenant_tokens_max - TOKENS_PER_TENANT_MAX);
+        assert_eq!(
+            many(None, LIMITS.tokens_max),
+            LIMITS.tokens_max - LIMITS.tenant_tokens_max
+        );
         assert!(add(Some(1), 10), "all have expired");
     }
 
@@ -335,7 +352,7 @@ mod tests {
             let mut token = token("s", 0);
             change(&mut token, long());
             let id = "000000000001".to_owned();
-            assert!(!access.apply(AccessChange::AddToken { id, token }));
+            assert!(!apply(&mut access, AccessChange::AddToken { id, token }));
             assert_eq!(access, AccessControl::default());
         }
     }

@@ -236,9 +236,7 @@ impl Catalog {
     fn put_enrollment(&mut self, id: (TenantId, String), mut group: EnrollmentGroup, if_version: Option<u64>) -> bool {
         let known = self.enrollments.get(&id);
         let version = known.map_or(0, |known| known.version);
-        let version_matches = if_version.is_none_or(|expected| expected == version);
-        let has_capacity = known.is_some() || self.has_capacity_for_group(id.0);
-        if !version_matches || !has_capacity {
+        if if_version.is_some_and(|expected| expected != version) {
             return false;
         }
         group.created = known.map_or(group.created, |known| known.created);

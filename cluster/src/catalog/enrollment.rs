@@ -6,15 +6,13 @@ use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::Catalog;
+use super::{Catalog, CatalogLimits};
 
 /// Maximum number of groups per tenant. Each registration attempt tries the keys of all of them.
 pub const GROUPS_MAX: usize = 100;
 /// Maximum number of CA certificates per group. Two allow rotation.
 pub const AUTHORITIES_MAX: usize = 2;
 pub const AUTHORITY_BYTES_MAX: usize = 4096;
-/// Maximum for all tenants combined, because the catalog is written as a single value.
-pub const GROUPS_TOTAL_MAX: usize = 500;
 /// Maximum size of each initial twin section.
 pub const SECTION_BYTES_MAX: usize = 4096;
 
@@ -53,13 +51,15 @@ pub enum Reprovision {
 impl Catalog {
     /// The groups of one tenant, by id.
     pub fn groups_of(&self, tenant: TenantId) -> impl Iterator<Item = (&str, &EnrollmentGroup)> {
-        let from = self.enrollments.range((tenant, String::new())..);
+        let from = self.enrollments.starting_at((tenant, String::new()));
         let of_tenant = from.take_while(move |((of, _), _)| *of == tenant);
         of_tenant.map(|((_, id), group)| (id.as_str(), group))
     }
 
-    pub(crate) fn has_capacity_for_group(&self, tenant: TenantId) -> bool {
-        self.enrollments.len() < GROUPS_TOTAL_MAX && self.groups_of(tenant).count() < GROUPS_MAX
+    /// Replacing a group needs no capacity.
+    pub(crate) fn has_capacity_for_group(&self, tenant: TenantId, id: &str, limits: CatalogLimits) -> bool {
+        self.groups_of(tenant).any(|(known, _)| known == id)
+            || (self.enrollments.len() < limits.enrollment_groups_max && self.groups_of(tenant).count() < GROUPS_MAX)
     }
 }
 

@@ -8,6 +8,7 @@
 pub mod access;
 mod audited;
 pub mod change;
+mod credential_rows;
 pub mod definitions;
 pub mod enrollment;
 pub(crate) mod erasure_records;
@@ -16,11 +17,13 @@ pub mod group_windows;
 pub mod images;
 pub mod job_rows;
 pub mod jobs;
+mod limits;
 pub mod moves;
 pub mod placement;
 pub mod plan;
 pub mod policy;
 pub mod restore;
+mod row_map;
 mod rows;
 pub mod sign_ins;
 pub(crate) mod stamp_changes;
@@ -28,6 +31,7 @@ pub mod stamps;
 pub mod tenant_documents;
 pub mod tenants;
 pub mod token;
+mod token_table;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,9 +58,12 @@ pub use enrollment::{EnrollmentGroup, Reprovision, AUTHORITIES_MAX, AUTHORITY_BY
 pub use erasures::{ErasedDevice, ErasureChange};
 pub use images::{Image, ImageChange, ImageRegistry};
 pub use jobs::{JobChange, JobKey, JobRecord, JobRegistry};
+pub use limits::CatalogLimits;
 pub use policy::{AccessPolicy, PolicyChange};
+pub use row_map::RowMap;
 pub use tenants::{QuotaSettings, TenantChange, TenantQuota, TenantRecord, TenantSettings, Tenants};
 pub use token::JoinToken;
+pub use token_table::ApiTokenTable;
 pub use write::write_catalog;
 
 use rows::read;
@@ -94,7 +101,7 @@ pub struct Catalog {
     /// Set while replicas are being moved.
     pub moving: Option<ReplicaMove>,
     /// By tenant and id.
-    pub enrollments: BTreeMap<(TenantId, String), EnrollmentGroup>,
+    pub enrollments: RowMap<(TenantId, String), EnrollmentGroup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -282,8 +289,8 @@ pub struct CatalogWatches {
 
 impl CatalogApply {
     pub fn open(shared: Arc<GroupShared>) -> io::Result<(Self, CatalogWatches)> {
-        let catalog: Catalog = read(&shared, RowKind::Catalog)?;
-        let access: AccessControl = read(&shared, RowKind::Access)?;
+        let catalog = credential_rows::read_catalog(&*shared.store, shared.space())?;
+        let access = credential_rows::read_access(&*shared.store, shared.space())?;
         let tenants = stamp_changes::read_tenants(&shared)?;
         let images: ImageRegistry = read(&shared, RowKind::Images)?;
         let (published, watched) = watch::channel(Arc::new(catalog.clone()));
@@ -360,8 +367,14 @@ impl CatalogApply {
         }
         let (epoch, version) = (self.catalog.epoch, self.access.version);
         let (tenants, images) = (self.tenants.version, self.images.version);
+        let limits = CatalogLimits::at(self.level);
         let accepted = match command {
-            CatalogCommand::Access(change) => self.access.apply(change),
+            CatalogCommand::Access(change) => self.access.apply(change, limits),
+            CatalogCommand::PutEnrollment { tenant, id, .. }
+                if !self.catalog.has_capacity_for_group(tenant, &id, limits) =>
+            {
+                false
+            }
             CatalogCommand::Tenants(change) if self.level >= Level::STAMPS => {
                 self.tenants.apply_with_unique_id(&change)
             }
@@ -375,8 +388,7 @@ impl CatalogApply {
             CatalogCommand::RaiseLevel(level) => {
                 let is_supported = self.catalog.levels().all(|(_, supported)| supported >= level);
                 if is_supported && level > self.level {
-                    self.level = level;
-                    rows.put(rows.space.key(RowKind::FeatureLevel), codec::encode(&self.level));
+                    self.raise_level(level, rows);
                 }
                 is_supported
             }
@@ -406,7 +418,7 @@ impl CatalogApply {
             command => self.catalog.apply(command),
         };
         if self.access.version != version {
-            rows.put(rows.space.key(RowKind::Access), codec::encode(&self.access));
+            self.write_access_rows(rows);
         }
         if self.tenants.version != tenants {
             rows.put(rows.space.key(RowKind::Tenants), codec::encode(&self.tenants));
@@ -415,7 +427,7 @@ impl CatalogApply {
             rows.put(rows.space.key(RowKind::Images), codec::encode(&self.images));
         }
         if self.catalog.epoch != epoch {
-            rows.put(rows.space.key(RowKind::Catalog), codec::encode(&self.catalog));
+            self.write_catalog_rows(rows);
         }
         Ok(accepted)
     }
@@ -437,21 +449,26 @@ impl CatalogApply {
 }
 
 /// Reads the catalog directly from the store, before its group is opened. Returns an empty catalog if there is none.
+/// It omits the enrollment groups that have their own rows, which [`replace_on_disk`] leaves unchanged.
 pub fn on_disk(store: &dyn StateStore) -> io::Result<Catalog> {
     row_on_disk(store, RowKind::Catalog)
 }
 
 fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, kind: RowKind) -> io::Result<T> {
-    let invalid = |e: codec::CodecError| io::Error::new(io::ErrorKind::InvalidData, e.to_string());
-    let shard = ShardId::CATALOG;
-    let Some(meta) = store.get(&keys::meta(shard))? else {
-        return Ok(T::default());
-    };
-    let generation = codec::decode::<GroupMeta>(&meta).map_err(invalid)?.generation;
-    match store.get(&KeySpace { shard, generation }.key(kind))? {
-        Some(bytes) => codec::decode(&bytes).map_err(invalid),
+    match space_on_disk(store)? {
+        Some(space) => rows::read_key(store, &space.key(kind)),
         None => Ok(T::default()),
     }
+}
+
+/// `None` if the store contains no catalog.
+fn space_on_disk(store: &dyn StateStore) -> io::Result<Option<KeySpace>> {
+    let shard = ShardId::CATALOG;
+    let Some(meta) = store.get(&keys::meta(shard))? else {
+        return Ok(None);
+    };
+    let generation = codec::decode::<GroupMeta>(&meta).map_err(rows::invalid)?.generation;
+    Ok(Some(KeySpace { shard, generation }))
 }
 
 /// The active feature level according to the catalog in the store.
@@ -462,13 +479,8 @@ pub fn level_on_disk(store: &dyn StateStore) -> io::Result<Level> {
 /// Replaces the catalog in the store, and deletes the reference to the root key unless `keeps_root` is set. The group
 /// must not be running.
 pub fn replace_on_disk(store: &dyn StateStore, catalog: &Catalog, keeps_root: bool) -> io::Result<()> {
-    let shard = ShardId::CATALOG;
-    let meta = store.get(&keys::meta(shard))?;
-    let meta = meta.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the store contains no catalog"))?;
-    let meta: GroupMeta =
-        codec::decode(&meta).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?;
-    let generation = meta.generation;
-    let space = KeySpace { shard, generation };
+    let space = space_on_disk(store)?;
+    let space = space.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the store contains no catalog"))?;
     let mut ops = vec![StateOp::Put {
         key: space.key(RowKind::Catalog),
         value: codec::encode(catalog),
@@ -601,8 +613,8 @@ impl GroupApplication for CatalogApply {
     }
 
     fn reload(&mut self, _generation: u32, _rewritten_at: Option<u64>) -> io::Result<()> {
-        self.catalog = read(&self.shared, RowKind::Catalog)?;
-        self.access = read(&self.shared, RowKind::Access)?;
+        self.catalog = credential_rows::read_catalog(&*self.shared.store, self.shared.space())?;
+        self.access = credential_rows::read_access(&*self.shared.store, self.shared.space())?;
         self.tenants = stamp_changes::read_tenants(&self.shared)?;
         self.images = read(&self.shared, RowKind::Images)?;
         self.chains.clear();

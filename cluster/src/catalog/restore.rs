@@ -11,8 +11,8 @@ use actors::wire::codec;
 
 use super::jobs::ModifiedEntries;
 use super::{
-    job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, DefinitionType, Definitions,
-    JobRecord,
+    credential_rows, job_rows, rows, CatalogApply, DefinitionChange, DefinitionKey, DefinitionKind, DefinitionType,
+    Definitions, JobRecord,
 };
 use crate::audit::CLUSTER;
 use crate::raft::machine::{GroupShared, RowWriter};
@@ -146,6 +146,7 @@ pub(crate) fn reshard(shared: &GroupShared, sources: ShardMap, targets: ShardMap
 }
 
 /// The state that grants access (tokens, policies, tenants and enrollment groups), read from a stopped catalog.
+#[derive(Default)]
 pub(crate) struct Grants {
     pub access: super::AccessControl,
     pub tenants: super::Tenants,
@@ -154,10 +155,13 @@ pub(crate) struct Grants {
 
 impl Grants {
     pub fn read(store: &dyn crate::storage::StateStore) -> io::Result<Self> {
+        let Some(space) = super::space_on_disk(store)? else {
+            return Ok(Self::default());
+        };
         Ok(Self {
-            access: super::row_on_disk(store, RowKind::Access)?,
+            access: credential_rows::read_access(store, space)?,
             tenants: super::row_on_disk(store, RowKind::Tenants)?,
-            catalog: super::on_disk(store)?,
+            catalog: credential_rows::read_catalog(store, space)?,
         })
     }
 }

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::state_kinds::RowKind;
+use crate::storage::StateStore;
 
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
@@ -24,7 +25,12 @@ pub(super) fn read_named<T: DeserializeOwned + Default>(
     kind: RowKind,
     name: &[u8],
 ) -> io::Result<T> {
-    match shared.store.get(&shared.space().key_with(kind, &[name]))? {
+    read_key(&*shared.store, &shared.space().key_with(kind, &[name]))
+}
+
+/// Like [`read`], for a group that may not be open.
+pub(super) fn read_key<T: DeserializeOwned + Default>(store: &dyn StateStore, key: &[u8]) -> io::Result<T> {
+    match store.get(key)? {
         Some(bytes) => codec::decode(&bytes).map_err(invalid),
         None => Ok(T::default()),
     }
@@ -35,11 +41,19 @@ pub(super) fn for_each<K: DeserializeOwned, V: DeserializeOwned>(
     shared: &GroupShared,
     kind: RowKind,
     prefix: &[u8],
+    visit: impl FnMut(K, V),
+) -> io::Result<()> {
+    scan(&*shared.store, shared.space().range_with(kind, &[prefix]), visit)
+}
+
+/// Like [`for_each`], for a group that may not be open. The range must cover one key prefix.
+pub(super) fn scan<K: DeserializeOwned, V: DeserializeOwned>(
+    store: &dyn StateStore,
+    KeyRange { from, to }: KeyRange,
     mut visit: impl FnMut(K, V),
 ) -> io::Result<()> {
-    let KeyRange { from, to } = shared.space().range_with(kind, &[prefix]);
     let mut failed = None;
-    shared.store.view().scan(&from, &to, &mut |key, value| {
+    store.view().scan(&from, &to, &mut |key, value| {
         let name = &key[from.len()..];
         match (codec::decode(name), codec::decode(value)) {
             (Ok(name), Ok(value)) => {

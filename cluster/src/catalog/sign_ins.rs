@@ -6,7 +6,6 @@ use super::token::hex;
 
 /// A further sign-in ends the person's oldest one.
 pub const PER_PERSON_MAX: usize = 3;
-pub const TOTAL_MAX: usize = 2_000;
 const PREFIX: &str = "oidc:";
 const SUBJECT_BYTES_MAX: usize = 50;
 
@@ -33,15 +32,15 @@ impl ApiToken {
 
 impl AccessControl {
     /// Removes expired and surplus sign-ins. Returns `false`, and changes nothing, if the new one does not fit.
-    pub(super) fn make_room_for_sign_in(&mut self, new: &ApiToken) -> bool {
-        let valid = || {
-            self.tokens
-                .iter()
-                .filter(|(_, it)| it.subject().is_some() && it.expires > new.created)
-        };
-        let own = || valid().filter(|(_, it)| it.created_by == new.created_by);
+    pub(super) fn make_room_for_sign_in(&mut self, new: &ApiToken, total_max: usize) -> bool {
+        let valid: Vec<_> = self
+            .tokens
+            .iter()
+            .filter(|(_, it)| it.subject().is_some() && it.expires > new.created)
+            .collect();
+        let own = || valid.iter().copied().filter(|(_, it)| it.created_by == new.created_by);
         let oldest = own().min_by_key(|(_, it)| it.created).map(|(id, _)| id.clone());
-        let is_full = valid().count() >= TOTAL_MAX;
+        let is_full = valid.len() >= total_max;
         let replaced = oldest.filter(|_| is_full || own().count() >= PER_PERSON_MAX);
         if is_full && replaced.is_none() {
             return false;

@@ -36,8 +36,9 @@ impl DocumentKey {
     pub fn row_kind(&self) -> RowKind {
         match self {
             Self::Tenant => RowKind::Tenants,
-            Self::Token(_) | Self::Policy(_) => RowKind::Access,
-            Self::Enrollment(_) => RowKind::Catalog,
+            Self::Token(_) => RowKind::ApiToken,
+            Self::Policy(_) => RowKind::Access,
+            Self::Enrollment(_) => RowKind::EnrollmentGroup,
             Self::Image(_) => RowKind::Images,
             Self::Definition(..) => RowKind::Definition,
             Self::Job(_) => RowKind::Job,
@@ -123,10 +124,16 @@ impl CatalogSnapshot {
     pub fn documents(&self, tenant: TenantId, shards: u16) -> BTreeMap<DocumentKey, TenantDocument> {
         use {DocumentKey as Key, TenantDocument as Document};
         let mut all = BTreeMap::new();
+        let mut visited = Vec::new();
         for kind in RowGroup::Catalog.kinds() {
             let InReplication::Documents(set) = kind.lifecycle().replication else {
                 continue;
             };
+            // Several kinds of row can store one set.
+            if visited.contains(&set) {
+                continue;
+            }
+            visited.push(set);
             match set {
                 DocumentSet::Tenant => {
                     all.extend(
@@ -136,7 +143,7 @@ impl CatalogSnapshot {
                     );
                 }
                 DocumentSet::Access => {
-                    for (id, token) in self.access.tokens.iter().filter(|(_, it)| it.tenant == Some(tenant)) {
+                    for (id, token) in self.access.tokens.for_tenant(tenant) {
                         all.insert(Key::Token(id.clone()), Document::Token(token.clone()));
                     }
                     for (name, policy) in self.access.policies_of(tenant) {

@@ -129,6 +129,8 @@ pub enum InExport {
 pub enum InRewrap {
     DeviceKeys,
     EnrollmentKeys,
+    /// Those of the groups in the catalog row. They are rewrapped together with `EnrollmentKeys`.
+    InlineEnrollmentKeys,
     PolicyKeys,
     DeviceCaKeys,
     /// It names the root key that wraps new keys.

@@ -204,11 +204,18 @@ declare! {
         CatalogFence: Shard, b"xcatalog-version", Single =>
             [Compared, Cleared, Local, Local, EveryShard, NoDeviceData, NotExported, NoKeys];
 
-        /// Nodes, placement and enrollment groups.
+        /// Nodes, placement and, below level 3, enrollment groups.
         Catalog: Catalog, b"xcatalog", Single =>
             [Compared, Restored, Documents(Enrollments), Reapplied, Undivided, NoDeviceData,
+             NotExported, InlineEnrollmentKeys];
+        /// By id.
+        EnrollmentGroup: Catalog, b"xenrollment/", Encoded =>
+            [Compared, Restored, Documents(Enrollments), Reapplied, Undivided, NoDeviceData,
              NotExported, EnrollmentKeys];
-        /// Tokens and policies.
+        /// The encoded id.
+        ApiToken: Catalog, b"xtoken/", Other =>
+            [Compared, Restored, Documents(Access), Reapplied, Undivided, NoDeviceData, NotExported, NoKeys];
+        /// Policies and, below level 3, tokens.
         Access: Catalog, b"xaccess", Single =>
             [Compared, Restored, Documents(Access), Reapplied, Undivided, NoDeviceData, NotExported, PolicyKeys];
         Tenants: Catalog, b"xtenants", Single =>

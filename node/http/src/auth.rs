@@ -452,7 +452,7 @@ mod tests {
         };
         AccessControl {
             version: 1,
-            tokens: BTreeMap::from([(ID.to_owned(), token)]),
+            tokens: BTreeMap::from([(ID.to_owned(), token)]).into(),
             ..AccessControl::default()
         }
     }

@@ -72,10 +72,11 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
     responses((status = 200, description = "Tokens known to this node, without secrets: those of the selected tenant, or all", body = ApiTokenList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let access = context.app.backend.access().borrow().clone();
-    let chosen = context.principal.selected_tenant;
-    let visible = |token: &ApiToken| chosen.is_none() || token.tenant == chosen;
-    let visible = access.tokens.iter().filter(|(_, token)| visible(token));
-    let items = visible.map(|(id, token)| view(id, token, &context.app)).collect();
+    let to_view = |(id, token): (&String, &ApiToken)| view(id, token, &context.app);
+    let items = match context.principal.selected_tenant {
+        Some(tenant) => access.tokens.for_tenant(tenant).map(to_view).collect(),
+        None => access.tokens.iter().map(to_view).collect(),
+    };
     Ok(HttpResponse::Ok().json(ApiTokenList { items }))
 }
 

@@ -89,8 +89,8 @@ impl<'a> KeyRewrap<'a> {
                 InRewrap::EnrollmentKeys => self.groups().await?,
                 InRewrap::PolicyKeys => self.policies().await?,
                 InRewrap::DeviceCaKeys => self.device_ca().await?,
-                // Devices follow page by page.
-                InRewrap::DeviceKeys | InRewrap::ActiveRoot | InRewrap::NoKeys => {}
+                // Devices follow page by page, and `groups` covers both layouts.
+                InRewrap::DeviceKeys | InRewrap::InlineEnrollmentKeys | InRewrap::ActiveRoot | InRewrap::NoKeys => {}
             }
         }
         Ok(())

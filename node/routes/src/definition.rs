@@ -11,8 +11,6 @@ use cluster::api::{FeedCursor, FeedGroupKey, CURSOR_METADATA_BYTES_MAX};
 use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition, StoredDefinition};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of routes across all tenants, because every node runs every route.
-pub const ROUTES_MAX: usize = 1_000;
 /// Maximum evaluation cost of a condition, because the records of all devices pass through one thread.
 pub const WEIGHT_MAX: usize = 128;
 /// Maximum length of a destination's error in a [`RouteOffsetMetadata`].

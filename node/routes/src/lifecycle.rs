@@ -6,7 +6,7 @@ use std::time::Duration;
 use actors::feed::FeedTopic;
 use actors::id::ShardMap;
 use cluster::api::{ConditionalCommit, FeedCursor, FeedGroup, FeedPartition, FeedStart};
-use cluster::catalog::{DefinitionDraft, DefinitionKind, Definitions, StoredDefinition};
+use cluster::catalog::{CatalogLimits, DefinitionDraft, DefinitionKind, Definitions, StoredDefinition};
 use cluster::quota::{Resource, ShareExceeded, SharedLimit};
 use futures::future::try_join_all;
 use node_backend::DefinitionError::{self, Conflict, Invalid, PreconditionFailed};
@@ -15,7 +15,7 @@ use node_config::destinations::Destinations;
 use tracing::warn;
 
 use crate::dead_letter_client;
-use crate::definition::{group, is_claimed, may_read, ParsedRoute, RouteDefinition, RouteStartOffset, ROUTES_MAX};
+use crate::definition::{group, is_claimed, may_read, ParsedRoute, RouteDefinition, RouteStartOffset};
 use crate::validation::DeliveryValidator;
 
 type Cursors = BTreeMap<FeedPartition, FeedCursor>;
@@ -106,12 +106,13 @@ pub async fn delete(writer: &DefinitionWriter<'_>, name: &str) -> Result<(), Def
 }
 
 fn check_capacity(client: TenantClient<'_>, definitions: &Definitions) -> Result<(), DefinitionError> {
-    if definitions.all(DefinitionKind::Route).count() >= ROUTES_MAX {
-        return Err(Conflict(format!("the cluster has {ROUTES_MAX} routes already")));
+    let routes_max = CatalogLimits::at(client.backend.level()).routes_max;
+    if definitions.all(DefinitionKind::Route).count() >= routes_max {
+        return Err(Conflict(format!("the cluster has {routes_max} routes already")));
     }
     let tenants = client.backend.tenants().borrow().clone();
     let usage = definitions.all(DefinitionKind::Route).map(|(key, _)| (key.0, 1));
-    if !SharedLimit::new(ROUTES_MAX as u64).admit(Resource::Routes, &tenants, (client.tenant, 1), usage) {
+    if !SharedLimit::new(routes_max as u64).admit(Resource::Routes, &tenants, (client.tenant, 1), usage) {
         let exceeded = ShareExceeded("the cluster's routes");
         return Err(Conflict(format!("{exceeded}; delete unused routes")));
     }

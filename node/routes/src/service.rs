@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use actors::id::{ShardId, ShardMap, TenantId};
-use cluster::catalog::{DefinitionKey, Tenants};
+use actors::level::Level;
+use cluster::catalog::{CatalogLimits, DefinitionKey, Tenants};
 use cluster::task_panics::report_panic;
 use cluster::{aligned_tick, Cluster};
 use futures::FutureExt as _;
@@ -27,8 +28,10 @@ use super::notifications;
 use super::route::{ActiveRoute, RouteMetrics};
 use super::sink::{RouteIdentity, SinkFactory};
 use super::worker::{self, LedShards};
-use crate::definition::{ParsedRoute, RouteOwner, ROUTES_MAX};
+use crate::definition::{ParsedRoute, RouteOwner};
 
+/// Documents from another stamp can exceed the limit that is checked on creation.
+const ROUTES_MAX: usize = CatalogLimits::at(Level::MAX_SUPPORTED).routes_max;
 /// Routes run at a lower priority than device traffic.
 const NICE: i32 = 10;
 /// Interval between checks of definitions and leadership.

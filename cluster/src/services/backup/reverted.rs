@@ -118,7 +118,7 @@ fn still_valid(before: [&SecretKey; 2], after: [&SecretKey; 2]) -> bool {
 
 fn catalog_changes(restored: &Grants, later: &Grants, now: Timestamp) -> Vec<RevertedChange> {
     let mut found = Vec::new();
-    for (id, token) in &restored.access.tokens {
+    for (id, token) in restored.access.tokens.iter() {
         if token.expires > now && !later.access.tokens.contains_key(id) {
             let tenant = token.tenant.unwrap_or(crate::audit::CLUSTER);
             found.push(RevertedChange {

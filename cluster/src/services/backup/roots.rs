@@ -8,7 +8,7 @@ use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
 use super::{BackupRow, PlainLogEntry};
-use crate::catalog::{AccessControl, Catalog, CatalogCommand};
+use crate::catalog::{AccessControl, Catalog, CatalogCommand, EnrollmentGroup};
 use crate::payload::PAYLOAD_APP;
 use crate::state_kinds::{InRewrap, RowKind};
 
@@ -39,6 +39,11 @@ pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::R
                 .for_each(add_root);
         }
         InRewrap::EnrollmentKeys => {
+            let group: EnrollmentGroup = decode(value)?;
+            add_root(&group.primary);
+            add_root(&group.secondary);
+        }
+        InRewrap::InlineEnrollmentKeys => {
             let catalog: Catalog = decode(value)?;
             let groups = catalog.enrollments.values();
             groups
