@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::thread::JoinHandle;
 
 use tokio::sync::mpsc::{channel, Receiver, Sender};
+use tokio::sync::Semaphore;
 
 /// Maximum number of queued jobs. Further jobs are rejected, and their callers retry later.
 const JOBS_MAX: usize = 256;
@@ -23,6 +24,8 @@ pub enum WorkerPriority {
 }
 
 pub struct BackgroundWorker {
+    /// Limits the jobs of [`Self::call_queued`].
+    queue_slots: Semaphore,
     tx: Mutex<Option<Sender<BackgroundJob>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -48,6 +51,7 @@ impl BackgroundWorker {
     pub fn without_thread() -> (Self, Receiver<BackgroundJob>) {
         let (tx, jobs) = channel(JOBS_MAX);
         let worker = Self {
+            queue_slots: Semaphore::new(JOBS_MAX / 2),
             tx: Mutex::new(Some(tx)),
             thread: Mutex::default(),
         };
@@ -86,6 +90,12 @@ impl BackgroundWorker {
         });
         rx.await
             .map_err(|_| io::Error::other("the background job was rejected or panicked"))
+    }
+
+    /// Like [`Self::call`], but a burst waits instead of overflowing the queue. The caller must have a deadline.
+    pub async fn call_queued<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+        let _slot = self.queue_slots.acquire().await.map_err(io::Error::other)?;
+        self.call(job).await
     }
 
     /// Finishes the queued jobs and stops the thread.

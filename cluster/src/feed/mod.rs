@@ -17,12 +17,14 @@ mod reading;
 #[cfg(test)]
 mod tests;
 pub mod trimming;
+mod waiters;
 mod writing;
 
 pub use change::ShardCommand;
 pub use erasing::{erase, erase_offsets};
 pub use groups::ConsumerGroupStore;
 pub use reading::{page, WAIT_MAX};
+pub use waiters::FeedWaiters;
 pub use writing::{FeedEnd, FeedHead, FeedWriter};
 
 use actors::level::Level;

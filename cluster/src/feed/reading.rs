@@ -29,9 +29,10 @@ pub async fn page(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker
     let until = Instant::now() + Duration::from_millis(query.wait_ms).min(WAIT_MAX);
     let mut query = query.clone();
     group.admit_reader().await;
+    let signal = group.shared.published().feed_waiters.signal(query.feed);
     loop {
         // Register before reading, so that no notification is missed.
-        let mut appended = std::pin::pin!(group.shared.published().feed_appended.notified());
+        let mut appended = std::pin::pin!(signal.notified());
         appended.as_mut().enable();
         let page = try_read(group, &query, reads).await?;
         if !page.runs.is_empty() || query.bytes_max == 0 || page.from > page.upcoming {
@@ -65,7 +66,7 @@ async fn try_read(group: &RaftGroup, query: &FeedQuery, reads: &BackgroundWorker
         }
     }
     let from = query.from;
-    let read = reads.call(move || read(&shared, (id, from), bytes_max)).await;
+    let read = reads.call_queued(move || read(&shared, (id, from), bytes_max)).await;
     read.and_then(|read| read).map_err(|error| {
         if error.kind() == io::ErrorKind::NotConnected {
             return stopped;

@@ -4,7 +4,7 @@
 //! boundaries depend on when a replica flushed, but offsets and records are identical on all replicas, which the digest
 //! in the feed head verifies.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use actors::device::Event;
@@ -106,8 +106,8 @@ pub struct FeedWriter {
     first_offset: u64,
     open: BTreeMap<FeedId, OpenFeed>,
     buffered_bytes: usize,
-    /// Whether records were appended since the last check.
-    has_new_records: bool,
+    /// The feeds that have grown since the last check.
+    appended: BTreeSet<FeedId>,
 }
 
 impl FeedWriter {
@@ -247,7 +247,7 @@ impl FeedWriter {
         (batch.end, batch.at) = (head.end, head.at);
         open.changed = true;
         self.buffered_bytes += added;
-        self.has_new_records = true;
+        self.appended.insert(id);
     }
 
     /// Approximate number of buffered bytes.
@@ -255,9 +255,9 @@ impl FeedWriter {
         self.buffered_bytes
     }
 
-    /// Whether records were appended since the last call.
-    pub fn take_appended(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_records)
+    /// The feeds that have grown since the last call.
+    pub fn take_appended(&mut self) -> BTreeSet<FeedId> {
+        std::mem::take(&mut self.appended)
     }
 
     /// Writes all buffered data to `rows`.

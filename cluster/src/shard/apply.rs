@@ -24,7 +24,7 @@ use super::tallies::Tallies;
 use super::{alarms, job_executions, messages, metering};
 use crate::api::{term_in_epoch, DeadLetterChange, ErasureStep, RouteKey};
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
-use crate::feed::{erase_offsets, FeedWriter, ShardCommand};
+use crate::feed::{erase_offsets, FeedWaiters, FeedWriter, ShardCommand};
 use crate::keys::{KeyRange, KeySpace};
 use crate::payload;
 use crate::raft::machine::{
@@ -59,6 +59,7 @@ pub struct ShardApply {
     shard: ShardId,
     role_changes: Arc<AtomicU64>,
     feed_appended: Arc<Notify>,
+    feed_waiters: Arc<FeedWaiters>,
     /// Computes the digests of replicated tenants.
     hashing: Option<Arc<BackgroundWorker>>,
 }
@@ -73,6 +74,7 @@ impl ShardApply {
             shard: shared.shard,
             role_changes: shared.published().role_changes.clone(),
             feed_appended: shared.published().feed_appended.clone(),
+            feed_waiters: shared.published().feed_waiters.clone(),
             hashing: Some(shared.hashing.clone()),
         })
     }
@@ -618,7 +620,9 @@ impl GroupApplication for ShardApply {
     }
 
     fn chunk_applied(&mut self) {
-        if self.tables.feeds.take_appended() | self.tables.logs.take_appended() {
+        let feeds = self.tables.feeds.take_appended();
+        if self.tables.logs.take_appended() || !feeds.is_empty() {
+            self.feed_waiters.wake(feeds);
             self.feed_appended.notify_waiters();
         }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actors::feed::{FeedId, FeedTopic};
 use actors::id::{ShardId, ShardMap};
+use actors::ports::CallError;
 
 use crate::active_consumers::{ActiveConsumers, ConsumerPosition};
 use crate::api::{partition_lag, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart, FEED_GAP_MIN};
@@ -33,17 +34,7 @@ impl Cluster {
         let groups = self.consumer_offsets();
         let has_gaps = self.definitions().borrow().restore_revision().is_some()
             || self.tenants().borrow().stamps().may_have_gaps();
-        let mut partitions = BTreeSet::new();
-        for (key, group) in &groups {
-            let tenant = key.tenant;
-            partitions.extend(group.keys().map(|&(topic, shard)| (FeedId { tenant, topic }, shard)));
-        }
-        let reads = partitions.into_iter().map(|partition| async move {
-            let page = self.feed(position(partition, FeedStart::Oldest), 0).await.ok()?;
-            Some((partition, page))
-        });
-        let pages = futures::future::join_all(reads).await;
-        let bounds: BTreeMap<(FeedId, ShardId), FeedPage> = pages.into_iter().flatten().collect();
+        let bounds = self.feed_bounds(&groups).await;
         let mut lags = Vec::new();
         for (key, group) in &groups {
             let tenant = key.tenant;
@@ -67,6 +58,35 @@ impl Cluster {
             }));
         }
         lags
+    }
+
+    /// Reads each partition at its lowest offset, which needs no store access if all its groups have caught up.
+    async fn feed_bounds(&self, groups: &Offsets) -> BTreeMap<(FeedId, ShardId), FeedPage> {
+        let mut shards = BTreeMap::<ShardId, BTreeMap<FeedId, Option<u64>>>::new();
+        for (key, group) in groups {
+            let tenant = key.tenant;
+            for (&(topic, shard), &next) in group {
+                let feeds = shards.entry(shard).or_default();
+                let lowest = feeds.entry(FeedId { tenant, topic }).or_insert(next);
+                *lowest = next.min(*lowest);
+            }
+        }
+        // One read per shard at a time, so that consumers do not wait behind the reads for all tenants.
+        let reads = shards.into_iter().map(|(shard, feeds)| async move {
+            let mut pages = Vec::new();
+            for (feed, lowest) in feeds {
+                let from = lowest.map_or(FeedStart::Oldest, FeedStart::Number);
+                match self.feed(position((feed, shard), from), 0).await {
+                    Ok(page) => pages.push(((feed, shard), page)),
+                    // The shard is unavailable, so each further read would time out too.
+                    Err(CallError::NotLeader { .. } | CallError::Unknown) => break,
+                    Err(_) => {}
+                }
+                tokio::task::yield_now().await;
+            }
+            pages
+        });
+        futures::future::join_all(reads).await.into_iter().flatten().collect()
     }
 
     fn consumer_offsets(&self) -> Offsets {

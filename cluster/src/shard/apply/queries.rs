@@ -17,7 +17,7 @@ use crate::api::{
     TenantShard,
 };
 use crate::feed::trimming::FeedSizes;
-use crate::feed::FeedEnd;
+use crate::feed::{FeedEnd, FeedWaiters};
 use crate::raft::machine::GroupShared;
 use crate::shard::size_limit::RequestedCutoff;
 use crate::skip_index::SkipIndex;
@@ -34,6 +34,7 @@ pub struct ShardPublished {
     pub feed_sizes: FeedSizes,
     /// The bytes that feed retention has removed since the replica was opened.
     pub feed_trimmed_bytes: AtomicU64,
+    pub feed_waiters: Arc<FeedWaiters>,
     /// Skip index over the stored devices.
     pub index: Arc<SkipIndex>,
     pub size_cutoff: RequestedCutoff,
