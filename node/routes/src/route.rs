@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ pub struct ActiveRoute {
     /// The destination rejects every record, and this was logged.
     pub is_rejecting: Cell<bool>,
     pub replays: PendingReplays,
+    /// The number of routes that this node runs.
+    pub route_count: Rc<Cell<usize>>,
 }
 
 /// Delivery progress of one shard.

@@ -1,6 +1,7 @@
 //! Supervises routes: watches their definitions, their destinations and the shards that this node leads. It runs on its
 //! own thread, so that a slow destination does not delay devices or API requests.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::rc::Rc;
@@ -123,6 +124,7 @@ struct RouteSupervisor {
     me: RouteOwner,
     capacity: RouteCapacity,
     replays: PendingReplays,
+    route_count: Rc<Cell<usize>>,
     led: watch::Sender<LedShards>,
     running: BTreeMap<DefinitionKey, RunningRoute>,
     /// The definitions version, tenants and destinations that all workers have converged to.
@@ -137,6 +139,7 @@ async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Desti
         },
         capacity: RouteCapacity::new(&config.backend.tenants()),
         replays: PendingReplays::default(),
+        route_count: Rc::default(),
         led: watch::channel(LedShards::default()).0,
         running: BTreeMap::new(),
         converged: None,
@@ -202,6 +205,7 @@ impl RouteSupervisor {
             };
             desired.insert(stored.key(), (spec, route));
         }
+        self.route_count.set(desired.len());
         for (key, running) in &self.running {
             if desired.get(key).is_none_or(|(spec, _)| *spec != running.spec) {
                 running.stop.cancel();
@@ -246,6 +250,7 @@ impl RouteSupervisor {
             accepted_at: Default::default(),
             is_rejecting: Default::default(),
             replays: self.replays.clone(),
+            route_count: self.route_count.clone(),
         };
         let stop = CancellationToken::new();
         let run = worker::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone());

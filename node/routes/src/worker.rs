@@ -29,6 +29,8 @@ pub type LedShards = Rc<BTreeSet<ShardId>>;
 const TICK: Duration = Duration::from_secs(1);
 /// Interval between reads of unchanged offsets, which an operator may have reset.
 const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Limits those reads for all routes of a node together, by extending the interval.
+const OFFSET_CHECKS_PER_SEC_MAX: usize = 100;
 /// Timeout for requests about the route's consumer group.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Time allowed for the batch in flight when a shard is released.
@@ -125,7 +127,9 @@ impl RouteWorker {
         let unassigned: Vec<ShardId> = led.iter().filter(is_new).copied().collect();
         let is_released = self.releasing.values().any(|(task, _)| task.handle.is_finished());
         let is_changed = self.route.offsets.borrow().values().any(|progress| progress.is_dirty);
-        let is_due = self.checked_at.is_none_or(|at| at.elapsed() >= OFFSET_CHECK_INTERVAL);
+        let round_secs = self.route.route_count.get() / OFFSET_CHECKS_PER_SEC_MAX;
+        let check_interval = OFFSET_CHECK_INTERVAL.max(Duration::from_secs(round_secs as u64));
+        let is_due = self.checked_at.is_none_or(|at| at.elapsed() >= check_interval);
         if unassigned.is_empty() && !is_released && !is_changed && !is_due {
             return;
         }

@@ -72,7 +72,8 @@ pub async fn forward(route: Rc<ActiveRoute>, shard: ShardId, stop: CancellationT
             () = stop.cancelled() => return,
             turn = next => turn,
         };
-        let pause = forwarder.step(turn).await;
+        // Boxed, so that an idle forwarder does not hold the memory of a delivery.
+        let pause = Box::pin(forwarder.step(turn)).await;
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
