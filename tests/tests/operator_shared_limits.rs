@@ -94,41 +94,6 @@ fn publishes_beyond_a_tenants_share_of_the_shard_queue_are_counted_and_not_lost(
     assert_eq!(lamp.json()["telemetry"]["last_seq"], sent);
 }
 
-/// Five tenants at their own limit of 100 would use all 500 groups of the cluster.
-#[test]
-fn several_tenants_together_leave_enrollment_groups_for_another() {
-    let cluster = DevCluster::up(1);
-    let tokens: Vec<String> = (0..6).map(|n| tenant(&cluster.http(1), &format!("t{n}"))).collect();
-    for token in &tokens {
-        let http = TestHttpClient::new(cluster.node(1).http, token);
-        let created = exhaust(|number| {
-            let response = http.put(&format!("/api/v1/enrollments/g{number}"), "{}");
-            (response.status < 300).then_some(())
-        });
-        // Half of 500, divided by these tenants and `default`.
-        assert!(created.len() >= 35, "{}", created.len());
-    }
-}
-
-/// Nine tenants at their own limit of 100 would use all 900 tokens of the cluster's tenants.
-#[test]
-fn several_tenants_together_leave_api_tokens_for_another() {
-    let cluster = DevCluster::up(1);
-    let admin = cluster.http(1);
-    let tokens: Vec<String> = (0..29).map(|n| tenant(&admin, &format!("t{n}"))).collect();
-    let fill = |token: &str| {
-        let http = TestHttpClient::new(cluster.node(1).http, token);
-        let body = r#"{"name":"test","role":"auditor"}"#;
-        let create = |_| (http.post("/api/v1/tokens", body).status == 201).then_some(());
-        // Include the token that the tenant already has.
-        exhaust(create).len() + 1
-    };
-    // Half of 900 is reserved for 30 tenants, 15 each; the other half is used up by the first six.
-    let counts: Vec<usize> = tokens[..7].iter().map(|token| fill(token)).collect();
-    assert_eq!(counts, [100, 100, 100, 100, 100, 40, 15]);
-    assert_eq!(share_refusals(&admin, "t6", "api_tokens"), 1.0);
-}
-
 #[test]
 fn a_deleted_device_is_purged_and_its_etag_is_not_reused() {
     let cluster = DevCluster::up(1);

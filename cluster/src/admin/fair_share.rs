@@ -135,3 +135,51 @@ fn check_one_more(
         Err(ShareExceeded(description))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use actors::level::Level;
+
+    use super::*;
+    use crate::catalog::{sign_ins, TenantChange, TenantSettings};
+
+    #[test]
+    fn a_tenant_leaves_tokens_and_sign_ins_for_another() {
+        let create = TenantChange::Create {
+            name: "busy".into(),
+            settings: TenantSettings::default(),
+            at: Timestamp(0),
+        };
+        let tenants = Tenants::default().with_change(&create).unwrap();
+        let busy = tenants.by_name("busy").unwrap().id;
+        let limits = CatalogLimits {
+            tenant_tokens_max: 40,
+            sign_ins_max: 8,
+            ..CatalogLimits::at(Level::MAX_SUPPORTED)
+        };
+        let person = sign_ins::creator("issuer", "ada");
+        let mut tokens = ApiTokenTable::default();
+        for (creator, share) in [("config", 30), (person.as_str(), 6)] {
+            let mut token = ApiToken {
+                hash: [0; 32],
+                name: "ci".into(),
+                tenant: Some(busy),
+                role: "developer".into(),
+                scopes: Vec::new(),
+                created: Timestamp(0),
+                created_by: creator.into(),
+                expires: Timestamp(10),
+            };
+            let fits = |tokens: &ApiTokenTable, token: &ApiToken| {
+                check_token_share(tokens, &tenants, token, limits, Timestamp(0)).is_ok()
+            };
+            for number in 0..share {
+                assert!(fits(&tokens, &token));
+                tokens.insert(format!("{creator}{number}"), token.clone());
+            }
+            assert!(!fits(&tokens, &token));
+            token.tenant = Some(TenantId::DEFAULT);
+            assert!(fits(&tokens, &token));
+        }
+    }
+}
