@@ -1,6 +1,6 @@
 //! Destinations of rules and routes: their state, and test notifications.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use actix_web::{web, HttpResponse};
@@ -142,11 +142,18 @@ async fn notification_failures(
 /// Returns `None` if a shard did not respond.
 async fn route_failures(context: &HttpRequestContext, tenant: TenantId) -> Option<Vec<DestinationFailureView>> {
     let backend = &context.app.backend;
-    let groups = context.finish(backend.feed_groups(tenant, context.remaining()), AccessKind::Read);
-    let groups: BTreeMap<_, _> = groups.await.ok()?.into_iter().collect();
     let definitions = backend.definitions();
-    let failures = definitions.list::<ParsedRoute>(tenant).filter_map(|stored| {
-        let mut cursors = groups.get(&definition::group(tenant, &stored.name))?.cursors.values();
+    let routes: Vec<_> = definitions.list::<ParsedRoute>(tenant).collect();
+    // Listing the tenant's groups would ask every shard.
+    let reads = routes
+        .iter()
+        .map(|stored| backend.feed_group(definition::group(tenant, &stored.name), context.remaining()));
+    let groups = context
+        .finish(futures::future::try_join_all(reads), AccessKind::Read)
+        .await
+        .ok()?;
+    let failures = routes.into_iter().zip(groups).filter_map(|(stored, group)| {
+        let mut cursors = group?.cursors.into_values();
         let error = cursors.find_map(|cursor| RouteOffsetMetadata::read(&cursor.metadata).told.error)?;
         Some(DestinationFailureView {
             tenant: tenant_name(context, tenant),
