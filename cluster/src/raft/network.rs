@@ -103,12 +103,16 @@ impl GroupLink {
     /// How long a commit notification waits to be combined with new entries. Always short for the catalog, which every
     /// node acts on immediately.
     pub(super) fn commit_linger(&self) -> Duration {
-        if self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target) {
+        if self.has_no_readers() {
             // A new reader waits for up to two intervals.
             self.quiescence.timing.node_interval() * 3 / 2
         } else {
             COMMIT_LINGER
         }
+    }
+
+    pub(super) fn has_no_readers(&self) -> bool {
+        self.shared.shard != ShardId::CATALOG && self.quiescence.has_no_readers(self.target)
     }
 
     fn is_connected(&self) -> bool {
