@@ -53,6 +53,10 @@ impl KeySpace {
         prefixed(self.internal(RECLAIM_QUEUE, &[]))
     }
 
+    pub fn all_pack_links(self) -> KeyRange {
+        prefixed(self.internal(LINK, &[]))
+    }
+
     /// The links of the packs in `from..to`. `None` unless the range contains only packs.
     pub fn pack_links(self, from: &[u8], to: &[u8]) -> Option<KeyRange> {
         Some(KeyRange {

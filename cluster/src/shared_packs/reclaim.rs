@@ -10,6 +10,7 @@ use std::ops::{Range, RangeInclusive};
 use actors::wire::codec;
 
 use super::references::{corrupt, is_reference, ReferenceRow};
+use super::sharing::is_candidate;
 use super::view::ResolvingView;
 use crate::keys::{KeyRange, KeySpace, SharedPackId, TelemetrySpace, GENERATION_PREFIX_LEN};
 use crate::storage::{StateBatch, StateOp, StateStore, StateView};
@@ -25,6 +26,7 @@ pub fn releases(store: &dyn StateStore, ops: &[StateOp]) -> io::Result<Vec<State
         store,
         ops: Vec::new(),
         inlined: BTreeSet::new(),
+        has_shared_packs: ops.iter().any(is_candidate).then_some(true),
     };
     for op in ops {
         match op {
@@ -32,12 +34,12 @@ pub fn releases(store: &dyn StateStore, ops: &[StateOp]) -> io::Result<Vec<State
             StateOp::Delete { key } => {
                 releases.feed_row(key)?;
                 if TelemetrySpace::of_pack(key).is_some() {
-                    releases.packs(key, &[&key[..], &u64::MAX.to_be_bytes()].concat());
+                    releases.packs(key, &[&key[..], &u64::MAX.to_be_bytes()].concat())?;
                 }
             }
             StateOp::DeleteRange { from, to } => match TelemetrySpace::of_feed_range(from, to) {
                 Some((owner, ends)) => releases.feed_rows(owner, ends)?,
-                None => releases.packs(from, to),
+                None => releases.packs(from, to)?,
             },
         }
     }
@@ -49,12 +51,24 @@ struct PackReleases<'a> {
     ops: Vec<StateOp>,
     /// The keys of the groups whose rows `ops` already rewrites.
     inlined: BTreeSet<Vec<u8>>,
+    /// Determined at the first deletion. A shard with only slow devices has none, and so queues nothing.
+    has_shared_packs: Option<bool>,
 }
 
 impl PackReleases<'_> {
-    fn packs(&mut self, from: &[u8], to: &[u8]) {
-        self.ops
-            .extend(KeySpace::of_key(from).and_then(|space| Some(enqueue(space, space.pack_links(from, to)?))));
+    fn packs(&mut self, from: &[u8], to: &[u8]) -> io::Result<()> {
+        let Some((space, links)) = KeySpace::of_key(from).and_then(|space| Some((space, space.pack_links(from, to)?)))
+        else {
+            return Ok(());
+        };
+        if self.has_shared_packs.is_none() {
+            let all = space.all_pack_links();
+            self.has_shared_packs = Some(self.store.view().first(&all.from, &all.to)?.is_some());
+        }
+        if self.has_shared_packs == Some(true) {
+            self.ops.push(enqueue(space, links));
+        }
+        Ok(())
     }
 
     fn feed_row(&mut self, key: &[u8]) -> io::Result<()> {

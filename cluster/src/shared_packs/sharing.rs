@@ -15,8 +15,8 @@ use crate::keys::{KeyRange, SharedPackId, TelemetrySpace};
 use crate::storage::compression::{self, ValueCompressor};
 use crate::storage::{StateOp, StateStore};
 
-/// A smaller pack stays in its row. Sharing costs two more keys, and a random read for each reader.
-const PACK_BYTES_MIN: usize = 1024;
+/// A smaller pack stays in its row. Sharing costs two more keys, a random read for each reader, and several to expire.
+const PACK_BYTES_MIN: usize = 4 * 1024;
 /// Fewer bytes of feed records are not shared, because the feed writer will rewrite them with later records.
 pub const FEED_BYTES_MIN: usize = 4 * 1024;
 
@@ -44,6 +44,11 @@ struct ValueReplacement {
     reference: ReferenceRow,
     /// The key under which the original value is stored instead.
     moved_to: Option<Vec<u8>>,
+}
+
+/// Whether [`share`] might share the pack that `op` writes.
+pub fn is_candidate(op: &StateOp) -> bool {
+    matches!(op, StateOp::Put { key, value } if PackCandidate::new(0, key, value).is_some())
 }
 
 pub fn share(store: &dyn StateStore, ops: &mut Vec<StateOp>) -> io::Result<()> {

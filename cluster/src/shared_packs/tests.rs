@@ -172,7 +172,7 @@ impl Fixture {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let message = (0..3u8, prop::sample::select(vec![0, 300, 1200]));
+    let message = (0..3u8, prop::sample::select(vec![0, 1200, 4200]));
     prop_oneof![
         8 => prop::collection::vec(message, 1..24).prop_map(Change::Ingest),
         2 => (0..3u8, 0..30u64).prop_map(|(number, seq)| Change::TrimDevice(number, seq)),
@@ -217,7 +217,7 @@ proptest! {
 fn messages_of_large_packs_are_stored_once_from_level_2() {
     for (level, copies) in [(Level(1), 2), (Level::SHARED_PACKS, 1)] {
         let mut fixture = Fixture::new(level);
-        fixture.write(&[Change::Ingest([(0, 300), (1, 300), (1, 300)].repeat(10))]);
+        fixture.write(&[Change::Ingest([(0, 500), (1, 500), (1, 500)].repeat(10))]);
         assert_eq!(payloads(&*fixture.inner).len(), 30 * copies);
         fixture.write(&[Change::DeleteDevice(0)]);
         assert_eq!(rows(&*fixture.inner) == rows(&fixture.plain), copies == 2);
@@ -253,7 +253,7 @@ fn a_missing_pack_is_reported_as_corruption() {
 #[test]
 fn stored_rows_can_be_copied_to_another_generation() {
     let mut source = Fixture::new(Level::SHARED_PACKS);
-    let ops = source.ingest(&[(1, 3_000), (2, 3_000)]);
+    let ops = source.ingest(&[(1, 5_000), (2, 5_000)]);
     source.shared.write(StateBatch { ops }).unwrap();
     let feed = StateOp::Delete {
         key: SPACE.feed_records(feed_id(), 2),

@@ -27,7 +27,7 @@ const DEVICE_DISK_BYTES: f64 = 500.0;
 const FIXED_DISK_BYTES: f64 = 4.0 * GB;
 const BYTES_PER_MESSAGE_COST: f64 = 4096.0;
 /// A device that sends this much per second or per message shares its stored payloads with the feed.
-const SHARED_PACK_BYTES_MIN: f64 = 1024.0;
+const SHARED_PACK_BYTES_MIN: f64 = 4096.0;
 /// The benchmark's padded payload after compression.
 const BENCH_PAYLOAD_BYTES: f64 = 16.0;
 
