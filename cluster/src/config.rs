@@ -66,6 +66,8 @@ pub struct ClusterConfig {
     pub compaction_threads: u16,
     /// Table files that RocksDB keeps open.
     pub open_files_max: u32,
+    /// Memory for the applied state of recently changed devices, over all replicas.
+    pub device_cache_bytes: usize,
     pub encryption: crate::data_keys::EncryptionMode,
     /// Maximum time before applied state is flushed to disk; the log is retained until then. 1 s..=10 min.
     pub flush_interval: Duration,

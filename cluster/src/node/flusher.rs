@@ -49,6 +49,8 @@ pub struct Flusher {
     pub interval: Duration,
     /// Requests an immediate flush.
     pub flush_requested: Arc<Notify>,
+    /// Divided equally among the groups.
+    pub device_cache_bytes: usize,
     pub dir: PathBuf,
     /// The log watermarks at the start of the last flush.
     pub pending_watermarks: Arc<PendingWatermarks>,
@@ -92,7 +94,9 @@ impl Flusher {
             }
             if since_shed >= SHED_MEMORY_INTERVAL {
                 since_shed = Duration::ZERO;
-                for group in self.peers.groups() {
+                let groups = self.peers.groups();
+                for group in &groups {
+                    group.shared.resize_device_cache(self.device_cache_bytes / groups.len());
                     group.shared.evict_caches();
                     group.evict_log_cache();
                 }

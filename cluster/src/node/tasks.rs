@@ -255,6 +255,7 @@ fn flusher(context: &TaskContext<'_>) -> Arc<Flusher> {
         interval: context.env.config.flush_interval,
         flush_requested: context.peers.service.flush_requested.clone(),
         dir: context.env.config.data_dir.clone(),
+        device_cache_bytes: context.env.config.device_cache_bytes,
         pending_watermarks: Arc::default(),
         state: context.disk.state.clone(),
         background: context.background.clone(),

@@ -17,14 +17,6 @@ use crate::raft::machine::RowWriter;
 /// Estimated size of a device's state, excluding its variable-size parts.
 const CORE_BYTES: usize = 512;
 
-/// Size limits of the cache.
-#[derive(Clone, Copy, Default)]
-pub struct CacheLimits {
-    pub devices: usize,
-    /// Approximate, excluding telemetry.
-    pub bytes: usize,
-}
-
 /// A cached device.
 #[derive(Default)]
 pub struct CachedDeviceState {
@@ -134,8 +126,8 @@ impl Hasher for KeyHasher {
 pub struct StateCache {
     young: DeviceMap,
     old: DeviceMap,
-    /// Limits at which the young generation is full.
-    generation_limits: CacheLimits,
+    /// Size at which the young generation is full.
+    generation_bytes: usize,
     /// Size of the young generation.
     bytes: usize,
     /// Dirty devices, in the order of their first change.
@@ -146,15 +138,15 @@ pub struct StateCache {
 }
 
 impl StateCache {
-    pub fn new(limits: CacheLimits) -> Self {
-        let generation_limits = CacheLimits {
-            devices: (limits.devices / 2).max(1),
-            bytes: limits.bytes / 2,
-        };
-        Self {
-            generation_limits,
-            ..Self::default()
-        }
+    pub fn new(bytes_max: usize) -> Self {
+        let mut cache = Self::default();
+        cache.resize(bytes_max);
+        cache
+    }
+
+    /// The limit is approximate, and excludes telemetry.
+    pub fn resize(&mut self, bytes_max: usize) {
+        self.generation_bytes = bytes_max / 2;
     }
 
     pub fn get(&self, key: &DeviceKey) -> Option<&DeviceState> {
@@ -197,7 +189,7 @@ impl StateCache {
     /// Estimated size of the buffered writes. Includes the excess of the young generation, because only [`Self::drain`]
     /// releases it.
     pub fn buffered_bytes(&self) -> usize {
-        self.telemetry_bytes + self.core_bytes + self.bytes.saturating_sub(self.generation_limits.bytes)
+        self.telemetry_bytes + self.core_bytes + self.bytes.saturating_sub(self.generation_bytes)
     }
 
     /// Writes all dirty devices to rows. Eviction is only safe afterwards; otherwise a stale state would be read back.
@@ -228,9 +220,13 @@ impl StateCache {
             }
             assert!(cached.changed, "a dirty device is listed once");
             cached.changed = false;
+            // Telemetry grows the deduplication windows.
+            self.bytes -= cached.size.total();
+            cached.measure();
+            self.bytes += cached.size.total();
         }
         (self.core_bytes, self.telemetry_bytes) = (0, 0);
-        if self.young.len() >= self.generation_limits.devices || self.bytes >= self.generation_limits.bytes {
+        if self.bytes >= self.generation_bytes {
             self.rotate();
         }
     }
@@ -287,13 +283,10 @@ mod tests {
     /// Covers devices that were loaded large and devices that grew in the cache.
     #[test]
     fn large_devices_are_evicted_by_size() {
-        const LIMITS: CacheLimits = CacheLimits {
-            devices: 1_000,
-            bytes: 1_000_000,
-        };
+        const BYTES_MAX: usize = 1_000_000;
         const BUFFERED_MAX: usize = 100_000;
         for grows in [false, true] {
-            let mut cache = StateCache::new(LIMITS);
+            let mut cache = StateCache::new(BYTES_MAX);
             for number in 0..500 {
                 let load = || Ok((with_document(if grows { 0 } else { 30_000 }), DeviceUsage::default()));
                 let change = |cached: &mut CachedDeviceState| {
@@ -306,10 +299,10 @@ mod tests {
                     drain(&mut cache);
                 }
                 let retained = documents(&cache);
-                assert!(retained <= LIMITS.bytes + 2 * BUFFERED_MAX, "{retained} after {number}");
+                assert!(retained <= BYTES_MAX + 2 * BUFFERED_MAX, "{retained} after {number}");
             }
             assert!(
-                documents(&cache) >= LIMITS.bytes / 4,
+                documents(&cache) >= BYTES_MAX / 4,
                 "the cache must still retain devices"
             );
         }
@@ -348,10 +341,7 @@ mod tests {
         };
         let lamp = device("lamp");
         fleet.decide(&lamp, &Command::OpenSession(Box::new(open))).unwrap();
-        let mut cache = StateCache::new(CacheLimits {
-            devices: 1_000,
-            bytes: 1_000_000,
-        });
+        let mut cache = StateCache::new(1_000_000);
         let load = || Ok((fleet.states[&lamp].clone(), DeviceUsage::default()));
         cache.with(&lamp, load, |_| ((), true)).unwrap();
         assert!(cache.buffered_bytes() > 60_000);

@@ -137,6 +137,7 @@ pub fn cluster_config(node_id: NodeId) -> ClusterConfig {
         block_cache_bytes: 0,
         compaction_threads: 1,
         open_files_max: 512,
+        device_cache_bytes: 64 << 20,
         unsafe_skip_log_fsync: false,
         log_entries_retained: crate::config::LOG_ENTRIES_RETAINED,
         unsafe_skip_vote_fsync: false,

@@ -578,6 +578,7 @@ impl NodeConfig {
             compaction_threads: self.storage.compaction_threads,
             open_files_max: self.storage.open_files_max,
             encryption: self.storage_encryption(),
+            device_cache_bytes: (self.limits.memory_bytes_max / 4) as usize,
             flush_interval: self.storage.flush_interval,
             log_entries_retained: cluster::config::LOG_ENTRIES_RETAINED,
             catch_up: cluster::config::CatchUpSettings {

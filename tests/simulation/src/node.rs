@@ -129,6 +129,7 @@ pub fn config(schedule: &Schedule, env: &SimulatedEnv, joined_as: Option<u128>) 
         block_cache_bytes: 0,
         compaction_threads: 1,
         open_files_max: 512,
+        device_cache_bytes: 64 << 20,
         flush_interval: Duration::from_millis(settings.flush_interval_ms),
         log_entries_retained: settings.log_entries_retained,
         catch_up: cluster::config::CatchUpSettings {

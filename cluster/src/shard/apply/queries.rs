@@ -61,6 +61,10 @@ impl GroupShared {
         self.extension()
     }
 
+    pub fn resize_device_cache(&self, bytes_max: usize) {
+        self.with_application(|shard: &mut ShardApply| shard.tables.cache.resize(bytes_max));
+    }
+
     /// Evicts cached data that has not been used since the previous call.
     pub fn evict_caches(&self) {
         self.with_application(|shard: &mut ShardApply| {

@@ -12,7 +12,7 @@ use crate::feed::manifests::ManifestStore;
 use crate::feed::{ConsumerGroupStore, FeedWriter};
 use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
-use crate::shard::cache::{CacheLimits, StateCache};
+use crate::shard::cache::StateCache;
 use crate::shard::census::TenantDeviceCounts;
 use crate::shard::metering::ShardMetering;
 use crate::shard::outbox::OutboxWriter;
@@ -22,11 +22,8 @@ use crate::shard::tallies::Tallies;
 use crate::shard::tombstones::VersionFloors;
 use crate::storage::StateStore;
 
-/// Per-shard limits of the decoded device state cache.
-const CACHE_LIMITS: CacheLimits = CacheLimits {
-    devices: 8192,
-    bytes: 64 * 1024 * 1024,
-};
+/// The size of the device cache until the node assigns the replica its share.
+const INITIAL_CACHE_BYTES: usize = 8 << 20;
 
 /// Replaced as a whole when a snapshot or another stamp's copy replaces the rows.
 pub(super) struct ShardTables {
@@ -54,7 +51,7 @@ impl ShardTables {
         let chains = AuditChains::new(store.clone(), space.shard);
         let store = &**store;
         Ok(Self {
-            cache: StateCache::new(CACHE_LIMITS),
+            cache: StateCache::new(INITIAL_CACHE_BYTES),
             chains,
             census: TenantDeviceCounts::read(store, space)?,
             metering: ShardMetering::read(store, space)?,
