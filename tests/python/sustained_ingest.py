@@ -1,13 +1,16 @@
-"""Tests shared packs, log compression and their benchmark. Usage: sustained_ingest.py SCENARIO BINARY DIRECTORY PORT"""
+"""Tests shared packs, compression, batching and benchmarks. Usage: sustained_ingest.py SCENARIO BINARY DIRECTORY PORT"""
 
 import base64
 import json
 import random
 import signal
 import sys
+import time
 from typing import Any
 from xml.etree import ElementTree
 
+import paho.mqtt.client as mqtt
+from paho.mqtt.enums import CallbackAPIVersion
 from polling import eventually
 from stamp_cluster import Stamp, run_scenario
 
@@ -70,6 +73,30 @@ def compressed_log(stamp: Stamp, _: Stamp) -> None:
     eventually("the feed has all messages", lambda: feed(stamp) == bodies)
 
 
+def slow_devices(stamp: Stamp, _: Stamp) -> None:
+    """All devices use node 1, so their messages take both the local and the forwarded path."""
+    stamp.up("--nodes", "3", "--shards", "3", "--base-port", str(stamp.port), "--no-archive")
+    eventually("the feature level is active", lambda: stamp.metric("holdfast_feature_level") >= 3)
+    clients = {name: mqtt.Client(CallbackAPIVersion.VERSION2, name) for name in (f"meter-{n}" for n in range(12))}
+    for client in clients.values():
+        client.connect("127.0.0.1", stamp.port)
+        client.loop_start()
+    eventually("the devices are connected", lambda: all(client.is_connected() for client in clients.values()))
+    bodies = [{"n": n} for n in range(5)]
+    for body in bodies:
+        # The pause makes them slow devices.
+        time.sleep(0.3)
+        sent = [client.publish(f"devices/{name}/telemetry", json.dumps(body), 1) for name, client in clients.items()]
+        for message in sent:
+            message.wait_for_publish(30)
+            assert message.is_published()
+    assert stamp.metric("holdfast_telemetry_deferred_total") > 0
+    stamp.signal(signal.SIGKILL)
+    stamp.down()
+    stamp.up()
+    assert [stamp.telemetry(name) for name in clients] == [bodies] * len(clients)
+
+
 def benchmark(stamp: Stamp, _: Stamp) -> None:
     stamp.directory.mkdir()
     chart = stamp.directory / "chart.svg"
@@ -94,4 +121,4 @@ def fleet_benchmark(stamp: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([stored_once, compressed_log, benchmark, fleet_benchmark], sys.argv[1:])
+    run_scenario([stored_once, compressed_log, slow_devices, benchmark, fleet_benchmark], sys.argv[1:])

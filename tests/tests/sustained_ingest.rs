@@ -21,3 +21,8 @@ fn the_benchmark_reports_each_system_and_draws_a_chart() {
 fn the_fleet_benchmark_measures_while_messages_expire() {
     run_script("HOLDFAST_PYTHON", "sustained_ingest.py", "fleet_benchmark");
 }
+
+#[test]
+fn delayed_telemetry_is_stored_in_order_before_it_is_acknowledged() {
+    run_script("HOLDFAST_PYTHON", "sustained_ingest.py", "slow_devices");
+}

@@ -17,6 +17,7 @@ pub(super) struct DeferredCalls {
     /// Indexed by shard. A queue stays locked while it is dispatched, so that no later command overtakes it.
     queues: Vec<Mutex<Vec<(DeviceKey, Command, ReplyTo)>>>,
     timer: Mutex<ReleaseTimer>,
+    count: metrics::Counter,
 }
 
 #[derive(Default)]
@@ -32,6 +33,7 @@ impl DeferredCalls {
             delay,
             queues: (0..shards).map(|_| Mutex::default()).collect(),
             timer: Mutex::default(),
+            count: metrics::counter!("holdfast_telemetry_deferred_total"),
         }
     }
 
@@ -64,6 +66,7 @@ impl Router {
         let mut queue = self.deferred.queues[usize::from(shard.0)]
             .lock()
             .expect("lock is not poisoned");
+        self.deferred.count.increment(1);
         queue.push((key, command, reply));
         if queue.len() == 1 {
             self.release_later(shard);

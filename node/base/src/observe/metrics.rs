@@ -102,6 +102,8 @@ metrics_table! {
         "1 while the state store delays or stops writes because flushes or compactions are behind.";
     STATE_FLUSHES Counter "holdfast_state_flushes_total" [] "flushes"
         "Flushes of the state store.";
+    TELEMETRY_DEFERRED Counter "holdfast_telemetry_deferred_total" [] "messages"
+        "Telemetry messages that this node delayed by up to raft.batching_delay_ms, so that they share commits.";
     STATE_SHARED_BYTES Counter "holdfast_state_shared_bytes_total" [] "bytes"
         "Telemetry that was written once for both its device and the feed, before compression.";
     DISK_FREE Gauge "holdfast_disk_free_bytes" [] "bytes"
