@@ -143,25 +143,13 @@ fn read_notifications(
 ) -> std::io::Result<bool> {
     // This is polled, and most shards have no notification.
     let (space, index) = shared.pinned_index(keys::KeySpace::due_index)?;
-    let all = space.due_of(DueKind::Notifications);
-    if index.first(&all.from, &all.to)?.is_none() {
+    let queried = queried_range(space, query);
+    if queried.from >= queried.to || index.first(&queried.from, &queried.to)?.is_none() {
         page.next = None;
         return Ok(true);
     }
     let (space, view) = shared.pinned()?;
-    let KeyRange { mut from, to } = if query.with_dead {
-        space.due_of(DueKind::Notifications)
-    } else {
-        space.due_until(DueKind::Notifications, actors::time::Timestamp(u64::MAX / 8))
-    };
-    if let Some((_, at, device)) = query.after.as_ref().filter(|(shard, ..)| *shard == shared.shard) {
-        let last = space.due(&keys::DueRow {
-            at: *at,
-            kind: DueKind::Notifications,
-            device: device.clone(),
-        });
-        from = [last, vec![0]].concat();
-    }
+    let KeyRange { from, to } = queried_range(space, query);
     let limit = query.limit.clamp(1, 1000) as usize;
     let mut due = Vec::new();
     let mut is_full = false;
@@ -190,4 +178,22 @@ fn read_notifications(
         page.next = None;
     }
     Ok(!is_full)
+}
+
+/// The part of the due index that the query has yet to read.
+fn queried_range(space: keys::KeySpace, query: &NotificationQuery) -> KeyRange {
+    let KeyRange { mut from, to } = if query.with_dead {
+        space.due_of(DueKind::Notifications)
+    } else {
+        space.due_until(DueKind::Notifications, actors::time::Timestamp(u64::MAX / 8))
+    };
+    if let Some((_, at, device)) = query.after.as_ref().filter(|(shard, ..)| *shard == space.shard) {
+        let last = space.due(&keys::DueRow {
+            at: *at,
+            kind: DueKind::Notifications,
+            device: device.clone(),
+        });
+        from = [last, vec![0]].concat();
+    }
+    KeyRange { from, to }
 }

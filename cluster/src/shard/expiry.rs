@@ -99,8 +99,10 @@ impl TelemetryExpiry {
             None => rows::load_telemetry_head(view, space, key)?,
         };
         match self.scan(space, view, key, &head)? {
-            // Only the current rows can show that no message remains.
-            (Some(Command::TrimTelemetry { oldest_at: None, .. }), _) => {
+            // Unless the scan covered every seq, only the current rows can show that no message remains.
+            (Some(Command::TrimTelemetry { oldest_at: None, .. }), scanned)
+                if head.first_seq + scanned as u64 <= head.last_seq =>
+            {
                 let (space, view) = shared.pinned()?;
                 self.scan(space, &*view, key, &rows::load_telemetry_head(&*view, space, key)?)
             }
