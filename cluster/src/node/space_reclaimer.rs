@@ -116,6 +116,12 @@ impl SpaceReclaimer {
             }
             pending.extend(deleted);
             let Some(range) = pending.last_mut() else { return Ok(()) };
+            // The range of `queue_expired` is mostly live data, and must not use up the remaining space.
+            let has_room = self.disk.level() == DiskLevel::Ample && self.disk.can_rewrite();
+            if range.to == prefixed(vec![SHARD]).to && !has_room {
+                pending.pop();
+                continue;
+            }
             // The first range after a start covers all keys, and may contain no deletion.
             if range.to == [u8::MAX] && !self.disk.can_rewrite() {
                 pending.pop();
