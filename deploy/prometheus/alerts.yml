@@ -192,11 +192,13 @@ groups:
           runbook: docs/operations.md#holdfastdiskfilling
 
       - alert: HoldfastTelemetryOverLimit
-        expr: holdfast_telemetry_retained_bytes > 1.1 * holdfast_telemetry_limit_bytes
+        expr: |
+          holdfast_telemetry_retained_bytes > 1.1 * holdfast_telemetry_limit_bytes
+            or increase(holdfast_size_retention_failures_total[20m]) > 0
         for: 30m
         labels: { severity: ticket }
         annotations:
-          summary: "Telemetry on {{ $labels.instance }} stays above its size limit"
+          summary: "Telemetry on {{ $labels.instance }} stays above its size limit or cannot be measured"
           runbook: docs/operations.md#holdfasttelemetryoverlimit
 
       - alert: HoldfastSlowDisk

@@ -138,7 +138,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: a }
             exp_annotations:
-              summary: Telemetry on a stays above its size limit
+              summary: Telemetry on a stays above its size limit or cannot be measured
               runbook: docs/operations.md#holdfasttelemetryoverlimit
 
   - name: a stalled fsync

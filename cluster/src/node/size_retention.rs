@@ -15,7 +15,7 @@ use crate::background::BackgroundWorker;
 use crate::fitness::UnhealthyReason;
 use crate::requests::node::AdvanceSizeCutoff;
 use crate::requests::RpcClient;
-use crate::shard::size_limit::{RetainedTelemetry, SizeCutoff, TelemetrySurvey};
+use crate::shard::size_limit::{RetainedTelemetry, TelemetrySurvey};
 
 /// A check reads every device, so the pause after it is this many times as long as the check, within the bounds below.
 const PAUSE_FACTOR: u32 = 50;
@@ -48,6 +48,7 @@ impl SizeRetentionTask {
             match checked {
                 Ok(Some(request)) => self.announce(&request).await,
                 Err(error) if !stop.is_stopped() => {
+                    metrics::counter!("holdfast_size_retention_failures_total").increment(1);
                     tracing::warn!(%error, "failed to apply retention by size; will retry");
                 }
                 _ => {}
@@ -58,43 +59,33 @@ impl SizeRetentionTask {
     async fn check(&self, worker: &BackgroundWorker, stop: StopSignal) -> io::Result<Option<AdvanceSizeCutoff>> {
         let mut replicas: Vec<_> = self.peers.groups().iter().map(|group| group.shared.clone()).collect();
         replicas.retain(|shared| shared.shard != ShardId::CATALOG);
-        let shards: Vec<ShardId> = replicas.iter().map(|shared| shared.shard).collect();
         let bytes_max = self.bytes_max;
         let now = self.peers.clock.now();
         // A replica that is catching up may still count deleted devices.
         let may_delete = self.level.get() >= Level::SIZE_RETENTION
             && self.peers.clock.is_settled()
             && !self.peers.health.has(UnhealthyReason::CatchingUp);
-        let read = move || -> io::Result<(RetainedTelemetry, Option<SizeCutoff>)> {
+        let read = move || -> io::Result<(RetainedTelemetry, Option<AdvanceSizeCutoff>)> {
             let is_cancelled = || stop.is_stopped();
-            let survey = TelemetrySurvey {
-                replicas: replicas
-                    .iter()
-                    .map(|shared| shared.pinned())
-                    .collect::<io::Result<_>>()?,
-                is_cancelled: &is_cancelled,
-            };
-            let retained = survey.measure()?;
+            let survey = TelemetrySurvey::measure(&replicas, bytes_max, &is_cancelled)?;
+            let retained = survey.retained();
             let age_ms = retained.oldest_at.map_or(0, |at| now.0.saturating_sub(at.0));
             metrics::gauge!("holdfast_telemetry_retained_bytes").set(retained.payload_bytes as f64);
             metrics::gauge!("holdfast_telemetry_oldest_age_seconds").set(age_ms as f64 / 1000.0);
-            let cutoff = if may_delete {
-                survey.cutoff(retained, bytes_max, now)?
-            } else {
-                None
-            };
-            Ok((retained, cutoff))
+            let cutoff = if may_delete { survey.cutoff(now)? } else { None };
+            let shards = survey.shards();
+            Ok((retained, cutoff.map(|cutoff| AdvanceSizeCutoff { shards, cutoff })))
         };
-        let (retained, Some(cutoff)) = worker.call(read).await?? else {
+        let (retained, Some(request)) = worker.call(read).await?? else {
             return Ok(None);
         };
         tracing::info!(
             retained_bytes = retained.payload_bytes,
             limit_bytes = bytes_max,
-            older_than_secs = now.0.saturating_sub(cutoff.until.0) / 1000,
+            older_than_secs = now.0.saturating_sub(request.cutoff.until.0) / 1000,
             "telemetry exceeds retention.telemetry_bytes; deleting the oldest"
         );
-        Ok(Some(AdvanceSizeCutoff { shards, cutoff }))
+        Ok(Some(request))
     }
 
     /// If a leader misses the request and the limit stays exceeded, the next check repeats it.

@@ -1,6 +1,7 @@
 //! The shard state machine: applies log entries to devices, deterministically on every replica.
 
 use super::replication::ReplicationRecord;
+use super::telemetry_sizes::TelemetrySizes;
 use crate::background::BackgroundWorker;
 use crate::state_kinds::RowKind;
 use std::collections::BTreeMap;
@@ -60,6 +61,7 @@ pub struct ShardApply {
     role_changes: Arc<AtomicU64>,
     feed_appended: Arc<Notify>,
     feed_waiters: Arc<FeedWaiters>,
+    telemetry_sizes: Arc<TelemetrySizes>,
     /// Computes the digests of replicated tenants.
     hashing: Option<Arc<BackgroundWorker>>,
 }
@@ -75,6 +77,7 @@ impl ShardApply {
             role_changes: shared.published().role_changes.clone(),
             feed_appended: shared.published().feed_appended.clone(),
             feed_waiters: shared.published().feed_waiters.clone(),
+            telemetry_sizes: shared.published().telemetry_sizes.clone(),
             hashing: Some(shared.hashing.clone()),
         })
     }
@@ -225,7 +228,8 @@ impl ShardApply {
     fn apply_erasure_step(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
         match step {
             ErasureStep::Messages { device, seqs, until } => {
-                packs::erase(&*self.store.view(), &device, (&seqs, until), rows)?
+                packs::erase(&*self.store.view(), &device, (&seqs, until), rows)?;
+                self.telemetry_sizes.invalidate();
             }
             ErasureStep::FeedRecords(feed, offsets) => {
                 // The newest batch would otherwise be served from memory, and written again.

@@ -31,6 +31,7 @@ pub mod size_limit;
 pub mod stages;
 mod tallies;
 pub(crate) mod telemetry_scan;
+pub mod telemetry_sizes;
 mod tenant_gate;
 pub mod tombstones;
 

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use actors::device::TelemetryHead;
+use actors::id::ShardId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{packs, rows};
-use crate::keys::{self, KeyRange, KeySpace};
-use crate::storage::StateView;
+use super::packs;
+use super::telemetry_sizes::{scan_devices, MeasuredReplica};
+use crate::raft::machine::GroupShared;
 
 /// A cutoff frees one part in this many of the limit, because each trim costs a state load and a log entry.
 const STEP_DIVISOR: u64 = 16;
@@ -51,7 +51,7 @@ impl RequestedCutoff {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct RetainedTelemetry {
     pub payload_bytes: u64,
     pub oldest_at: Option<Timestamp>,
@@ -59,37 +59,64 @@ pub struct RetainedTelemetry {
 
 /// Reads the telemetry of several replicas. Its methods block.
 pub struct TelemetrySurvey<'a> {
-    pub replicas: Vec<(KeySpace, Box<dyn StateView>)>,
+    replicas: Vec<MeasuredReplica>,
+    bytes_max: u64,
     /// Once this returns `true`, the methods fail with `Interrupted`.
-    pub is_cancelled: &'a dyn Fn() -> bool,
+    is_cancelled: &'a dyn Fn() -> bool,
 }
 
-impl TelemetrySurvey<'_> {
-    /// Sums the devices, because the totals of a tenant stay in their shard when resharding moves its devices.
-    pub fn measure(&self) -> io::Result<RetainedTelemetry> {
-        let mut retained = RetainedTelemetry::default();
-        for (space, view) in &self.replicas {
-            self.scan_devices(*space, &**view, |_, head, bytes| {
-                retained.payload_bytes += bytes;
-                retained.oldest_at = retained.oldest_at.into_iter().chain(head.oldest_at).min();
-                Ok(())
-            })?;
+impl<'a> TelemetrySurvey<'a> {
+    /// Skips stopped replicas. Buffered changes are written and counted only if the limit may be exceeded.
+    pub fn measure(
+        replicas: &[Arc<GroupShared>],
+        bytes_max: u64,
+        is_cancelled: &'a dyn Fn() -> bool,
+    ) -> io::Result<Self> {
+        let running = || replicas.iter().filter(|shared| !shared.is_stopped());
+        let read = |with_buffered: bool| -> io::Result<Self> {
+            let mut measured = Vec::new();
+            for shared in running() {
+                let written = if with_buffered { shared.write_back() } else { Ok(()) };
+                let replica = written.and_then(|()| MeasuredReplica::read(shared, is_cancelled));
+                // It may have stopped in between.
+                if !shared.is_stopped() {
+                    measured.push(replica?);
+                }
+            }
+            Ok(Self {
+                replicas: measured,
+                bytes_max,
+                is_cancelled,
+            })
+        };
+        let stored = read(false)?;
+        let buffered_bytes: usize = running().map(|shared| shared.buffered_bytes()).sum();
+        if stored.retained().payload_bytes + buffered_bytes as u64 <= bytes_max {
+            return Ok(stored);
         }
-        Ok(retained)
+        drop(stored);
+        read(true)
+    }
+
+    pub fn shards(&self) -> Vec<ShardId> {
+        self.replicas.iter().map(|replica| replica.space.shard).collect()
+    }
+
+    pub fn retained(&self) -> RetainedTelemetry {
+        RetainedTelemetry {
+            payload_bytes: self.replicas.iter().map(|replica| replica.payload_bytes).sum(),
+            oldest_at: self.replicas.iter().filter_map(|replica| replica.oldest_at).min(),
+        }
     }
 
     /// Returns the earliest cutoff that leaves a step of free space, if the limit is exceeded.
-    pub fn cutoff(
-        &self,
-        retained: RetainedTelemetry,
-        bytes_max: u64,
-        now: Timestamp,
-    ) -> io::Result<Option<SizeCutoff>> {
-        let excess = retained.payload_bytes.saturating_sub(bytes_max);
+    pub fn cutoff(&self, now: Timestamp) -> io::Result<Option<SizeCutoff>> {
+        let retained = self.retained();
+        let excess = retained.payload_bytes.saturating_sub(self.bytes_max);
         let Some(oldest_at) = retained.oldest_at.filter(|_| excess > 0) else {
             return Ok(None);
         };
-        let step = bytes_max / STEP_DIVISOR;
+        let step = self.bytes_max / STEP_DIVISOR;
         let needed = excess + step;
         // At a constant rate, the first window suffices.
         let share = 1.25 * needed as f64 / retained.payload_bytes as f64;
@@ -109,38 +136,18 @@ impl TelemetrySurvey<'_> {
 
     fn oldest_bytes(&self, needed: u64, end: Timestamp) -> io::Result<BytesByTime> {
         let mut found = BytesByTime::new(needed, end);
-        for (space, view) in &self.replicas {
-            self.scan_devices(*space, &**view, |row, head, _| {
+        for MeasuredReplica { space, view, .. } in &self.replicas {
+            scan_devices(*space, &**view, self.is_cancelled, |key, state| {
+                let head = &state.telemetry;
                 if head.oldest_at.is_none_or(|at| at > found.end) {
                     return Ok(());
                 }
-                let key = keys::parse_device(row).ok_or_else(|| rows::invalid("invalid device key"))?;
                 packs::messages(&**view, *space, &key, head.first_seq, &mut |message| {
                     found.add(message.enqueued_at, message.telemetry.body.len() as u64) && !(self.is_cancelled)()
                 })
             })?;
         }
         Ok(found)
-    }
-
-    /// Calls `each` with the key, telemetry head and retained payload bytes of every core row.
-    fn scan_devices(
-        &self,
-        space: KeySpace,
-        view: &dyn StateView,
-        mut each: impl FnMut(&[u8], TelemetryHead, u64) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let KeyRange { from, to } = space.devices();
-        let mut result = Ok(());
-        view.scan_stored(&from, &to, &mut |row, value| {
-            result =
-                rows::decode_core(value).and_then(|(state, usage)| each(row, state.telemetry, usage.retained_bytes));
-            if (self.is_cancelled)() {
-                result = Err(io::ErrorKind::Interrupted.into());
-            }
-            result.is_ok()
-        })?;
-        result
     }
 }
 

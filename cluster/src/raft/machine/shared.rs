@@ -149,7 +149,7 @@ impl GroupShared {
     }
 
     /// Whether the replica has stopped or closed, so that rows may be missing.
-    pub(super) fn is_stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         let core = self.core.lock().expect("lock is not poisoned");
         let ended = core.strong_count() == 0 && !core.ptr_eq(&Weak::new());
         ended || self.halt.reason().is_some() || *self.closed.read().unwrap_or_else(PoisonError::into_inner)

@@ -20,6 +20,7 @@ use crate::feed::trimming::FeedSizes;
 use crate::feed::{FeedEnd, FeedWaiters};
 use crate::raft::machine::GroupShared;
 use crate::shard::size_limit::RequestedCutoff;
+use crate::shard::telemetry_sizes::TelemetrySizes;
 use crate::skip_index::SkipIndex;
 
 /// What a shard publishes to readers that do not lock its state machine.
@@ -38,6 +39,7 @@ pub struct ShardPublished {
     /// Skip index over the stored devices.
     pub index: Arc<SkipIndex>,
     pub size_cutoff: RequestedCutoff,
+    pub telemetry_sizes: Arc<TelemetrySizes>,
 }
 
 impl ShardApply {

@@ -353,6 +353,7 @@ impl ShardApply {
             }
             self.tables.census.remove(tenant);
             self.tables.floors.remove(tenant);
+            self.telemetry_sizes.invalidate();
         }
         let next = tenant_rows::delete_indexed(&*self.store.view(), tenant, from, rows)?;
         let log = self.tables.logs.update(tenant);
@@ -393,6 +394,7 @@ impl ShardApply {
         let log = self.tables.logs.update(tenant);
         log.state.copy = Some(page.next);
         if let Some(header) = page.header {
+            self.telemetry_sizes.invalidate();
             log.skip_to(header.state.end);
             (log.state.copy, log.history) = (None, header.history);
             (log.state.failover, log.state.written_at) = (header.state.failover, header.state.written_at);
