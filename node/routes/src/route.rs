@@ -14,6 +14,7 @@ use metrics::{Counter, Gauge};
 use node_backend::Backend;
 use node_base::clock;
 use node_base::observe::metrics::names;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -50,6 +51,8 @@ pub struct ActiveRoute {
     pub replays: PendingReplays,
     /// The number of routes that this node runs.
     pub route_count: Rc<Cell<usize>>,
+    /// Wakes the worker of an idle route.
+    pub wake: Notify,
 }
 
 /// Delivery progress of one shard.
@@ -67,6 +70,11 @@ pub struct RouteOffset {
 }
 
 impl RouteOffset {
+    /// Whether there is nothing to deliver or commit, and no error to clear.
+    pub fn is_idle(&self) -> bool {
+        !self.is_dirty && self.next >= self.end && self.status.error.is_none()
+    }
+
     /// Records that the route has not read. Gaps that no longer fit before the end have been passed.
     fn lag(&self) -> u64 {
         let distance = self.end.saturating_sub(self.next);
@@ -131,6 +139,9 @@ impl ActiveRoute {
     pub fn update(&self, shard: ShardId, update: impl FnOnce(&mut RouteOffset)) {
         if let Some(progress) = self.offsets.borrow_mut().get_mut(&shard) {
             update(progress);
+            if !progress.is_idle() {
+                self.wake.notify_one();
+            }
         }
     }
 
@@ -192,6 +203,8 @@ impl ActiveRoute {
     }
 
     fn take_sink(&self) -> Sink {
+        // The worker of an idle route may not have closed expired connections yet.
+        self.close_idle_connections();
         let idle = self.idle.borrow_mut().pop();
         idle.unwrap_or_else(|| self.sink_factory.create_sink())
     }

@@ -11,13 +11,13 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use actors::id::{ShardId, ShardMap, TenantId};
 use actors::level::Level;
-use cluster::catalog::{CatalogLimits, DefinitionKey, Tenants};
+use cluster::catalog::{CatalogLimits, DefinitionKey, DefinitionKind, Tenants};
 use cluster::task_panics::report_panic;
 use cluster::{aligned_tick, Cluster};
 use futures::FutureExt as _;
 use node_backend::Backend;
 use node_config::destinations::{Destination, Destinations};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{oneshot, watch, Notify};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -114,6 +114,7 @@ struct RouteWorkerSpec {
 }
 
 struct RunningRoute {
+    route: Rc<ActiveRoute>,
     spec: RouteWorkerSpec,
     stop: CancellationToken,
     task: JoinHandle<()>,
@@ -149,6 +150,7 @@ async fn supervise(config: RoutesConfig, destinations: watch::Receiver<Arc<Desti
     let monitor = tokio::task::spawn_local(report_panic("the dead-letter monitor", monitor));
     loop {
         supervisor.reconcile(&destinations.borrow().clone());
+        supervisor.wake_for_replays();
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
@@ -221,6 +223,14 @@ impl RouteSupervisor {
         }
     }
 
+    fn wake_for_replays(&self) {
+        for (tenant, name) in self.replays.borrow().keys() {
+            if let Some(running) = self.running.get(&(*tenant, DefinitionKind::Route, name.clone())) {
+                running.route.wake.notify_one();
+            }
+        }
+    }
+
     fn start(&mut self, key: DefinitionKey, spec: RouteWorkerSpec, parsed: ParsedRoute, tenants: &Tenants) {
         let defined = parsed.definition;
         let (tenant, _, name) = key.clone();
@@ -230,7 +240,7 @@ impl RouteSupervisor {
             revision: spec.revision,
         };
         let backend = self.config.backend.clone();
-        let route = ActiveRoute {
+        let route = Rc::new(ActiveRoute {
             tenant,
             metrics: RouteMetrics::new(name_of(tenants, tenant), &name),
             name,
@@ -251,11 +261,20 @@ impl RouteSupervisor {
             is_rejecting: Default::default(),
             replays: self.replays.clone(),
             route_count: self.route_count.clone(),
-        };
+            wake: Notify::new(),
+        });
         let stop = CancellationToken::new();
-        let run = worker::run(Rc::new(route), self.me, self.led.subscribe(), stop.clone());
+        let run = worker::run(route.clone(), self.me, self.led.subscribe(), stop.clone());
         let task = tokio::task::spawn_local(report_panic("the route worker", run));
-        self.running.insert(key, RunningRoute { spec, stop, task });
+        self.running.insert(
+            key,
+            RunningRoute {
+                route,
+                spec,
+                stop,
+                task,
+            },
+        );
     }
 }
 

@@ -13,7 +13,7 @@ use cluster::catalog::StoredDefinition;
 use cluster::task_panics::report_panic;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{interval, timeout, Instant, MissedTickBehavior};
+use tokio::time::{interval_at, sleep, sleep_until, timeout, Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -25,8 +25,10 @@ use crate::definition::{is_claimed, may_read, ParsedRoute, RouteOffsetMetadata, 
 /// Shards that this node leads.
 pub type LedShards = Rc<BTreeSet<ShardId>>;
 
-/// Interval between offset commits (one for all shards) and between leadership checks.
+/// Interval between offset commits (one for all shards) and between leadership checks, unless the route is idle.
 const TICK: Duration = Duration::from_secs(1);
+/// Routes that start or wake together are spread over this time per route, and at most over one tick.
+const STAGGER_PER_ROUTE: Duration = Duration::from_millis(1);
 /// Interval between reads of unchanged offsets, which an operator may have reset.
 const OFFSET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Limits those reads for all routes of a node together, by extending the interval.
@@ -76,10 +78,11 @@ pub async fn run(route: Rc<ActiveRoute>, me: RouteOwner, led: watch::Receiver<Le
         checked_at: None,
         committed_at: Instant::now(),
     };
-    let mut ticks = interval(TICK);
+    let mut ticks = interval_at(Instant::now() + worker.stagger(), TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let poll = async {
+            worker.wait_while_idle().await;
             ticks.tick().await;
             worker.poll().await;
         };
@@ -109,6 +112,39 @@ impl RouteWorker {
             .is_some_and(|stored| may_read(&stored, self.route.topic))
     }
 
+    fn stagger(&self) -> Duration {
+        let window = STAGGER_PER_ROUTE.mul_f64(self.route.route_count.get() as f64);
+        window.min(TICK).mul_f64(rand::random())
+    }
+
+    fn check_interval(&self) -> Duration {
+        let round_secs = self.route.route_count.get() / OFFSET_CHECKS_PER_SEC_MAX;
+        OFFSET_CHECK_INTERVAL.max(Duration::from_secs(round_secs as u64))
+    }
+
+    fn is_idle(&self) -> bool {
+        self.releasing.is_empty()
+            && self.tasks.keys().eq(self.led.borrow().iter())
+            && self.route.offsets.borrow().values().all(RouteOffset::is_idle)
+    }
+
+    /// Waits for records, a replay, a change of leadership or the next offset check. The forwarders continue meanwhile.
+    async fn wait_while_idle(&mut self) {
+        let Some(checked_at) = self.checked_at.filter(|_| self.is_idle()) else {
+            return;
+        };
+        self.route.report_lag();
+        let due = checked_at + self.check_interval();
+        tokio::select! {
+            biased;
+            Ok(()) = self.led.changed() => {}
+            () = self.route.wake.notified() => return,
+            () = sleep_until(due) => return,
+        }
+        // A change of leadership wakes all routes.
+        sleep(self.stagger()).await;
+    }
+
     async fn poll(&mut self) {
         let led = self.led.borrow_and_update().clone();
         let lost: Vec<ShardId> = self
@@ -127,9 +163,7 @@ impl RouteWorker {
         let unassigned: Vec<ShardId> = led.iter().filter(is_new).copied().collect();
         let is_released = self.releasing.values().any(|(task, _)| task.handle.is_finished());
         let is_changed = self.route.offsets.borrow().values().any(|progress| progress.is_dirty);
-        let round_secs = self.route.route_count.get() / OFFSET_CHECKS_PER_SEC_MAX;
-        let check_interval = OFFSET_CHECK_INTERVAL.max(Duration::from_secs(round_secs as u64));
-        let is_due = self.checked_at.is_none_or(|at| at.elapsed() >= check_interval);
+        let is_due = self.checked_at.is_none_or(|at| at.elapsed() >= self.check_interval());
         if unassigned.is_empty() && !is_released && !is_changed && !is_due {
             return;
         }
@@ -175,6 +209,13 @@ impl RouteWorker {
             .await;
         match committed {
             Ok(Ok(())) => {}
+            // An existing group rejects a commit only after a concurrent change, which is normal during a handover.
+            Ok(Err(_)) if !group.cursors.is_empty() => {
+                return debug!(
+                    route = self.route.name,
+                    "the route's offsets were changed concurrently; retrying"
+                );
+            }
             Ok(Err(rejection)) => {
                 return warn!(
                     route = self.route.name,

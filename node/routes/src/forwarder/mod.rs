@@ -22,7 +22,7 @@ use super::route::ActiveRoute;
 use super::sink::SinkError;
 use crate::definition::truncate_error;
 
-/// Long-poll timeout for new records.
+/// Long-poll timeout for new records. A replica does not wait longer than this.
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed read.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
