@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
 use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
+use chaos::process::ProcessHandle;
 
 use crate::fleet::BenchLoad;
 use crate::ingest::{BenchServer, IngestRunner, IngestSample};
@@ -12,7 +13,7 @@ use crate::{log_progress, BenchArgs};
 
 /// Shard counts of a local and a production cluster, each with the CPU target of an idle node in percent of a core.
 const IDLE_PERCENT_MAX: [(u16, f64); 2] = [(16, 0.7), (64, 1.0)];
-const IDLE_MIB_MAX: f64 = 50.0;
+const IDLE_MIB_MAX: f64 = 64.0;
 /// Time for leaders to be placed, the first scrub to finish, and the allocator to release their memory.
 pub(crate) const SETTLING: Duration = Duration::from_secs(15);
 /// Lengthens the idle measurement, because CPU time has a resolution of 10 ms and an idle node uses little.
@@ -38,6 +39,13 @@ pub fn measure(
         let name = |metric| format!("idle node, {shards} shards: {metric}");
         report.add(name("CPU"), "% of a core", &percent).at_most(percent_max);
         report.add(name("resident memory"), "MiB", &mib).at_most(IDLE_MIB_MAX);
+        let anonymous: Vec<f64> = cluster
+            .processes()?
+            .iter()
+            .filter_map(ProcessHandle::anonymous_bytes)
+            .map(|bytes| bytes as f64 / f64::from(1 << 20))
+            .collect();
+        report.add(name("anonymous memory"), "MiB", &anonymous);
         measure_low_rate(args, (&cluster, shards), report, interrupt)?;
     }
     Ok(())

@@ -59,9 +59,18 @@ struct BenchMetric {
 
 /// Handle for setting the target of a metric that was just added; empty if it had no samples. Targets are informational
 /// only.
-pub struct AddedMetric<'a>(Option<&'a mut BenchMetric>);
+pub struct AddedMetric<'a> {
+    metric: Option<&'a mut BenchMetric>,
+    is_valid: bool,
+}
 
 impl AddedMetric<'_> {
+    /// An invalid measurement does not meet its target, whatever its value.
+    #[must_use]
+    pub fn valid_if(self, is_valid: bool) -> Self {
+        Self { is_valid, ..self }
+    }
+
     pub fn at_least(self, limit: f64) {
         self.set_target("at least", limit, |median| median >= limit);
     }
@@ -71,8 +80,8 @@ impl AddedMetric<'_> {
     }
 
     fn set_target(self, comparison: &str, limit: f64, is_met: impl Fn(f64) -> bool) {
-        if let Some(measure) = self.0 {
-            let met = if is_met(measure.spread.median) {
+        if let Some(measure) = self.metric {
+            let met = if self.is_valid && is_met(measure.spread.median) {
                 "met"
             } else {
                 "not met"
@@ -108,7 +117,10 @@ impl BenchReport {
         samples: &[f64],
     ) -> AddedMetric<'_> {
         let Some(spread) = SampleSummary::of(samples) else {
-            return AddedMetric(None);
+            return AddedMetric {
+                metric: None,
+                is_valid: false,
+            };
         };
         self.measures.push(BenchMetric {
             name: name.into(),
@@ -117,7 +129,10 @@ impl BenchReport {
             spread,
             target: None,
         });
-        AddedMetric(self.measures.last_mut())
+        AddedMetric {
+            metric: self.measures.last_mut(),
+            is_valid: true,
+        }
     }
 
     /// Adds the ratio of two metrics, computed per repetition because a shared machine's speed can vary by a factor of

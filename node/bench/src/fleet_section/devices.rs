@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use actors::id::DeviceId;
 use chaos::harness::HarnessError;
+use chaos::process::ProcessHandle;
 use node_api::devices::DeviceUpdateBody;
 
 use super::args::FleetExpiry;
 use super::generator::{PacedGenerator, PacedSchedule, PacedSenders, DEVICE_PREFIX, GATEWAY_PREFIX};
-use super::sample::{FleetSample, FleetSeries, CPU};
+use super::sample::{FleetSample, FleetSeries, CPU, FIRST_PASS_CPU, SECOND_PASS_CPU};
 use super::{pass_time, read_page, FleetBenchmark};
 use crate::report::BenchReport;
 use crate::systems::ComparedSystem;
@@ -34,13 +35,12 @@ pub(super) fn measure(bench: &FleetBenchmark<'_>, report: &mut BenchReport) -> R
         }
     }
     bench.alternate(&mut all, report, |system, devices, _| run(bench, system, devices))?;
-    all[1].add_ratio(
-        report,
-        CPU,
-        &all[0],
-        &format!("{} devices", all[0].setup),
-        CPU_RATIO_MAX,
-    );
+    let label = format!("{} devices", all[0].setup);
+    all[1].add_ratio(report, CPU, &all[0], &label, CPU_RATIO_MAX);
+    for (metric, _, value) in [FIRST_PASS_CPU, SECOND_PASS_CPU] {
+        let name = format!("{}: {metric}, relative to {label}", all[1].name);
+        report.add_ratio(name, &all[1].values(value), &all[0].values(value));
+    }
     Ok(())
 }
 
@@ -82,16 +82,25 @@ fn run(bench: &FleetBenchmark<'_>, system: ComparedSystem, devices: u32) -> Resu
         measured: first_pass.measured.max(options.measured),
         ..bench.schedule(rate, false)
     };
+    let messages = (first_pass.measured + second_pass.measured).as_secs_f64() * f64::from(rate);
+    // The total includes the work on each pass's backlog.
+    let cpu_time = || nodes.iter().filter_map(ProcessHandle::cpu_time).sum::<Duration>();
+    let cpu_before = cpu_time();
     let first = generator.publish(first_pass, &nodes, interrupt)?;
     log_progress(&format!("fleet: first pass: {first}"));
     let second = generator.publish(second_pass, &nodes, interrupt)?;
+    let cpu = cpu_time().saturating_sub(cpu_before);
+    let unanswered = first.unanswered + second.unanswered;
     // An MQTT 3.1.1 acknowledgement cannot report that a child was rejected.
     let last = format!("{DEVICE_PREFIX}-{devices}");
     if second.kept_up() && read_page(&cluster, &last)?.len() < 2 {
         return Err(HarnessError::Failed(format!("the messages of {last} are not stored")));
     }
     Ok(FleetSample {
+        cpu_us: cpu.as_secs_f64() * 1e6 / (messages - unanswered),
+        unanswered,
         first_pass_cpu_us: first.cpu_us,
+        second_pass_cpu_us: second.cpu_us,
         ..second
     })
 }

@@ -12,8 +12,11 @@ use crate::systems::{ComparedSystem, RunningSystem};
 
 const BASELINE_CPU_RATIO_MAX: f64 = 0.5;
 const EXPIRY_CPU_RATIO_MAX: f64 = 1.15;
+/// At least half of the messages of a default run expire, but the feeds and the devices remain.
+const EXPIRY_DISK_RATIO_MAX: f64 = 0.9;
 
 pub(super) fn measure(bench: &FleetBenchmark<'_>, report: &mut BenchReport) -> Result<(), HarnessError> {
+    report.note("fleet: memory is measured before the caches are full, so a long-running node uses more");
     for &rate in &bench.options.rates {
         let mut all = Vec::new();
         let name = |expiry: FleetExpiry| format!("{rate} msg/s, {}", expiry.name());
@@ -42,7 +45,7 @@ pub(super) fn measure(bench: &FleetBenchmark<'_>, report: &mut BenchReport) -> R
         for expiry in [FleetExpiry::Age, FleetExpiry::Count] {
             if let Some(expiring) = find(ComparedSystem::Holdfast, expiry) {
                 expiring.add_ratio(report, CPU, plain, "no expiry", EXPIRY_CPU_RATIO_MAX);
-                expiring.add_ratio(report, DISK, plain, "no expiry", 1.0);
+                expiring.add_ratio(report, DISK, plain, "no expiry", EXPIRY_DISK_RATIO_MAX);
             }
         }
     }

@@ -32,8 +32,14 @@ pub(super) fn measure(bench: &FleetBenchmark<'_>, report: &mut BenchReport) -> R
     if let Some(baseline) = all.iter().find(|it| it.system == ComparedSystem::Baseline) {
         let (metric, _, value) = THROUGHPUT;
         let name = format!("{}: {metric}, relative to the baseline without expiry", all[0].name);
+        // A lower bound for this build can only understate the ratio.
+        let is_valid = all[0].kept_up() && baseline.kept_up() && !baseline.samples.iter().any(|it| it.is_lower_bound);
+        if !is_valid {
+            report.note(format!("{name}: not met, because a search did not find the maximum"));
+        }
         report
             .add_ratio(name, &all[0].values(value), &baseline.values(value))
+            .valid_if(is_valid)
             .at_least(BASELINE_RATIO_MIN);
     }
     Ok(())
@@ -76,6 +82,7 @@ fn search(
         Some(failed) => format!("{name}: the lowest rate that failed was {failed} msg/s"),
         None => format!("{name}: every rate passed, so the result is a lower bound; raise --fleet-steps"),
     });
+    best.is_lower_bound = bounds.failed.is_none();
     Ok(best)
 }
 

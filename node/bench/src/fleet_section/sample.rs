@@ -22,12 +22,15 @@ pub struct FleetSample {
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub unanswered: f64,
-    /// Per node, at the end of the run.
+    /// Per node, at the end of the run, which is too short to fill the caches.
     pub memory_bytes: f64,
     pub disk_bytes: f64,
     pub first_pass_cpu_us: f64,
+    pub second_pass_cpu_us: f64,
     pub restart_secs: f64,
     pub page_ms: f64,
+    /// The search for the maximum found no rate that fails.
+    pub is_lower_bound: bool,
 }
 
 impl FleetSample {
@@ -41,8 +44,10 @@ impl FleetSample {
         memory_bytes: f64::NAN,
         disk_bytes: f64::NAN,
         first_pass_cpu_us: f64::NAN,
+        second_pass_cpu_us: f64::NAN,
         restart_secs: f64::NAN,
         page_ms: f64::NAN,
+        is_lower_bound: false,
     };
 
     pub fn kept_up(&self) -> bool {
@@ -65,15 +70,18 @@ pub type FleetMetric = (&'static str, &'static str, fn(&FleetSample) -> f64);
 
 pub const THROUGHPUT: FleetMetric = (FLEET_THROUGHPUT, "msg/s", |it| it.throughput);
 pub const CPU: FleetMetric = (FLEET_CPU, "µs/msg", |it| it.cpu_us);
+pub const FIRST_PASS_CPU: FleetMetric = ("server CPU in the first pass", "µs/msg", |it| it.first_pass_cpu_us);
+pub const SECOND_PASS_CPU: FleetMetric = ("server CPU in the second pass", "µs/msg", |it| it.second_pass_cpu_us);
 pub const MEMORY: FleetMetric = (FLEET_MEMORY, "bytes per node", |it| it.memory_bytes);
 pub const DISK: FleetMetric = ("state store", "bytes per node", |it| it.disk_bytes);
 pub const RESTART: FleetMetric = ("restart", "s", |it| it.restart_secs);
 pub const PAGE: FleetMetric = ("page of 100 messages", "ms", |it| it.page_ms);
 const P99: FleetMetric = ("p99", "ms", |it| it.p99_ms);
-const METRICS: [FleetMetric; 10] = [
+const METRICS: [FleetMetric; 11] = [
     THROUGHPUT,
     CPU,
-    ("server CPU in the first pass", "µs/msg", |it| it.first_pass_cpu_us),
+    FIRST_PASS_CPU,
+    SECOND_PASS_CPU,
     ("p50", "ms", |it| it.p50_ms),
     P99,
     ("unanswered at the end", "msg", |it| it.unanswered),
@@ -105,30 +113,32 @@ impl<S> FleetSeries<S> {
         for (metric, unit, value) in METRICS {
             let (who, name) = self.system.row(format!("{}: {metric}", self.name));
             let added = report.add_for(who, name, unit, &self.values(value));
-            if metric == P99.0 && self.system == ComparedSystem::Holdfast && self.kept_up() {
-                added.at_most(P99_MS_MAX);
+            if metric == P99.0 && self.system == ComparedSystem::Holdfast {
+                added.valid_if(self.kept_up()).at_most(P99_MS_MAX);
             }
         }
     }
 
-    /// Adds a ratio with its upper limit, unless a run fell behind: overload makes batches larger and messages cheaper.
+    /// Adds a ratio with its upper limit. It is not met if a run of either series fell behind, because overload makes
+    /// batches larger and messages cheaper.
     pub fn add_ratio(&self, report: &mut BenchReport, metric: FleetMetric, other: &Self, label: &str, limit: f64) {
         let (quantity, _, value) = metric;
         let name = format!("{}: {quantity}, relative to {label}", self.name);
-        if self.kept_up() {
-            report
-                .add_ratio(name, &self.values(value), &other.values(value))
-                .at_most(limit);
-        } else {
+        let is_valid = self.kept_up() && other.kept_up();
+        if !is_valid {
             report.note(format!("{name}: not met, because a run did not sustain the load"));
         }
+        report
+            .add_ratio(name, &self.values(value), &other.values(value))
+            .valid_if(is_valid)
+            .at_most(limit);
     }
 
     pub fn values(&self, value: fn(&FleetSample) -> f64) -> Vec<f64> {
         self.samples.iter().map(value).collect()
     }
 
-    fn kept_up(&self) -> bool {
+    pub fn kept_up(&self) -> bool {
         self.samples.iter().all(FleetSample::kept_up)
     }
 }
@@ -151,13 +161,18 @@ mod tests {
             throughput: 80.0,
             ..good
         };
-        for (last, met) in [(good, 2), (slow, 0), (FleetSample::MISSING, 0)] {
+        let mut healthy = FleetSeries::new("healthy", ComparedSystem::Holdfast, ());
+        healthy.samples = vec![good; 3];
+        for (last, met) in [(good, 3), (slow, 0), (FleetSample::MISSING, 0)] {
             let mut series = FleetSeries::new("test", ComparedSystem::Holdfast, ());
             series.samples = vec![good, good, last];
             let mut report = BenchReport::default();
             series.add_to(&mut report);
-            series.add_ratio(&mut report, CPU, &series, "itself", 1.0);
-            assert_eq!(serde_json::to_string(&report).unwrap().matches(": met").count(), met);
+            series.add_ratio(&mut report, CPU, &healthy, "healthy", 1.0);
+            healthy.add_ratio(&mut report, CPU, &series, "test", 1.0);
+            let json = serde_json::to_string(&report).unwrap();
+            assert_eq!(json.matches("at most").count(), 3);
+            assert_eq!(json.matches(": met").count(), met);
         }
     }
 }
