@@ -222,9 +222,17 @@ const LOW_USAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 fn watch_memory(cluster: &Cluster, control: &Control) {
     let limit = Arc::new(AtomicU64::new(u64::MAX));
     let reloaded_limit = limit.clone();
+    let startup_bytes_max = control.start().limits.memory_bytes_max;
     control.on_reload(move |config| {
         let bytes_max = config.limits.memory_bytes_max;
-        reloaded_limit.store(bytes_max, Ordering::Relaxed);
+        let previous = reloaded_limit.swap(bytes_max, Ordering::Relaxed);
+        if bytes_max < previous.min(startup_bytes_max) {
+            warn!(
+                bytes_max,
+                startup_bytes_max,
+                "limits.memory_bytes_max was lowered; restart the node to resize the block and device caches"
+            );
+        }
         metrics::gauge!(names::MEMORY_LIMIT).set(bytes_max as f64);
     });
     cluster.supervise_local("the memory monitor", limit, |cluster, limit| async move {
