@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::network::GroupLink;
 use super::types::{payload_len, LogId, TypeConfig};
 
-/// A follower that has received this much is told what is committed, so that applying it takes little time.
+/// A follower that has received this much gets the commit index, so that applying it takes little time.
 const WITHHELD_BYTES_MAX: usize = 16 * 1024;
 /// So close to the deadline, an append carries the commit index, because the next one may be too late.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ struct AppendStreamState<'s, S> {
     commit: CommitAnnouncement,
 }
 
-/// What the follower has been told about the commit index.
+/// The commit index that the follower has received.
 #[derive(Default)]
 struct CommitAnnouncement {
     sent: Option<LogId>,
