@@ -234,7 +234,7 @@ pub struct StateBatch {
     pub ops: Vec<StateOp>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateOp {
     Put {
         key: Vec<u8>,

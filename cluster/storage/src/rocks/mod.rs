@@ -1,5 +1,7 @@
 //! The state store on RocksDB.
 
+mod batch;
+mod empty_kinds;
 mod on_disk;
 mod properties;
 mod space;

@@ -12,27 +12,30 @@ use std::sync::Arc;
 use cluster_base::faults::DiskFaults;
 use rocksdb::{
     BottommostLevelCompaction, CompactOptions, DBCompressionType, DBRawIteratorWithThreadMode, FlushOptions, Options,
-    ReadOptions, Snapshot, WriteBatch, WriteOptions, DB,
+    ReadOptions, Snapshot, WriteOptions, DB,
 };
 use self_cell::self_cell;
 
+use super::empty_kinds::EmptyKinds;
 use super::on_disk::{self, CheckpointView};
 use super::space::{DeletedRanges, LevelSizes};
 use super::table_load::{unfinished_files, TableLoad};
 use super::{
-    base_options, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io,
+    base_options, batch, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io,
     table_keys, BlockCache,
 };
 use crate::bulk_load::BulkLoad;
 use crate::disk_space::{self, HasSpace};
 use crate::encryption::ValueCipher;
 use crate::keys::KeyRange;
-use crate::{sealed, CompactionLoad, StateBatch, StateOp, StateStore, StateView, StorageOpenError};
+use crate::{sealed, CompactionLoad, StateBatch, StateStore, StateView, StorageOpenError};
 
 /// Bytes of files that start within one part of a manual compaction. A part cannot be cancelled.
 const COMPACTION_PART_BYTES: usize = 256 << 20;
 /// A smaller range is not worth rewriting the files around it.
 const DELETED_RANGE_BYTES_MIN: u64 = 128 << 10;
+/// Deleted keys after which the check for an empty range gives up.
+const SKIPPED_KEYS_MAX: u64 = 1_000;
 
 #[derive(Clone)]
 pub struct StateOptions {
@@ -75,6 +78,7 @@ pub struct RocksState {
     dir: PathBuf,
     sizes: LevelSizes,
     deleted: DeletedRanges,
+    empty_kinds: Arc<EmptyKinds>,
     faults: Option<Arc<dyn DiskFaults>>,
     has_space: HasSpace,
     cipher: ValueCipher,
@@ -102,24 +106,44 @@ impl RocksState {
             loads_started: AtomicU32::new(0),
             sizes: LevelSizes::new(options.disk_bytes, options.compaction_threads),
             deleted: DeletedRanges::default(),
+            empty_kinds: Arc::default(),
             dir: dir.to_owned(),
             faults: options.faults,
             has_space: options.has_space,
             cipher: options.cipher,
         })
     }
+
+    fn may_have_rows(&self, range: KeyRange) -> io::Result<bool> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(range.to);
+        options.set_max_skippable_internal_keys(SKIPPED_KEYS_MAX);
+        let mut rows = self.db.raw_iterator_opt(options);
+        rows.seek(range.from);
+        match rows.status() {
+            Ok(()) => Ok(rows.valid()),
+            Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => Ok(true),
+            Err(error) => Err(io_error(&error)),
+        }
+    }
 }
 
 impl StateStore for RocksState {
-    fn write(&self, batch: StateBatch) -> io::Result<()> {
+    fn write(&self, mut batch: StateBatch) -> io::Result<()> {
         if let Some(faults) = &self.faults {
             faults.before_write()?;
         }
+        batch::sort(&mut batch);
+        self.empty_kinds.before_write(batch::written_keys(&batch));
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         let mut waiting = disk_space::DiskFullWait::new("state");
         loop {
-            match self.db.write_opt(rows(&batch), &options).map_err(|e| io_error(&e)) {
+            match self
+                .db
+                .write_opt(batch::encode(&batch), &options)
+                .map_err(|e| io_error(&e))
+            {
                 // A flush ran out of space. RocksDB rejects writes until it has recovered.
                 Err(error) if disk_space::is_full(&error) => waiting.pause(),
                 outcome => return outcome.map(|()| self.deleted.record(&batch.ops)),
@@ -135,6 +159,7 @@ impl StateStore for RocksState {
         Box::new(TableLoad::new(
             self.db.clone(),
             self.options.clone(),
+            self.empty_kinds.clone(),
             number,
             self.sizes.file_bytes,
             self.faults.clone(),
@@ -143,6 +168,9 @@ impl StateStore for RocksState {
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         before_read(&self.faults)?;
+        if self.empty_kinds.contains(key, |kind| self.may_have_rows(kind))? {
+            return Ok(None);
+        }
         verify_value(self.db.get_pinned(key))
     }
 
@@ -328,36 +356,6 @@ pub(super) fn scan(
         rows.next();
     }
     rows.status().map_err(|e| io_error(&e))
-}
-
-fn rows(batch: &StateBatch) -> WriteBatch {
-    let mut sealed_value = Vec::new();
-    let mut rows = WriteBatch::with_capacity_bytes(batch.ops.iter().map(estimated_size).sum());
-    for op in &batch.ops {
-        match op {
-            StateOp::Put { key, value } => {
-                sealed_value.clear();
-                sealed::seal_into(&mut sealed_value, value);
-                rows.put(key, &sealed_value);
-            }
-            StateOp::Delete { key } => rows.delete(key),
-            // RocksDB treats an inverted range as corruption, so it is skipped.
-            StateOp::DeleteRange { from, to } if from < to => rows.delete_range(from, to),
-            StateOp::DeleteRange { .. } => {}
-        }
-    }
-    rows
-}
-
-/// Estimates an operation's size in a write batch, for preallocation.
-fn estimated_size(op: &StateOp) -> usize {
-    const FRAMING: usize = 32;
-    FRAMING
-        + match op {
-            StateOp::Put { key, value } => key.len() + value.len(),
-            StateOp::Delete { key } => key.len(),
-            StateOp::DeleteRange { from, to } => from.len() + to.len(),
-        }
 }
 
 pub(super) fn verify_value(

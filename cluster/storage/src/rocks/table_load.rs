@@ -10,6 +10,7 @@ use cluster_base::faults::DiskFaults;
 use rocksdb::{ErrorKind, IngestExternalFileOptions, Options, SstFileWriter, DB};
 use self_cell::self_cell;
 
+use super::empty_kinds::EmptyKinds;
 use super::io_error;
 use crate::bulk_load::BulkLoad;
 use crate::sealed;
@@ -29,6 +30,7 @@ self_cell! {
 pub struct TableLoad {
     db: Arc<DB>,
     options: Arc<Options>,
+    empty_kinds: Arc<EmptyKinds>,
     path: PathBuf,
     file_bytes: u64,
     faults: Option<Arc<dyn DiskFaults>>,
@@ -41,6 +43,7 @@ impl TableLoad {
     pub fn new(
         db: Arc<DB>,
         options: Arc<Options>,
+        empty_kinds: Arc<EmptyKinds>,
         number: u32,
         file_bytes: u64,
         faults: Option<Arc<dyn DiskFaults>>,
@@ -50,6 +53,7 @@ impl TableLoad {
             path: db.path().join(format!("{FILE_PREFIX}{number}.sst")),
             db,
             options,
+            empty_kinds,
             file_bytes,
             faults,
             writer: None,
@@ -59,6 +63,7 @@ impl TableLoad {
 
     /// Returns the size of the current file.
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<u64, rocksdb::Error> {
+        self.empty_kinds.before_write([key]);
         let writer = match &mut self.writer {
             Some(writer) => writer,
             empty => {
