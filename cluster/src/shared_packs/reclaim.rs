@@ -62,8 +62,7 @@ impl PackReleases<'_> {
             return Ok(());
         };
         if self.has_shared_packs.is_none() {
-            let all = space.all_pack_links();
-            self.has_shared_packs = Some(self.store.view().first(&all.from, &all.to)?.is_some());
+            self.has_shared_packs = Some(self.store.may_have_rows(space.all_pack_links())?);
         }
         if self.has_shared_packs == Some(true) {
             self.ops.push(enqueue(space, links));

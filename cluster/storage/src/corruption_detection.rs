@@ -69,6 +69,10 @@ impl StateStore for CorruptionDetectingState {
         checked(self.store.get(key), &self.on_corruption)
     }
 
+    fn may_have_rows(&self, range: KeyRange) -> io::Result<bool> {
+        checked(self.store.may_have_rows(range), &self.on_corruption)
+    }
+
     fn view(&self) -> Box<dyn StateView> {
         Box::new(CorruptionDetectingView {
             view: self.store.view(),

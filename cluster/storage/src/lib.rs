@@ -264,6 +264,11 @@ pub trait StateStore: Send + Sync + 'static {
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
+    /// Returns `false` only if `range` is empty. It may give up early in a range with many deleted rows.
+    fn may_have_rows(&self, range: keys::KeyRange) -> io::Result<bool> {
+        Ok(self.view().first(&range.from, &range.to)?.is_some())
+    }
+
     /// Returns a consistent point-in-time view, which is cheap to create and to hold for minutes.
     fn view(&self) -> Box<dyn StateView>;
 

@@ -113,19 +113,6 @@ impl RocksState {
             cipher: options.cipher,
         })
     }
-
-    fn may_have_rows(&self, range: KeyRange) -> io::Result<bool> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(range.to);
-        options.set_max_skippable_internal_keys(SKIPPED_KEYS_MAX);
-        let mut rows = self.db.raw_iterator_opt(options);
-        rows.seek(range.from);
-        match rows.status() {
-            Ok(()) => Ok(rows.valid()),
-            Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => Ok(true),
-            Err(error) => Err(io_error(&error)),
-        }
-    }
 }
 
 impl StateStore for RocksState {
@@ -172,6 +159,19 @@ impl StateStore for RocksState {
             return Ok(None);
         }
         verify_value(self.db.get_pinned(key))
+    }
+
+    fn may_have_rows(&self, range: KeyRange) -> io::Result<bool> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(range.to);
+        options.set_max_skippable_internal_keys(SKIPPED_KEYS_MAX);
+        let mut rows = self.db.raw_iterator_opt(options);
+        rows.seek(range.from);
+        match rows.status() {
+            Ok(()) => Ok(rows.valid()),
+            Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => Ok(true),
+            Err(error) => Err(io_error(&error)),
+        }
     }
 
     fn view(&self) -> Box<dyn StateView> {
