@@ -11,7 +11,7 @@ use actors::time::Timestamp;
 
 use super::expiry::TelemetryExpiry;
 use super::size_limit::SizeCutoff;
-use crate::keys::{self, DueKind, KeyRange, KeySpace};
+use crate::keys::{self, DueKind, DueRow, KeyRange, KeySpace};
 use crate::raft::machine::{GroupMeta, GroupShared};
 use crate::storage::StateView;
 
@@ -72,17 +72,17 @@ impl DueSweeper {
         }
         let (space, view) = shared.pinned_index(KeySpace::due_index)?;
         for (kind, command) in DUE_COMMANDS {
-            let keys = self.due_before(space, &*view, kind, now)?;
-            due.extend(keys.into_iter().map(|key| (key, command.clone())));
+            let rows = self.due_before(space, &*view, kind, now)?;
+            due.extend(rows.into_iter().map(|row| (row.device, command.clone())));
         }
         let age_ms = expiry.trim_age_ms();
         let (devices, mut scanned) = (
             self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))?,
             0,
         );
-        let overdue = space.due_until(DueKind::Telemetry, expiry.overdue_before());
-        for key in devices {
-            if scanned >= TRIMMED_MESSAGES_MAX && view.first(&overdue.from, &overdue.to)?.is_none() {
+        let is_overdue = devices.first().is_some_and(|row| row.at <= expiry.overdue_before());
+        for DueRow { device: key, .. } in devices {
+            if scanned >= TRIMMED_MESSAGES_MAX && !is_overdue {
                 break;
             }
             let (command, messages) = expiry.trim(shared, space, &*view, &key)?;
@@ -112,7 +112,7 @@ impl DueSweeper {
         view: &dyn StateView,
         kind: DueKind,
         before: Timestamp,
-    ) -> io::Result<Vec<DeviceKey>> {
+    ) -> io::Result<Vec<DueRow>> {
         let KeyRange { mut from, to } = space.due_until(kind, before);
         if let Some(last) = self
             .last
@@ -131,7 +131,7 @@ impl DueSweeper {
             if keys::parse_index_tenant(row).is_some_and(|tenant| self.skipped.contains(&tenant)) {
                 skipped += 1
             } else {
-                found.extend(keys::parse_due(row).map(|due| due.device))
+                found.extend(keys::parse_due(row))
             }
             let full = found.len() >= limit || skipped >= SKIPPED_ROWS_MAX;
             last = full.then(|| row.to_vec());
