@@ -1,6 +1,7 @@
 //! Retention by size (`docs/adr/0115`). When this node's replicas exceed the limit, it sends a cutoff to all nodes,
 //! and the leaders of those shards trim up to it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +12,16 @@ use actors::shell::supervisor::{StopSignal, TaskError};
 use tokio::time::Instant;
 
 use super::peers::PeerRegistry;
+use super::reports;
 use crate::background::BackgroundWorker;
 use crate::fitness::UnhealthyReason;
+use crate::raft::group::RaftGroup;
 use crate::requests::node::AdvanceSizeCutoff;
 use crate::requests::RpcClient;
 use crate::shard::size_limit::{RetainedTelemetry, TelemetrySurvey};
 
 /// A check reads every device, so the pause after it is this many times as long as the check, within the bounds below.
+/// It is shorter if the limit would be exceeded meanwhile.
 const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
@@ -36,17 +40,27 @@ impl SizeRetentionTask {
         // A check of a large node would block a shared worker for minutes.
         let worker = BackgroundWorker::start("size retention")?;
         worker.lower_priority();
-        let mut pause = PAUSE_MIN;
+        tracing::info!("counting the stored telemetry for retention.telemetry_bytes");
+        let (mut pause, mut previous_start) = (PAUSE_MIN, None);
         loop {
-            tokio::select! {
+            let committed = tokio::select! {
                 () = stop.stopped() => return Ok(()),
-                () = tokio::time::sleep(pause) => {}
-            }
+                committed = self.commit_indexes_during(pause) => committed,
+            };
             let started = Instant::now();
-            let checked = self.check(&worker, stop.clone()).await;
+            let checked = self.check(&worker, self.may_delete(&committed), stop.clone()).await;
             pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
             match checked {
-                Ok(Some(request)) => self.announce(&request).await,
+                Ok((retained, request)) => {
+                    if previous_start.is_none() {
+                        tracing::info!(retained_bytes = retained.payload_bytes, "counted the stored telemetry");
+                    }
+                    let interval = started - previous_start.replace(started).unwrap_or(started);
+                    pause = retained.time_to_fill(self.bytes_max, interval).clamp(PAUSE_MIN, pause);
+                    if let Some(request) = request {
+                        self.announce(&request).await;
+                    }
+                }
                 Err(error) if !stop.is_stopped() => {
                     metrics::counter!("holdfast_size_retention_failures_total").increment(1);
                     tracing::warn!(%error, "failed to apply retention by size; will retry");
@@ -56,19 +70,49 @@ impl SizeRetentionTask {
         }
     }
 
-    async fn check(&self, worker: &BackgroundWorker, stop: StopSignal) -> io::Result<Option<AdvanceSizeCutoff>> {
+    /// Waits for `pause`. Returns what the leaders had committed [`PAUSE_MIN`] before its end.
+    async fn commit_indexes_during(&self, pause: Duration) -> BTreeMap<ShardId, u64> {
+        tokio::time::sleep(pause.saturating_sub(PAUSE_MIN)).await;
+        let nodes = self.peers.connected().into_iter().chain([self.peers.me.node]);
+        let reports = reports::fetch(&self.rpc, nodes.collect()).await;
+        tokio::time::sleep(PAUSE_MIN).await;
+        reports::leader_rows(&reports)
+            .into_iter()
+            .map(|(shard, row)| (shard, row.committed))
+            .collect()
+    }
+
+    /// A replica that is catching up may still count deleted devices. An empty one counts nothing.
+    fn may_delete(&self, committed: &BTreeMap<ShardId, u64>) -> bool {
+        let is_behind = |group: &RaftGroup| match committed.get(&group.shard) {
+            _ if group.shared.is_stopped() || group.applied_index() == 0 => false,
+            Some(index) => group.applied_index() < *index,
+            None => group
+                .role()
+                .leader
+                .is_some_and(|leader| self.peers.is_connected(leader)),
+        };
+        self.level.get() >= Level::SIZE_RETENTION
+            && self.peers.clock.is_settled()
+            && !self.peers.health.has(UnhealthyReason::CatchingUp)
+            && !self.peers.groups().iter().any(is_behind)
+    }
+
+    async fn check(
+        &self,
+        worker: &BackgroundWorker,
+        may_delete: bool,
+        stop: StopSignal,
+    ) -> io::Result<(RetainedTelemetry, Option<AdvanceSizeCutoff>)> {
         let mut replicas: Vec<_> = self.peers.groups().iter().map(|group| group.shared.clone()).collect();
         replicas.retain(|shared| shared.shard != ShardId::CATALOG);
         let bytes_max = self.bytes_max;
-        let now = self.peers.clock.now();
-        // A replica that is catching up may still count deleted devices.
-        let may_delete = self.level.get() >= Level::SIZE_RETENTION
-            && self.peers.clock.is_settled()
-            && !self.peers.health.has(UnhealthyReason::CatchingUp);
+        let clock = self.peers.clock.clone();
         let read = move || -> io::Result<(RetainedTelemetry, Option<AdvanceSizeCutoff>)> {
             let is_cancelled = || stop.is_stopped();
             let survey = TelemetrySurvey::measure(&replicas, bytes_max, &is_cancelled)?;
-            let retained = survey.retained();
+            // The survey includes messages that arrived while it ran.
+            let (retained, now) = (survey.retained(), clock.now());
             let age_ms = retained.oldest_at.map_or(0, |at| now.0.saturating_sub(at.0));
             metrics::gauge!("holdfast_telemetry_retained_bytes").set(retained.payload_bytes as f64);
             metrics::gauge!("holdfast_telemetry_oldest_age_seconds").set(age_ms as f64 / 1000.0);
@@ -76,16 +120,16 @@ impl SizeRetentionTask {
             let shards = survey.shards();
             Ok((retained, cutoff.map(|cutoff| AdvanceSizeCutoff { shards, cutoff })))
         };
-        let (retained, Some(request)) = worker.call(read).await?? else {
-            return Ok(None);
-        };
-        tracing::info!(
-            retained_bytes = retained.payload_bytes,
-            limit_bytes = bytes_max,
-            older_than_secs = now.0.saturating_sub(request.cutoff.until.0) / 1000,
-            "telemetry exceeds retention.telemetry_bytes; deleting the oldest"
-        );
-        Ok(Some(request))
+        let (retained, request) = worker.call(read).await??;
+        if let Some(request) = &request {
+            tracing::info!(
+                retained_bytes = retained.payload_bytes,
+                limit_bytes = bytes_max,
+                older_than_secs = self.peers.clock.now().0.saturating_sub(request.cutoff.until.0) / 1000,
+                "telemetry exceeds retention.telemetry_bytes; deleting the oldest"
+            );
+        }
+        Ok((retained, request))
     }
 
     /// If a leader misses the request and the limit stays exceeded, the next check repeats it.

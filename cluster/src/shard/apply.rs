@@ -229,7 +229,7 @@ impl ShardApply {
         match step {
             ErasureStep::Messages { device, seqs, until } => {
                 packs::erase(&*self.store.view(), &device, (&seqs, until), rows)?;
-                self.telemetry_sizes.invalidate();
+                self.telemetry_sizes.invalidate_device(device);
             }
             ErasureStep::FeedRecords(feed, offsets) => {
                 // The newest batch would otherwise be served from memory, and written again.

@@ -51,14 +51,29 @@ impl RequestedCutoff {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct RetainedTelemetry {
     pub payload_bytes: u64,
+    /// Bytes stored since the previous survey.
+    pub added_bytes: u64,
     pub oldest_at: Option<Timestamp>,
+}
+
+impl RetainedTelemetry {
+    /// The time in which the free space, but at least one step, fills, if the previous survey was `interval` ago.
+    pub fn time_to_fill(&self, bytes_max: u64, interval: Duration) -> Duration {
+        let room = bytes_max
+            .saturating_sub(self.payload_bytes)
+            .max(bytes_max / STEP_DIVISOR);
+        Duration::try_from_secs_f64(interval.as_secs_f64() * room as f64 / self.added_bytes as f64)
+            .unwrap_or(Duration::MAX)
+    }
 }
 
 /// Reads the telemetry of several replicas. Its methods block.
 pub struct TelemetrySurvey<'a> {
+    retained: RetainedTelemetry,
+    /// Empty unless the limit may be exceeded, because views keep compactions from returning space.
     replicas: Vec<MeasuredReplica>,
     bytes_max: u64,
     /// Once this returns `true`, the methods fail with `Interrupted`.
@@ -74,16 +89,21 @@ impl<'a> TelemetrySurvey<'a> {
     ) -> io::Result<Self> {
         let running = || replicas.iter().filter(|shared| !shared.is_stopped());
         let read = |with_buffered: bool| -> io::Result<Self> {
-            let mut measured = Vec::new();
+            let (mut retained, mut measured) = (RetainedTelemetry::default(), Vec::new());
             for shared in running() {
                 let written = if with_buffered { shared.write_back() } else { Ok(()) };
                 let replica = written.and_then(|()| MeasuredReplica::read(shared, is_cancelled));
                 // It may have stopped in between.
                 if !shared.is_stopped() {
-                    measured.push(replica?);
+                    let replica = replica?;
+                    retained.payload_bytes += replica.payload_bytes;
+                    retained.added_bytes += replica.added_bytes;
+                    retained.oldest_at = retained.oldest_at.into_iter().chain(replica.oldest_at).min();
+                    measured.extend(with_buffered.then_some(replica));
                 }
             }
             Ok(Self {
+                retained,
                 replicas: measured,
                 bytes_max,
                 is_cancelled,
@@ -94,8 +114,9 @@ impl<'a> TelemetrySurvey<'a> {
         if stored.retained().payload_bytes + buffered_bytes as u64 <= bytes_max {
             return Ok(stored);
         }
-        drop(stored);
-        read(true)
+        let mut current = read(true)?;
+        current.retained.added_bytes += stored.retained.added_bytes;
+        Ok(current)
     }
 
     pub fn shards(&self) -> Vec<ShardId> {
@@ -103,10 +124,7 @@ impl<'a> TelemetrySurvey<'a> {
     }
 
     pub fn retained(&self) -> RetainedTelemetry {
-        RetainedTelemetry {
-            payload_bytes: self.replicas.iter().map(|replica| replica.payload_bytes).sum(),
-            oldest_at: self.replicas.iter().filter_map(|replica| replica.oldest_at).min(),
-        }
+        self.retained
     }
 
     /// Returns the earliest cutoff that leaves a step of free space, if the limit is exceeded.
@@ -206,6 +224,20 @@ impl BytesByTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_next_check_precedes_a_large_excess() {
+        for (payload_bytes, added_bytes, secs) in
+            [(600, 100, 100), (1_590, 100, 10), (9_000, 500, 2), (600, 0, u64::MAX)]
+        {
+            let retained = RetainedTelemetry {
+                payload_bytes,
+                added_bytes,
+                oldest_at: None,
+            };
+            assert_eq!(retained.time_to_fill(1_600, Duration::from_secs(10)).as_secs(), secs);
+        }
+    }
 
     #[test]
     fn the_histogram_is_precise_with_bounded_memory() {

@@ -1,11 +1,10 @@
 //! Counts the payload bytes of a replica's telemetry exactly (`docs/adr/0115`). The sizes of a few seq ranges per device
 //! stay in memory, so a count reads only the new messages and the range in which a trim ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use actors::device::{DeviceState, TelemetryHead};
 use actors::id::DeviceKey;
@@ -20,18 +19,43 @@ use crate::storage::StateView;
 const SPAN_DIVISOR: u64 = 8;
 /// A device has fewer spans than this.
 const SPANS_MAX: usize = 16;
+/// Beyond this many invalidated devices, the whole replica is counted again.
+const STALE_DEVICES_MAX: usize = 256;
 
 /// What the previous count of a replica found. Empty without retention by size.
 #[derive(Default)]
 pub struct TelemetrySizes {
-    is_stale: AtomicBool,
+    stale: Mutex<Option<StaleSizes>>,
     counted: Mutex<Option<(KeySpace, BTreeMap<DeviceKey, DeviceSizes>)>>,
+}
+
+enum StaleSizes {
+    Devices(BTreeSet<DeviceKey>),
+    All,
 }
 
 impl TelemetrySizes {
     /// Call while applying a change of packs that the telemetry heads do not show.
     pub(super) fn invalidate(&self) {
-        self.is_stale.store(true, Ordering::Release);
+        *self.stale() = Some(StaleSizes::All);
+    }
+
+    /// Like [`Self::invalidate`], for one device.
+    pub(super) fn invalidate_device(&self, key: DeviceKey) {
+        match self.stale().get_or_insert_with(|| StaleSizes::Devices(BTreeSet::new())) {
+            StaleSizes::Devices(keys) if keys.len() < STALE_DEVICES_MAX => {
+                keys.insert(key);
+            }
+            stale => *stale = StaleSizes::All,
+        }
+    }
+
+    fn take_stale(&self) -> Option<StaleSizes> {
+        self.stale().take()
+    }
+
+    fn stale(&self) -> MutexGuard<'_, Option<StaleSizes>> {
+        self.stale.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -40,6 +64,8 @@ pub(super) struct MeasuredReplica {
     pub space: KeySpace,
     pub view: Box<dyn StateView>,
     pub payload_bytes: u64,
+    /// The part that the previous count did not include.
+    pub added_bytes: u64,
     pub oldest_at: Option<Timestamp>,
 }
 
@@ -50,8 +76,11 @@ impl MeasuredReplica {
         let mut counted = sizes.counted.lock().unwrap_or_else(PoisonError::into_inner);
         let mut space = shared.space();
         let mut view = shared.store.view();
-        while sizes.is_stale.swap(false, Ordering::AcqRel) {
-            *counted = None;
+        while let Some(stale) = sizes.take_stale() {
+            match (stale, &mut *counted) {
+                (StaleSizes::Devices(keys), Some((_, devices))) => devices.retain(|key, _| !keys.contains(key)),
+                _ => *counted = None,
+            }
             (space, view) = shared.pinned()?;
         }
         let mut previous = match counted.take() {
@@ -60,6 +89,7 @@ impl MeasuredReplica {
         };
         let mut devices = BTreeMap::new();
         let mut oldest_at: Option<Timestamp> = None;
+        let mut added_bytes = 0;
         scan_devices(space, &*view, is_cancelled, |key, state| {
             let registered_at = state.registration.as_ref().map(|registration| registration.created_at);
             let known = previous
@@ -67,7 +97,7 @@ impl MeasuredReplica {
                 .filter(|known| known.registered_at == registered_at);
             let mut device: DeviceSizes = known.unwrap_or_default();
             device.registered_at = registered_at;
-            device.update(&state.telemetry, |seqs, each| {
+            added_bytes += device.update(&state.telemetry, |seqs, each| {
                 packs::messages(&*view, space, &key, *seqs.start(), &mut |message| {
                     if seqs.contains(&message.seq) {
                         each(message.seq, message.telemetry.body.len() as u64);
@@ -85,6 +115,7 @@ impl MeasuredReplica {
             space,
             view,
             payload_bytes,
+            added_bytes,
             oldest_at,
         })
     }
@@ -134,12 +165,13 @@ impl DeviceSizes {
         self.spans.iter().map(|span| span.bytes).sum()
     }
 
-    /// `read` calls its second argument with the seq and payload bytes of each message in a range.
+    /// `read` calls its second argument with the seq and payload bytes of each message in a range. Returns the bytes of
+    /// the new messages.
     fn update(
         &mut self,
         head: &TelemetryHead,
         mut read: impl FnMut(RangeInclusive<u64>, &mut dyn FnMut(u64, u64)) -> io::Result<()>,
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
         if head.first_seq != self.first_seq {
             self.first_seq = head.first_seq;
             self.spans.retain(|span| span.last_seq >= head.first_seq);
@@ -148,11 +180,12 @@ impl DeviceSizes {
                 read(head.first_seq..=oldest.last_seq, &mut |_, bytes| oldest.bytes += bytes)?;
             }
         }
+        let known_bytes = self.bytes();
         let next_seq = self.spans.last().map_or(head.first_seq, |span| span.last_seq + 1);
         if next_seq <= head.last_seq {
             read(next_seq..=head.last_seq, &mut |seq, bytes| self.push(seq, bytes))?;
         }
-        Ok(())
+        Ok(self.bytes() - known_bytes)
     }
 
     fn push(&mut self, last_seq: u64, bytes: u64) {

@@ -143,5 +143,8 @@ fn erased_messages_do_not_count() {
         until: NOW,
     };
     commit(&mut shards[0].replicas, &entry(PAYLOAD_ERASURE, &step));
+    let survey = TelemetrySurvey::measure(std::slice::from_ref(&shards[0].replicas[0].0), 1 << 20, &|| false).unwrap();
+    assert_eq!(survey.retained().added_bytes, 8_000, "only one device is read again");
+    assert_eq!(survey.shards(), [], "no view is held below the limit");
     assert_eq!(check(&shards, 28_000), (28_000, None));
 }
