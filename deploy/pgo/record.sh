@@ -17,7 +17,7 @@ if ! command -v "$profdata" >/dev/null; then
 fi
 
 message_path=$("$CARGO" tree --locked -p node-mqtt -e normal --prefix none -f '{lib}' | cut -d ' ' -f 1 | sort -u | xargs)
-PROFILED_CRATES="holdfast tikv_jemallocator $message_path" RUSTC_WRAPPER=$here/instrument.sh \
+PROFILED_CRATES="tikv_jemallocator $message_path" RUSTC_WRAPPER=$here/instrument.sh \
   MALLOC_CONF=$BUILD_MALLOC_CONF "$CARGO" build --release --locked -p holdfast --target-dir "$target"
 
 work=$(mktemp -d)
