@@ -195,6 +195,7 @@ groups:
         expr: |
           holdfast_telemetry_retained_bytes > 1.1 * holdfast_telemetry_limit_bytes
             or increase(holdfast_size_retention_failures_total[20m]) > 0
+            or (increase(holdfast_size_retention_checks_total[20m]) == 0 and holdfast_telemetry_limit_bytes > 0)
         for: 30m
         labels: { severity: ticket }
         annotations:

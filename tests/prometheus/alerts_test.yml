@@ -141,6 +141,22 @@ tests:
               summary: Telemetry on a stays above its size limit or cannot be measured
               runbook: docs/operations.md#holdfasttelemetryoverlimit
 
+  - name: a size check that does not finish
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_telemetry_limit_bytes{job="holdfast", instance="a"}', values: 100x60 }
+      - { series: 'holdfast_size_retention_checks_total{job="holdfast", instance="a"}', values: 7x60 }
+      - { series: 'holdfast_telemetry_limit_bytes{job="holdfast", instance="b"}', values: 100x60 }
+      - { series: 'holdfast_size_retention_checks_total{job="holdfast", instance="b"}', values: 0+1x60 }
+    alert_rule_test:
+      - eval_time: 55m
+        alertname: HoldfastTelemetryOverLimit
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a }
+            exp_annotations:
+              summary: Telemetry on a stays above its size limit or cannot be measured
+              runbook: docs/operations.md#holdfasttelemetryoverlimit
+
   - name: a stalled fsync
     interval: 15s
     input_series:

@@ -37,9 +37,10 @@ pub struct SizeRetentionTask {
 impl SizeRetentionTask {
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
         metrics::gauge!("holdfast_telemetry_limit_bytes").set(self.bytes_max as f64);
-        // A check of a large node would block a shared worker for minutes.
+        // A check of a large node would block a shared worker for minutes. At a lower priority, it would fall behind a
+        // load that saturates the CPUs.
         let worker = BackgroundWorker::start("size retention")?;
-        worker.lower_priority();
+        let checks = metrics::counter!("holdfast_size_retention_checks_total");
         tracing::info!("counting the stored telemetry for retention.telemetry_bytes");
         let (mut pause, mut previous_start) = (PAUSE_MIN, None);
         loop {
@@ -52,11 +53,15 @@ impl SizeRetentionTask {
             pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
             match checked {
                 Ok((retained, request)) => {
+                    checks.increment(1);
                     if previous_start.is_none() {
                         tracing::info!(retained_bytes = retained.payload_bytes, "counted the stored telemetry");
                     }
                     let interval = started - previous_start.replace(started).unwrap_or(started);
-                    pause = retained.time_to_fill(self.bytes_max, interval).clamp(PAUSE_MIN, pause);
+                    pause = retained
+                        .time_to_fill(self.bytes_max, interval)
+                        .saturating_sub(started.elapsed())
+                        .clamp(PAUSE_MIN, pause);
                     if let Some(request) = request {
                         self.announce(&request).await;
                     }

@@ -56,6 +56,8 @@ pub struct RetainedTelemetry {
     pub payload_bytes: u64,
     /// Bytes stored since the previous survey.
     pub added_bytes: u64,
+    /// An upper bound of the bytes that are not counted yet.
+    pub buffered_bytes: u64,
     pub oldest_at: Option<Timestamp>,
 }
 
@@ -63,10 +65,12 @@ impl RetainedTelemetry {
     /// The time in which the free space, but at least one step, fills, if the previous survey was `interval` ago.
     pub fn time_to_fill(&self, bytes_max: u64, interval: Duration) -> Duration {
         let room = bytes_max
-            .saturating_sub(self.payload_bytes)
+            .saturating_sub(self.payload_bytes + self.buffered_bytes)
             .max(bytes_max / STEP_DIVISOR);
-        Duration::try_from_secs_f64(interval.as_secs_f64() * room as f64 / self.added_bytes as f64)
-            .unwrap_or(Duration::MAX)
+        Duration::try_from_secs_f64(
+            interval.as_secs_f64() * room as f64 / (self.added_bytes + self.buffered_bytes) as f64,
+        )
+        .unwrap_or(Duration::MAX)
     }
 }
 
@@ -109,9 +113,10 @@ impl<'a> TelemetrySurvey<'a> {
                 is_cancelled,
             })
         };
-        let stored = read(false)?;
+        let mut stored = read(false)?;
         let buffered_bytes: usize = running().map(|shared| shared.buffered_bytes()).sum();
         if stored.retained().payload_bytes + buffered_bytes as u64 <= bytes_max {
+            stored.retained.buffered_bytes = buffered_bytes as u64;
             return Ok(stored);
         }
         let mut current = read(true)?;
@@ -233,7 +238,7 @@ mod tests {
             let retained = RetainedTelemetry {
                 payload_bytes,
                 added_bytes,
-                oldest_at: None,
+                ..RetainedTelemetry::default()
             };
             assert_eq!(retained.time_to_fill(1_600, Duration::from_secs(10)).as_secs(), secs);
         }

@@ -94,6 +94,8 @@ metrics_table! {
         "Telemetry payload in this node's replicas. Measured only with retention by size.";
     TELEMETRY_OLDEST_AGE Gauge "holdfast_telemetry_oldest_age_seconds" [] "seconds"
         "Age of the oldest telemetry in this node's replicas. Measured only with retention by size.";
+    SIZE_RETENTION_CHECKS Counter "holdfast_size_retention_checks_total" [] "checks"
+        "Completed checks of retention by size.";
     SIZE_RETENTION_FAILURES Counter "holdfast_size_retention_failures_total" [] "checks"
         "Failed checks of retention by size. A failed check deletes nothing.";
     STATE_UNFLUSHED_BYTES Gauge "holdfast_state_unflushed_bytes" [] "bytes"
