@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::sizing::CONNECTED_DEVICE_BYTES_PER_NODE;
 
+/// The CPU time of the reference machine in a closed loop, in milliseconds per 1,000 messages.
+const REFERENCE_WINDOW_1_MS_PER_1K: f64 = 44.0;
+
 /// The names under which the benchmark reports the values of a [`MachineProfile`].
 pub mod measures {
     /// Each load has the measures `capacity, LOAD: rate`, `CPU` and `memory`. The last load is the maximum.
@@ -96,15 +99,16 @@ impl BenchFile {
 }
 
 impl MachineProfile {
-    /// The built-in profile, used when no benchmark report is given.
+    /// The built-in profile, used when no benchmark report is given: the sections `capacity` and `fleet` on a
+    /// 2.0 GHz Xeon.
     pub fn reference() -> Self {
         let loads = [
-            (0.0, 0.03, 97.0),
-            (100.0, 0.24, 106.0),
-            (500.0, 0.66, 123.0),
-            (2_000.0, 1.24, 154.0),
-            (8_000.0, 1.48, 180.0),
-            (29_400.0, 1.5, 204.0),
+            (0.0, 0.025, 38.0),
+            (100.0, 0.16, 47.0),
+            (500.0, 0.24, 55.0),
+            (1_000.0, 0.46, 76.0),
+            (5_000.0, 0.79, 159.0),
+            (8_000.0, 1.08, 211.0),
         ];
         let point = |(messages_per_sec, cpu_cores, megabytes): (f64, f64, f64)| LoadPoint {
             messages_per_sec,
@@ -113,8 +117,8 @@ impl MachineProfile {
         };
         Self {
             loads: loads.map(point).into(),
-            telemetry_row_bytes: 37.0,
-            feed_row_bytes: 12.0,
+            telemetry_row_bytes: 42.0,
+            feed_row_bytes: 31.0,
         }
     }
 
@@ -155,7 +159,7 @@ impl MachineProfile {
                     .to_owned(),
             );
             let mut profile = Self::reference();
-            let speed = profile.cpu_secs_per_message() / (ms_per_1k / 1e6);
+            let speed = REFERENCE_WINDOW_1_MS_PER_1K / ms_per_1k;
             profile
                 .loads
                 .iter_mut()

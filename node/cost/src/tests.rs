@@ -20,6 +20,10 @@ fn fleet(devices: f64, messages_per_day: f64) -> FleetWorkload {
 }
 
 fn forecast(load: FleetWorkload, retention_secs: f64) -> CostForecast {
+    forecast_with(load, retention_secs, PriceList::built_in())
+}
+
+fn forecast_with(load: FleetWorkload, retention_secs: f64, prices: PriceList) -> CostForecast {
     let options = ForecastOptions {
         months: 3,
         growth: 1.0,
@@ -30,7 +34,7 @@ fn forecast(load: FleetWorkload, retention_secs: f64) -> CostForecast {
     };
     let prices = PriceList {
         currency: "<b>".into(),
-        ..PriceList::built_in()
+        ..prices
     };
     CostForecast::new(load, MachineProfile::reference(), &prices, options, Vec::new())
 }
@@ -90,15 +94,14 @@ fn a_cluster_carries_its_load_with_one_node_down() {
         ..fleet(10_000.0, 20.0 * DAY_SECS)
     };
     assert_eq!(size(large_payloads, MONTH_SECS).limit, "disk");
+    let unconnected = FleetWorkload {
+        connections: 0.0,
+        ..fleet(2e7, 288.0)
+    };
+    let mut small_nodes = PriceList::built_in();
+    small_nodes.holdfast.node_memory_gb = 8.0;
     assert_eq!(
-        size(
-            FleetWorkload {
-                connections: 0.0,
-                ..fleet(2e7, 288.0)
-            },
-            3600.0
-        )
-        .limit,
+        forecast_with(unconnected, 3600.0, small_nodes).months[0].size.limit,
         "memory"
     );
 }
