@@ -107,8 +107,14 @@ fn read(shared: &GroupShared, (id, from): (FeedId, FeedStart), bytes_max: usize)
         page.runs = stored(&*view, (space, id), (from, end.stored), bytes_max)?;
     }
     if page.runs.is_empty() {
-        let buffered = end_of(shared, id, from.max(end.stored), bytes_max)?.buffered;
-        page.runs = buffered.into_iter().collect();
+        let from = from.max(end.stored);
+        let current = end_of(shared, id, from, bytes_max)?;
+        page.runs = if from < current.stored {
+            // A write-back, such as that of a lookup by time, has moved the records to the store meanwhile.
+            stored(&*shared.store.view(), (space, id), (from, current.stored), bytes_max)?
+        } else {
+            current.buffered.into_iter().collect()
+        };
     }
     page.from = page.runs.first().map_or(from, |run| run.first);
     Ok(page)

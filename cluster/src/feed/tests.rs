@@ -158,7 +158,11 @@ fn reader_seeks_by_time_and_detects_retention() {
         );
         assert!(enable(group).await);
         // One record a millisecond.
-        report(group, &mut fleet, 0..100, 10_000).await;
+        report(group, &mut fleet, 0..99, 10_000).await;
+        group.shared.write_back().unwrap();
+        report(group, &mut fleet, 99..100, 10_000).await;
+        let found = reader.read_page(group, FeedStart::Time(fleet.now), 1).await.unwrap();
+        assert_eq!((found.from, found.next()), (99, 100), "the record was only in memory");
         let start = |from| reader.read_page(group, from, 0);
         let page = start(FeedStart::Oldest).await.unwrap();
         assert_eq!((page.oldest, page.from, page.end), (0, 0, 100));
