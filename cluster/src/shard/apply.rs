@@ -26,7 +26,7 @@ use super::{alarms, job_executions, messages, metering};
 use crate::api::{term_in_epoch, DeadLetterChange, ErasureStep, RouteKey};
 use crate::audit::{AuditChainKind, AuditRecord, AuditRecordKind};
 use crate::feed::{erase_offsets, FeedWaiters, FeedWriter, ShardCommand};
-use crate::keys::{KeyRange, KeySpace};
+use crate::keys::KeySpace;
 use crate::payload;
 use crate::raft::machine::{
     undecodable, CanonicalScan, GroupApplication, GroupShared, RaftPosition, RowWriter, StoreAccess,
@@ -469,14 +469,7 @@ fn project(
             let feed = |encoded: &[u8]| feeds.append_telemetry(key, seq, item.at, encoded);
             pack.push(key, metadata, &recorded.telemetry, rows, feed);
         }
-        Event::TelemetryTrimmed { before_seq, .. } => {
-            pack.discard_below(*before_seq);
-            let from = space.telemetry(key, first_seq);
-            rows.delete_range(KeyRange {
-                from,
-                to: space.telemetry(key, *before_seq),
-            });
-        }
+        Event::TelemetryTrimmed { before_seq, .. } => pack.trim(first_seq..*before_seq),
         Event::TwinSectionChanged(change) => {
             rows.put(space.twin(key, change.section as u8), change.json.as_bytes().to_vec())
         }

@@ -2,6 +2,7 @@
 //! Pack boundaries may differ between replicas; the messages do not.
 
 use std::io;
+use std::ops::Range;
 
 use actors::device::TelemetryMessage;
 use actors::id::{DeviceKey, ShardId};
@@ -48,6 +49,8 @@ pub struct OpenPack {
     count: u32,
     /// Size of the previous pack, used to preallocate the next one.
     previous_bytes: u32,
+    /// The seqs whose stored packs are still to be deleted. A small count limit trims with every message.
+    trimmed: Range<u64>,
 }
 
 impl OpenPack {
@@ -89,8 +92,15 @@ impl OpenPack {
         }
     }
 
-    /// Writes the buffered messages as a row.
+    /// Writes the buffered messages as a row, and deletes the trimmed packs.
     pub fn close(&mut self, key: &DeviceKey, rows: &mut RowWriter<'_>) {
+        let trimmed = std::mem::take(&mut self.trimmed);
+        if !trimmed.is_empty() {
+            rows.delete_range(KeyRange {
+                from: rows.space.telemetry(key, trimmed.start),
+                to: rows.space.telemetry(key, trimmed.end),
+            });
+        }
         let Some(last_seq) = self.last_seq() else { return };
         let value = std::mem::take(self).bytes;
         self.previous_bytes = value.len().min(PACK_BYTES_MAX) as u32;
@@ -102,11 +112,15 @@ impl OpenPack {
         Some(first + u64::from(self.count - 1))
     }
 
-    /// Discards the pack if all its messages are below `before_seq`.
-    pub fn discard_below(&mut self, before_seq: u64) {
-        if self.last_seq().is_some_and(|last| last < before_seq) {
+    /// Removes the packs that end within `seqs`, which must start at the first retained message.
+    pub fn trim(&mut self, mut seqs: Range<u64>) {
+        if !self.trimmed.is_empty() {
+            seqs.start = self.trimmed.start;
+        }
+        if self.last_seq().is_some_and(|last| last < seqs.end) {
             *self = Self::default();
         }
+        self.trimmed = seqs;
     }
 }
 
