@@ -15,7 +15,7 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const MESSAGE_OVERHEAD_BYTES: i64 = 64;
 /// A node that stores less per check is quiet: it has CPU to spare, and RocksDB rarely compacts by itself.
 const QUIET_BYTES_MAX: i64 = 256 << 10;
-/// A quiet node rewrites up to this many bytes per deleted byte, and any other node one.
+/// A quiet node rewrites up to this many bytes per deleted byte.
 const QUIET_REWRITE_FACTOR: i64 = 8;
 const DELETED_BYTES_MIN: i64 = 1 << 20;
 /// The deletions before a replica's first check may be compacted already. They pay only for a small store.
@@ -57,6 +57,8 @@ pub struct ExpiredSpace {
     replicas: BTreeMap<KeySpace, ReplicaTotals>,
     /// Since the last compaction.
     deleted_bytes: i64,
+    /// The part of them that exceeds the writes. The writes make RocksDB compact the rest.
+    surplus_bytes: i64,
     /// Since the last check.
     ingested_bytes: i64,
 }
@@ -72,25 +74,31 @@ impl ExpiredSpace {
             let ingested = now.payload_bytes - before.payload_bytes;
             let expired = ingested - (now.retained_payload_bytes - before.retained_payload_bytes);
             self.ingested_bytes += now.with_overhead(ingested);
-            self.deleted_bytes +=
-                now.with_overhead(expired) + (now.feed_trimmed_bytes - before.feed_trimmed_bytes).max(0);
+            let deleted = now.with_overhead(expired) + (now.feed_trimmed_bytes - before.feed_trimmed_bytes).max(0);
+            self.deleted_bytes += deleted;
+            self.surplus_bytes += deleted - now.with_overhead(ingested);
         }
+        self.surplus_bytes = self.surplus_bytes.max(0);
         self.replicas = replicas;
     }
 
     /// Ends a check. If it returns `true`, the caller must compact the store, whose files have `file_bytes`.
     pub fn take_compaction(&mut self, file_bytes: u64) -> bool {
         let is_quiet = std::mem::take(&mut self.ingested_bytes) <= QUIET_BYTES_MAX;
-        let factor = if is_quiet { QUIET_REWRITE_FACTOR } else { 1 };
+        let (deleted, factor) = if is_quiet {
+            (self.deleted_bytes, QUIET_REWRITE_FACTOR)
+        } else {
+            (self.surplus_bytes, 1)
+        };
         // Well compressed files cost more to rewrite than their size suggests.
         let retained: i64 = self
             .replicas
             .values()
             .map(|it| it.with_overhead(it.retained_payload_bytes))
             .sum();
-        let is_due = self.deleted_bytes >= (retained.max(file_bytes as i64) / factor).max(DELETED_BYTES_MIN);
+        let is_due = deleted >= (retained.max(file_bytes as i64) / factor).max(DELETED_BYTES_MIN);
         if is_due {
-            self.deleted_bytes = 0;
+            (self.deleted_bytes, self.surplus_bytes) = (0, 0);
         }
         is_due
     }
@@ -113,7 +121,8 @@ mod tests {
             ("only ingest", 100, 100, 5, 0, 0, 0),
             ("large history", 100_000, 100_000, 0, 5, 0, 0),
             ("compressed history", 100, 100_000, 0, 5, 0, 0),
-            ("steady state", 200, 100, 5, 5, 0, 2),
+            ("steady state", 200, 100, 5, 5, 0, 0),
+            ("shrinking under load", 200, 100, 5, 10, 0, 2),
             ("ingest has stopped", 200, 100, 0, 1, 0, 4),
             ("only the feed expires", 200, 0, 0, 0, 1, 4),
         ] {

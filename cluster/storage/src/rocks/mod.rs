@@ -86,6 +86,8 @@ fn base_options(state: &StateOptions, dir: &Path) -> Options {
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
     table.set_pin_top_level_index_and_filter(true);
+    // Twice the default: compactions have a cost per block, and messages compress better.
+    table.set_block_size(8 << 10);
     table.set_bloom_filter(10.0, false);
     table.set_format_version(6);
     options.set_block_based_table_factory(&table);

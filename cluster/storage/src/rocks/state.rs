@@ -379,7 +379,7 @@ fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
     rocks.set_compression_type(DBCompressionType::Lz4);
     rocks.set_max_write_buffer_number(4);
     rocks.set_min_write_buffer_number_to_merge(1);
-    rocks.set_level_zero_file_num_compaction_trigger(8);
+    rocks.set_level_zero_file_num_compaction_trigger(12);
     rocks.set_level_zero_slowdown_writes_trigger(40);
     rocks.set_level_zero_stop_writes_trigger(80);
     rocks
