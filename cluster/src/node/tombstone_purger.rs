@@ -96,12 +96,15 @@ impl TombstonePurger {
     /// Returns the number of tombstones that remain.
     async fn purge_shard(&self, handle: &ShardHandle) -> Result<usize, CallError> {
         let (mut after, mut remaining): (Option<DeviceKey>, usize) = (None, 0);
+        // Not on the scan thread: devices would wait for a lock that is held at low priority.
+        if handle.group.shared.tombstones_written() > 0 {
+            handle.group.shared.write_back().map_err(|_| CallError::Unknown)?;
+        }
         loop {
             let (shared, from) = (handle.group.shared.clone(), after.take());
-            let scan = self.service.scan(move || {
-                let (space, view) = shared.pinned()?;
-                tombstones::page(&*view, space, from.as_ref())
-            });
+            let scan = self
+                .service
+                .scan(move || tombstones::page(&*shared.store.view(), shared.space(), from.as_ref()));
             let page = scan.await?;
             let purges = join_all(page.tombstones.iter().map(|tombstone| purge(handle, tombstone)));
             let outcomes = tokio::time::timeout(PAGE_TIMEOUT, purges).await;
@@ -115,10 +118,10 @@ impl TombstonePurger {
             }
             remaining += page.tombstones.len() - purged;
             after = page.next;
+            tokio::time::sleep(PAGE_PAUSE).await;
             if after.is_none() {
                 return Ok(remaining);
             }
-            tokio::time::sleep(PAGE_PAUSE).await;
         }
     }
 }
