@@ -71,10 +71,11 @@ fn run(bench: &FleetBenchmark<'_>, system: ComparedSystem, devices: u32) -> Resu
     };
     let mut generator = PacedGenerator::connect(&cluster.mqtt(), senders, interrupt)?;
     let nodes = cluster.processes()?;
+    // Both fleets send as many messages, because a short run ends before the first compaction.
     let first_pass = PacedSchedule {
         rate,
         warm_up: Duration::ZERO,
-        measured: pass_time(devices, rate).max(bench.launcher.args.warm_up),
+        measured: pass_time(options.registered.max(devices), rate).max(bench.launcher.args.warm_up),
         drain: FIRST_PASS_DRAIN,
     };
     let second_pass = PacedSchedule {
