@@ -87,20 +87,20 @@ impl SizeRetentionTask {
             .collect()
     }
 
-    /// A replica that is catching up may still count deleted devices. An empty one counts nothing.
+    /// A replica that is catching up may still count deleted devices.
     fn may_delete(&self, committed: &BTreeMap<ShardId, u64>) -> bool {
-        let is_behind = |group: &RaftGroup| match committed.get(&group.shard) {
-            _ if group.shared.is_stopped() || group.applied_index() == 0 => false,
-            Some(index) => group.applied_index() < *index,
-            None => group
+        let lags = |group: &RaftGroup| {
+            let has_leader = group
                 .role()
                 .leader
-                .is_some_and(|leader| self.peers.is_connected(leader)),
+                .is_some_and(|leader| self.peers.is_connected(leader));
+            !group.shared.is_stopped()
+                && is_behind(group.applied_index(), committed.get(&group.shard).copied(), has_leader)
         };
         self.level.get() >= Level::SIZE_RETENTION
             && self.peers.clock.is_settled()
             && !self.peers.health.has(UnhealthyReason::CatchingUp)
-            && !self.peers.groups().iter().any(is_behind)
+            && !self.peers.groups().iter().any(lags)
     }
 
     async fn check(
@@ -142,5 +142,28 @@ impl SizeRetentionTask {
         let nodes = self.peers.connected().into_iter().chain([self.peers.me.node]);
         let calls = nodes.map(|node| self.rpc.node(node, request.clone(), REQUEST_TIMEOUT));
         futures::future::join_all(calls).await;
+    }
+}
+
+/// An empty replica counts nothing, and a shard without a leader must not suspend the limit.
+fn is_behind(applied: u64, committed: Option<u64>, has_leader: bool) -> bool {
+    applied > 0 && committed.map_or(has_leader, |index| applied < index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_may_lag_prevents_a_cutoff() {
+        for (case, applied, committed, has_leader, expected) in [
+            ("current", 9, Some(9), true, false),
+            ("lagging", 8, Some(9), true, true),
+            ("the leader did not report", 9, None, true, true),
+            ("no leader", 9, None, false, false),
+            ("empty", 0, Some(9), true, false),
+        ] {
+            assert_eq!(is_behind(applied, committed, has_leader), expected, "{case}");
+        }
     }
 }
