@@ -219,6 +219,7 @@ impl DeviceFixture {
             "trim" => Command::TrimTelemetry {
                 before_seq: words[1].parse().unwrap(),
                 oldest_at: number("oldest").map(Timestamp),
+                if_oldest_at: None,
             },
             "wait" => {
                 self.now = self.now.plus_millis(words[1].parse::<u64>().unwrap() * 1000);

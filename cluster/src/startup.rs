@@ -98,6 +98,7 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
         threads.hashing,
         threads.catch_up,
         threads.compaction,
+        threads.expiry,
     ];
     let replicas = start::replica_manager(&env, &disk, network, workers, &arbiter_handles, stopped);
     let watches = start::read_catalog(config, &replicas)?;

@@ -82,6 +82,10 @@ pub enum Command {
     TrimTelemetry {
         before_seq: u64,
         oldest_at: Option<Timestamp>,
+        /// Applies only while the oldest message has this time, because a device that is registered again reuses its
+        /// seqs. Not encoded: the leader sends the command to itself.
+        #[serde(skip)]
+        if_oldest_at: Option<Timestamp>,
     },
 
     /// The messages of one request, stored in order in one commit. Messages with a known ID are skipped.

@@ -108,7 +108,12 @@ impl DecisionContext<'_> {
 
             Command::ExpireSession => Ok(self.expire_session()),
             Command::PublishWill => Ok(self.publish_will()),
-            Command::TrimTelemetry { before_seq, oldest_at } => Ok(self.trim_telemetry(*before_seq, *oldest_at)),
+            Command::TrimTelemetry {
+                if_oldest_at: Some(at), ..
+            } if self.state.telemetry.oldest_at != Some(*at) => Ok(Vec::new()),
+            Command::TrimTelemetry {
+                before_seq, oldest_at, ..
+            } => Ok(self.trim_telemetry(*before_seq, *oldest_at)),
             Command::RecordBatch { telemetry, key } => self.record_batch(telemetry, key.as_deref()),
 
             Command::EnqueueMessage { message, ttl_secs } => self.enqueue_message(message, *ttl_secs),

@@ -467,7 +467,7 @@ fn core_command() -> impl Strategy<Value = Command> {
         2 => Just(Command::ExpireSession),
         2 => Just(Command::PublishWill),
         2 => (number(), option::of(timestamp()))
-            .prop_map(|(before_seq, oldest_at)| Command::TrimTelemetry { before_seq, oldest_at }),
+            .prop_map(|(before_seq, oldest_at)| Command::TrimTelemetry { before_seq, oldest_at, if_oldest_at: None }),
     ]
 }
 

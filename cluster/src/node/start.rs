@@ -93,6 +93,7 @@ pub struct WorkerThreads {
     pub hashing: Arc<BackgroundWorker>,
     pub catch_up: Arc<BackgroundWorker>,
     pub compaction: Arc<BackgroundWorker>,
+    pub expiry: Arc<BackgroundWorker>,
     pub scans: BackgroundWorker,
     pub feeds: BackgroundWorker,
 }
@@ -111,6 +112,7 @@ impl WorkerThreads {
             hashing: Arc::new(thread("holdfast-hashing", WorkerPriority::Normal)?),
             catch_up: Arc::new(thread("holdfast-catch-up", WorkerPriority::Normal)?),
             compaction: Arc::new(thread("holdfast-compaction", WorkerPriority::Normal)?),
+            expiry: Arc::new(thread("holdfast-expiry", WorkerPriority::Normal)?),
             // Device traffic takes priority over large queries.
             scans: thread("holdfast-scans", WorkerPriority::Low)?,
             feeds: thread("holdfast-feeds", WorkerPriority::Normal)?,
@@ -210,7 +212,7 @@ pub fn replica_manager(
     env: &StartupEnv,
     disk: &Stores,
     (peers, rpc, transport): (&Arc<PeerRegistry>, &Arc<RpcClient>, &Transport),
-    [background, hashing, catch_up, compaction]: [Arc<BackgroundWorker>; 4],
+    [background, hashing, catch_up, compaction, expiry]: [Arc<BackgroundWorker>; 5],
     arbiters: &[actix_rt::ArbiterHandle],
     stopped: watch::Receiver<bool>,
 ) -> Arc<ReplicaManager> {
@@ -220,6 +222,7 @@ pub fn replica_manager(
         peers,
         transport,
         (&disk.guard, &env.fatal),
+        expiry,
         stopped,
     );
     Arc::new(ReplicaManager {
@@ -450,12 +453,14 @@ fn shard_env(
     peers: &Arc<PeerRegistry>,
     transport: &Transport,
     (disk, fatal): (&Arc<DiskGuard>, &OnFatal),
+    expiry_worker: Arc<BackgroundWorker>,
     stop: watch::Receiver<bool>,
 ) -> Arc<ShardEnv> {
     let (notes, life, roles) = (peers.clone(), peers.clone(), peers.router.clone());
     let (transport, service) = (transport.clone(), peers.service.clone());
     let (health, space) = (peers.clone(), peers.clone());
     Arc::new(ShardEnv {
+        expiry_worker,
         needs_low_disk: Arc::new(move |shard| space.needs_low_disk(shard)),
         is_disk_low_on: Arc::new(move |node| health.is_disk_low_on(node)),
         meters: service.meters.clone(),

@@ -19,11 +19,6 @@ use crate::storage::StateView;
 const SWEEP_MAX: usize = 256;
 /// The limit for rule timers, which is higher because many windows end at the same time.
 const RULES_SWEEP_MAX: usize = 4_096;
-/// A sweep trims no further device after this many messages, unless trimming has fallen behind. Devices that started
-/// together become due together.
-const TRIMMED_MESSAGES_MAX: usize = 2_000;
-/// The cost of reading a device from disk, in equivalent messages.
-const TRIM_COST_MESSAGES: usize = 100;
 /// Maximum number of rows of skipped tenants that are passed per kind and sweep.
 const SKIPPED_ROWS_MAX: usize = 20_000;
 /// Lookahead of an idle shard.
@@ -37,6 +32,14 @@ const DUE_COMMANDS: [(DueKind, Command); 4] = [
     (DueKind::Messages, Command::MaintainMessages),
     (DueKind::Rules, Command::Rules(RuleRequest::Reevaluate)),
 ];
+
+/// The result of a sweep. Each device makes the final decision.
+#[derive(Default)]
+pub struct DueWork {
+    pub commands: Vec<(DeviceKey, Command)>,
+    /// The input of [`TelemetryExpiry::trims`].
+    pub expired: Vec<DueRow>,
+}
 
 /// State of the periodic scan of the due index. Each sweep resumes where the previous one ended, so rows that remain
 /// due do not starve the others.
@@ -54,14 +57,13 @@ pub struct DueSweeper {
 }
 
 impl DueSweeper {
-    /// Returns the commands that may be due. Each device makes the final decision.
-    pub fn sweep(&mut self, shared: &GroupShared, expiry: TelemetryExpiry) -> io::Result<Vec<(DeviceKey, Command)>> {
+    pub fn sweep(&mut self, shared: &GroupShared, expiry: TelemetryExpiry) -> io::Result<DueWork> {
         if std::mem::replace(&mut self.cutoff, expiry.cutoff) != expiry.cutoff {
             self.nothing_due = None;
         }
         let (now, applied) = (expiry.now, shared.with_meta(GroupMeta::applied_index));
         let is_unchanged = std::mem::replace(&mut self.applied, applied) == applied;
-        let mut due = Vec::new();
+        let mut due = DueWork::default();
         if is_unchanged
             && self
                 .nothing_due
@@ -73,22 +75,11 @@ impl DueSweeper {
         let (space, view) = shared.pinned_index(KeySpace::due_index)?;
         for (kind, command) in DUE_COMMANDS {
             let rows = self.due_before(space, &*view, kind, now)?;
-            due.extend(rows.into_iter().map(|row| (row.device, command.clone())));
+            due.commands
+                .extend(rows.into_iter().map(|row| (row.device, command.clone())));
         }
         let age_ms = expiry.trim_age_ms();
-        let (devices, mut scanned) = (
-            self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))?,
-            0,
-        );
-        let is_overdue = devices.first().is_some_and(|row| row.at <= expiry.overdue_before());
-        for DueRow { device: key, .. } in devices {
-            if scanned >= TRIMMED_MESSAGES_MAX && !is_overdue {
-                break;
-            }
-            let (command, messages) = expiry.trim(shared, space, &*view, &key)?;
-            due.extend(command.map(|command| (key, command)));
-            scanned += messages + TRIM_COST_MESSAGES;
-        }
+        due.expired = self.due_before(space, &*view, DueKind::Telemetry, now.minus_millis(age_ms))?;
         self.nothing_due = None;
         if is_unchanged {
             self.nothing_due = Some(now..next_due(space, &*view, now, age_ms)?);

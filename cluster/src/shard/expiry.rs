@@ -10,7 +10,7 @@ use actors::time::{Clock, ClockSteps, Timestamp};
 
 use super::size_limit::SizeCutoff;
 use super::{packs, rows};
-use crate::keys::KeySpace;
+use crate::keys::{DueRow, KeySpace};
 use crate::raft::machine::GroupShared;
 use crate::storage::StateView;
 
@@ -20,6 +20,11 @@ const DELAY_DIVISOR: u64 = 16;
 const DELAY_MIN_MS: u64 = 60_000;
 /// Maximum number of messages scanned per trim.
 const TRIM_MESSAGES_MAX: usize = 10_000;
+/// A sweep trims no further device after this many messages, unless trimming has fallen behind. Devices that started
+/// together become due together.
+const TRIMMED_MESSAGES_MAX: usize = 2_000;
+/// The cost of reading a device from disk, in equivalent messages.
+const TRIM_COST_MESSAGES: usize = 100;
 
 /// The age limit at one moment.
 #[derive(Clone, Copy)]
@@ -74,7 +79,7 @@ impl TelemetryExpiry {
     }
 
     /// If a message is older than this, trimming has fallen behind.
-    pub fn overdue_before(&self) -> Timestamp {
+    fn overdue_before(&self) -> Timestamp {
         let is_urgent = self.cutoff.is_some_and(|cutoff| cutoff.is_urgent);
         let slack_ms = if is_urgent { 0 } else { self.slack_ms };
         self.now.minus_millis(self.trim_age_ms().saturating_add(slack_ms))
@@ -85,26 +90,43 @@ impl TelemetryExpiry {
             || self.cutoff.is_some_and(|cutoff| stored_at <= cutoff.until)
     }
 
-    /// Returns the command that trims a device's expired telemetry, if needed, and the number of messages scanned. `view`
-    /// may lack the buffered messages.
-    pub(super) fn trim(
+    /// Returns the commands that trim the first of the due devices. Blocks, because expired messages are rarely cached.
+    pub fn trims(&self, shared: &GroupShared, due: Vec<DueRow>) -> io::Result<Vec<(DeviceKey, Command)>> {
+        let is_overdue = due.first().is_some_and(|row| row.at <= self.overdue_before());
+        // Lacks the buffered messages.
+        let (space, view) = (shared.space(), shared.store.view());
+        let (mut commands, mut scanned) = (Vec::new(), 0);
+        for row in due {
+            if shared.is_stopped() || (scanned >= TRIMMED_MESSAGES_MAX && !is_overdue) {
+                break;
+            }
+            let (command, messages) = self.trim(shared, space, &*view, &row)?;
+            commands.extend(command.map(|command| (row.device, command)));
+            scanned += messages + TRIM_COST_MESSAGES;
+        }
+        Ok(commands)
+    }
+
+    /// Returns the command that trims a device, if needed, and the number of messages scanned.
+    fn trim(
         &self,
         shared: &GroupShared,
         space: KeySpace,
         view: &dyn StateView,
-        key: &DeviceKey,
+        due: &DueRow,
     ) -> io::Result<(Option<Command>, usize)> {
+        let key = &due.device;
         let head = match shared.telemetry_head(key) {
             Some(head) => head,
             None => rows::load_telemetry_head(view, space, key)?,
         };
-        match self.scan(space, view, key, &head)? {
+        match self.scan(space, view, due, &head)? {
             // Unless the scan covered every seq, only the current rows can show that no message remains.
             (Some(Command::TrimTelemetry { oldest_at: None, .. }), scanned)
                 if head.first_seq + scanned as u64 <= head.last_seq =>
             {
                 let (space, view) = shared.pinned()?;
-                self.scan(space, &*view, key, &rows::load_telemetry_head(&*view, space, key)?)
+                self.scan(space, &*view, due, &rows::load_telemetry_head(&*view, space, key)?)
             }
             found => Ok(found),
         }
@@ -114,13 +136,13 @@ impl TelemetryExpiry {
         &self,
         space: KeySpace,
         view: &dyn StateView,
-        key: &DeviceKey,
+        due: &DueRow,
         head: &TelemetryHead,
     ) -> io::Result<(Option<Command>, usize)> {
         let mut before_seq = head.first_seq;
         let mut oldest_at = None;
         let mut scanned = 0;
-        packs::messages(view, space, key, head.first_seq, &mut |message| {
+        packs::messages(view, space, &due.device, head.first_seq, &mut |message| {
             if self.has_expired(message.enqueued_at) && scanned < TRIM_MESSAGES_MAX {
                 before_seq = message.seq + 1;
                 scanned += 1;
@@ -135,7 +157,11 @@ impl TelemetryExpiry {
         }
         let is_needed = before_seq > head.first_seq || oldest_at != head.oldest_at;
         Ok((
-            is_needed.then_some(Command::TrimTelemetry { before_seq, oldest_at }),
+            is_needed.then_some(Command::TrimTelemetry {
+                before_seq,
+                oldest_at,
+                if_oldest_at: Some(due.at),
+            }),
             scanned,
         ))
     }

@@ -34,6 +34,7 @@ pub(crate) mod telemetry_scan;
 pub mod telemetry_sizes;
 mod tenant_gate;
 pub mod tombstones;
+mod trim_scanner;
 
 #[cfg(test)]
 mod tests;

@@ -29,7 +29,9 @@ use super::journal::{BarrierCallback, ShardJournal};
 use super::outages::OutageTracker;
 use super::presence::{GatewayLiveness, GatewayLossDetector};
 use super::proposal_scheduler::ProposalScheduler;
+use super::trim_scanner::TrimScanner;
 use super::{due, rows, stages};
+use crate::background::BackgroundWorker;
 use crate::config::ClusterConfig;
 use crate::fatal::{FatalError, OnFatal};
 use crate::freshness::Freshness;
@@ -118,6 +120,8 @@ pub struct ShardEnv {
     pub gateway_liveness: Arc<dyn Fn(GatewayId) -> GatewayLiveness + Send + Sync>,
     /// Schedules the proposals of the shards that this node leads.
     pub scheduler: Arc<ProposalScheduler>,
+    /// Scans for expired telemetry.
+    pub expiry_worker: Arc<BackgroundWorker>,
     /// The feature level that all nodes support.
     pub level: Arc<CurrentLevel>,
     /// How current this node's catalog is.
@@ -163,6 +167,7 @@ struct ServingState {
     fence: Rc<CatalogFence>,
     presence: GatewayLossDetector,
     sweeps: due::DueSweeper,
+    trims: TrimScanner,
     sweep_at: Instant,
 }
 
@@ -473,6 +478,7 @@ impl ShardRuntime {
             fence,
             presence: GatewayLossDetector::default(),
             sweeps: due::DueSweeper::default(),
+            trims: TrimScanner::new(env.expiry_worker.clone(), self.group.shared.clone()),
             sweep_at: next_sweep(self.group.shard, false),
         }));
     }
@@ -677,8 +683,17 @@ impl ShardRuntime {
         }
         let result = due.and_then(|due| {
             for (key, command) in due {
-                let reply = ReplyTo::discard().deferrable(matches!(command, Command::TrimTelemetry { .. }));
-                serving.host.deliver(key, command, reply)?;
+                serving.host.deliver(key, command, ReplyTo::discard())?;
+            }
+            let trims = serving.trims.take()?;
+            if !trims.is_empty() && serving.fence.is_open() {
+                // Roles may have changed during the scan.
+                let inactive = self.tenants.inactive();
+                for (key, command) in trims.into_iter().filter(|(key, _)| !inactive.contains(&key.tenant)) {
+                    serving
+                        .host
+                        .deliver(key, command, ReplyTo::discard().deferrable(true))?;
+                }
             }
             serving.host.on_settled()?;
             if sweep {
@@ -700,7 +715,7 @@ impl ShardRuntime {
             (self.env.fatal)(FatalError::from_error(what, &error));
         }
         let has_work = counts.outstanding + counts.recovering > 0 || counts.passivations > before.passivations;
-        if has_work || self.transfer.is_some() {
+        if has_work || serving.trims.is_running() || self.transfer.is_some() {
             self.tick_soon();
         }
         if sweep {
@@ -723,7 +738,9 @@ impl ShardRuntime {
             }
             expiry = expiry.with_cutoff(config.telemetry_bytes_max.and(shared.published().size_cutoff.get()));
             serving.sweeps.skip_tenants(self.tenants.inactive());
-            due = serving.sweeps.sweep(shared, expiry)?;
+            let work = serving.sweeps.sweep(shared, expiry)?;
+            serving.trims.start(expiry, work.expired);
+            due = work.commands;
             let rules = config.policy.get().rules;
             due.retain(|(key, command)| !matches!(command, Command::Rules(_)) || !rules.disabled.contains(&key.tenant));
         }

@@ -24,6 +24,7 @@ fn env(group: &RaftGroup, dir: &std::path::Path) -> (Arc<ShardEnv>, watch::Sende
         downlink: Arc::new(|_| {}),
         gateway_liveness: Arc::new(|_| GatewayLiveness::Alive),
         scheduler: Arc::default(),
+        expiry_worker: group.shared.background.clone(),
         level: Arc::default(),
         freshness: Arc::default(),
         disk: Arc::new(DiskGuard::read_only(dir.to_owned())),

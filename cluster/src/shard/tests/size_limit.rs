@@ -48,10 +48,9 @@ impl SizedShard {
     /// Returns the number of trims.
     fn sweep(&mut self, cutoff: Option<SizeCutoff>) -> usize {
         let expiry = TelemetryExpiry::new(NOW, ClockSteps::default(), Duration::from_secs(30 * 86_400));
-        let due = self
-            .sweeps
-            .sweep(&self.replicas[0].0, expiry.with_cutoff(cutoff))
-            .unwrap();
+        let (shared, expiry) = (&self.replicas[0].0, expiry.with_cutoff(cutoff));
+        let expired = self.sweeps.sweep(shared, expiry).unwrap().expired;
+        let due = expiry.trims(shared, expired).unwrap();
         for (key, command) in &due {
             commit(
                 &mut self.replicas,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::{AuthProof, CloseCause, Command, OpenSession};
+use actors::device::{AuthProof, CloseCause, Command, OpenSession, Precondition};
 use actors::id::{DeviceKey, GatewayId};
 use actors::time::{ClockSteps, Timestamp};
 
@@ -81,7 +81,8 @@ impl SweepFixture {
     /// Returns the devices that are due `second` seconds after the start.
     fn due(&self, sweeps: &mut DueSweeper, second: u64) -> Vec<String> {
         let expiry = TelemetryExpiry::new(START.plus_millis(second * 1_000), ClockSteps::default(), TELEMETRY_AGE);
-        names(sweeps.sweep(&self.shared, expiry).unwrap())
+        let work = sweeps.sweep(&self.shared, expiry).unwrap();
+        names([work.commands, expiry.trims(&self.shared, work.expired).unwrap()].concat())
     }
 
     /// Sweeps every second until something is due. Returns the time, the devices and whether the shard was idle.
@@ -160,5 +161,30 @@ fn lost_gateway_is_detected_in_idle_shard() {
             is_lost,
             "{now_ms}"
         );
+    }
+}
+
+#[test]
+fn a_late_trim_spares_a_device_that_was_registered_again() {
+    for is_replaced in [false, true] {
+        let mut shard = SweepFixture::new();
+        shard.commit("meter", &Command::register());
+        shard.commit("meter", &telemetry(vec![1]));
+        shard.shared.write_back().unwrap();
+        shard.fleet.now = START.plus_millis(1_000_000);
+        let expiry = TelemetryExpiry::new(shard.fleet.now, ClockSteps::default(), TELEMETRY_AGE);
+        let expired = DueSweeper::default().sweep(&shard.shared, expiry).unwrap().expired;
+        let (key, trim) = expiry.trims(&shard.shared, expired).unwrap().remove(0);
+        if is_replaced {
+            let delete = Command::DeleteDevice {
+                condition: Precondition::None,
+            };
+            shard.commit("meter", &delete);
+            shard.commit("meter", &Command::register());
+        }
+        shard.commit("meter", &telemetry(vec![2]));
+        shard.fleet.decide(&key, &trim);
+        let head = &shard.fleet.states[&key].telemetry;
+        assert_eq!(head.first_seq, head.last_seq, "only the new message remains");
     }
 }
