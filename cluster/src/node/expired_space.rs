@@ -76,7 +76,8 @@ impl ExpiredSpace {
             self.ingested_bytes += now.with_overhead(ingested);
             let deleted = now.with_overhead(expired) + (now.feed_trimmed_bytes - before.feed_trimmed_bytes).max(0);
             self.deleted_bytes += deleted;
-            self.surplus_bytes += deleted - now.with_overhead(ingested);
+            // A message is written to its pack and to the feed.
+            self.surplus_bytes += deleted - 2 * now.with_overhead(ingested);
         }
         self.surplus_bytes = self.surplus_bytes.max(0);
         self.replicas = replicas;
@@ -121,8 +122,8 @@ mod tests {
             ("only ingest", 100, 100, 5, 0, 0, 0),
             ("large history", 100_000, 100_000, 0, 5, 0, 0),
             ("compressed history", 100, 100_000, 0, 5, 0, 0),
-            ("steady state", 200, 100, 5, 5, 0, 0),
-            ("shrinking under load", 200, 100, 5, 10, 0, 2),
+            ("steady state", 200, 100, 5, 5, 5, 0),
+            ("shrinking under load", 200, 100, 5, 10, 5, 2),
             ("ingest has stopped", 200, 100, 0, 1, 0, 4),
             ("only the feed expires", 200, 0, 0, 0, 1, 4),
         ] {

@@ -26,6 +26,13 @@ const TRIMMED_MESSAGES_MAX: usize = 2_000;
 /// The cost of reading a device from disk, in equivalent messages.
 const TRIM_COST_MESSAGES: usize = 100;
 
+struct TrimScan {
+    command: Option<Command>,
+    messages: usize,
+    /// Buffered changes cannot alter the result.
+    is_conclusive: bool,
+}
+
 /// The age limit at one moment.
 #[derive(Clone, Copy)]
 pub struct TelemetryExpiry {
@@ -100,49 +107,34 @@ impl TelemetryExpiry {
             if shared.is_stopped() || (scanned >= TRIMMED_MESSAGES_MAX && !is_overdue) {
                 break;
             }
-            let (command, messages) = self.trim(shared, space, &*view, &row)?;
+            let TrimScan { command, messages, .. } = self.trim(shared, space, &*view, &row)?;
             commands.extend(command.map(|command| (row.device, command)));
             scanned += messages + TRIM_COST_MESSAGES;
         }
         Ok(commands)
     }
 
-    /// Returns the command that trims a device, if needed, and the number of messages scanned.
-    fn trim(
-        &self,
-        shared: &GroupShared,
-        space: KeySpace,
-        view: &dyn StateView,
-        due: &DueRow,
-    ) -> io::Result<(Option<Command>, usize)> {
+    fn trim(&self, shared: &GroupShared, space: KeySpace, view: &dyn StateView, due: &DueRow) -> io::Result<TrimScan> {
         let key = &due.device;
         let head = match shared.telemetry_head(key) {
             Some(head) => head,
             None => rows::load_telemetry_head(view, space, key)?,
         };
-        match self.scan(space, view, due, &head)? {
-            // Unless the scan covered every seq, only the current rows can show that no message remains.
-            (Some(Command::TrimTelemetry { oldest_at: None, .. }), scanned)
-                if head.first_seq + scanned as u64 <= head.last_seq =>
-            {
-                let (space, view) = shared.pinned()?;
-                self.scan(space, &*view, due, &rows::load_telemetry_head(&*view, space, key)?)
-            }
-            found => Ok(found),
+        let found = self.scan(space, view, due, &head)?;
+        if found.is_conclusive {
+            return Ok(found);
         }
+        let (space, view) = shared.pinned()?;
+        self.scan(space, &*view, due, &rows::load_telemetry_head(&*view, space, key)?)
     }
 
-    fn scan(
-        &self,
-        space: KeySpace,
-        view: &dyn StateView,
-        due: &DueRow,
-        head: &TelemetryHead,
-    ) -> io::Result<(Option<Command>, usize)> {
+    fn scan(&self, space: KeySpace, view: &dyn StateView, due: &DueRow, head: &TelemetryHead) -> io::Result<TrimScan> {
         let mut before_seq = head.first_seq;
         let mut oldest_at = None;
         let mut scanned = 0;
+        let mut first_at = None;
         packs::messages(view, space, &due.device, head.first_seq, &mut |message| {
+            first_at.get_or_insert(message.enqueued_at);
             if self.has_expired(message.enqueued_at) && scanned < TRIM_MESSAGES_MAX {
                 before_seq = message.seq + 1;
                 scanned += 1;
@@ -156,13 +148,17 @@ impl TelemetryExpiry {
             before_seq = before_seq.max(head.last_seq.saturating_add(1));
         }
         let is_needed = before_seq > head.first_seq || oldest_at != head.oldest_at;
-        Ok((
-            is_needed.then_some(Command::TrimTelemetry {
+        // An older message may belong to a deleted device with the same id.
+        let is_same_device = first_at.is_none_or(|at| at >= due.at);
+        let has_found_end = oldest_at.is_some() || head.first_seq + scanned as u64 > head.last_seq;
+        Ok(TrimScan {
+            command: is_needed.then_some(Command::TrimTelemetry {
                 before_seq,
                 oldest_at,
                 if_oldest_at: Some(due.at),
             }),
-            scanned,
-        ))
+            messages: scanned,
+            is_conclusive: !is_needed || (is_same_device && has_found_end),
+        })
     }
 }

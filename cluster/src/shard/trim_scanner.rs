@@ -55,7 +55,8 @@ impl TrimScanner {
         if self.shared.is_stopped() {
             return Ok(Vec::new());
         }
-        finished??
+        // The worker logs a job that was rejected or panicked, and the next sweep repeats it.
+        finished?.unwrap_or_else(|_| Ok(Vec::new()))
     }
 }
 

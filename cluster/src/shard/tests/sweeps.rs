@@ -71,6 +71,24 @@ impl SweepFixture {
         self.commit(name, &Command::OpenSession(Box::new(open)));
     }
 
+    fn register_again(&mut self, name: &str) {
+        let condition = Precondition::None;
+        self.commit(name, &Command::DeleteDevice { condition });
+        self.commit(name, &Command::register());
+    }
+
+    fn next_trim(&self) -> (DeviceKey, Command) {
+        let expiry = TelemetryExpiry::new(self.fleet.now, ClockSteps::default(), TELEMETRY_AGE);
+        let expired = DueSweeper::default().sweep(&self.shared, expiry).unwrap().expired;
+        expiry.trims(&self.shared, expired).unwrap().remove(0)
+    }
+
+    fn retained_after(&mut self, (key, trim): (DeviceKey, Command)) -> u64 {
+        self.fleet.decide(&key, &trim);
+        let head = &self.fleet.states[&key].telemetry;
+        head.last_seq + 1 - head.first_seq
+    }
+
     /// Creates a disconnected session that expires after `expiry_secs`.
     fn leave_session(&mut self, name: &str, expiry_secs: u32) {
         self.connect(name, 1, expiry_secs);
@@ -172,19 +190,26 @@ fn a_late_trim_spares_a_device_that_was_registered_again() {
         shard.commit("meter", &telemetry(vec![1]));
         shard.shared.write_back().unwrap();
         shard.fleet.now = START.plus_millis(1_000_000);
-        let expiry = TelemetryExpiry::new(shard.fleet.now, ClockSteps::default(), TELEMETRY_AGE);
-        let expired = DueSweeper::default().sweep(&shard.shared, expiry).unwrap().expired;
-        let (key, trim) = expiry.trims(&shard.shared, expired).unwrap().remove(0);
+        let trim = shard.next_trim();
         if is_replaced {
-            let delete = Command::DeleteDevice {
-                condition: Precondition::None,
-            };
-            shard.commit("meter", &delete);
-            shard.commit("meter", &Command::register());
+            shard.register_again("meter");
         }
         shard.commit("meter", &telemetry(vec![2]));
-        shard.fleet.decide(&key, &trim);
-        let head = &shard.fleet.states[&key].telemetry;
-        assert_eq!(head.first_seq, head.last_seq, "only the new message remains");
+        assert_eq!(shard.retained_after(trim), 1);
     }
+}
+
+#[test]
+fn a_trim_ignores_the_stored_messages_of_a_deleted_device() {
+    let mut shard = SweepFixture::new();
+    shard.commit("meter", &Command::register());
+    shard.commit("meter", &telemetry(vec![1]));
+    shard.commit("meter", &telemetry(vec![2]));
+    shard.shared.write_back().unwrap();
+    shard.register_again("meter");
+    for millis in [1_000, 1_000_000] {
+        shard.fleet.now = START.plus_millis(millis);
+        shard.commit("meter", &telemetry(vec![3]));
+    }
+    assert_eq!(shard.retained_after(shard.next_trim()), 1);
 }
