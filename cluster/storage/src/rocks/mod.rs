@@ -85,6 +85,8 @@ fn base_options(state: &StateOptions, dir: &Path) -> Options {
     // Indexes and filters take over 1 % of the data, and so outgrow the cache. A miss must load kilobytes, not megabytes.
     table.set_index_type(rocksdb::BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_partition_filters(true);
+    // Neighboring keys share most of their bytes. Opening a file loads its whole index into the cache.
+    table.set_index_block_restart_interval(16);
     table.set_pin_top_level_index_and_filter(true);
     // Twice the default: compactions have a cost per block, and messages compress better.
     table.set_block_size(8 << 10);
