@@ -23,7 +23,6 @@ use super::batch::BatchBuilder;
 use super::fence::CatalogFence;
 use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot};
 use super::reads;
-use crate::aligned_tick;
 use crate::config::BatchingDelay;
 use crate::quota::Meters;
 use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
@@ -144,7 +143,7 @@ impl EventJournal for ShardJournal {
         });
         batch.last = ticket;
         if is_first && is_deferrable {
-            batch.deferred_until = Some(aligned_tick::next(self.delay.get().at_leader()));
+            batch.deferred_until = Some(self.scheduler.next_tick(self.delay.get().at_leader()));
         }
         let ends_delay = (!is_deferrable || batch.is_full()) && batch.deferred_until.take().is_some();
         if is_first || ends_delay {

@@ -39,6 +39,10 @@ struct RoundState {
     open: usize,
     /// Duration of the previous round.
     last_duration: Duration,
+    /// Moving average of the durations.
+    mean_duration: Duration,
+    /// The latest result of [`ProposalScheduler::next_tick`].
+    tick: Option<Instant>,
     ended_at: Option<Instant>,
     /// Number of messages in the current round.
     message_count: usize,
@@ -48,6 +52,13 @@ struct RoundState {
 }
 
 impl RoundState {
+    /// Slow commits shorten the wait, to leave them more of the latency budget. The slowest take about twice the mean.
+    /// Shortening it by more than a third would cost so much CPU that latency rises again.
+    fn tick_period(&self, delay: Duration) -> Duration {
+        let excess = (2 * self.mean_duration).saturating_sub(delay / 4);
+        delay.saturating_sub(excess.min(delay / 3))
+    }
+
     /// Returns the pause required after the previous round.
     fn gap(&self) -> Duration {
         let gap = (self.last_duration / GAP_DIVISOR).min(GAP_MAX);
@@ -105,6 +116,18 @@ impl ProposalSlot {
 impl ProposalScheduler {
     fn lock(&self) -> MutexGuard<'_, RoundState> {
         self.state.lock().expect("lock is not poisoned")
+    }
+
+    /// When the deferrable commands of all shards are proposed next: at most `delay` from now.
+    pub fn next_tick(&self, delay: Duration) -> Instant {
+        let mut state = self.lock();
+        let (now, period) = (Instant::now(), state.tick_period(delay));
+        let next = match state.tick {
+            Some(tick) if tick > now => tick.min(now + delay),
+            Some(tick) if tick + period > now => tick + period,
+            _ => now + period,
+        };
+        *state.tick.insert(next)
     }
 
     /// Requests a permit for the next round. `slot` receives it when the round starts.
@@ -212,6 +235,7 @@ impl ProposalScheduler {
         }
         let now = Instant::now();
         state.last_duration = state.started_at.map_or(Duration::ZERO, |started_at| now - started_at);
+        state.mean_duration = (7 * state.mean_duration + state.last_duration) / 8;
         state.ended_at = Some(now);
         if !state.requested.is_empty() {
             self.schedule_next(&mut state);
@@ -252,6 +276,20 @@ mod tests {
     async fn settle() {
         for _ in 0..3 {
             tokio::task::yield_now().await;
+        }
+    }
+
+    #[test]
+    fn slow_commits_shorten_the_tick_by_at_most_a_third() {
+        for (commit_ms, delay_ms, period_ms) in [(0, 60, 60), (7, 60, 60), (12, 60, 51), (500, 60, 40), (500, 0, 0)] {
+            let state = RoundState {
+                mean_duration: Duration::from_millis(commit_ms),
+                ..RoundState::default()
+            };
+            assert_eq!(
+                state.tick_period(Duration::from_millis(delay_ms)).as_millis(),
+                period_ms
+            );
         }
     }
 
