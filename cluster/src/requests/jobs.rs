@@ -108,9 +108,8 @@ impl NodeRequest for LowestRolloutPositions {
         barrier(&handle).await?;
         let (tenant, job) = self.at;
         let count = (self.count as usize).min(POSITIONS_MAX);
-        let positions = service.scan(move || {
-            let (space, view) = handle.group.shared.pinned()?;
-            job_executions::startable_devices(&*view, space, (tenant, job, u64::MAX), count)
+        let positions = service.scan_rows(&handle.group.shared, move |space, view| {
+            job_executions::startable_devices(view, space, (tenant, job, u64::MAX), count)
         });
         Ok(RolloutPositions(
             positions.await?.into_iter().map(|(position, _)| position).collect(),

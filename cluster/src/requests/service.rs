@@ -20,12 +20,14 @@ use crate::api::ListenerAddresses;
 use crate::background::BackgroundWorker;
 use crate::freshness::Freshness;
 use crate::images::ImageStore;
+use crate::keys::KeySpace;
 use crate::metrics_history::MetricsHistory;
 use crate::quota::Meters;
 use crate::raft::group::RaftGroup;
 use crate::raft::machine::GroupShared;
 use crate::router::Router;
 use crate::shard::runtime::{ShardHandle, ShardMsg};
+use crate::storage::StateView;
 
 /// How long a scan waits for the scan thread. The caller retries until its own deadline.
 const SCAN_QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,6 +117,17 @@ impl RequestService {
         let _guard = guard.map_err(|_| CallError::Overloaded { what: "scans".into() })?;
         let scanned = self.scans.call(rows).await;
         read(move || scanned?)
+    }
+
+    /// Scans all applied rows of a group. The view is pinned here, because its write-back blocks the group, and the scan
+    /// thread has a low priority.
+    pub(crate) async fn scan_rows<T: Send + 'static>(
+        &self,
+        shared: &GroupShared,
+        rows: impl FnOnce(KeySpace, &dyn StateView) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (space, view) = read(|| shared.pinned())?;
+        self.scan(move || rows(space, &*view)).await
     }
 
     /// Runs a device command, then reads the device's rows.

@@ -16,11 +16,13 @@ use super::service::barrier;
 use super::{NodeRequest, RequestService};
 use crate::api::{DeviceUsageRow, UsageEvent, UsageReport, LABEL_BYTES_MAX};
 use crate::feed::ShardCommand;
+use crate::keys::KeySpace;
 use crate::raft::machine::GroupShared;
 use crate::shard::metering;
 use crate::shard::search::{search, DeviceSearch, SearchContext};
 use crate::slo::history::{SloHistory, SloKey};
 use crate::slo::{Objective, SliSample, SloStatus, HISTORY_SHARD};
+use crate::storage::StateView;
 
 const SCAN_ROWS_MAX: usize = 10_000;
 const CONTACT_AGE_MAX: Duration = Duration::from_secs(5);
@@ -64,9 +66,8 @@ impl NodeRequest for ReadUsage {
     type Response = UsageReport;
 
     async fn handle(self, service: &RequestService) -> Result<UsageReport, CallError> {
-        scan_current(service, self.shard, move |shared| {
-            let (space, view) = shared.pinned()?;
-            metering::query::read(&*view, space, &self.tenants, &self.boundaries, self.now)
+        scan_current(service, self.shard, move |_, space, view| {
+            metering::query::read(view, space, &self.tenants, &self.boundaries, self.now)
         })
         .await
     }
@@ -94,12 +95,12 @@ impl NodeRequest for ScanDeviceUsage {
 
     async fn handle(self, service: &RequestService) -> Result<DeviceUsagePage, CallError> {
         let by = FieldPath::parse_list(&self.by, ExprDialect::Device).map_err(|_| CallError::Unknown)?;
-        scan_current(service, self.shard, move |shared| {
-            let ((space, view), mut devices) = (shared.pinned()?, Vec::new());
+        scan_current(service, self.shard, move |shared, space, view| {
+            let mut devices = Vec::new();
             // Without a filter, the skip index is not used.
             let context = SearchContext {
                 space,
-                view: &*view,
+                view,
                 index: &shared.published().index,
                 as_of: 0,
                 now: Some(self.now),
@@ -145,8 +146,8 @@ impl NodeRequest for ReadDeviceUsage {
     type Response = BTreeMap<DeviceId, DeviceUsage>;
 
     async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
-        scan_current(service, self.shard, move |shared| {
-            let ((space, view), mut found) = (shared.pinned()?, BTreeMap::new());
+        scan_current(service, self.shard, move |_, space, view| {
+            let mut found = BTreeMap::new();
             for key in self.devices {
                 if let Some(row) = view.get(&space.device(&key))? {
                     found.insert(key.device, crate::shard::rows::decode_core(&row)?.1);
@@ -229,10 +230,12 @@ impl NodeRequest for ReadSloStatus {
 async fn scan_current<T: Send + 'static>(
     service: &RequestService,
     shard: ShardId,
-    rows: impl FnOnce(&GroupShared) -> std::io::Result<T> + Send + 'static,
+    rows: impl FnOnce(&GroupShared, KeySpace, &dyn StateView) -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, CallError> {
     let handle = service.shard_handle(shard)?;
     barrier(&handle).await?;
     let shared = handle.group.shared.clone();
-    service.scan(move || rows(&shared)).await
+    service
+        .scan_rows(&handle.group.shared, move |space, view| rows(&shared, space, view))
+        .await
 }

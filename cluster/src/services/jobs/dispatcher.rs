@@ -155,7 +155,9 @@ impl JobDispatcher {
         let disabled = self.cluster.policy().get().active_jobs.disabled.clone();
         let service = &self.cluster.running.service;
         let found = service
-            .scan(move || scan_due(&group.shared, &jobs, &disabled, now))
+            .scan_rows(&handle.group.shared, move |space, view| {
+                scan_due(&group.shared, (space, view), &jobs, &disabled, now)
+            })
             .await?;
         wake(&handle, found.devices.into_iter().collect()).await;
         // Without the driver no threshold is evaluated, so no execution starts.
@@ -194,12 +196,12 @@ impl JobDispatcher {
         if permits == 0 {
             return Ok(false);
         }
-        let (shared, opened, limit) = (handle.group.shared.clone(), job.opened, permits + SCREENED_MAX);
-        let read = move || {
-            let (space, view) = shared.pinned()?;
-            job_executions::startable_devices(&*view, space, (at.0, at.1, opened), limit)
-        };
-        let queue: Vec<(u32, DeviceKey)> = service.scan(read).await?;
+        let (opened, limit) = (job.opened, permits + SCREENED_MAX);
+        let queue = service
+            .scan_rows(&handle.group.shared, move |space, view| {
+                job_executions::startable_devices(view, space, (at.0, at.1, opened), limit)
+            })
+            .await?;
         let is_long = queue.len() == limit;
         let mut queue = queue.into_iter().map(|(_, key)| key);
         for _ in 0..OFFERS_MAX {
@@ -453,11 +455,11 @@ async fn send_to_device(handle: &ShardHandle, key: DeviceKey, request: Execution
 /// Devices of a shard with an execution whose timer has expired, or whose job is being stopped.
 fn scan_due(
     shared: &crate::raft::machine::GroupShared,
+    (space, view): (keys::KeySpace, &dyn crate::storage::StateView),
     jobs: &[(JobKey, Arc<JobRecord>)],
     disabled: &BTreeSet<TenantId>,
     now: Timestamp,
 ) -> io::Result<DueDevices> {
-    let (space, view) = shared.pinned()?;
     let mut found = DueDevices::default();
     let KeyRange { from, to } = space.due_until(DueKind::JobExecutions, now);
     view.scan(&from, &to, &mut |key, _| {
@@ -471,7 +473,7 @@ fn scan_due(
         let stops = matches!(job.stage, JobStage::Stopping(_));
         if stops && shared.job_counts(*tenant, *id).open() > 0 {
             let mut open = 0;
-            job_executions::scan(&*view, space, (*tenant, *id, None), &mut |key, row| {
+            job_executions::scan(view, space, (*tenant, *id, None), &mut |key, row| {
                 if !row.share.state().is_terminal() {
                     open += 1;
                     found.devices.insert(key);
