@@ -19,7 +19,7 @@ use crate::host_agent::controller::DrillAgents;
 use crate::launcher::NewCluster;
 use crate::preload::PreloadError;
 use crate::run::{observe_each, DrillEnvironment};
-use crate::target_cluster::{NodeHttpClient, TargetCluster};
+use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetClusterError};
 
 /// TTL of resources that last for the entire drill; they are cleaned up when it ends.
 const DRILL_RESOURCE_TTL: Duration = crate::soak::DURATION_MAX.saturating_mul(2);
@@ -252,6 +252,7 @@ pub fn temporary(
     if let Some(bytes) = options.aged {
         site.command(&["cluster", "age", &bytes.to_string()])
             .map_err(|error| harness("failed to age the temporary cluster", &error))?;
+        restart_sync_tracking(&site).map_err(|error| harness("failed to restart the aged cluster", &error))?;
     }
     if spec.backup {
         // A cluster cannot be restored before its first backup.
@@ -316,6 +317,19 @@ fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u1
     site.cluster = known.cluster;
     site.nodes = known.nodes;
     Ok(())
+}
+
+/// The power-cut library sees only the syncs of nodes, so it would discard the history that `cluster age` wrote. A node
+/// that starts without a mirror counts its existing files as durable.
+fn restart_sync_tracking(site: &TargetCluster) -> Result<(), TargetClusterError> {
+    let Some(shim) = &site.mirror else { return Ok(()) };
+    site.command(&["cluster", "down"])?;
+    for node in &site.nodes {
+        let mirror = crate::powercut::mirror(shim, node.id);
+        std::fs::remove_dir_all(&mirror).map_err(|error| TargetClusterError::file(&mirror, error))?;
+    }
+    let program = site.old_binary.as_ref().unwrap_or(&site.program);
+    Ok(site.launcher(program, site.directory()?).start_all()?)
 }
 
 /// Returns the first free base port. After a collision, skips a pid-dependent number of them, so that two drills do not
