@@ -113,8 +113,7 @@ impl RequestService {
         &self,
         rows: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, CallError> {
-        let guard = tokio::time::timeout(SCAN_QUEUE_TIMEOUT, self.scan_lock.lock()).await;
-        let _guard = guard.map_err(|_| CallError::Overloaded { what: "scans".into() })?;
+        let _guard = self.lock_scans().await?;
         let scanned = self.scans.call(rows).await;
         read(move || scanned?)
     }
@@ -126,8 +125,15 @@ impl RequestService {
         shared: &GroupShared,
         rows: impl FnOnce(KeySpace, &dyn StateView) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, CallError> {
+        let _guard = self.lock_scans().await?;
         let (space, view) = read(|| shared.pinned())?;
-        self.scan(move || rows(space, &*view)).await
+        let scanned = self.scans.call(move || rows(space, &*view)).await;
+        read(move || scanned?)
+    }
+
+    async fn lock_scans(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, CallError> {
+        let guard = tokio::time::timeout(SCAN_QUEUE_TIMEOUT, self.scan_lock.lock()).await;
+        guard.map_err(|_| CallError::Overloaded { what: "scans".into() })
     }
 
     /// Runs a device command, then reads the device's rows.
