@@ -217,8 +217,7 @@ impl HealthMonitor {
     }
 
     fn reaches_a_leader(&self, catalog: &Catalog) -> bool {
-        let groups = self.peers.groups();
-        let leads = |shard| groups.iter().any(|group| group.shard == shard && group.leads());
+        let leads = |shard| self.peers.router.handle(shard).is_some_and(|local| local.group.leads());
         let reports = |node, reason| self.peers.has_issue(node, reason);
         // Such a node remains the known leader until another one is elected.
         let rejects_requests =

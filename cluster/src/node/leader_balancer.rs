@@ -197,7 +197,10 @@ impl LeaderBalancer {
         let placement = catalog
             .placement(group.shard)
             .filter(|_| group.shard != ShardId::CATALOG)?;
-        let preferred = *placement.target.first().filter(|node| group.voters().contains(node))?;
+        let preferred = *placement
+            .target
+            .first()
+            .filter(|node| **node != group.node && group.voters().contains(node))?;
         let is_fast = self.peers.router.transport()?.round_trip(preferred) < self.round_trip_limit;
         let eligible = self.is_settled(preferred)
             && is_fast

@@ -98,9 +98,15 @@ impl RaftGroup {
     /// When this replica campaigns, if the timer expires before the next tick.
     fn next_campaign(&self) -> Option<Instant> {
         let now = Instant::now();
+        let horizon = now + self.quiescence.timing.node_interval();
         let (awaited, silence) = {
             let timer = self.current_timer();
-            (timer.awaited(), timer.silence(now))
+            let silence = timer.silence(now);
+            // The usual case on every heartbeat. An allowance can only postpone the campaign further.
+            if silence.is_some() && timer.expires_at(Duration::ZERO) > horizon {
+                return None;
+            }
+            (timer.awaited(), silence)
         };
         if self.role().leading || self.has_stopped() || !self.is_restored() {
             return None;
@@ -113,7 +119,7 @@ impl RaftGroup {
             extra = extra.max(OVERLOAD_ALLOWANCE);
         }
         let expires_at = self.election.timer().expires_at(extra);
-        (expires_at <= now + self.quiescence.timing.node_interval()).then(|| {
+        (expires_at <= horizon).then(|| {
             let ahead = self.successors(awaited).into_iter().take_while(|id| *id != self.node);
             let ahead = ahead.filter(|id| self.transport.boot_of(*id).is_some());
             expires_at

@@ -113,11 +113,8 @@ impl RaftGroup {
         if !self.role().leading {
             return false;
         }
-        let configs = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.membership_config.membership().get_joint_config().clone()
-        };
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let configs = stored.membership().get_joint_config();
         let is_responsive = |id: &&NodeId| **id == self.node || self.has_contact_with(**id, ANSWERED_WITHIN);
         let has_majority = |voters: &BTreeSet<NodeId>| 2 * voters.iter().filter(is_responsive).count() > voters.len();
         configs.iter().all(has_majority)
