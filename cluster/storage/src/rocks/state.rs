@@ -377,9 +377,6 @@ fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
     rocks.set_env(&rocksdb_encryption::environment(options.cipher.clone()));
     LevelSizes::new(options.disk_bytes, options.compaction_threads).configure(&mut rocks, options.memtable_bytes);
     rocks.set_compression_type(DBCompressionType::Lz4);
-    // Loading an idle device would otherwise search every memtable in vain.
-    rocks.set_memtable_prefix_bloom_ratio(0.01);
-    rocks.set_memtable_whole_key_filtering(true);
     rocks.set_max_write_buffer_number(4);
     rocks.set_min_write_buffer_number_to_merge(1);
     rocks.set_level_zero_file_num_compaction_trigger(12);
