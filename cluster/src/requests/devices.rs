@@ -108,16 +108,13 @@ pub(super) async fn scan_shard<T: Send + 'static>(
 ) -> Result<T, CallError> {
     let handle = service.shard_handle(shard)?;
     barrier(&handle).await?;
-    // Pin the view here: apply is blocked while rows are written out, and the scan thread may be scheduled late on a
-    // busy machine.
     let shared = handle.group.shared.clone();
-    let (space, view) = read(|| shared.pinned())?;
-    let now = service.admin.get().map(|admin| admin.clock.now());
+    let clock = service.admin.get().map(|admin| admin.clock.clone());
     service
-        .scan(move || {
+        .scan_rows(&handle.group.shared, move |space, view| {
             rows(SearchContext {
-                now,
-                ..reads::search_context(&shared, space, &*view)?
+                now: clock.map(|clock| clock.now()),
+                ..reads::search_context(&shared, space, view)?
             })
         })
         .await

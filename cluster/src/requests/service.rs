@@ -104,7 +104,7 @@ impl RequestService {
 
     /// Returns all groups of this node, with the catalog last.
     pub(super) fn groups(&self) -> Vec<RaftGroup> {
-        let shards = self.router.handles().into_iter().map(|handle| handle.group);
+        let shards = self.router.groups().into_iter();
         shards.chain(self.catalog.get().cloned()).collect()
     }
 
@@ -114,8 +114,7 @@ impl RequestService {
         rows: impl FnOnce() -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, CallError> {
         let _guard = self.lock_scans().await?;
-        let scanned = self.scans.call(rows).await;
-        read(move || scanned?)
+        self.run_scan(rows).await
     }
 
     /// Scans all applied rows of a group. The view is pinned here, because its write-back blocks the group, and the scan
@@ -127,7 +126,14 @@ impl RequestService {
     ) -> Result<T, CallError> {
         let _guard = self.lock_scans().await?;
         let (space, view) = read(|| shared.pinned())?;
-        let scanned = self.scans.call(move || rows(space, &*view)).await;
+        self.run_scan(move || rows(space, &*view)).await
+    }
+
+    async fn run_scan<T: Send + 'static>(
+        &self,
+        rows: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let scanned = self.scans.call(rows).await;
         read(move || scanned?)
     }
 

@@ -179,7 +179,7 @@ impl NodeRequest for SampleSlis {
 
     async fn handle(self, service: &RequestService) -> Result<NodeSliSample, CallError> {
         let meters = service.meters.all().into_iter();
-        let groups = service.router.handles().into_iter().map(|handle| handle.group);
+        let groups = service.router.groups().into_iter();
         let has_quorum = |group: &crate::raft::group::RaftGroup| {
             let voters = group.voters();
             2 * voters

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::config::BatchingDelay;
-use crate::raft::group::RaftRole;
+use crate::raft::group::{RaftGroup, RaftRole};
 use crate::shard::runtime::{ShardHandle, ShardMsg};
 use crate::shard::stages;
 use crate::transport::{SendError, TrafficClass, Transport};
@@ -123,6 +123,12 @@ impl Router {
             .collect()
     }
 
+    /// Returns the local replicas of all shards. Cheaper than [`Self::handles`].
+    pub fn groups(&self) -> Vec<RaftGroup> {
+        let handles = self.handles.read().expect("lock is not poisoned");
+        handles.values().map(|handle| handle.group.clone()).collect()
+    }
+
     pub fn shard_map(&self) -> ShardMap {
         self.shards
     }
@@ -206,13 +212,13 @@ impl Router {
 
     /// Returns the shards that this node leads, to be announced to peers.
     pub fn local_leaderships(&self) -> Vec<ShardLeadership> {
-        let lead = |handle: ShardHandle| {
-            handle.group.leads().then(|| ShardLeadership {
-                shard: handle.group.shard,
-                term: handle.group.role().term,
+        let lead = |group: RaftGroup| {
+            group.leads().then(|| ShardLeadership {
+                shard: group.shard,
+                term: group.role().term,
             })
         };
-        self.handles().into_iter().filter_map(lead).collect()
+        self.groups().into_iter().filter_map(lead).collect()
     }
 
     fn update_leader(&self, shard: ShardId, update: impl FnOnce(&LeaderTracker) -> Option<Option<NodeId>>) {
