@@ -5,6 +5,7 @@ mod jobs;
 mod liveness;
 mod ordering;
 mod residue;
+mod setup;
 mod steady;
 
 use std::collections::BTreeSet;
@@ -29,7 +30,7 @@ use super::observer::LeaderObserver;
 use super::result::{DrillResult, FaultRecord, PhaseRecord, RecoveryTimes};
 use super::rule::DrillRuleMonitor;
 use super::{conclusion, DrillEnvironment, DrillError, DrillReporter, DrillRunOptions};
-use crate::check::{AlarmEvidence, PresenceCounts, SERVED_US};
+use crate::check::{AlarmEvidence, PresenceCounts};
 use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
 use crate::host_agent::controller::DrillAgents;
 use crate::probe::{ProbeMonitor, ProbeStage};
@@ -40,8 +41,6 @@ const TICK: Duration = Duration::from_millis(50);
 /// Interval between checks for external interference with the nodes.
 const INTERFERENCE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Time allowed for devices to connect, in addition to the ramp.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for presence to converge after devices disconnect.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -282,7 +281,7 @@ impl<'a> DrillRunner<'a> {
 
     fn phases(&mut self) -> Result<(), VerdictCause> {
         self.phase("set-up");
-        self.connected(self.drill.phases.ramp.micros())?;
+        self.await_connections(self.drill.phases.ramp.micros())?;
         self.phase("steady");
         self.steady()?;
         self.phase("faults");
@@ -291,35 +290,6 @@ impl<'a> DrillRunner<'a> {
         self.heal_all()?;
         self.phase("liveness");
         self.liveness()
-    }
-
-    /// Waits until the ramp has ended and at least 80% of the devices are connected.
-    fn connected(&mut self, until_us: u64) -> Result<(), VerdictCause> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT + Duration::from_micros(until_us);
-        loop {
-            self.tick()?;
-            let (_, connected, devices) = self.stage.counts();
-            let devices = devices.saturating_sub(drill::temporary_device_count(&self.plan));
-            if self.now() >= until_us && u64::from(connected) * 10 >= u64::from(devices) * 8 {
-                return self.await_late_messages(until_us);
-            }
-            if Instant::now() >= deadline {
-                let reason = format!("only {connected} of {devices} devices could connect");
-                return Err(cause(Attribution::Unknown, reason));
-            }
-        }
-    }
-
-    /// Devices that connected late send their backlog at once, which would inflate the baseline rate.
-    fn await_late_messages(&mut self, ramp_us: u64) -> Result<(), VerdictCause> {
-        let (deadline, mut late_us) = (Instant::now() + CONNECT_TIMEOUT, self.now());
-        while late_us > ramp_us + SERVED_US && self.now() < late_us + SERVED_US && Instant::now() < deadline {
-            self.tick()?;
-            if self.stage.p99_since(self.now().saturating_sub(SERVED_US)) > SERVED_US {
-                late_us = self.now();
-            }
-        }
-        Ok(())
     }
 
     fn conclude(mut self) -> Result<DrillResult, DrillError> {
