@@ -53,7 +53,7 @@ def alive():
             pass
 
 
-def http(method, path, body=None, expect=(200, 201, 202, 204), deadline=DEADLINE):
+def http(method, path, body=None, expect=(200, 201, 202, 204), deadline=DEADLINE, headers=None):
     """Sends a request to any available node, and retries during a leader election."""
     until = time.time() + deadline
     while True:
@@ -62,7 +62,7 @@ def http(method, path, body=None, expect=(200, 201, 202, 204), deadline=DEADLINE
                 "http://{}/api/v1/{}".format(node["http"], path),
                 method=method,
                 data=None if body is None else json.dumps(body).encode(),
-                headers={"Authorization": "Bearer " + TOKEN, "Content-Type": "application/json"},
+                headers={"Authorization": "Bearer " + TOKEN, "Content-Type": "application/json", **(headers or {})},
             )
             try:
                 with urllib.request.urlopen(request, timeout=20) as answer:
@@ -190,9 +190,15 @@ def telemetry(websockets=False):
     assert second["seq"] == 2, second
 
 
+def patch_twin(device, patch):
+    """Applies a patch once. Without the condition, a retry after an unknown outcome (504) could apply it again."""
+    path = f"devices/{device}/twin"
+    http("PATCH", path, patch, expect=(412,), headers={"If-Match": f'"{http("GET", path)["version"]}"'})
+
+
 def twin():
     key = register("azure-twin")["secondary_key"]
-    http("PATCH", "devices/azure-twin/twin", {"desired": {"interval": 5, "gone": 1}, "tags": {"t": 1}})
+    patch_twin("azure-twin", {"desired": {"interval": 5, "gone": 1}, "tags": {"t": 1}})
     device = client("azure-twin", key)
     device.connect()
     patches = queue.Queue()
@@ -203,9 +209,11 @@ def twin():
     device.patch_twin_reported_properties({"fw": "1.2", "deep": {"a": 1}})
     device.patch_twin_reported_properties({"deep": {"a": None, "b": 2}})
     assert device.get_twin()["reported"] == {"$version": 3, "fw": "1.2", "deep": {"b": 2}}
-    http("PATCH", "devices/azure-twin/twin", {"desired": {"interval": 6, "gone": None}})
+    patch_twin("azure-twin", {"desired": {"interval": 6, "gone": None}})
     patch = patches.get(timeout=DEADLINE)
-    assert patch == {"interval": 6, "gone": None, "$version": 3}, patch
+    # If a change of leader loses the patch, the node closes the connection, and the SDK reads the entire section.
+    has_read_section = len(PROXY.dialled) > 1 and patch == {"interval": 6, "$version": 3}
+    assert has_read_section or patch == {"interval": 6, "gone": None, "$version": 3}, patch
     try:
         device.patch_twin_reported_properties({"big": "x" * 40000})
         raise AssertionError("an oversized section was accepted")
