@@ -130,6 +130,18 @@ fn a_fleet_report_is_used_up_to_its_maximum_with_expiry() {
 }
 
 #[test]
+fn large_payloads_cause_a_warning() {
+    for (payload_bytes, is_expected) in [(200.0, false), (4096.0, false), (5000.0, true)] {
+        let load = FleetWorkload {
+            payload_bytes,
+            ..fleet(100.0, 1440.0)
+        };
+        let warnings = forecast(load, DAY_SECS).warnings.concat();
+        assert_eq!(warnings.contains("256-byte messages"), is_expected, "{warnings}");
+    }
+}
+
+#[test]
 fn the_count_limit_ends_the_retention_of_fast_devices() {
     let bytes = |days: f64| forecast(fleet(10.0, 1e6), days * DAY_SECS).months[0].size.data_bytes;
     assert!(bytes(9.0) < bytes(11.0) && bytes(11.0) == bytes(30.0));
