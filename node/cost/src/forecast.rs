@@ -5,13 +5,11 @@ use serde::Serialize;
 use crate::clouds::{self, AwsCharges, AzureCharges};
 use crate::machine::{measures, MachineProfile};
 use crate::prices::PriceList;
-use crate::sizing::{ClusterSize, SizingModel, REPLICAS};
+use crate::sizing::{ClusterSize, SizingModel, BYTES_PER_MESSAGE_COST, REPLICAS};
 use crate::units::{cents, GB, MONTH_SECS};
 use crate::workload::FleetWorkload;
 
 const TESTED_NODES_MAX: u64 = 30;
-/// Above this size, the estimated cost of a payload outweighs the measured cost of a message.
-const CALIBRATED_PAYLOAD_BYTES_MAX: f64 = 4096.0;
 /// Copies of a message that cross zones: one to each follower, and two times in three to the leader.
 const ZONE_CROSSINGS: f64 = 2.0 + 2.0 / 3.0;
 const WIRE_OVERHEAD_BYTES: f64 = 100.0;
@@ -113,7 +111,8 @@ impl CostForecast {
             let (month, limit) = (month.month, month.size.limit);
             warnings.push(format!("in month {month}, more than the tested {TESTED_NODES_MAX} nodes are needed for {limit}; plan larger nodes or several stamps"));
         }
-        if workload.payload_bytes > CALIBRATED_PAYLOAD_BYTES_MAX {
+        // Above this size, the estimated cost of a payload outweighs the measured cost of a message.
+        if workload.payload_bytes > BYTES_PER_MESSAGE_COST {
             warnings.push(format!(
                 "CPU and memory were measured with {}-byte messages, and may be more than twice the forecast for \
                  {:.0} bytes; confirm them with `holdfast sim run`",

@@ -25,7 +25,7 @@ const FEED_SECS: f64 = DAY_SECS;
 /// Estimates: a device's own rows; the Raft log and spools; the payload size that doubles a message's CPU time.
 const DEVICE_DISK_BYTES: f64 = 500.0;
 const FIXED_DISK_BYTES: f64 = 4.0 * GB;
-const BYTES_PER_MESSAGE_COST: f64 = 4096.0;
+pub const BYTES_PER_MESSAGE_COST: f64 = 4096.0;
 /// A device that sends this much per second or per message shares its stored payloads with the feed.
 const SHARED_PACK_BYTES_MIN: f64 = 4096.0;
 /// The benchmark's padded payload after compression.
