@@ -326,7 +326,7 @@ def failover():
     request_action(f"kill {node}")
     send_numbered(device, sent, 50)
     assert PROXY.dialled[-1] != node, PROXY.dialled
-    http("PATCH", "devices/azure-failover/twin", {"desired": {"after": 1}})
+    patch_twin("azure-failover", {"desired": {"after": 1}})
     assert patches.get(timeout=DEADLINE)["after"] == 1
     assert device.get_twin()["desired"]["after"] == 1
     request_action(f"start {node}")
@@ -347,11 +347,11 @@ def restored():
     sent = []
 
     send_numbered(device, sent, 20)
-    http("PATCH", "devices/azure-restored/twin", {"desired": {"before": 1}})
+    patch_twin("azure-restored", {"desired": {"before": 1}})
     before = patches.get(timeout=DEADLINE)["$version"]
     request_action("disaster")
     send_numbered(device, sent, 20)
-    http("PATCH", "devices/azure-restored/twin", {"desired": {"after": 1}})
+    patch_twin("azure-restored", {"desired": {"after": 1}})
     patch = patches.get(timeout=DEADLINE)
     assert patch["after"] == 1 and patch["$version"] > before, (before, patch)
     assert device.get_twin()["desired"]["before"] == 1
