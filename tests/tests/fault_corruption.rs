@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use chaos::corruption::copy;
-use holdfast_tests::harness::{eventually, eventually_exceeds, HarnessNodeStatus, TestCluster};
+use holdfast_tests::harness::{eventually, eventually_exceeds, eventually_true, HarnessNodeStatus, TestCluster};
 use holdfast_tests::workload::{Workload, WorkloadPlan};
 
 const ACKS_PER_STEP: u64 = 400;
@@ -462,14 +462,36 @@ fn corrupt_node_is_replaced_in_place_by_url() {
     assert!(still_running.contains("stop the node first"), "{still_running}");
     cluster.stop(VICTIM);
     cluster.command(&rejoin);
+    cluster.supervise(&config);
+    // The certificate still names node 2, so the node logs its new id.
+    let log = config.with_file_name("node.log");
+    eventually_true("node 4 reports that it needs a new certificate", STATUS_TIMEOUT, || {
+        let log = fs::read_to_string(&log).unwrap_or_default();
+        log.contains("this is node 4 and its id cannot change")
+    });
+    let ca = cluster.node(1).dir.parent().unwrap().join("ca");
+    cluster.command(&[
+        "cert",
+        "issue",
+        "--dir",
+        ca.to_str().unwrap(),
+        "--node",
+        "4",
+        "--ip",
+        "127.0.0.1",
+    ]);
+    for kind in ["pem", "key"] {
+        let issued = ca.join(format!("node-4.{kind}"));
+        fs::copy(issued, config.with_file_name(format!("node-2.{kind}"))).unwrap();
+    }
+    cluster.supervise(&config);
     // Node 2 is stopped, so its state is unknown and `--replace` is required.
     let unknown_state = cluster.try_command(&repair).unwrap_err();
     assert!(unknown_state.contains("--replace"), "{unknown_state}");
-    cluster.supervise(&config);
     cluster.command(&[&repair[..], &["--replace"]].concat());
     let status = cluster.status_of(1).unwrap();
     let ids: Vec<u64> = status.nodes.iter().map(|node| node.id).collect();
-    assert_eq!(ids, [1, 3, 1_000_002]);
+    assert_eq!(ids, [1, 3, 4]);
     for shard in &status.shards {
         assert_eq!(shard.voters.len(), 3, "{shard:?}");
         assert!(!shard.voters.contains(&VICTIM), "{shard:?}");

@@ -22,6 +22,8 @@ const FILE: &str = "identity";
 const LOCK: &str = "lock";
 /// Marker file in a data directory that a restore is still writing.
 pub const RESTORE_IN_PROGRESS: &str = ".restoring";
+/// Marker file in an empty data directory whose node is to join under the next free id.
+pub const JOIN_REQUESTED: &str = ".join-requested";
 /// Data directory format at the first feature level.
 const FIRST_FORMAT: u32 = 4;
 /// The latest format that this binary reads. Each feature level adds one, so that no version opens data that it cannot
@@ -352,6 +354,7 @@ fn reject_unowned(dir: &Path) -> Result<(), IdentityError> {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
         let harmless = name == LOCK
+            || name == JOIN_REQUESTED
             || name == super::known_peers::FILE
             || [".tmp", ".toml", ".log", ".pid"].iter().any(|end| name.ends_with(end));
         if !(is_file && harmless) {

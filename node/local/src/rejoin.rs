@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use cluster::storage::identity::JOIN_REQUESTED;
 use node_base::lock;
 use node_command::failure::{CliError, Exit};
 use node_config::SeedNode;
@@ -52,11 +53,30 @@ pub fn prepare_rejoin(config: &Path, seeds: &[SeedNode], token: Option<&str>) ->
         let _ = fs::copy(&copy, config);
         return Err(bad_config(error));
     }
+    let owner = nearest_metadata(&data_dir).unwrap_or(ownership.0);
+    let previous_data = move_aside(&data_dir)?;
+    request_join(&data_dir, &owner)?;
     Ok(PreparedRejoin {
-        previous_data: move_aside(&data_dir)?,
+        previous_data,
         previous_config: copy,
         needs_certificate: before.tls.peers.is_some(),
     })
+}
+
+/// Makes the next start ask for a new id. Otherwise the host would keep its number and need no new certificate, which
+/// a script that installs one does not expect.
+fn request_join(data_dir: &Path, owner: &fs::Metadata) -> Result<(), CliError> {
+    if !data_dir.exists() {
+        fs::create_dir_all(data_dir)
+            .map_err(|e| CliError::disk(format!("failed to create {}", data_dir.display()), &e))?;
+        apply_ownership(data_dir, owner, fs::Permissions::from_mode(0o700))?;
+    }
+    write_private(&data_dir.join(JOIN_REQUESTED), b"")
+}
+
+/// The metadata of the path, or of its nearest existing ancestor.
+fn nearest_metadata(path: &Path) -> Option<fs::Metadata> {
+    path.ancestors().find_map(|dir| fs::metadata(dir).ok())
 }
 
 fn addresses(seeds: &[SeedNode], config: &node_config::NodeConfig) -> Result<Vec<SeedNode>, CliError> {
@@ -103,7 +123,7 @@ impl FileOwnership {
         if self.0.mode() & 0o037 == 0 {
             return self.apply_ownership(secret);
         }
-        let data = data_dir.ancestors().find_map(|dir| fs::metadata(dir).ok());
+        let data = nearest_metadata(data_dir);
         let owner = data.as_ref().unwrap_or(&self.0);
         apply_ownership(secret, owner, fs::Permissions::from_mode(0o600))
     }
@@ -130,7 +150,7 @@ fn save_copy(file: &Path) -> Result<PathBuf, CliError> {
 /// Moves the data directory aside. Returns `None` if it is missing or empty.
 fn move_aside(data_dir: &Path) -> Result<Option<PathBuf>, CliError> {
     let has_entries = match fs::read_dir(data_dir) {
-        Ok(mut entries) => entries.next().is_some(),
+        Ok(entries) => entries.flatten().any(|entry| entry.file_name() != JOIN_REQUESTED),
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         Err(error) => return Err(CliError::disk(format!("cannot list {}", data_dir.display()), &error)),
     };
@@ -222,6 +242,7 @@ operator_token = "a-token-of-some-length"
             INITIAL_MEMBER_CONFIG
         );
         assert!(dir.path().join("data.damaged-1/identity").exists());
+        assert!(dir.path().join("data").join(JOIN_REQUESTED).exists());
         // A second run before the node starts loses nothing.
         rejoin().expect("prepared");
         assert!(!dir.path().join("data.damaged-2").exists());

@@ -2,12 +2,11 @@
 //!
 //! An empty host that may not bootstrap also listens for the cluster, which calls it if it has had a node before.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::env::SystemEnv;
-use cluster::storage::identity::DirIdentity;
+use cluster::storage::identity::{DirIdentity, JOIN_REQUESTED};
 use cluster::storage::known_peers::KnownPeers;
 use cluster::transport::tls::{node_of, PeerTls};
 use cluster::NodeAddress;
@@ -69,12 +68,14 @@ pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, 
                 fresh_uuid: None,
             })
         }
-        _ => join(config, dir).await,
+        // `cluster rejoin` asks for the next free id, even if the cluster would recognize the host.
+        _ => join(config, !dir.join(JOIN_REQUESTED).exists()).await,
     }
 }
 
 /// Retries until the node is admitted. The UUID is persisted first, so a retry after a crash gets the same node id.
-async fn join(config: &NodeConfig, dir: &Path) -> Result<NodeBootstrapInfo, ServeError> {
+async fn join(config: &NodeConfig, accepts_calls: bool) -> Result<NodeBootstrapInfo, ServeError> {
+    let dir = &config.node.data_dir;
     let disk = |what: &'static str| {
         move |source| ServeError::Disk {
             what: what.into(),
@@ -93,24 +94,26 @@ async fn join(config: &NodeConfig, dir: &Path) -> Result<NodeBootstrapInfo, Serv
     };
     if known.admitted.is_none() {
         let joining = async {
-            if config.node.id.is_none() {
+            if accepts_calls && config.node.id.is_none() {
                 // The request would succeed with an id that the host's certificate does not name.
                 tokio::time::sleep(CALL_WAIT).await;
             }
             let response = request_admission(config, uuid).await;
-            if response.is_err() {
+            if accepts_calls && response.is_err() {
                 tokio::time::sleep(CALL_WAIT).await;
             }
             response
         };
         let response = tokio::select! {
             response = joining => response?,
-            called = wait_for_call(config, Some(uuid)) => return called,
+            called = wait_for_call(config, Some(uuid)), if accepts_calls => return called,
         };
         (known.admitted, known.peers) = parse_admission(&response)
             .ok_or_else(|| ServeError::Join(format!("unexpected response from the cluster: {response}")))?;
         known.write(dir).map_err(disk("cannot write the known-peers file"))?;
     }
+    // The marker has no effect once the node is admitted.
+    let _ = std::fs::remove_file(dir.join(JOIN_REQUESTED));
     let (id, shards) = known.admitted.expect("the node was admitted");
     info!(node = id, "joined the cluster");
     Ok(NodeBootstrapInfo {

@@ -34,8 +34,9 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
     );
     if prepared.needs_certificate {
         output::warn(
-            "the node keeps its certificate, unless its old id was already removed or the feature level is below 3: \
-             the first start then exits with code 65 and names the certificate to issue (docs/repair.md)",
+            "the node's certificate contains its old id: the first start prints the new id and exits with code 65. \
+             Then run `holdfast cert issue --node ID …`, install the certificate and start the node again \
+             (docs/repair.md)",
         );
     }
     Ok(())
