@@ -61,6 +61,7 @@ pub enum UnhealthyReason {
     Archive,
     Replication,
     TaskFailed,
+    HostFile,
 }
 
 /// The description and consequences of a reason.
@@ -74,7 +75,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::Quarantined,
         Self::Removed,
         Self::EmptyDisk,
@@ -106,6 +107,7 @@ impl UnhealthyReason {
         Self::Archive,
         Self::Replication,
         Self::TaskFailed,
+        Self::HostFile,
     ];
 
     fn info(self) -> ReasonInfo {
@@ -136,6 +138,12 @@ impl UnhealthyReason {
             ),
             Self::ReplicaHalted => ("replica_halted", "a replica on the node has halted", true, Welcome),
             Self::TaskFailed => ("task_failed", "a background task of the node has failed", true, Welcome),
+            Self::HostFile => (
+                "host_file",
+                "the host file is missing, so a loss of all disks would create an empty cluster",
+                true,
+                Welcome,
+            ),
             Self::Archive => ("archive", "the node cannot write to the archive", true, Welcome),
             Self::Replication => (
                 "replication",

@@ -147,7 +147,7 @@ spec:
       labels: { app.kubernetes.io/name: holdfast }
       annotations:
         # A changed configuration starts a rolling update.
-        checksum/config: 55ef6d272478118318e024d482c54a0d143f351a08c06f9b1cae531685b8a089
+        checksum/config: 8c3e20be6b5d6ae57c23682c94ccfdd072c7731435209f6205f742431b94d176
     spec:
       # Covers the drain (up to 60 s), node.stop_deadline and a margin.
       terminationGracePeriodSeconds: 120
@@ -244,6 +244,8 @@ spec:
               # Without the zone label (docs/kubernetes.md), each pod is a separate zone.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
               export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.holdfast-peers
+              # Once the ConfigMap has this key, pods with empty volumes never create a new cluster.
+              export HOLDFAST_REJOIN_HOST_FILE=/etc/holdfast/formed
               export HOLDFAST_TLS_PEER_CERT_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.pem
               export HOLDFAST_TLS_PEER_KEY_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.key
               exec holdfast node --config /etc/holdfast/node.toml

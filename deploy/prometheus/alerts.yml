@@ -26,7 +26,7 @@ groups:
 
       - alert: HoldfastNodeUnfit
         # Excludes reasons that have their own alert or that an operator requested.
-        expr: holdfast_node_unfit{reason!~"draining|stopping|catching_up|rejoining|leaderless|quarantined|certificate|certificate_file|peer_certificate|link|archive|replication"} == 1
+        expr: holdfast_node_unfit{reason!~"draining|stopping|catching_up|rejoining|leaderless|quarantined|certificate|certificate_file|host_file|peer_certificate|link|archive|replication"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -173,6 +173,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} failed to load a changed certificate file"
           runbook: docs/operations.md#holdfastcertificatefilerejected
+
+      - alert: HoldfastHostFileMissing
+        expr: holdfast_node_unfit{reason="host_file"} == 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} cannot record that its cluster has formed"
+          runbook: docs/operations.md#holdfasthostfilemissing
 
       - alert: HoldfastCertificateExpired
         expr: holdfast_certificate_expiry_days <= 0

@@ -62,6 +62,10 @@ pub fn to_cli_error(error: ServeError) -> CliError {
             "move that data into the node's data directory and make the node's user its owner, or point \
              HOLDFAST_NODE_DATA_DIR at it; to start empty, move it elsewhere",
         ),
+        ServeError::UnmountedDisk { .. } => (
+            Exit::Disk,
+            "mount that disk or an empty replacement, then start the node; to start without it, delete that host file",
+        ),
         ServeError::PeerCertificate(_) => (
             Exit::BadInput,
             "issue and install a certificate for this node id, then start the node again (docs/repair.md)",

@@ -393,6 +393,23 @@ tests:
               summary: Sign-ins with the identity provider are failing
               runbook: docs/operations.md#holdfastsigninsfailing
 
+  - name: a missing host file opens a ticket and pages no one
+    interval: 1m
+    input_series:
+      - series: 'holdfast_node_unfit{instance="a", reason="host_file"}'
+        values: '1x10'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastHostFileMissing
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, reason: host_file }
+            exp_annotations:
+              summary: a cannot record that its cluster has formed
+              runbook: docs/operations.md#holdfasthostfilemissing
+      - eval_time: 10m
+        alertname: HoldfastNodeUnfit
+        exp_alerts: []
+
   - name: a stalled backup, reported by one node that can still read the store
     interval: 15s
     input_series:

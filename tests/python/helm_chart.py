@@ -67,6 +67,16 @@ class Deployment:
     def cli(self, arguments: str) -> str:
         return checked(self.pods["holdfast-1"].exec("holdfast", *arguments.split()))
 
+    def record_formation(self) -> None:
+        def warns() -> bool:
+            return "host file" in self.pods["holdfast-1"].exec("holdfast", "status").stdout
+
+        self.wait("the status asks for the host file", warns)
+        follow("Record that the cluster has formed")
+        for pod in self.pods.values():
+            pod.project_volumes()
+        self.wait("the pods have the host file", lambda: not warns())
+
     def use_tls(self, ca: str) -> None:
         (self.client.root / "ca.crt").write_text(ca)
         self.tls_options = ["-p", "8883", "--cafile", "/ca.crt"]
@@ -141,6 +151,7 @@ def chart(site: Deployment) -> None:
     follow("Install the chart", f"--set cluster.shards=4,{FAST}")
     helm_addons.issue_certificates(site.api)
     site.await_pods(3, [])
+    site.record_formation()
     site.use_tls(site.api.secret("holdfast-tls")["ca.crt"])
     site.start_device()
     plaintext = attempt(*site.client.in_network, "curl", f"http://{site.pods['holdfast-0'].address}:8080/livez")
@@ -149,6 +160,7 @@ def chart(site: Deployment) -> None:
 
     proxy = "proxy.protocolNetworks={192.0.2.0/24},proxy.protocolListeners={mqtts},proxy.forwardedNetworks={fd00::/8}"
     site.roll(f"replicas=4,serviceMonitor.enabled=true,extraListeners.amqps=5671,{proxy}", 4)
+    assert "formed" in site.api.call("configmaps/holdfast")["data"]
     site.cli("cluster rebalance")
     refuse_upgrade("replicas=3", "confirmScaleDownTo=3")
     refuse_upgrade("cluster.shards=8", "cannot change")
@@ -176,6 +188,7 @@ def manifest(site: Deployment) -> None:
     follow("Certificates without cert-manager")
     follow("Install without Helm")
     site.await_pods(3, [])
+    site.record_formation()
     site.start_device()
     site.lose_volume()
     old = list(site.pods.values())

@@ -107,6 +107,7 @@ def setup_is_short_and_works(site: Site) -> None:
         host = site.hosts[name]
         assert host.run("ps -C holdfast -o user=").split() == ["holdfast"]
         assert set(host.run("stat -c %U:%G:%a /etc/holdfast/*").split()) == {"root:holdfast:640"}
+        assert json.loads(host.run("cat /var/lib/holdfast-host/node.host"))["host"] == NODES.index(name) + 1
         site.expect_failure(f"holdfast probe live --url http://{name}:8080", 69, "refused")
 
 
@@ -131,6 +132,7 @@ def one_command_replaces_a_machine(site: Site) -> None:
     site.operate("echo 'encription = true' >>plant-7/node-2/node.toml")
     site.expect_failure(replace, 69, "encription")
     site.operate("sed -i /encription/d plant-7/node-2/node.toml", replace)
+    assert "has lost its data directory" in site.hosts[NODES[1]].run("journalctl -u holdfast")
 
 
 def one_command_replaces_a_machine_under_another_name(site: Site) -> None:

@@ -16,6 +16,7 @@ use holdfast_tests::harness::eventually;
 use reqwest::Method;
 
 const DEVICE: &str = "/api/v1/devices/lamp-1";
+const HOST_FILE: &str = "node.host";
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Host N has the files `node-N` and, unless it was moved, the address 127.0.0.N.
@@ -135,12 +136,19 @@ fn two_empty_hosts_wait_until_a_disk_returns() {
     hosts.running.clear();
     hosts.unmount(1, "old");
     hosts.unmount(2, "old");
+    // As on new machines.
+    (1..=2).for_each(|host| fs::remove_file(hosts.path(host, HOST_FILE)).unwrap());
     // The second start finds directories that have an identity.
     for _ in 0..2 {
         (1..=2).for_each(|host| hosts.start(host));
         (1..=2).for_each(|host| hosts.await_unready(host, "waiting for nodes 3:"));
     }
+    // The third disk is lost too, and only its host remembers the cluster.
+    hosts.unmount(3, "old");
     hosts.start(3);
+    (1..=3).for_each(|host| hosts.await_unready(host, "had another data directory"));
+    hosts.unmount(3, "empty");
+    hosts.start_with(3, "old");
     (1..=2).for_each(|host| hosts.await_unready(host, "has no majority without nodes"));
     hosts.await_status(3, "empty disk");
 
@@ -194,6 +202,12 @@ fn moved_and_removed_hosts_rejoin_only_on_request() {
     hosts.await_nodes(4, &[1, 3, 4, 1_000_002]);
     hosts.unmount(4, "old");
     fs::write(hosts.path(4, "join-token"), "hfj-1-2-0123456789abcdef").unwrap();
+    // The members call the old address, so nothing expects this process.
+    let config = fs::read_to_string(hosts.path(4, "node.toml")).unwrap();
+    fs::write(hosts.path(4, "node.toml"), config.replace("127.0.0.4", "127.0.0.8")).unwrap();
+    hosts.start(4);
+    hosts.await_unready(8, "node 4 had another data directory");
+    fs::write(hosts.path(4, "node.toml"), config).unwrap();
     hosts.start(4);
     hosts.await_nodes(4, &[1, 3, 1_000_002, 1_000_004]);
 

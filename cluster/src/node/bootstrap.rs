@@ -9,7 +9,7 @@ use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use tokio::sync::watch;
 
-use super::rejoin::DirectoryStanding;
+use super::rejoin::{self, DirectoryStanding};
 use super::replicas::ReplicaManager;
 use crate::catalog::{placement, Catalog, CatalogCommand, NodeRecord, NodeStage};
 use crate::config::ClusterMember;
@@ -54,6 +54,9 @@ impl ReplicaManager {
                 (DirectoryStanding::Unconfirmed, None)
                     if has_listened || !(alone || config.bootstrap.listens_first) =>
                 {
+                    if config.bootstrap.listens_first && self.has_lost_member().await {
+                        host.mark_lost();
+                    }
                     host.confirm();
                     continue;
                 }
@@ -75,6 +78,15 @@ impl ReplicaManager {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         self.peers.health.report(UnhealthyReason::EmptyDisk, None);
+    }
+
+    /// Whether another initial member knows that the cluster has existed, although it has no data either.
+    async fn has_lost_member(&self) -> bool {
+        let config = &self.env.config;
+        let others = config.members.iter().filter(|member| member.id != config.node_id);
+        let connected = others.filter(|member| self.peers.is_connected(member.id));
+        let reports = connected.map(|member| rejoin::is_lost(&self.transport, member));
+        futures::future::join_all(reports).await.contains(&true)
     }
 
     /// Describes the members that have yet to accept this node. Any one of them may be the survivor of a cluster.

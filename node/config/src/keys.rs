@@ -173,6 +173,7 @@ node_keys! {
         "log": format;
         "node": data_dir id stop_deadline workers zone;
         "raft": batching_delay_ms election_max_ms election_min_ms heartbeat_ms;
+        "rejoin": host_file;
         "security": keys_at_rest root_key root_key_file;
         "security.kms": ca_file command key mount namespace provider token_file url;
         "sql": memory_bytes spill_dir;

@@ -120,6 +120,8 @@ pub struct NodeSection {
     /// `None` if the cluster assigns the ID when the node joins.
     pub id: Option<NodeId>,
     pub data_dir: PathBuf,
+    /// `rejoin.host_file`. Released versions reject an unknown variable of `[node]`, but ignore other sections.
+    pub host_file: Option<PathBuf>,
     pub zone: String,
     /// Arbiter threads that run shards and gateways.
     pub workers: usize,

@@ -125,9 +125,16 @@ fn node(reader: &mut ConfigReader<'_>, directory: &Path) -> NodeSection {
         0 => std::thread::available_parallelism().map_or(1, usize::from).min(256),
         workers => workers,
     };
+    let host_file = reader.optional_text("rejoin", "host_file");
+    let host_file = host_file.map(|file| directory.join(file));
+    if host_file.as_ref().is_some_and(|file| file.starts_with(&data_dir)) {
+        let reason = "is inside node.data_dir and would be lost with it; use another disk";
+        reader.reject("rejoin", "host_file", reason);
+    }
     NodeSection {
         id,
         data_dir,
+        host_file,
         zone,
         workers,
         stop_deadline: reader.duration("node", "stop_deadline", secs(10), secs(1)..=secs(600)),

@@ -16,8 +16,9 @@ pub const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
 const PREFIX: &str = "HOLDFAST_";
 
 /// Variables that identify one node.
-const NODE_IDENTITY: [&str; 7] = [
+const NODE_IDENTITY: [&str; 8] = [
     DATA_DIR,
+    "HOLDFAST_REJOIN_HOST_FILE",
     "HOLDFAST_NODE_ID",
     "HOLDFAST_CLUSTER_ID",
     "HOLDFAST_CLUSTER_ADVERTISED_HOST",

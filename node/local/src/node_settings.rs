@@ -14,7 +14,7 @@ use crate::directory::{amqps, stem, write_private, ClusterDirectory, NodeEntry};
 use crate::environment::{self, bad_config};
 
 /// Sections with the identity and the addresses of one node. All others are copied.
-const NODE_SECTIONS: [&str; 5] = ["node", "cluster", "listen", "tls", "kafka"];
+const NODE_SECTIONS: [&str; 6] = ["node", "cluster", "rejoin", "listen", "tls", "kafka"];
 /// Keys of those sections that are copied nevertheless.
 const SHARED_KEYS: [(&str, &str); 2] = [("listen", "ws_origins"), ("tls", "device_roots_file")];
 

@@ -17,6 +17,9 @@ use crate::ca::{CaDirectory, DAY, NODE_DAYS, ROOT_DAYS};
 use crate::directory::{create_private_dir, random_base64, random_hex, replication, write_private};
 use crate::environment::{self, bad_config};
 
+/// The value of `rejoin.host_file`.
+pub(crate) const HOST_FILE: &str = "node.host";
+
 /// Options for the cluster to generate.
 pub struct ProductionPlan<'a> {
     pub dir: &'a Path,
@@ -227,7 +230,7 @@ fn render_config(plan: &ProductionPlan<'_>, (id, host): (u64, &str), cluster: &s
          # All keys are documented in deploy/config/node.toml. Paths are relative to this file.\n\n[node]\nid = {id}\n\
          data_dir = \"data\"\nzone = \"zone-{id}\"      # nodes in the same failure domain share a zone\n\n[cluster]\n\
          id = \"{cluster}\"\nsecret_file = \"secret\"\nshards = {}          # fixed for this cluster\n\
-         replication = {}\n{begin}members = [\n{}\n]\n\n[listen]\n\
+         replication = {}\n{begin}members = [\n{}\n]\n\n[rejoin]\nhost_file = \"{HOST_FILE}\"\n\n[listen]\n\
          mqtt = \"{}\"      # plaintext, local connections only\nhttp = \"{}\"\npeer = \"{}\"\nmqtts = \"{}\"\n\
          https = \"{}\"\nremote = \"tls\"\n\n[tls]\ncert_file = \"node-{id}.pem\"\nkey_file = \"node-{id}.key\"\n\
          peer_mode = \"require\"\npeer_ca_file = \"ca.pem\"\n\n[security]\nmode = \"production\"\n\

@@ -40,7 +40,7 @@ pub fn check(config: &NodeConfig) -> Result<(), ServeError> {
 }
 
 /// Whether the directory contains a store. Stores without an identity are handled when they are opened.
-fn holds_data(dir: &Path) -> bool {
+pub fn holds_data(dir: &Path) -> bool {
     let is_store = |entry: &fs::DirEntry| entry.path().is_dir() && !is_volume_metadata(&entry.file_name());
     fs::read_dir(dir).is_ok_and(|entries| entries.flatten().any(|entry| is_store(&entry)))
 }

@@ -1,10 +1,12 @@
 //! Determines this node's identity: from the configuration, from the data directory, or by joining a cluster.
 //!
-//! An empty host that may not bootstrap also listens for the cluster, which calls it if it has had a node before.
+//! An empty host with a host file waits to rejoin. Without one, a host that may not bootstrap listens briefly for the
+//! cluster, which calls it if it has had a node before.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use actors::id::NodeId;
 use cluster::env::SystemEnv;
 use cluster::storage::identity::{DirIdentity, JOIN_REQUESTED};
 use cluster::storage::known_peers::KnownPeers;
@@ -16,6 +18,7 @@ use node_config::{NodeBootstrapInfo, NodeConfig};
 use serde_json::Value;
 use tracing::{info, warn};
 
+use super::host_file::{self, HostRecord};
 use super::{bootstrap, misplaced_data, ServeError};
 
 /// Time allowed for the cluster to admit this node.
@@ -51,9 +54,13 @@ pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, 
             fresh_uuid: None,
         });
     }
+    let record = host_file::check(config)?.filter(|record| !record.single_node && !bootstrap::holds_data(dir));
     match config.node.id {
         Some(id) if config.cluster.join.is_empty() => {
             misplaced_data::check(config)?;
+            if record.is_some() {
+                return start_as_lost(config, id, config.cluster.shards);
+            }
             match bootstrap::check(config) {
                 Err(error @ ServeError::AlreadyBootstrapped { .. }) => {
                     let called = tokio::time::timeout(CALL_WAIT, wait_for_call(config, None)).await;
@@ -69,8 +76,41 @@ pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, 
             })
         }
         // `cluster rejoin` asks for the next free id, even if the cluster would recognize the host.
-        _ => join(config, !dir.join(JOIN_REQUESTED).exists()).await,
+        _ if dir.join(JOIN_REQUESTED).exists() => join(config, false).await,
+        configured => match (join(config, true).await, record) {
+            (
+                Err(ServeError::Join(reason)),
+                Some(HostRecord {
+                    host: Some(host),
+                    shards: Some(shards),
+                    ..
+                }),
+            ) if configured.is_none_or(|id| id == host) => {
+                warn!(reason, "failed to join as a new host");
+                start_as_lost(config, host, shards)
+            }
+            (joined, _) => joined,
+        },
     }
+}
+
+/// Starts the node without replicas. It waits for a new id from its cluster, for as long as that takes.
+fn start_as_lost(config: &NodeConfig, host: NodeId, shards: u16) -> Result<NodeBootstrapInfo, ServeError> {
+    warn!(
+        host_file = config.node.host_file.as_ref().map(|file| file.display().to_string()),
+        "this host has lost its data directory; waiting to rejoin. If no majority has its data, restore a backup. To \
+         create a new cluster instead, delete the host file and the data directory on every initial member"
+    );
+    let uuid = rand::random::<u128>() | 1;
+    cluster::rejoin::mark_lost(&config.node.data_dir, uuid).map_err(|source| ServeError::Disk {
+        what: "cannot write the known-peers file".into(),
+        source,
+    })?;
+    Ok(NodeBootstrapInfo {
+        id: host,
+        shards,
+        fresh_uuid: Some(uuid),
+    })
 }
 
 /// Retries until the node is admitted. The UUID is persisted first, so a retry after a crash gets the same node id.

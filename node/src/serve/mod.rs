@@ -13,6 +13,7 @@ mod files;
 mod first_token;
 mod health_monitor;
 mod history_sampler;
+mod host_file;
 mod join;
 mod kafka;
 mod keys;
@@ -80,6 +81,9 @@ pub enum ServeError {
     /// An initial member would start empty although its data is on this machine.
     #[error("the data directory {} is empty, but {} holds this node's data", dir.display(), found.display())]
     MisplacedData { dir: PathBuf, found: PathBuf },
+    /// The data directory is empty because its file system is missing.
+    #[error("the data directory is empty, and no disk is mounted at {}, where {} says that the data is", mount_point.display(), file.display())]
+    UnmountedDisk { mount_point: PathBuf, file: PathBuf },
     /// The certificate for peers is not valid for this node's id. A restart does not fix that.
     #[error("{0}")]
     PeerCertificate(String),

@@ -33,8 +33,8 @@ use tracing::{error, info, warn};
 
 use super::listeners::ListenerDependencies;
 use super::{
-    amqp, backup, bootstrap, data_services, files, first_token, health_monitor, history_sampler, join, kafka, keys,
-    listeners, machine, notify, reload, restart, root_key, routes, tls, ServeError,
+    amqp, backup, bootstrap, data_services, files, first_token, health_monitor, history_sampler, host_file, join,
+    kafka, keys, listeners, machine, notify, reload, restart, root_key, routes, tls, ServeError,
 };
 
 /// Time beyond the stop deadline after which the process exits anyway.
@@ -130,6 +130,7 @@ async fn serve(
     cluster.set_device_trace_handler(node_trace::poll);
     let forming = cluster.clone();
     bootstrap::complete(&config, move || !forming.catalog().shards.is_empty());
+    host_file::maintain(&config, &cluster);
     cluster.set_trace_source(Arc::new(|| {
         node_base::observe::trace::current().map(|t| t.to_traceparent())
     }));

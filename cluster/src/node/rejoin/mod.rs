@@ -15,9 +15,10 @@ use actors::level::Level;
 use crate::catalog::Catalog;
 
 pub(crate) use directory::adopt_stored_id;
+pub use directory::mark_lost;
 pub use listener::{wait_for_call, CalledHost};
 pub(crate) use local_host::{DirectoryStanding, LocalHost};
-pub(crate) use monitor::HostMonitor;
+pub(crate) use monitor::{is_lost, HostMonitor};
 
 /// The reason why hosts cannot rejoin at this feature level.
 pub(crate) fn level_blocker(level: Level) -> Option<String> {

@@ -17,6 +17,7 @@ use super::protocol::{EmptyHost, HostReport, HostRequest};
 use crate::admin::CatalogAdmin;
 use crate::catalog::hosts::{HostChange, HostStep};
 use crate::catalog::{Catalog, CatalogCommand, NodeStage};
+use crate::config::ClusterMember;
 use crate::fitness::{NodeHealthIssue, UnhealthyReason};
 use crate::node::peers::PeerRegistry;
 use crate::transport::Transport;
@@ -189,6 +190,14 @@ impl HostMonitor {
         let response = response.inspect_err(|error| tracing::debug!(node, %error, "failed to call the host"));
         codec::decode(&response.ok()?).ok()
     }
+}
+
+/// Whether the host of an initial member reports that it has lost an earlier data directory.
+pub async fn is_lost(transport: &Transport, member: &ClusterMember) -> bool {
+    let request = codec::encode(&HostRequest::Describe);
+    let response = transport.call_host(member.id, &member.peer, &request).await;
+    let report = response.ok().and_then(|response| codec::decode(&response).ok());
+    matches!(report, Some(HostReport::Empty(EmptyHost { is_lost: true, .. })))
 }
 
 /// The reason why the host's binary or configuration does not fit the cluster.

@@ -6,6 +6,10 @@ metadata:
   name: {{ $name }}
   labels: {{ include "holdfast.labels" . }}
 data:
+  {{- $ready := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+  {{- if or $ready (hasKey (dig "data" dict (lookup "v1" "ConfigMap" .Release.Namespace $name)) "formed") }}
+  formed: ""
+  {{- end }}
   node.toml: |
     # Per-pod settings come from the environment; see the StatefulSet.
     [node]

@@ -22,7 +22,7 @@ spec:
       labels: {{ $labels }}
       annotations:
         # A changed configuration starts a rolling update.
-        checksum/config: {{ include (print .Template.BasePath "/configmap.yaml") . | sha256sum }}
+        checksum/config: {{ get (include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data "node.toml" | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "serviceAccountName" "tolerations" }}
@@ -106,6 +106,8 @@ spec:
               # Without the zone label (docs/kubernetes.md), each pod is a separate zone.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
               export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.{{ $name }}-peers
+              # Once the ConfigMap has this key, pods with empty volumes never create a new cluster.
+              export HOLDFAST_REJOIN_HOST_FILE=/etc/holdfast/formed
               export HOLDFAST_TLS_PEER_CERT_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.pem
               export HOLDFAST_TLS_PEER_KEY_FILE=/run/secrets/holdfast-peers/node-$HOLDFAST_NODE_ID.key
               {{- if .Values.tls.enabled }}

@@ -36,6 +36,12 @@ case $1 in
     install -d -m 750 -g holdfast /etc/holdfast
     make_work_dir
     tar -xmf - -C "$work"
+    # The unit keeps the host file where the node can write it.
+    if [ -e "$work/node.host" ]; then
+      install -d -m 700 -o holdfast -g holdfast /var/lib/holdfast-host
+      [ -e /var/lib/holdfast-host/node.host ] || install -m 600 -o holdfast -g holdfast "$work/node.host" /var/lib/holdfast-host/
+      rm "$work/node.host"
+    fi
     # node.toml gets its name last, so a host that has one is completely configured.
     rm -f $config.new
     mv "$work/node.toml" "$work/node.toml.new"

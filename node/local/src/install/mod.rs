@@ -14,7 +14,8 @@ use node_command::progress;
 
 use self::node_files::{ConfiguredHost, NodeFiles};
 use self::ssh::HostStep;
-use crate::directory::is_production;
+use crate::directory::{is_production, write_private};
+use crate::production::HOST_FILE;
 
 pub struct InstallPlan<'a> {
     /// The directory that `cluster init --production` wrote.
@@ -70,6 +71,15 @@ pub async fn install(plan: &InstallPlan<'_>) -> Result<Vec<InstalledHost>, CliEr
         }
     }
     if plan.start {
+        let is_reinstalled =
+            |(node, found): &(NodeFiles, HostInventory)| found.config.is_none() && node.dir.join(HOST_FILE).exists();
+        if plan.hosts.is_empty() && nodes.iter().all(is_reinstalled) {
+            progress::warn(&format!(
+                "note: the cluster of {} has run before, so hosts without data wait for a restore; \
+                 see docs/repair.md#host-file",
+                plan.dir.display()
+            ));
+        }
         start(plan, &nodes).await?;
     }
     let installed = nodes.into_iter().map(|(node, found)| InstalledHost {
@@ -123,5 +133,14 @@ async fn start(plan: &InstallPlan<'_>, nodes: &[(NodeFiles, HostInventory)]) -> 
         let wait = plan.wait.saturating_sub(started.elapsed());
         ssh::run(host, plan.ssh_user, HostStep::Await { url, wait }).await?;
     }
-    Ok(())
+    mark_formed(plan.dir)
+}
+
+/// Gives the files of every host an empty host file, so that machines that are installed later never bootstrap.
+fn mark_formed(dir: &Path) -> Result<(), CliError> {
+    let nodes = NodeFiles::select(dir, &[])?;
+    let files = nodes.iter().map(|node| node.dir.join(HOST_FILE));
+    files
+        .filter(|file| nodes.len() > 1 && !file.exists())
+        .try_for_each(|file| write_private(&file, b""))
 }
