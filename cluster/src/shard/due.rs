@@ -54,7 +54,7 @@ pub struct DueSweeper {
     skipped: BTreeSet<TenantId>,
     /// The shortest age limit in milliseconds and the cutoff at the last sweep.
     limits: (u64, Option<SizeCutoff>),
-    /// Rows that the current pass over the telemetry has read in vain, because their tenant has a longer limit.
+    /// Rows that the current sweep of the telemetry has read needlessly, because their tenant has a longer limit.
     early_rows: u64,
     /// The pause after such a pass.
     telemetry_pause: Range<Timestamp>,

@@ -1,4 +1,4 @@
-//! One request to whichever process runs on a host, which may have no node id that the cluster accepts.
+//! One request to the process that runs on a host, which may have no node id that the cluster accepts.
 //!
 //! The sides exchange nonces, and then a request and a response, each as `HMAC | len u32 | body`. With TLS, the called
 //! process must present the host's certificate. A call opens no link and leaves no trace in the ledger.
