@@ -14,6 +14,9 @@ pub const DEAD_LETTERS_MAX: usize = 1_000;
 pub struct RetentionState {
     pub limits: RetentionLimits,
     pub tenants: BTreeMap<TenantId, TenantRetention>,
+    /// The longest audit retention of the stamps with which tenants are replicated.
+    pub audit_age_secs_min: u32,
+    pub audit_records_min: u32,
     /// The agreed limits are unknown, or a restored cluster is not resumed yet.
     pub is_suspended: bool,
     /// The fingerprint of the settings from which the fields above are derived.

@@ -62,7 +62,7 @@ NO_PUBLIC_VIEW = {
     "work in progress": ["JobDeviceList", "GroupWindows", "UnfinishedErasure", "Renumbering", "FailoverBaseline"],
     "inputs of the operations": ["Raft log", "ReplicationLog", "CatalogFence", "FirstFeedOffset", "ErasedDevice"],
     "properties of a cluster": ["Stamps", "RootKey", "RootKeyUse", "FeatureLevel", "FeedsEnabled", "node settings"],
-    "copies of node files": ["NodeSettings"],
+    "copies of other settings": ["NodeSettings", "StampRetention"],
     "only on an edge": ["OutboxRecords", "OutboxHeads"],
 }
 

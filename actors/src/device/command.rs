@@ -302,9 +302,10 @@ impl Policy {
             return AuditRetention::UNLIMITED;
         }
         let corrected = u32::try_from(self.clock_steps.forward_ms() / 1000).unwrap_or(u32::MAX);
+        let age_secs = self.audit_age_secs.max(self.retention.audit_age_secs_min);
         AuditRetention {
-            records_max: self.audit_records_max,
-            age_secs: self.audit_age_secs.saturating_add(corrected),
+            records_max: self.audit_records_max.max(self.retention.audit_records_min),
+            age_secs: age_secs.saturating_add(corrected),
         }
     }
 }

@@ -119,11 +119,11 @@ impl Definitions {
 
     /// Changes whenever the settings that a node must apply may have changed.
     pub fn settings_fingerprint(&self, level: Level) -> u64 {
-        use DefinitionKind::{NodeSettings, Restore, Settings};
+        use DefinitionKind::{NodeSettings, Restore, Settings, StampRetention};
         let relevant = self
             .by_key
             .iter()
-            .filter(|(at, _)| matches!(at.1, Settings | NodeSettings | Restore));
+            .filter(|(at, _)| matches!(at.1, Settings | NodeSettings | StampRetention | Restore));
         // The time counts too, because the revision of a replicated definition is that of another stamp.
         relevant.fold(u64::from(level.0), |all, (_, it)| {
             xxhash_rust::xxh3::xxh3_64_with_seed(&it.changed.0.to_be_bytes(), all ^ it.revision)
@@ -333,6 +333,7 @@ mod tests {
             (RootKeyUse, 3, 10_000, 1),
             (Settings, 3, 1, 256),
             (NodeSettings, 3, 1_024, 1_024),
+            (StampRetention, 3, 64, 4),
         ];
         let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
         assert_eq!(decode(kinds.len()), None, "add the new kind to the table");
@@ -356,7 +357,7 @@ mod tests {
             }
             all.apply(put(2, 0, 1)).unwrap();
             assert_eq!(all.all(kind).count(), count_max + 1);
-            let owned = if matches!(kind, Restore | RootKeyUse | NodeSettings) {
+            let owned = if matches!(kind, Restore | RootKeyUse | NodeSettings | StampRetention) {
                 0
             } else {
                 count_max

@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::jobs::{JobChange, JobStage};
 use super::stamps::{ReplicationPhase, StampChange, Stamps, TenantReplication, STAMPS_MAX};
 use super::tenant_documents::{DocumentHashes, DocumentKey};
-use super::{rows, AccessChange, AccessControl, CatalogApply, CatalogCommand, TenantChange, TenantRecord, Tenants};
+use super::{
+    rows, AccessChange, AccessControl, CatalogApply, CatalogCommand, DefinitionKind, TenantChange, TenantRecord,
+    Tenants,
+};
 use crate::audit::AuditChainKind;
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::state_kinds::{InReplication, RowKind};
@@ -49,7 +52,7 @@ impl CatalogCommand {
             Self::Tenants(TenantChange::Set { name, .. }) => Some(tenants.by_name(name)?.id),
             Self::Jobs(change) => Some(change.at().0),
             Self::Images(change) => Some(change.key().0),
-            Self::Definitions(change) => Some(change.key().0),
+            Self::Definitions(change) => (change.key().1 != DefinitionKind::StampRetention).then_some(change.key().0),
             // The caller checks the inner command.
             Self::Audited { .. } => None,
             // These change the cluster, or records that a standby also writes.
@@ -160,8 +163,12 @@ impl CatalogApply {
                     return Ok(false);
                 }
                 let keys = self.snapshot().documents(tenant, 0).into_keys();
+                let kind = DefinitionKind::StampRetention;
+                let local = self.definitions.for_tenant(tenant, kind);
+                let keys = keys.chain(local.map(|(name, _)| DocumentKey::Definition(kind, name.to_owned())));
                 let deletions = keys.filter(|key| *key != DocumentKey::Tenant).map(|key| (key, None));
-                self.store_documents(tenant, deletions.collect(), rows);
+                let deletions = deletions.collect();
+                self.store_documents(tenant, deletions, rows);
                 self.chains.remove(tenant, rows);
                 for range in rows.space.tenant_ranges(tenant, InReplication::PerStamp) {
                     rows.delete_range(range);

@@ -35,6 +35,8 @@ pub enum ExcessMeasure {
     FeedBefore(Timestamp),
     /// Bytes beyond this many per shard.
     FeedBytesBeyond(u64),
+    /// Queued messages with at least this many delivery attempts.
+    DeliveriesFrom(u64),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,6 +105,11 @@ impl ExcessQuery {
                 }
                 ExcessMeasure::FeedbackBeyond(max) => {
                     page.count += queue()?.feedback_count().saturating_sub(max);
+                    continue;
+                }
+                ExcessMeasure::DeliveriesFrom(max) => {
+                    let attempts = queue()?.queue.into_iter().map(|it| u64::from(it.deliveries));
+                    page.count += attempts.filter(|count| *count >= max).count() as u64;
                     continue;
                 }
                 _ => continue,

@@ -289,7 +289,6 @@ declare! {
              gap replication: "the files and their upload URLs are unavailable on the other stamp"];
         "node settings" =>
             [Omitted, Omitted, Local, Local, Undivided, NoDeviceData, NotExported, NoKeys,
-             gap backup: "values that only the files have must be restored by hand",
-             gap replication: "a tenant without its own retention gets that of the standby once that is active"];
+             gap backup: "values that only the files have must be restored by hand"];
     }
 }

@@ -24,6 +24,9 @@ pub struct SharedSettingView {
     pub value: Option<String>,
     pub default: Option<String>,
     pub source: SettingSource,
+    /// For a tenant: the other stamp whose longer value applies instead of that of `source`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<String>,
     /// Whether a change takes effect without a restart.
     pub reloadable: bool,
     /// What the file and variables of each node say, including nodes that are down. Empty for a tenant.
@@ -92,6 +95,9 @@ pub struct SettingsPatchResult {
     pub deletions: Vec<SettingDeletion>,
     /// Changed keys that take effect on each node when it restarts.
     pub needs_restart: Vec<String>,
+    /// Why a shorter retention does not apply to some tenants.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -101,6 +101,9 @@ pub struct ReplicationView {
     pub conflicts: u64,
     /// What an operator should attend to.
     pub problem: Option<String>,
+    /// How the retention of the two stamps differs. Only in responses about a single tenant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retention_warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

@@ -125,7 +125,7 @@ pub(super) fn add_health_issues(app: &HttpAppState, view: &mut ClusterView) {
 }
 
 /// `None` while the node is starting or quarantined.
-pub(super) fn available_snapshot(app: &HttpAppState) -> Option<SettingsSnapshot> {
+pub(crate) fn available_snapshot(app: &HttpAppState) -> Option<SettingsSnapshot> {
     let (services, control) = (app.config.data_services.as_ref()?, app.control.get()?);
     Some(SettingsSnapshot::read(&services.cluster, control))
 }
@@ -197,6 +197,7 @@ async fn change(
         let preview = DeletionPreview {
             cluster: &services.cluster,
             backups: context.app.config.backups.as_deref(),
+            stamps: &services.stamps,
             snapshot: &snapshot,
             plan: &plan,
             until: Instant::now() + context.remaining() / 2,
@@ -208,6 +209,7 @@ async fn change(
             changes: plan.changes.clone(),
             deletions: preview.deletions().await,
             needs_restart: plan.needs_restart(),
+            warnings: snapshot.plan_warnings(&plan),
         };
         if !applied {
             return Ok(HttpResponse::Ok().json(result));

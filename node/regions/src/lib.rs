@@ -5,7 +5,7 @@
 //!
 //! | Runs on | Modules |
 //! | --- | --- |
-//! | The catalog's leader | `roles` sets the roles of the shards. `exchange` polls each peer and reacts as `active` or `standby`. `leases`, `documents`, `images` |
+//! | The catalog's leader | `roles` sets the roles of the shards. `exchange` polls each peer and reacts as `active` or `standby`. `leases`, `documents`, `images`, `retention` |
 //! | A standby shard's leader | `follower` copies the rows and applies the log. `recovery` reapplies unreplicated writes |
 //! | Any node | `operations` are the operator's commands, `server` and `source` answer peers, `report` shares the status |
 
@@ -23,6 +23,7 @@ mod operations;
 mod protocol;
 mod recovery;
 mod report;
+mod retention;
 mod roles;
 mod rollback;
 mod root_keys;
@@ -52,6 +53,7 @@ pub use linking::Invitation;
 pub use operations::{FailoverOptions, WitnessChange};
 pub use protocol::StandbyRefusal;
 pub use report::{Age, LinkReport, StampReport, TenantReport};
+pub use retention::StampRetention;
 pub use root_keys::RootKeyStore;
 
 /// Interval of status exchanges and reports while tenants are replicated.
@@ -216,7 +218,8 @@ impl StampService {
                     futures::join!(
                         self.exchange_with(peer),
                         self.renew_leases_at(peer),
-                        self.fetch_images_from(peer)
+                        self.fetch_images_from(peer),
+                        self.follow_retention_of(peer)
                     )
                 });
                 futures::join!(self.manage_roles(), futures::future::join_all(links));

@@ -91,6 +91,8 @@ pub(crate) enum LinkRequest {
     Listeners,
     /// Returns the active `Level`. A version that supports only level 2 answers with an error.
     FeatureLevel,
+    /// Returns the `StampLimits` of each shared tenant, or an error below level 3.
+    Retention,
 }
 
 impl LinkRequest {
@@ -111,6 +113,7 @@ impl LinkRequest {
             | Self::RootKeys
             | Self::Listeners
             | Self::FeatureLevel
+            | Self::Retention
             | Self::Offer(_)
             | Self::CheckWitness(_)
             | Self::Leases(_)

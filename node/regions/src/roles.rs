@@ -136,6 +136,24 @@ impl StampService {
         is_accepted && (record.phase == ReplicationPhase::Active || shards.iter().all(Option::is_some))
     }
 
+    /// The unreplicated bytes that this value of `replication.backlog_bytes` would drop, and whether a shard did not
+    /// respond.
+    pub async fn backlog_beyond(&self, limit: u64) -> (u64, bool) {
+        let stamps = self.stamps();
+        let active = stamps.tenants.keys().copied();
+        let active: Vec<_> = active.filter(|id| stamps.phase(*id).is_source()).collect();
+        if active.is_empty() {
+            return (0, false);
+        }
+        let survey = self.survey().await;
+        let shards: Vec<_> = active.into_iter().flat_map(|id| survey.of(id)).collect();
+        let dropped = |state: &TenantShard| Some(backlog_start(state, limit)?.offset - state.retained_from);
+        (
+            shards.iter().flatten().filter_map(dropped).sum(),
+            shards.iter().any(Option::is_none),
+        )
+    }
+
     /// Drops the oldest quarter of a full log. The standby then needs a new copy of that shard.
     async fn limit_backlog(&self, tenant: TenantId, record: &TenantReplication, shards: &TenantShards) {
         let retention = self.cluster.policy().retention();
@@ -151,15 +169,8 @@ impl StampService {
             .zip(shards)
             .filter_map(|(shard, state)| Some((shard, state.as_ref()?)))
         {
-            let bytes = state.end.offset - state.retained_from;
-            total += bytes;
-            if bytes > limit {
-                let before = LogPosition {
-                    offset: state.end.offset - limit / 4 * 3,
-                    ..state.end
-                };
-                commands.push((shard, ReplicationCommand::Trim(before)));
-            }
+            total += state.end.offset - state.retained_from;
+            commands.extend(backlog_start(state, limit).map(|before| (shard, ReplicationCommand::Trim(before))));
         }
         self.update_report(tenant, record.epoch, |report| report.backlog_bytes = total);
         if !commands.is_empty() {
@@ -212,4 +223,12 @@ impl StampService {
             report.lag = report.lag.or(Some(estimate.into()))
         });
     }
+}
+
+/// Where a log that exceeds `limit` starts after it is trimmed.
+fn backlog_start(state: &TenantShard, limit: u64) -> Option<LogPosition> {
+    (state.end.offset - state.retained_from > limit).then(|| LogPosition {
+        offset: state.end.offset - limit / 4 * 3,
+        ..state.end
+    })
 }

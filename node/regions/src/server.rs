@@ -187,6 +187,7 @@ impl StampService {
                 respond(self.check_offer(caller, &offer, &self.survey().await).await?)
             }
             LinkRequest::FeatureLevel => respond(self.cluster.level()),
+            LinkRequest::Retention => respond(self.retention_for(caller).await?),
             LinkRequest::CheckWitness(witness) => respond(self.check_witness(&witness).await?),
             LinkRequest::Leases(requests) => respond(self.grant(caller, &requests)),
             LinkRequest::Claim { lease, silence_ms } => respond(self.decide_claim(caller, lease, silence_ms).await?),

@@ -147,7 +147,8 @@ impl StampService {
             report.verified_at = verified_at.or(report.verified_at);
             (report.missing_images, report.blocker) = (missing_images, blocker);
         });
-        if let Some(lag) = reached.filter(|_| record.phase == ReplicationPhase::Copying) {
+        let may_complete = record.phase == ReplicationPhase::Copying && !self.lacks_retention_record(tenant);
+        if let Some(lag) = reached.filter(|_| may_complete) {
             let complete_to = self.now().minus_millis(lag.get().as_millis() as u64);
             self.advance(
                 tenant,

@@ -7,6 +7,7 @@ mod inherited;
 mod preview;
 mod service;
 mod snapshot;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod unpublished;

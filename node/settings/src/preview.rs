@@ -12,6 +12,8 @@ use futures::future::{join_all, LocalBoxFuture};
 use futures::{stream, StreamExt as _};
 use node_api::settings::SettingDeletion;
 use node_backup::BackupService;
+use node_config::keys::{self, KeyScope};
+use node_regions::StampService;
 use tokio::time::Instant;
 
 use crate::{SettingsPlan, SettingsSnapshot};
@@ -23,6 +25,7 @@ const CONCURRENT_SHARDS: usize = 8;
 pub struct DeletionPreview<'a> {
     pub cluster: &'a Cluster,
     pub backups: Option<&'a BackupService>,
+    pub stamps: &'a StampService,
     pub snapshot: &'a SettingsSnapshot,
     pub plan: &'a SettingsPlan,
     /// The counts are lower bounds if they are not complete by then.
@@ -35,6 +38,13 @@ struct ExcessCount {
     is_partial: bool,
 }
 
+impl ExcessCount {
+    const UNKNOWN: Self = Self {
+        count: 0,
+        is_partial: true,
+    };
+}
+
 impl DeletionPreview<'_> {
     /// Empty only if it is certain that nothing is deleted.
     pub fn deletions(&self) -> LocalBoxFuture<'_, Vec<SettingDeletion>> {
@@ -44,26 +54,39 @@ impl DeletionPreview<'_> {
 
     async fn deletion(&self, key: &str, limit: u64) -> Option<SettingDeletion> {
         use ExcessMeasure::*;
-        let by_count = async |measure, when| (self.total(key, measure).await, when);
+        let by_count = async |measure: fn(u64) -> ExcessMeasure, when| (self.total(key, limit, &measure).await, when);
         let (unit, (found, when)) = match key {
             "retention.telemetry_age" => ("telemetry messages", self.by_age(key, limit, TelemetryBefore).await),
             "retention.telemetry_count" => (
                 "telemetry messages",
-                by_count(TelemetryBeyond(limit), " as their devices send").await,
+                by_count(TelemetryBeyond, " as their devices send").await,
             ),
             "retention.telemetry_bytes" => (
                 "bytes of telemetry",
                 (self.node_excess(key, limit).await, " on the fullest node (estimated)"),
             ),
             "retention.audit_age" => ("audit records", self.by_age(key, limit, AuditBefore).await),
-            "retention.audit_records" => ("audit records", by_count(AuditBeyond(limit), "").await),
+            "retention.audit_records" => ("audit records", by_count(AuditBeyond, "").await),
             "feed.retention" => ("feed records", self.by_age(key, limit, FeedBefore).await),
-            "feed.retention_bytes" => ("bytes of feed records", by_count(FeedBytesBeyond(limit), "").await),
-            "messages.dead_letters_max" => ("dead letters", by_count(DeadLettersBeyond(limit), "").await),
-            "messages.feedback_max" => ("feedback records", by_count(FeedbackBeyond(limit), "").await),
+            "feed.retention_bytes" => ("bytes of feed records", by_count(FeedBytesBeyond, "").await),
+            "messages.dead_letters_max" => ("dead letters", by_count(DeadLettersBeyond, "").await),
+            "messages.feedback_max" => ("feedback records", by_count(FeedbackBeyond, "").await),
             "backup.retention" => ("backup objects", (self.backup_objects(limit).await?, "")),
-            // The other keys limit future messages and sessions, or copies of data that remains.
-            _ => return None,
+            "messages.deliveries_max" => (
+                "queued messages",
+                by_count(DeliveriesFrom, " at their next delivery attempt").await,
+            ),
+            "replication.backlog_bytes" => {
+                let (count, is_partial) = self.stamps.backlog_beyond(limit).await;
+                let outcome = ", so the standby cannot take over until it has a new copy";
+                (
+                    "bytes of unreplicated changes",
+                    (ExcessCount { count, is_partial }, outcome),
+                )
+            }
+            // These limit future messages and sessions, or copies of data that remains.
+            "archive.delete_after" | "limits.session_expiry_max" | "messages.ttl" | "messages.ttl_max" => return None,
+            _ => ("data", (ExcessCount::UNKNOWN, "")),
         };
         let detail = match (found.count, found.is_partial) {
             (0, false) => return None,
@@ -85,15 +108,15 @@ impl DeletionPreview<'_> {
         age_ms: u64,
         measure: fn(Timestamp) -> ExcessMeasure,
     ) -> (ExcessCount, &'static str) {
-        let cutoff = self.cluster.clock().now().minus_millis(age_ms);
-        let expired = self.total(key, measure(cutoff)).await;
+        let now = self.cluster.clock().now();
+        let expired = self
+            .total(key, age_ms, &|age_ms| measure(now.minus_millis(age_ms)))
+            .await;
         if expired != ExcessCount::default() {
             return (expired, "");
         }
-        (
-            self.total(key, measure(cutoff.plus_millis(SOON_MS))).await,
-            " within an hour",
-        )
+        let soon = |age_ms| measure(now.plus_millis(SOON_MS).minus_millis(age_ms));
+        (self.total(key, age_ms, &soon).await, " within an hour")
     }
 
     async fn backup_objects(&self, age_ms: u64) -> Option<ExcessCount> {
@@ -111,10 +134,9 @@ impl DeletionPreview<'_> {
     }
 
     async fn node_excess(&self, key: &str, bytes_max: u64) -> ExcessCount {
-        let (shards, catalog) = (
-            self.by_shard(key, ExcessMeasure::TelemetryBytes).await,
-            self.cluster.catalog(),
-        );
+        let tenants = self.affected_tenants(key, bytes_max).into_values().flatten().collect();
+        let shards = self.by_shard(tenants, ExcessMeasure::TelemetryBytes).await;
+        let catalog = self.cluster.catalog();
         let mut nodes = BTreeMap::<NodeId, u64>::new();
         for (shard, found) in &shards {
             for node in catalog.placement(*shard).iter().flat_map(|it| &it.holders) {
@@ -127,18 +149,21 @@ impl DeletionPreview<'_> {
         }
     }
 
-    async fn total(&self, key: &str, measure: ExcessMeasure) -> ExcessCount {
-        let shards = self.by_shard(key, measure).await;
-        ExcessCount {
-            count: shards.values().map(|found| found.count).sum(),
-            is_partial: shards.values().any(|found| found.is_partial),
+    async fn total(&self, key: &str, limit: u64, measure: &dyn Fn(u64) -> ExcessMeasure) -> ExcessCount {
+        let mut total = ExcessCount::default();
+        for (limit, tenants) in self.affected_tenants(key, limit) {
+            for found in self.by_shard(tenants, measure(limit)).await.into_values() {
+                total.count += found.count;
+                total.is_partial |= found.is_partial;
+            }
         }
+        total
     }
 
-    async fn by_shard(&self, key: &str, measure: ExcessMeasure) -> BTreeMap<ShardId, ExcessCount> {
+    async fn by_shard(&self, tenants: BTreeSet<TenantId>, measure: ExcessMeasure) -> BTreeMap<ShardId, ExcessCount> {
         let query = &ExcessQuery {
             measure,
-            tenants: self.affected_tenants(key),
+            tenants,
             from: None,
         };
         let shards = stream::iter(self.cluster.shard_map().shards_and_catalog());
@@ -147,10 +172,7 @@ impl DeletionPreview<'_> {
     }
 
     async fn in_shard(&self, shard: ShardId, mut query: ExcessQuery) -> ExcessCount {
-        let mut found = ExcessCount {
-            count: 0,
-            is_partial: true,
-        };
+        let mut found = ExcessCount::UNKNOWN;
         while let Some(remaining) = self
             .until
             .checked_duration_since(Instant::now())
@@ -171,17 +193,24 @@ impl DeletionPreview<'_> {
         found
     }
 
-    fn affected_tenants(&self, key: &str) -> BTreeSet<TenantId> {
+    /// The tenants whose retention becomes shorter, by their new limit. That of another stamp can exceed `limit`.
+    fn affected_tenants(&self, key: &str, limit: u64) -> BTreeMap<u64, BTreeSet<TenantId>> {
+        let mut affected = BTreeMap::from([(limit, BTreeSet::from([self.plan.owner]))]);
         if self.plan.owner != CLUSTER {
-            return [self.plan.owner].into();
+            return affected;
         }
+        let change = self.plan.changes.iter().find(|it| it.key == key);
+        let of_tenants = keys::find(key).filter(|key| key.scope == KeyScope::Tenant);
+        let before = of_tenants.and_then(|key| key.value_type.magnitude(change?.from.as_ref()?));
         let tenants = self.cluster.tenants().borrow().clone();
         let follows = |id: &TenantId| self.snapshot.document(*id).is_ok_and(|it| !it.values.contains_key(key));
-        tenants
-            .all()
-            .map(|tenant| tenant.id)
-            .filter(follows)
-            .chain([CLUSTER])
-            .collect()
+        for tenant in tenants.all().map(|tenant| tenant.id).filter(follows) {
+            let elsewhere = of_tenants.and_then(|_| self.snapshot.stamp_limit(Some(tenant), key));
+            let after = elsewhere.map_or(limit, |(other, _)| other.max(limit));
+            if before.is_none_or(|before| after < before) {
+                affected.entry(after).or_default().insert(tenant);
+            }
+        }
+        affected
     }
 }

@@ -16,6 +16,7 @@ use node_config::shared::file_values;
 use tokio::sync::{watch, Notify};
 
 use crate::documents::NodeFileRecord;
+use crate::stamps::{AUDIT_AGE, AUDIT_RECORDS};
 use crate::SettingsSnapshot;
 
 /// How long a starting node waits for changes that it has missed. Without a quorum, it starts with its own catalog.
@@ -106,7 +107,8 @@ impl SettingsService {
         let (mut definitions, mut applied) = (cluster.definitions(), None);
         loop {
             let fingerprint = definitions.borrow_and_update().settings_fingerprint(cluster.level());
-            let inputs = (fingerprint, cluster.catalog().epoch);
+            let stamps = cluster.tenants().borrow().stamps().version;
+            let inputs = (fingerprint, cluster.catalog().epoch, stamps);
             if applied.replace(inputs) != Some(inputs) {
                 self.apply(cluster);
             }
@@ -134,8 +136,14 @@ impl SettingsService {
             snapshot.tenant_retention(),
             has_invalid_limit || snapshot.suspends_retention(),
         );
+        let on_stamps = |key: &str, unit: u64| {
+            let limit = snapshot.stamp_limit(None, key).map_or(0, |(limit, _)| limit / unit);
+            u32::try_from(limit).unwrap_or(u32::MAX)
+        };
+        let audit = (on_stamps(AUDIT_AGE, 1000), on_stamps(AUDIT_RECORDS, 1));
         policy.update_retention(|retention| {
             retention.tenants = tenants;
+            (retention.audit_age_secs_min, retention.audit_records_min) = audit;
             retention.is_suspended = is_suspended;
             retention.applied = Some(fingerprint);
         });
@@ -155,6 +163,7 @@ impl SettingsService {
                 .iter()
                 .map(|name| DefinitionChange::Remove { at: key(name) }),
         );
+        changes.extend(snapshot.stamp_cleanup());
         let may_publish = snapshot.level >= Level::SETTINGS && !record.uuid.is_empty();
         changes.retain(|change| may_publish && snapshot.definitions.unchanged_by(change).is_none());
         self.unpublished.send_replace(changes);
@@ -174,7 +183,7 @@ impl SettingsService {
                 .get(&node)
                 .is_none_or(|it| it.stage == NodeStage::Removed);
             for change in changes.into_iter().filter(|_| !is_removed) {
-                let is_cleanup = matches!(change, DefinitionChange::Remove { .. });
+                let is_cleanup = !matches!(change, DefinitionChange::Put { .. });
                 if is_cleanup && !(cluster.caught_up() && cluster.leader(ShardId::CATALOG) == Some(node)) {
                     continue;
                 }

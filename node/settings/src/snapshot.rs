@@ -1,6 +1,6 @@
 //! The settings as one node sees them at one moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use node_config::shared::{file_values, ClusterValues, SettingValues, ValueType};
 use node_config::NodeConfig;
 
 use crate::documents::{NodeFileRecord, SettingsDocument};
+use crate::stamps::StampRecord;
 
 pub struct SettingsSnapshot {
     pub(crate) node: NodeId,
@@ -29,6 +30,7 @@ pub struct SettingsSnapshot {
     pub(crate) unknown: Vec<NodeId>,
     /// The names of the records that can be deleted.
     pub(crate) obsolete: Vec<String>,
+    pub(crate) stamps: Vec<StampRecord>,
 }
 
 impl SettingsSnapshot {
@@ -36,13 +38,17 @@ impl SettingsSnapshot {
         // The reverse of the order in which they are published, so that the node of every record is known.
         let definitions = cluster.definitions().borrow().clone();
         let level = cluster.level();
-        Self::new(
-            cluster.gateway().node,
-            control.current(),
-            level,
-            definitions,
-            &cluster.catalog(),
-        )
+        let tenants = cluster.tenants().borrow().clone();
+        Self {
+            stamps: StampRecord::read_all(&definitions, &tenants),
+            ..Self::new(
+                cluster.gateway().node,
+                control.current(),
+                level,
+                definitions,
+                &cluster.catalog(),
+            )
+        }
     }
 
     pub(crate) fn new(
@@ -96,6 +102,7 @@ impl SettingsSnapshot {
             inherited: BTreeMap::new(),
             unknown,
             obsolete,
+            stamps: Vec::new(),
         };
         snapshot.inherit(former);
         snapshot
@@ -122,6 +129,9 @@ impl SettingsSnapshot {
         let mut values = self.cluster_values();
         if owner == CLUSTER {
             values.set.clear();
+        } else {
+            let longer = self.longer_on_stamps(owner, &self.resolve(&values));
+            values.set.extend(longer);
         }
         values.set.extend(set.clone());
         values
@@ -137,22 +147,28 @@ impl SettingsSnapshot {
 
     /// An unreadable limit keeps everything.
     pub(crate) fn tenant_retention(&self) -> BTreeMap<TenantId, TenantRetention> {
-        let stored = self
-            .definitions
-            .list_all::<SettingsDocument>()
-            .filter(|it| it.tenant != CLUSTER);
-        let entries = stored.map(|stored| {
-            let document = stored.read_or_skip();
+        let of_cluster = self.resolve(&self.cluster_values());
+        let with_values = self.definitions.list_all::<SettingsDocument>().map(|it| it.tenant);
+        let mut tenants: BTreeSet<_> = with_values
+            .chain(self.stamps.iter().map(|it| it.stored.tenant))
+            .collect();
+        tenants.remove(&CLUSTER);
+        let entries = tenants.into_iter().map(|tenant| {
+            let document = self.document(tenant).inspect_err(UnreadableDefinition::log).ok();
+            let longer = self.longer_on_stamps(tenant, &of_cluster);
             let limit = |key: &str, value_type: ValueType| match &document {
-                Some(document) => Some(value_type.magnitude(document.values.get(key)?).unwrap_or(u64::MAX)),
+                Some(document) => {
+                    let value = document.values.get(key).or(longer.get(key))?;
+                    Some(value_type.magnitude(value).unwrap_or(u64::MAX))
+                }
                 None => Some(u64::MAX),
             };
             let retention = TenantRetention {
                 telemetry_age: limit("retention.telemetry_age", ValueType::Duration).map(Duration::from_millis),
                 telemetry_count: limit("retention.telemetry_count", ValueType::Count),
             };
-            (stored.tenant, retention)
+            (tenant, retention)
         });
-        entries.collect()
+        entries.filter(|(_, it)| *it != TenantRetention::default()).collect()
     }
 }

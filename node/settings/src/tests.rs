@@ -8,9 +8,11 @@ use actors::restore::RestoreState;
 use actors::time::Timestamp;
 use cluster::audit::CLUSTER;
 use cluster::catalog::{Catalog, DefinitionChange, DefinitionType as _, Definitions, NodeRecord, NodeStage};
+use node_regions::StampRetention;
 use serde_json::{json, Value};
 
 use crate::documents::{NodeFileRecord, HISTORY_MAX};
+use crate::stamps::StampRecord;
 use crate::{SettingsPlan, SettingsRefusal, SettingsSnapshot};
 
 const COUNT: &str = "retention.telemetry_count";
@@ -62,6 +64,21 @@ impl SettingsFixture {
 
     fn snapshot(&self) -> SettingsSnapshot {
         self.at_level(Level::SETTINGS)
+    }
+
+    /// `ACME` is, or was, replicated with the stamp `us`.
+    fn with_stamp(&mut self, retention: StampRetention, is_current: bool) -> SettingsSnapshot {
+        let key = StampRetention::key(ACME, "us");
+        self.definitions
+            .apply(DefinitionChange::put(key, json!(retention).to_string(), None));
+        let mut snapshot = self.snapshot();
+        snapshot.stamps.push(StampRecord {
+            stored: self.definitions.find(ACME, "us").unwrap(),
+            retention,
+            tenant_name: "acme".to_owned(),
+            is_current,
+        });
+        snapshot
     }
 
     fn count(&self) -> String {
@@ -267,4 +284,68 @@ fn an_unpublished_file_is_overdue_after_a_minute() {
         fixture.add_node(2, NodeStage::Member, published);
         assert_eq!(tracker.observe(&fixture.snapshot(), Timestamp(now)).len(), overdue);
     }
+}
+
+fn stamp_with(key: &str, limit: u64) -> StampRetention {
+    StampRetention {
+        stamp: "us".to_owned(),
+        is_known: true,
+        limits: [(key.to_owned(), limit)].into(),
+    }
+}
+
+#[test]
+fn the_longest_retention_of_a_tenants_stamps_applies_and_is_reported() {
+    let unknown = |has_served| StampRetention::unknown("us", has_served);
+    for (retention, is_current, count, issue) in [
+        (stamp_with(COUNT, 5), true, None, ""),
+        (stamp_with(COUNT, 2), true, None, "5 here; 2 on stamp us; the longest"),
+        (
+            stamp_with(COUNT, 9),
+            true,
+            Some(9),
+            "5 here; 9 on stamp us; the longest",
+        ),
+        (stamp_with(COUNT, 2), false, None, ""),
+        (stamp_with(COUNT, 9), false, Some(9), "former stamp us still decides"),
+        (
+            stamp_with("feed.retention", 1_000),
+            true,
+            None,
+            "each stamp uses its own",
+        ),
+        (stamp_with("feed.retention", 1 << 29), false, None, ""),
+        (unknown(false), true, None, "may delete older data"),
+        (unknown(true), true, Some(1 << 40), "no telemetry expires"),
+    ] {
+        let snapshot = SettingsFixture::default().with_stamp(retention, is_current);
+        let applied = snapshot.tenant_retention().get(&ACME).and_then(|it| it.telemetry_count);
+        let issues: String = snapshot.conflicts().into_iter().map(|it| it.what).collect();
+        assert_eq!(applied, count, "{issue}");
+        assert!(
+            issues.contains(issue) && issues.is_empty() == issue.is_empty(),
+            "{issues}"
+        );
+        assert_eq!(
+            snapshot.stamp_cleanup().len(),
+            usize::from(!is_current && count.is_none())
+        );
+    }
+}
+
+#[test]
+fn only_the_tenants_own_value_overrides_a_former_stamp() {
+    let mut fixture = SettingsFixture::default();
+    let snapshot = fixture.with_stamp(stamp_with(COUNT, 9), false);
+    let plan = |owner, count: &str| {
+        let patch = serde_json::from_value(json!({ "values": { COUNT: count } })).unwrap();
+        snapshot.plan(owner, &patch).unwrap()
+    };
+    let warning = format!("{COUNT} stays 9 for tenant acme, because of stamp us");
+    assert_eq!(snapshot.plan_warnings(&plan(CLUSTER, "3")), [warning]);
+    assert_eq!(plan(ACME, "5").shortened().collect::<Vec<_>>(), [(COUNT, 5)]);
+    fixture.set(ACME, COUNT, "5");
+    let snapshot = fixture.with_stamp(stamp_with(COUNT, 9), false);
+    assert_eq!(snapshot.tenant_retention()[&ACME].telemetry_count, Some(5));
+    assert!(snapshot.conflicts().is_empty() && snapshot.stamp_cleanup().len() == 1);
 }

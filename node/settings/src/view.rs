@@ -20,9 +20,10 @@ impl SettingsSnapshot {
     pub fn list(&self, owner: TenantId) -> Result<SettingList, UnreadableDefinition> {
         let document = self.document(owner)?;
         let values = self.values_with(owner, &document.values);
-        let resolved = self.resolve(&values);
+        let (resolved, of_cluster) = (self.resolve(&values), self.cluster_values());
+        let longer = self.longer_on_stamps(owner, &self.resolve(&of_cluster));
         let view = |key: &KeyDeclaration| {
-            let is_set = values.set.contains_key(key.name);
+            let is_set = of_cluster.set.contains_key(key.name);
             let source = if owner != CLUSTER && document.values.contains_key(key.name) {
                 SettingSource::Tenant
             } else if is_set {
@@ -38,6 +39,8 @@ impl SettingsSnapshot {
                 differs: has_say(key, file, is_set) && key.value_in(&file.values) != key.value_in(&resolved),
                 needs_restart: file.needs_restart.iter().any(|name| name == key.name),
             };
+            let is_extended = source != SettingSource::Tenant && longer.contains_key(key.name);
+            let stamp = self.stamp_limit(Some(owner), key.name).filter(|_| is_extended);
             SharedSettingView {
                 key: key.name.to_owned(),
                 scope: if key.scope == KeyScope::Tenant {
@@ -48,6 +51,7 @@ impl SettingsSnapshot {
                 value: key.value_in(&resolved),
                 default: key.default_value(),
                 source,
+                stamp: stamp.map(|(_, name)| name.to_owned()),
                 reloadable: key.is_reloadable(),
                 nodes: self.files.iter().filter(|_| owner == CLUSTER).map(node).collect(),
             }
@@ -109,6 +113,7 @@ impl SettingsSnapshot {
                 ..it
             }
         }));
+        issues.extend(self.stamp_issues(None));
         let invalid = self.group(|file| file.problems.first().cloned()).into_iter();
         let invalid = invalid.map(|((key, reason), ids)| format!("{key} is invalid on {}: {reason}", nodes(&ids)));
         let unreadable = self.document(CLUSTER).err().map(|error| error.to_string());
@@ -224,7 +229,7 @@ fn nodes(ids: &[NodeId]) -> String {
     ids.iter().map(|id| format!("node {id}")).collect::<Vec<_>>().join(", ")
 }
 
-fn issue(what: String, advice: &str) -> HealthIssue {
+pub(crate) fn issue(what: String, advice: &str) -> HealthIssue {
     HealthIssue {
         what,
         advice: advice.to_owned(),

@@ -43,6 +43,8 @@ pub enum DefinitionKind {
     Settings,
     /// What the file of a node says about the settings of the cluster.
     NodeSettings,
+    /// How long another stamp keeps the data of a tenant.
+    StampRetention,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -78,6 +80,7 @@ impl DefinitionKind {
             Self::Dashboard => ("dashboard", Level::DASHBOARDS, 100, 64 << 10),
             Self::Settings => ("settings", Level::SETTINGS, 1, 256 << 10),
             Self::NodeSettings => ("node settings", Level::SETTINGS, 1_024, 1 << 20),
+            Self::StampRetention => ("stamp retention", Level::SETTINGS, 64, 4 << 10),
         };
         KindProperties {
             name,
@@ -95,7 +98,7 @@ impl DefinitionKind {
     pub fn belongs_to_tenant(self) -> bool {
         use DefinitionKind::*;
         match self {
-            Restore | RootKeyUse | NodeSettings => false,
+            Restore | RootKeyUse | NodeSettings | StampRetention => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
             | Slo | Dashboard | Settings => true,
         }
@@ -107,7 +110,7 @@ impl DefinitionKind {
         match self {
             Route | Rule | Slo => true,
             Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model
-            | Decoder | Dashboard | Settings | NodeSettings => false,
+            | Decoder | Dashboard | Settings | NodeSettings | StampRetention => false,
         }
     }
 
@@ -117,7 +120,7 @@ impl DefinitionKind {
         match self {
             Rule | Table | Model | Decoder | Slo | Dashboard => true,
             Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Settings
-            | NodeSettings => false,
+            | NodeSettings | StampRetention => false,
         }
     }
 
@@ -127,7 +130,7 @@ impl DefinitionKind {
         match self {
             DeviceCa => true,
             Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | Model
-            | Decoder | Slo | Dashboard | Settings | NodeSettings => false,
+            | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention => false,
         }
     }
 
@@ -139,7 +142,7 @@ impl DefinitionKind {
             Rule | Table | Decoder | Slo | Dashboard => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings
-            | NodeSettings => return Ok(()),
+            | NodeSettings | StampRetention => return Ok(()),
         };
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) {

@@ -76,7 +76,12 @@ fn notes(setting: &SharedSettingView) -> Vec<String> {
         )
     });
     let pending = setting.nodes.iter().filter(|it| it.needs_restart);
+    let stamp = setting
+        .stamp
+        .iter()
+        .map(|name| format!("the longer value of stamp {name} applies"));
     differing
+        .chain(stamp)
         .chain(pending.map(|it| format!("node {} needs a restart", it.node)))
         .collect()
 }

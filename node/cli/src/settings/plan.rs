@@ -151,6 +151,7 @@ impl SettingsPlan {
                     .iter()
                     .map(|key| format!("{key} takes effect on each node when it restarts")),
             );
+            notes.extend(preview.warnings.iter().map(|it| format!("warning: {it}")));
         }
         output::wrapped_table(&["scope", "key", "change"], rows);
         notes.iter().for_each(|note| output::line(note));
@@ -167,7 +168,11 @@ impl SettingsPlan {
             deletions.extend(preview.deletions.iter().map(|it| scoped(json!(it))));
             needs_restart.extend(preview.needs_restart.iter().cloned());
         }
-        json!({ "applied": is_applied, "changes": changes, "deletions": deletions, "needs_restart": needs_restart })
+        let warnings = Vec::from_iter(self.steps.iter().flat_map(|step| &step.preview.warnings));
+        json!({
+            "applied": is_applied, "changes": changes, "deletions": deletions, "needs_restart": needs_restart,
+            "warnings": warnings,
+        })
     }
 }
 

@@ -108,8 +108,10 @@ type Status = ApiResponse<ReplicationView>;
 
 pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), CliError> {
     let status = match command {
-        ReplicationCommand::Replicate(args) => replicate(args).await?,
-        ReplicationCommand::Replication(one) => cluster_client(&one.target)?.replication(&one.name).await?,
+        ReplicationCommand::Replicate(args) => warn_about_retention(replicate(args).await?),
+        ReplicationCommand::Replication(one) => {
+            warn_about_retention(cluster_client(&one.target)?.replication(&one.name).await?)
+        }
         ReplicationCommand::Switchover { one, abort: true, .. } => {
             cluster_client(&one.target)?.abort_switchover(&one.name).await?
         }
@@ -132,7 +134,7 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
             ignore_witness,
         } => {
             let client = cluster_client(&one.target)?;
-            if let Some(problem) = client.replication(&one.name).await?.body.problem {
+            if let Some(problem) = warn_about_retention(client.replication(&one.name).await?).body.problem {
                 output::warn(&format!("before the failover: {problem}"));
             }
             client
@@ -163,6 +165,13 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
     };
     output.print(&status.raw, || report::print_tenants(&[status.body]));
     Ok(())
+}
+
+fn warn_about_retention(status: Status) -> Status {
+    for warning in &status.body.retention_warnings {
+        output::warn(&format!("warning: {warning}"));
+    }
+    status
 }
 
 async fn replicate(args: ReplicateArgs) -> Result<Status, CliError> {
@@ -221,7 +230,7 @@ async fn verify(client: &ApiClient, tenant: &str) -> Result<Status, CliError> {
 
 async fn switchover(one: &TenantNameArgs, to: Option<String>, force: bool) -> Result<Status, CliError> {
     let (client, tenant) = (cluster_client(&one.target)?, &one.name);
-    let before = client.replication(tenant).await?.body;
+    let before = warn_about_retention(client.replication(tenant).await?).body;
     // Naming the stamp makes a repeated request harmless.
     let to = to.or(if matches!(before.state.as_str(), "active" | "draining") {
         before.peer

@@ -53,6 +53,16 @@ impl ValueType {
         }
     }
 
+    /// The reverse of [`Self::magnitude`].
+    pub fn show(self, magnitude: u64) -> String {
+        match self {
+            Self::Duration => Value::from(duration::show(std::time::Duration::from_millis(magnitude))).to_string(),
+            Self::SizeLimit if magnitude == u64::MAX => Self::Size.show(0),
+            Self::Size | Self::SizeLimit => Value::from(bytes::show(magnitude)).to_string(),
+            Self::Count | Self::Flag | Self::Text | Self::Roles => magnitude.to_string(),
+        }
+    }
+
     /// The access that both values grant. An unreadable value grants none.
     pub(super) fn narrower(self, first: String, second: String) -> String {
         if self != Self::Roles || first == second {

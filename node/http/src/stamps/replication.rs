@@ -227,7 +227,13 @@ async fn respond(
 ) -> Result<HttpResponse, HttpProblem> {
     let service = service(context)?;
     service.current_report().await;
-    Ok(HttpResponse::build(status).json(view(service, tenant)))
+    let mut replication = view(service, tenant);
+    let settings = replication
+        .peer
+        .as_ref()
+        .and_then(|_| crate::settings::available_snapshot(&context.app));
+    replication.retention_warnings = settings.map(|it| it.stamp_warnings(tenant.id)).unwrap_or_default();
+    Ok(HttpResponse::build(status).json(replication))
 }
 
 pub fn view(service: &StampService, tenant: &TenantRecord) -> ReplicationView {
