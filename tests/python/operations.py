@@ -33,7 +33,8 @@ def all_nodes(cluster: Stamp, _: Stamp) -> None:
     for node in (1, 2, 3):
         append(config(cluster, node), f"[limits]\nconnections_max = {500 + node}")
     reloaded = json.loads(run("cluster", "reload", *one, "--output", "json"))["nodes"]
-    assert [(it["node"], it["changed"][0]["to"]) for it in reloaded] == [(1, "501"), (2, "502"), (3, "503")], reloaded
+    changes = [(it["node"], it["id"], it["changed"][0]["to"]) for it in reloaded]
+    assert changes == [(urls[1], 2, "502"), (1, 1, "501"), (3, 3, "503")], reloaded
     append(config(cluster, 3), "hartbeat = 1")
     refusal = run("cluster", "reload", *one, code=65)
     assert "node 3: not reloaded" in refusal and "hartbeat" in refusal, refusal

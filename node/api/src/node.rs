@@ -28,6 +28,8 @@ pub struct ReloadView {
 pub struct ClusterReloadView {
     /// Whether every listed node has reloaded its file.
     pub complete: bool,
+    /// The node that received the request.
+    pub answered_by: u64,
     pub nodes: Vec<NodeReloadView>,
 }
 

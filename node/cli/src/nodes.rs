@@ -42,7 +42,7 @@ where
     Ok(futures::future::join_all(requests).await)
 }
 
-fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliError> {
+pub fn clients(selection: &NodeSelection) -> Result<Vec<(String, ApiClient)>, CliError> {
     let target = &selection.target;
     if let Some(url) = &target.url {
         if selection.node.is_some() {
@@ -73,6 +73,17 @@ pub fn report<T: serde::Serialize>(
     columns: &[&str],
     cells: impl Fn(&T) -> Vec<String>,
 ) -> Result<(), CliError> {
+    report_with(responses, output, columns, cells, |items| json!({ "nodes": items }))
+}
+
+/// Like [`report`]. `to_json` builds the JSON output from the item of each node.
+pub fn report_with<T: serde::Serialize>(
+    responses: NodeResponses<T>,
+    output: OutputMode,
+    columns: &[&str],
+    cells: impl Fn(&T) -> Vec<String>,
+    to_json: impl FnOnce(Vec<Value>) -> Value,
+) -> Result<(), CliError> {
     let mut rows = Vec::new();
     let mut items = Vec::new();
     let mut failures: Vec<(String, CliError)> = Vec::new();
@@ -87,13 +98,13 @@ pub fn report<T: serde::Serialize>(
                 items.push(item);
             }
             Err(failure) => {
-                items.push(json!({ "node": name(&node), "error": failure.message, "why": failure.cause }));
+                items.push(failure_item(&node, &failure));
                 failures.push((node, failure));
             }
         }
     }
     match output {
-        OutputMode::Json => output::json(&json!({ "nodes": items })),
+        OutputMode::Json => output::json(&to_json(items)),
         OutputMode::Table if rows.is_empty() => {}
         OutputMode::Table => output::table(columns, rows),
     }
@@ -119,6 +130,10 @@ pub fn report<T: serde::Serialize>(
             .because(reasons.join("\n"))
             .advise(first.advice),
     )
+}
+
+pub fn failure_item(node: &str, failure: &CliError) -> Value {
+    json!({ "node": name(node), "error": failure.message, "why": failure.cause })
 }
 
 /// A node's id as a number, or its address as a string.

@@ -48,7 +48,11 @@ pub async fn reload(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
         .filter(|member| only.is_none_or(|id| id == member.id));
     let nodes = futures::future::join_all(members.map(|member| reload_member(&context, member))).await;
     let complete = !nodes.is_empty() && nodes.iter().all(|it| it.result == ReloadOutcome::Reloaded);
-    Ok(HttpResponse::Ok().json(ClusterReloadView { complete, nodes }))
+    Ok(HttpResponse::Ok().json(ClusterReloadView {
+        complete,
+        answered_by: context.app.backend.node(),
+        nodes,
+    }))
 }
 
 async fn reload_member(context: &HttpRequestContext, member: &ClusterNodeStatus) -> NodeReloadView {
