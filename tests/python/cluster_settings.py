@@ -82,7 +82,7 @@ def disagreement(cluster: Stamp, _: Stamp) -> None:
     assert "telemetry_count = 1000" in next(cluster.directory.glob("*4/node.toml")).read_text()
 
 
-def tenants(cluster: Stamp, _: Stamp) -> None:
+def tenants(cluster: Stamp, other: Stamp) -> None:
     cluster.create(shards=2)
     for tenant in ("acme", "zeta"):
         cluster.run("tenant", "create", tenant)
@@ -113,6 +113,25 @@ def tenants(cluster: Stamp, _: Stamp) -> None:
     with ThreadPoolExecutor() as pool:
         assert set(pool.map(lambda key: change(cluster, {key: "20"}).status, keys)) == {200}
     assert {setting(cluster, key)["value"] for key in keys} == {"20"}, "a concurrent change is lost"
+    move_to_shorter_retention(other, cluster)
+
+
+def move_to_shorter_retention(old: Stamp, new: Stamp) -> None:
+    """`new` has two shards, and keeps telemetry for a second."""
+    old.create(shards=1)
+    old.run("tenant", "create", "moved")
+    publish(old, 2, "moved")
+    old.link(new)
+    old.replicate("moved", new)
+    await_status(new, f'tenant moved: {AGE} differs between stamps: "1s" here; "30d" on stamp {old.name}')
+    old.run("tenant", "switchover", "moved", "--to", new.name)
+    await_status(new, f"the former stamp {old.name} still decides {AGE}")
+    publish(new, 1)
+    eventually("the default tenant's telemetry expires", lambda: stored(new) == 0)
+    assert stored(new, "moved") == 12
+    assert deleted(new, {AGE: "1s"}, "moved") == [12]
+    assert change(new, {AGE: "1s"}, "moved", confirm=True).status == 200
+    eventually("the moved tenant's telemetry expires", lambda: stored(new, "moved") == 0)
 
 
 def restore(cluster: Stamp, restored: Stamp) -> None:
