@@ -64,7 +64,12 @@ impl RouteLimit {
             request.extensions().get::<Principal>(),
             request.peer_addr().map(|peer| peer.ip().to_canonical()),
         ) {
-            (Some(principal), _) => hasher.hash_one(principal.tenant),
+            (Some(principal), _) => {
+                // A cluster-wide token reads the settings of every tenant for one file.
+                let selects_tenant = principal.caller.of().is_none() && request.path().starts_with("/api/v1/tenants/");
+                let named = request.match_info().get("name").filter(|_| selects_tenant);
+                hasher.hash_one((principal.tenant, named))
+            }
             // One host usually has a whole /64.
             (None, Some(IpAddr::V6(address))) => hasher.hash_one(address.to_bits() >> 64),
             (None, address) => hasher.hash_one(address),

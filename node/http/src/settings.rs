@@ -187,10 +187,11 @@ async fn change(
     // Repeats after a concurrent change, until the request's deadline.
     while !context.remaining().is_zero() && context.app.backend.sync_catalog(context.remaining()).await {
         let (snapshot, stamps) = (snapshot(context)?, services.stamps.stamps());
-        if let Some(active) = stamps.redirect(owner) {
+        let plan = snapshot.plan(owner, patch)?;
+        // The same file can be applied to both stamps.
+        if let Some(active) = stamps.redirect(owner).filter(|_| !plan.changes.is_empty()) {
             return Err(crate::stamps::standby::moved(active));
         }
-        let plan = snapshot.plan(owner, patch)?;
         if !patch.dry_run {
             authorize(context, &plan)?;
         }

@@ -143,7 +143,7 @@ impl SettingsPlan {
 }
 
 /// Waits until the reachable nodes have applied a revision. The others lose their catalog lease, and then delete
-/// nothing and sign nobody in.
+/// nothing and refuse sign-ins.
 pub async fn await_nodes(cluster: &Cluster, revision: u64) {
     let catalog = cluster.catalog();
     let nodes = catalog.nodes.keys().filter(|node| cluster.is_node_online(**node));

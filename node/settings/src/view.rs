@@ -182,7 +182,7 @@ impl SettingsSnapshot {
         let outcome = match key.rule {
             DisagreementRule::Longest => format!("the longest retention applies ({})", key.value_in(resolved)?),
             DisagreementRule::Narrowest if denies_everyone(key, resolved) => {
-                "the narrowest access applies, so nobody can sign in".to_owned()
+                "the narrowest access applies, so every sign-in is refused".to_owned()
             }
             DisagreementRule::Narrowest => "the narrowest access applies".to_owned(),
             DisagreementRule::Own | DisagreementRule::Ignored => "each node uses its own".to_owned(),
