@@ -17,6 +17,12 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
     let client = client(&reach.target)?;
     let view = match reload_over_peer_network(&client, reach.node).await {
         Ok(view) => view,
+        Err(error) if error.is_problem("node-not-found") => {
+            return Err(CliError {
+                exit: Exit::Usage,
+                ..error.into()
+            })
+        }
         Err(error) => return report_failure(&reach, error.into(), output),
     };
     let was_reached = |view: &NodeReloadView| matches!(view.result, ReloadOutcome::Reloaded | ReloadOutcome::Rejected);
@@ -51,9 +57,12 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
     };
     let responses = futures::future::join_all(views.into_iter().map(complete)).await;
     if responses.is_empty() {
-        return Err(
-            CliError::new(Exit::Unavailable, "no node was reloaded").advise("`holdfast status` shows the nodes")
-        );
+        let exit = if reach.node.is_some() {
+            Exit::Usage
+        } else {
+            Exit::Unavailable
+        };
+        return Err(CliError::new(exit, "no node was reloaded").advise("`holdfast status` shows the nodes"));
     }
     if reach.target.url.is_none() {
         finish_token_rotation(&reach.target.dir).await?;
@@ -125,7 +134,7 @@ fn to_result(
         ReloadOutcome::Unreachable => (
             Exit::Unavailable,
             "not reloaded",
-            "a stopped node reads its file when it starts; otherwise reload again",
+            "a stopped node reads its file when it starts; otherwise reload again, or select the other nodes with --node",
         ),
         ReloadOutcome::Unknown => (
             Exit::Unavailable,

@@ -138,7 +138,7 @@ pub async fn run(command: SettingsCommand, output: OutputMode) -> Result<(), Cli
             target,
         } => {
             let mut list = client(&target)?.list_settings(target.tenant.as_deref()).await?.body;
-            let prefix = prefix.unwrap_or_default();
+            let prefix = prefix.unwrap_or_default().trim().to_ascii_lowercase();
             list.items
                 .retain(|it| it.key.starts_with(&prefix) && !(changed && it.source == SettingSource::Default));
             output.print(&json!(list), || display::list(&list.items));
