@@ -99,6 +99,10 @@ fn from_response(response: &ErrorResponse) -> CliError {
             "choose another id, or change the existing device with `holdfast device update`",
         ),
         409 if response.is("device-disabled") => (Exit::BadInput, "enable it with `holdfast device enable`"),
+        404 if path.contains("/settings") && response.is("not-found") => (
+            Exit::BadInput,
+            "`holdfast settings list` shows the keys; a node of an older version has no cluster settings",
+        ),
         404 if path.starts_with("/api/v1/tokens") => {
             (Exit::BadInput, "check the id; `holdfast token list` shows the tokens")
         }
