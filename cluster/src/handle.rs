@@ -10,6 +10,7 @@ mod methods;
 mod modules;
 pub(crate) mod search;
 mod shutdown;
+mod spellings;
 mod status;
 
 use std::sync::atomic::Ordering;

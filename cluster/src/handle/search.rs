@@ -1,9 +1,8 @@
 //! Lists and counts devices by querying the leader of every shard.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use actors::id::{DeviceId, DeviceKey, ShardMap};
+use actors::id::ShardMap;
 use actors::level::Level;
 use actors::ports::CallError;
 use tokio::time::Instant;
@@ -12,27 +11,8 @@ use super::merged::merge_pages;
 use super::Cluster;
 use crate::api::{CountQuery, DeviceCount, DeviceQuery, FoundPage};
 use crate::requests::devices::{CountDevices, FindDevices, ListDevices};
-use crate::requests::spellings::FindSpellings;
 
 impl Cluster {
-    /// The spellings under which the device may be registered: lowercase, uppercase and, from [`Level::ID_SPELLINGS`],
-    /// those in mixed case that a shard knows.
-    pub async fn id_spellings(&self, device: &DeviceKey, deadline: Duration) -> Result<BTreeSet<DeviceId>, CallError> {
-        let id = device.device.as_str();
-        let cases = [id.to_ascii_lowercase(), id.to_ascii_uppercase()];
-        let mut spellings: BTreeSet<DeviceId> = cases.iter().flat_map(|id| DeviceId::parse(id)).collect();
-        if self.level() < Level::ID_SPELLINGS || id.bytes().filter(u8::is_ascii_alphabetic).count() < 2 {
-            return Ok(spellings);
-        }
-        let requests = ShardMap::new(self.shard_count()).shards().map(|shard| {
-            let device = device.clone();
-            (shard, FindSpellings { shard, device })
-        });
-        let found = self.running.rpc.all_leaders(requests, deadline).await?;
-        spellings.extend(found.into_iter().flat_map(|it| it.0));
-        Ok(spellings)
-    }
-
     /// Lists devices across all shards in id order, optionally with twins, and the position that the page reflects. A
     /// page may be short or empty and still have a continuation. Below [`Level::EXPRESSIONS`], twins and position are
     /// omitted and only simple filters work.

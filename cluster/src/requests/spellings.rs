@@ -1,60 +1,84 @@
-//! Finds the devices that spell an id in mixed case. Ids are hashed as they are spelled, so any shard may have one.
+//! Finds the devices that spell an id with capitals. Ids are hashed as they are spelled, so any shard may have one.
 //! Every first registration asks every shard, so a search causes neither a Raft message nor a write-back.
 
 use std::io;
+use std::time::Duration;
 
 use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::ports::CallError;
 use serde::{Deserialize, Serialize};
 
-use super::service::{barrier, read};
+use super::service::read;
 use super::{NodeRequest, RequestService};
 use crate::keys::parse_device;
+use crate::raft::group::RaftGroup;
 use crate::raft::machine::GroupShared;
 use crate::raft::types::term_of;
 
 /// A search fails if it needs more. One per letter suffices unless ids share prefixes in many spellings.
 const SEEKS_MAX: usize = 1_024;
 
-/// Requires [`actors::level::Level::ID_SPELLINGS`].
+/// Any node answers, also for shards of which it has no replica. Requires [`actors::level::Level::ID_SPELLINGS`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FindSpellings {
-    pub shard: ShardId,
     pub device: DeviceKey,
+    pub shards: Vec<ShardId>,
 }
 
-/// May include deleted devices, and may omit the lowercase and the uppercase spelling.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct IdSpellings(pub Vec<DeviceId>);
+pub struct IdSpellings(pub Vec<ShardSpellings>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShardSpellings {
+    pub shard: ShardId,
+    /// May include deleted devices, and omits lowercase. `None` without a replica, or if it knows that it lags.
+    pub ids: Option<Vec<DeviceId>>,
+    /// The replica has every write that was acknowledged up to the term in which it leads.
+    pub is_leader: bool,
+    /// See [`crate::router::Router::leader_silence`].
+    pub leader_silence: Option<Duration>,
+}
 
 impl NodeRequest for FindSpellings {
     type Response = IdSpellings;
 
     async fn handle(self, service: &RequestService) -> Result<IdSpellings, CallError> {
-        let handle = service.shard_handle(self.shard)?;
-        let (role, shared) = (handle.group.role(), &handle.group.shared);
-        // A leader that has applied an entry of its term has every write that was acknowledged up to that term.
-        if !role.leading || shared.with_meta(|meta| meta.applied.as_ref().map(term_of)) != Some(role.term) {
-            barrier(&handle).await?;
-        }
-        let filter = shared.mixed_case_filter();
-        // Only if the scan thread is free, because the search also works without the filter.
-        if !filter.is_complete() {
-            if let Ok(_guard) = service.scan_lock.try_lock() {
-                let shared = shared.clone();
-                if let Ok(result) = service.scans.call(move || filter.complete(&shared)).await {
-                    read(|| result)?;
-                }
+        let group_of = |shard| service.router.handle(shard).map(|handle| handle.group);
+        let answer = |&shard: &ShardId| {
+            let group = group_of(shard);
+            let is_leader = group.as_ref().is_some_and(has_applied_own_term);
+            let current = group.filter(|group| is_leader || has_applied_known_commits(group));
+            ShardSpellings {
+                shard,
+                ids: current.and_then(|group| read(|| search(&group.shared, &self.device)).ok()?),
+                is_leader,
+                leader_silence: service.router.leader_silence(shard),
             }
+        };
+        let answers = self.shards.iter().map(answer).collect();
+        // One scan at a time, and in the background, because the search also works without a filter.
+        let mut groups = self.shards.iter().filter_map(|shard| group_of(*shard));
+        if let Some(group) = groups.find(|group| !group.shared.capitals_filter().is_complete()) {
+            let filter = group.shared.capitals_filter();
+            filter.complete_later(group.shared.clone(), &service.scans);
         }
-        let found = read(|| search(shared, &self.device))?;
-        found.map(IdSpellings).ok_or(CallError::Unknown)
+        Ok(IdSpellings(answers))
     }
+}
+
+fn has_applied_own_term(group: &RaftGroup) -> bool {
+    let role = group.role();
+    role.leading && group.shared.with_meta(|meta| meta.applied.as_ref().map(term_of)) == Some(role.term)
+}
+
+fn has_applied_known_commits(group: &RaftGroup) -> bool {
+    let committed = group.committed_index();
+    group.is_restored() && group.voters().contains(&group.node) && group.applied_index() >= committed
 }
 
 /// Seeks to the next possible spelling after each stored id. `None` if the result would be incomplete.
 fn search(shared: &GroupShared, device: &DeviceKey) -> io::Result<Option<Vec<DeviceId>>> {
-    if shared.mixed_case_filter().excludes(device) {
+    if shared.capitals_filter().excludes(device) {
         return Ok(Some(Vec::new()));
     }
     let (space, id) = (shared.space(), device.device.as_str().as_bytes());
@@ -66,7 +90,7 @@ fn search(shared: &GroupShared, device: &DeviceKey) -> io::Result<Option<Vec<Dev
     }
     let prefix = space.devices_of(device.tenant, None, "").from;
     let row_key = |spelling: Vec<u8>| [prefix.as_slice(), spelling.as_slice()].concat();
-    let (mut last, end) = (id.to_ascii_uppercase(), row_key(id.to_ascii_lowercase()));
+    let (mut last, end) = (Vec::new(), row_key(id.to_ascii_lowercase()));
     for _ in 0..SEEKS_MAX {
         let from = next_spelling(id, &last).map(row_key).filter(|from| *from < end);
         let Some((key, _)) = from.map_or(Ok(None), |from| view.first(&from, &end))? else {
@@ -126,18 +150,17 @@ mod tests {
                     shared.with_application(|shard: &mut ShardApply| shard.reload(generation, None).unwrap());
                 }
                 if index == filtered {
-                    shared.mixed_case_filter().complete(&shared).unwrap();
-                    prop_assert!(shared.mixed_case_filter().excludes(&device("other")));
+                    shared.capitals_filter().complete(&shared).unwrap();
+                    prop_assert!(shared.capitals_filter().excludes(&device("other")));
                 }
             }
             let buffered = shared.buffered_bytes();
             let found = search(&shared, &device(&id)).unwrap().unwrap();
             prop_assert_eq!(shared.buffered_bytes(), buffered);
 
-            let uniform = [id.clone(), id.to_ascii_uppercase()];
-            let found: BTreeSet<_> = found.iter().map(ToString::to_string).chain(uniform.clone()).collect();
-            let expected = names.into_iter().filter(|name| name.eq_ignore_ascii_case(&id));
-            prop_assert_eq!(found, expected.chain(uniform).collect::<BTreeSet<_>>());
+            let found: BTreeSet<_> = found.iter().map(ToString::to_string).collect();
+            let expected = names.into_iter().filter(|name| name.eq_ignore_ascii_case(&id) && *name != id);
+            prop_assert_eq!(found, expected.collect::<BTreeSet<_>>());
         }
 
         #[test]

@@ -3,8 +3,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Mutex;
+use std::time::Duration;
 
 use actors::id::NodeId;
+use tokio::time::Instant;
 
 #[derive(Default)]
 pub struct LeaderTracker {
@@ -18,6 +20,8 @@ struct LeaderSources {
     /// Term and leader as observed by the local replica.
     observed: (u64, Option<NodeId>),
     announced: (u64, Option<NodeId>),
+    /// When this node last received or sent an announcement.
+    announced_at: Option<Instant>,
 }
 
 impl LeaderSources {
@@ -62,8 +66,18 @@ impl LeaderTracker {
         self.update(|sources| {
             if term >= sources.announced.0 {
                 sources.announced = (term, Some(leader));
+                sources.announced_at = Some(Instant::now());
             }
         })
+    }
+
+    pub fn on_own_announcement(&self) {
+        self.sources.lock().expect("lock is not poisoned").announced_at = Some(Instant::now());
+    }
+
+    pub fn silence(&self) -> Option<Duration> {
+        let sources = self.sources.lock().expect("lock is not poisoned");
+        sources.announced_at.map(|at| at.elapsed())
     }
 
     pub fn on_peer_exit(&self, peer: NodeId) -> Option<Option<NodeId>> {

@@ -162,6 +162,11 @@ impl Router {
         self.tracker(shard)?.term()
     }
 
+    /// The time since a leader of the shard last announced itself. `None` if none has since this node started.
+    pub fn leader_silence(&self, shard: ShardId) -> Option<Duration> {
+        self.tracker(shard)?.silence()
+    }
+
     pub fn leadership_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -210,7 +215,7 @@ impl Router {
         }
     }
 
-    /// Returns the shards that this node leads, to be announced to peers.
+    /// Returns the shards that this node leads, and records that they are announced to peers now.
     pub fn local_leaderships(&self) -> Vec<ShardLeadership> {
         let lead = |group: RaftGroup| {
             group.leads().then(|| ShardLeadership {
@@ -218,7 +223,10 @@ impl Router {
                 term: group.role().term,
             })
         };
-        self.groups().into_iter().filter_map(lead).collect()
+        let leads: Vec<_> = self.groups().into_iter().filter_map(lead).collect();
+        let trackers = leads.iter().filter_map(|lead| self.tracker(lead.shard));
+        trackers.for_each(LeaderTracker::on_own_announcement);
+        leads
     }
 
     fn update_leader(&self, shard: ShardId, update: impl FnOnce(&LeaderTracker) -> Option<Option<NodeId>>) {

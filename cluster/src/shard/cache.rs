@@ -12,7 +12,7 @@ use actors::rules::DeviceRuleState;
 use actors::usage::DeviceUsage;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::mixed_case::MixedCaseFilter;
+use super::capitals::CapitalsFilter;
 use super::packs::OpenPack;
 use super::{alarms, rows};
 use crate::raft::machine::RowWriter;
@@ -135,8 +135,8 @@ pub struct StateCache {
     bytes: usize,
     /// Dirty devices, in the order of their first change.
     changed: Vec<DeviceKey>,
-    pub mixed_case: Arc<MixedCaseFilter>,
-    /// The dirty devices in mixed case that have no row yet, by their id in lowercase.
+    pub capitals: Arc<CapitalsFilter>,
+    /// The dirty devices with capitals that have no row yet, by their id in lowercase.
     unwritten: BTreeMap<String, Vec<DeviceKey>>,
     /// Bytes that the dirty devices will write, excluding telemetry.
     core_bytes: usize,
@@ -192,7 +192,7 @@ impl StateCache {
             cached.changed = true;
             self.core_bytes += cached.size.core();
             self.changed.push(key.clone());
-            if is_new && self.mixed_case.add(key) {
+            if is_new && self.capitals.add(key) {
                 let lowercase_id = key.device.as_str().to_ascii_lowercase();
                 self.unwritten.entry(lowercase_id).or_default().push(key.clone());
             }

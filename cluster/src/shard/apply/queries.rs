@@ -19,7 +19,7 @@ use crate::api::{
 use crate::feed::trimming::FeedSizes;
 use crate::feed::{FeedEnd, FeedWaiters};
 use crate::raft::machine::GroupShared;
-use crate::shard::mixed_case::MixedCaseFilter;
+use crate::shard::capitals::CapitalsFilter;
 use crate::shard::size_limit::RequestedCutoff;
 use crate::shard::telemetry_sizes::TelemetrySizes;
 use crate::skip_index::SkipIndex;
@@ -81,11 +81,11 @@ impl GroupShared {
         self.query(|shard| shard.tables.cache.get(key).cloned())
     }
 
-    pub fn mixed_case_filter(&self) -> Arc<MixedCaseFilter> {
-        self.query(|shard| shard.tables.cache.mixed_case.clone())
+    pub fn capitals_filter(&self) -> Arc<CapitalsFilter> {
+        self.query(|shard| shard.tables.cache.capitals.clone())
     }
 
-    /// The ids in mixed case that differ from that of `key` at most in case, of the devices that have no row yet.
+    /// The ids with capitals that differ from that of `key` at most in case, of the devices that have no row yet.
     pub fn unwritten_spellings(&self, key: &DeviceKey) -> Vec<DeviceId> {
         self.query(|shard| {
             let unwritten = shard.tables.cache.unwritten(&key.device.as_str().to_ascii_lowercase());

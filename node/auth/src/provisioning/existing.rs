@@ -2,6 +2,7 @@
 //! device may exist under any spelling (`docs/adr/0119`).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use actors::device::{Command, CommandResponse, DeviceView, Refusal, RegistrationStatus};
 use actors::id::{DeviceId, DeviceKey};
@@ -10,6 +11,8 @@ use actors::time::Timestamp;
 use tokio::time::Instant;
 
 use super::{Registrant, Registrar, RegistrationError};
+
+const SENT_SPELLING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Registrar {
     /// The registrant's device, or `None` if it is to be created as `default`, which has its id in lowercase.
@@ -20,19 +23,34 @@ impl Registrar {
         (now, deadline): (Timestamp, Instant),
     ) -> Result<Option<DeviceKey>, RegistrationError> {
         let sent = DeviceId::parse(&registrant.id).ok();
-        let likely: BTreeSet<_> = sent.iter().cloned().chain([default.device.clone()]).collect();
+        let mut read = BTreeSet::from([default.device.clone()]);
         let mut found = self
-            .read_spellings(registrant, default, likely.clone(), (now, deadline))
+            .read_spellings(registrant, default, read.clone(), (now, deadline))
             .await?;
-        // Only an authenticated registrant may cause a request to every shard.
-        if found.is_empty() && self.enrollment(registrant, now).is_some() {
+        let mut is_sent_unread = false;
+        if let Some(sent) = sent.clone().filter(|sent| *sent != default.device) {
+            // If its shard has no leader, the search tells whether that shard is needed.
+            let soon = deadline.min(Instant::now() + SENT_SPELLING_TIMEOUT);
+            match self
+                .read_spellings(registrant, default, [sent.clone()].into(), (now, soon))
+                .await
+            {
+                Ok(device) => {
+                    found.extend(device);
+                    read.insert(sent);
+                }
+                Err(_) => is_sent_unread = true,
+            }
+        }
+        // Otherwise, only an authenticated registrant may cause a request to every node.
+        if is_sent_unread || found.is_empty() && self.enrollment(registrant, now).is_some() {
             // Leaves time to find the device in the next tenant of an allocation.
             let timeout = deadline.saturating_duration_since(Instant::now()) / 2;
-            let all = self.backend.id_spellings(default, timeout).await;
+            let key = DeviceKey::new(default.tenant, sent.clone().unwrap_or_else(|| default.device.clone()));
+            let all = self.backend.id_spellings(&key, timeout).await;
             let all = all.map_err(|_| RegistrationError::Unavailable)?;
-            found = self
-                .read_spellings(registrant, default, &all - &likely, (now, deadline))
-                .await?;
+            let others = self.read_spellings(registrant, default, &all - &read, (now, deadline));
+            found.extend(others.await?);
         }
         if found.len() <= 1 {
             return Ok(found.pop().map(|(key, _)| key));

@@ -1,11 +1,13 @@
-//! A Bloom filter of a shard's device ids in mixed case. It spares most searches for another spelling their seeks.
+//! A Bloom filter of a shard's device ids with capitals. It spares most searches for another spelling their seeks.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
 
 use actors::id::DeviceKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::background::BackgroundWorker;
 use crate::keys::parse_device;
 use crate::raft::machine::GroupShared;
 
@@ -13,30 +15,48 @@ use crate::raft::machine::GroupShared;
 const WORDS: usize = 1_024;
 
 /// The state machine adds new devices, and replaces the filter when it reloads its rows.
-pub struct MixedCaseFilter {
+pub struct CapitalsFilter {
     words: Vec<AtomicU64>,
     is_complete: AtomicBool,
+    is_scanning: AtomicBool,
 }
 
-impl Default for MixedCaseFilter {
+impl Default for CapitalsFilter {
     fn default() -> Self {
         Self {
             words: (0..WORDS).map(|_| AtomicU64::new(0)).collect(),
             is_complete: AtomicBool::new(false),
+            is_scanning: AtomicBool::new(false),
         }
     }
 }
 
-impl MixedCaseFilter {
-    /// Adds the id if it is in mixed case, and returns whether it is.
+impl CapitalsFilter {
+    /// Adds the id if it has capitals, and returns whether it has.
     pub fn add(&self, key: &DeviceKey) -> bool {
-        let id = key.device.as_str().as_bytes();
-        let is_mixed = id.iter().any(u8::is_ascii_uppercase) && id.iter().any(u8::is_ascii_lowercase);
-        if is_mixed {
+        let has_capitals = key.device.as_str().bytes().any(|byte| byte.is_ascii_uppercase());
+        if has_capitals {
             let (word, bit) = self.position(key);
             word.fetch_or(bit, Ordering::SeqCst);
         }
-        is_mixed
+        has_capitals
+    }
+
+    /// Runs [`Self::complete`] on `worker`, unless it is already queued.
+    pub fn complete_later(self: &Arc<Self>, shared: Arc<GroupShared>, worker: &BackgroundWorker) {
+        if self.is_scanning.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let filter = self.clone();
+        let is_queued = worker.run(move || {
+            if let Err(error) = filter.complete(&shared) {
+                tracing::debug!(%error, "failed to scan the device ids; the next search retries");
+            }
+            filter.is_scanning.store(false, Ordering::SeqCst);
+        });
+        if !is_queued {
+            self.is_scanning.store(false, Ordering::SeqCst);
+        }
     }
 
     /// Adds the stored devices, with a scan of all their rows.
@@ -58,7 +78,7 @@ impl MixedCaseFilter {
         self.is_complete.load(Ordering::SeqCst)
     }
 
-    /// Whether certainly no device spells this id in mixed case.
+    /// Whether certainly no device spells this id with capitals.
     pub fn excludes(&self, key: &DeviceKey) -> bool {
         let (word, bit) = self.position(key);
         self.is_complete() && (word.load(Ordering::SeqCst) & bit) == 0
