@@ -1,10 +1,14 @@
 """Provisioning finds a device under any spelling. Usage: id_spellings.py SCENARIO BINARY DIRECTORY BASE_PORT"""
 
+import itertools
 import json
+import os
+import signal
 import sys
 
 from certificates import EstClient, derived
 from device_traces import SCOPE, sign
+from polling import poll
 from secure_cluster import execute
 from stamp_cluster import Stamp, run_scenario
 
@@ -116,13 +120,30 @@ def individual_enrollments_and_other_keys(cluster: Stamp, factory: Factory) -> N
         assert factory.with_key(sent) == "Valve"
 
 
+def shard_without_a_leader(cluster: Stamp, factory: Factory) -> None:
+    shard = next(it for it in cluster.request("GET", "/api/v1/cluster")["shards"] if 1 not in it["voters"])
+    for node in cluster.file()["nodes"]:
+        if node["id"] in shard["voters"][:2]:
+            os.kill(node["pid"], signal.SIGKILL)
+    names = (f"late-{number}" for number in itertools.count())
+
+    def available_id() -> str | None:
+        name = next(names)
+        paths = (f"/api/v1/{kind}/{name}?timeout_ms=300" for kind in ("devices", "individual-enrollments"))
+        return name if all(cluster.send("GET", path).status == 404 for path in paths) else None
+
+    name = poll("an id whose own shards have leaders", available_id, 120)
+    assert factory.with_key(name.upper()) == name
+
+
 def spellings(cluster: Stamp, _: Stamp) -> None:
     cluster.environment |= {"HOLDFAST_AZURE_ID_SCOPE": SCOPE, "HOLDFAST_AZURE_HUB_HOSTS": "localhost"}
-    cluster.create(nodes=3, shards=6)
+    cluster.create(nodes=5, shards=6)
     cluster.run("ca", "create")
     factory = Factory(cluster)
     for step in (existing_devices, duplicates, individual_enrollments, individual_enrollments_and_other_keys):
         step(cluster, factory)
+    shard_without_a_leader(cluster, factory)
 
 
 if __name__ == "__main__":
