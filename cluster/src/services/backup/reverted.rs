@@ -35,6 +35,9 @@ pub struct RevertedChange {
     pub name: Option<String>,
     /// What happened after the restore point: `revoked`, `deleted`, `disabled` or `credentials changed`.
     pub change: &'static str,
+    /// The credentials changed because the device obtained a certificate, which it can renew after the restore.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub renewed: bool,
 }
 
 const CREDENTIALS_CHANGED: &str = "credentials changed";
@@ -62,7 +65,13 @@ impl StateRestore {
             let after = after.map(|core| registration(&core)).transpose()?.flatten();
             let changes = device_changes(&before, after.as_ref()).into_iter();
             let id = key.device.as_str();
-            found.extend(changes.map(|change| entry(&restored, (RevertedKind::Device, key.tenant, id), change)));
+            let credentials = after.as_ref().and_then(|it| it.credentials.as_deref());
+            // An operator who replaces the list resets the count.
+            let was_issued = matches!(credentials, Some(DeviceCredentials::Issued(it)) if it.period.1 > 0);
+            found.extend(changes.map(|change| RevertedChange {
+                renewed: was_issued && change == CREDENTIALS_CHANGED,
+                ..entry(&restored, (RevertedKind::Device, key.tenant, id), change)
+            }));
             Ok(())
         };
         let generation = GENERATION;
@@ -87,6 +96,7 @@ fn entry(
         id: id.to_owned(),
         name: None,
         change,
+        renewed: false,
     }
 }
 
@@ -106,7 +116,6 @@ fn device_changes(before: &DeviceRegistration, after: Option<&DeviceRegistration
         (before, after) => before == after,
     };
     let disabled = (is_enabled && after.status == RegistrationStatus::Disabled).then_some("disabled");
-    // A revocation must stand out among the renewals.
     let is_revoked = after.credentials.as_deref().is_some_and(DeviceCredentials::is_revoked);
     let changed = (!same_credentials).then_some(if is_revoked { "revoked" } else { CREDENTIALS_CHANGED });
     disabled.into_iter().chain(changed).collect()

@@ -42,7 +42,10 @@ pub fn post_restore_message(access: &AccessReport) -> String {
             rfc3339::text(*until)
         )],
         AccessReport::Compared { until, reverted } => {
-            let (devices, others): (Vec<_>, Vec<_>) = reverted.iter().partition(|one| one.kind == RevertedKind::Device);
+            let (mut devices, others): (Vec<_>, Vec<_>) =
+                reverted.iter().partition(|one| one.kind == RevertedKind::Device);
+            // A large fleet renews thousands of certificates a day, which must not displace a revocation.
+            devices.sort_by_key(|one| one.renewed);
             let mut lines = vec![format!(
                 "warning: the restore undoes these later changes (known until {}); reapply them after starting the \
                  cluster:",
@@ -70,7 +73,12 @@ fn line(reverted: &RevertedChange) -> String {
         .filter(|_| reverted.kind != RevertedKind::Tenant);
     let tenant = tenant.map(|tenant| format!(" of tenant {tenant}"));
     let (name, tenant) = (name.unwrap_or_default(), tenant.unwrap_or_default());
-    format!("  {kind} {}{name}{tenant}: {}", reverted.id, reverted.change)
+    let change = if reverted.renewed {
+        "certificate issued; nothing to reapply, the device recovers by renewing"
+    } else {
+        reverted.change
+    };
+    format!("  {kind} {}{name}{tenant}: {change}", reverted.id)
 }
 
 pub fn access_json(access: &AccessReport) -> Value {
@@ -80,5 +88,27 @@ pub fn access_json(access: &AccessReport) -> Value {
         AccessReport::Compared { until, reverted } => {
             json!({ "compared_until": rfc3339::text(*until), "reenabled": reverted, "error": null })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewals_displace_no_revocation() {
+        let change = |change, renewed| RevertedChange {
+            kind: RevertedKind::Device,
+            tenant: None,
+            id: "pump".to_owned(),
+            name: None,
+            change,
+            renewed,
+        };
+        let mut reverted = vec![change("credentials changed", true); DEVICES_LISTED_MAX];
+        reverted.push(change("revoked", false));
+        let until = actors::time::Timestamp(0);
+        let message = post_restore_message(&AccessReport::Compared { until, reverted });
+        assert_eq!(message.lines().nth(1), Some("  device pump: revoked"));
     }
 }
