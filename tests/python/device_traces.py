@@ -73,6 +73,8 @@ def protocols(cluster: Stamp, _: Stamp) -> None:
         trace.expect("refused", "_topic")
     device.publish("devices/lamp/twin/reported/1", json.dumps({f"${SECRET}": 1}))
     trace.expect("refused", "reserved")
+    device.publish("devices/stranger/telemetry")
+    trace.expect("refused", "belongs to another device, stranger")
     cluster.request("PUT", "/api/v1/devices/child", {"gateway": "lamp"})
     child = Trace(cluster, "child")
     device.publish("devices/child/telemetry")
@@ -133,6 +135,10 @@ def protocols(cluster: Stamp, _: Stamp) -> None:
     assert device.connect("lamp", own_key, "lamp@acme") == 0
     device.stream.sendall((b"\x30\x18" + string("devices/lamp/telemetry")) * 100)
     other.expect("throttled", "tenant_quota")
+
+    cluster.run("ca", "revoke", "lamp")
+    EstClient(cluster, "acme").request(login, 401)
+    other.expect("refused", "other or revoked")
 
     shown = "".join(trace.lines + other.lines + child.lines)
     for secret in (SECRET, key[-20:], own_key, token.split("sig=")[1][:12]):

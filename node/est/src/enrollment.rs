@@ -130,7 +130,8 @@ impl EnrollmentRequest<'_> {
 
     /// Reports to device traces why a renewal failed. A first enrollment continues at the registrar instead.
     fn refuse(&self, device: &DeviceKey, reason: &str) -> EnrollmentError {
-        if let (true, Some(tracer), Some(peer)) = (self.is_renewal, node_trace::DeviceTracer::of(device), self.peer) {
+        let tracer = node_trace::DeviceTracer::of_registration(Some(device.tenant), device.device.as_str());
+        if let (true, Some(tracer), Some(peer)) = (self.is_renewal, tracer, self.peer) {
             tracer.over("provisioning", peer.ip()).refused("renewal", reason);
         }
         EnrollmentError::Unauthenticated

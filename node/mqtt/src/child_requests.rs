@@ -296,6 +296,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             for (child, refusal) in refused {
                 if let Some(refusal) = &refusal {
                     self.log_rejection("MQTT, for a child", refusal_label(refusal), &topic::tree(&child));
+                    self.trace_child_refused(&child, refusal);
                 }
                 if matches!(
                     refusal,

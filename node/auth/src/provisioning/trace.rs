@@ -28,6 +28,11 @@ impl Registrar {
         };
         let outcome = match result {
             Ok(assignment) => format!("assigned as device {}", assignment.device),
+            Err(RegistrationError::Unauthenticated) if self.enrollment(registrant, self.clock.now()).is_some() => {
+                "an enrollment group accepts its credentials, but the device has other or revoked ones, or an \
+                 individual enrollment"
+                    .to_owned()
+            }
             Err(RegistrationError::Unauthenticated) => {
                 match AuthFailure::classify(&registrant.proof, self.clock.now(), self.tolerance_secs) {
                     AuthFailure::InvalidCredentials => "no enabled enrollment or device has its credentials".to_owned(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use actix_web::{web, HttpResponse};
-use actors::device::{Command, CommandResponse, RegistrationStatus};
+use actors::device::{Command, CommandResponse, CredentialsKind, RegistrationStatus};
 use actors::id::DeviceKey;
 use actors::level::Level;
 use actors::ports::CallError;
@@ -117,7 +117,12 @@ async fn describe_state(backend: &dyn Backend, device: &DeviceKey) -> String {
         Ok(CommandResponse::Device(view)) => match view.connection.filter(|it| it.connected) {
             _ if view.status != RegistrationStatus::Enabled => "the device is disabled".to_owned(),
             Some(connection) => format!("the device is connected to node {}", connection.gateway.node),
-            None => "the device is not connected".to_owned(),
+            None => match view.credentials {
+                CredentialsKind::None => "the device is not connected, and has no credentials",
+                CredentialsKind::Issued(None) => "the device is not connected, and its credentials are revoked",
+                _ => "the device is not connected",
+            }
+            .to_owned(),
         },
         Err(CallError::Refused(refusal)) => refusal.to_string(),
         _ => "failed to read the device's state".to_owned(),

@@ -4,6 +4,8 @@
 pub(crate) mod connect;
 pub(crate) mod packets;
 
+use actors::device::Refusal;
+use actors::id::DeviceId;
 use actors::wire::topic;
 use node_trace::{DeviceTracer, TraceEventKind};
 use rmqtt_codec::types::Publish;
@@ -101,6 +103,14 @@ impl<S> MqttConnection<S> {
                 )
             };
             self.trace_topic(TraceEventKind::Refused, &publish.topic, &describe);
+        }
+    }
+
+    /// Records why this device may not use the topics of `child`.
+    pub(crate) fn trace_child_refused(&self, child: &DeviceId, refusal: &Refusal) {
+        if let Some(tracer) = self.tracer() {
+            let shown = node_trace::redact::topic(child.as_str(), self.key.device.as_str());
+            tracer.refused(&format!("the topic belongs to another device, {shown}"), refusal);
         }
     }
 
