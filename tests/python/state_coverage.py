@@ -63,6 +63,7 @@ NO_PUBLIC_VIEW = {
     "inputs of the operations": ["Raft log", "ReplicationLog", "CatalogFence", "FirstFeedOffset", "ErasedDevice"],
     "properties of a cluster": ["Stamps", "RootKey", "RootKeyUse", "FeatureLevel", "FeedsEnabled", "node settings"],
     "copies of other settings": ["NodeSettings", "StampRetention"],
+    "properties of a store": ["StoreMarker"],
     "only on an edge": ["OutboxRecords", "OutboxHeads"],
 }
 

@@ -110,12 +110,18 @@ def unmounted_store(cluster: Stamp, _: Stamp) -> None:
     assert Upload(cluster, "car-7").put(SECRET) == 201
     root = cluster.directory.with_name("uploads")
     (root / "default/car-7/left by a crash#1").write_bytes(SECRET)
+    upload = Upload(cluster, "car-7", "later")
+    eventually("the store is marked", lambda: list(root.glob("_holdfast-*")))
+    cluster.run("cluster", "dependencies")
     volume = root.rename(root.with_name("volume"))
     root.mkdir(exist_ok=True)
+    assert upload.put(SECRET) == 503
     restart(cluster)
+    eventually("the probe fails", lambda: "mount the store" in cluster.run("status", code=None))
+    cluster.run("status", code=69)
     created = cluster.result("erase", "create", "--device", "car-7")["id"]
     eventually("the tier fails", lambda: tier(cluster.result("erase", "show", created))["state"] == "retrying")
-    assert "mount uploads.url" in cluster.run("erase", "verify", created, code=1)
+    assert "mount the store" in cluster.run("erase", "verify", created, code=1)
 
     def mount() -> bool:
         with suppress(OSError):
@@ -123,6 +129,7 @@ def unmounted_store(cluster: Stamp, _: Stamp) -> None:
         return not volume.exists()
 
     eventually("the store is back", mount)
+    cluster.run("cluster", "dependencies")
     cluster.run("erase", "show", created, "--wait")
     cluster.run("erase", "verify", created)
     assert not (root / "default").exists()

@@ -334,6 +334,7 @@ mod tests {
             (Settings, 3, 1, 256),
             (NodeSettings, 3, 1_024, 1_024),
             (StampRetention, 3, 64, 4),
+            (StoreMarker, 3, 1_000, 1),
         ];
         let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
         assert_eq!(decode(kinds.len()), None, "add the new kind to the table");
@@ -357,7 +358,7 @@ mod tests {
             }
             all.apply(put(2, 0, 1)).unwrap();
             assert_eq!(all.all(kind).count(), count_max + 1);
-            let owned = if matches!(kind, Restore | RootKeyUse | NodeSettings | StampRetention) {
+            let owned = if matches!(kind, Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker) {
                 0
             } else {
                 count_max

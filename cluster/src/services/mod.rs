@@ -11,6 +11,7 @@ pub(crate) mod images;
 pub mod jobs;
 pub mod restore;
 mod rules;
+mod store_marker;
 mod supervisor;
 
 use crate::handle::Cluster;

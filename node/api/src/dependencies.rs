@@ -26,6 +26,9 @@ pub struct DependencyView {
     pub checked_at: Option<String>,
     /// The encryption that an object store confirmed for the probe's upload.
     pub server_side_encryption: Option<String>,
+    /// Whether the store's directory is not the one that holds the cluster's data, for example because it is unmounted.
+    #[serde(default)]
+    pub marker_missing: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -106,12 +109,12 @@ impl DependencyList {
         let mut groups = BTreeMap::new();
         for it in &self.items {
             let (_, nodes) = groups
-                .entry((it.dependency, it.state))
+                .entry((it.dependency, it.state, it.marker_missing))
                 .or_insert((&it.detail, Vec::new()));
             nodes.push(it.node);
         }
         let mut issues = Vec::new();
-        for ((kind, state), (detail, nodes)) in groups {
+        for ((kind, state, is_marker_missing), (detail, nodes)) in groups {
             let outcome = match state {
                 DependencyState::Ok => continue,
                 DependencyState::Warning => "has a warning",
@@ -121,7 +124,7 @@ impl DependencyList {
             // Backups and the archive catch up after an outage, and report by themselves if they fall behind.
             let catches_up = matches!(kind, DependencyKind::Backup | DependencyKind::Archive);
             issues.push(HealthIssue {
-                serious: state == DependencyState::Failed && !catches_up,
+                serious: state == DependencyState::Failed && (is_marker_missing || !catches_up),
                 what: format!(
                     "the probe of {} {outcome} on {}: {detail}",
                     kind.title(),

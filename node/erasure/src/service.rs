@@ -71,13 +71,6 @@ impl ErasureService {
             created: Arc::default(),
             thread: Arbiter::new().handle(),
         };
-        if let Some(uploads) = service.uploads.clone() {
-            service.thread.spawn(async move {
-                if let Err(error) = uploads.check_mount().await {
-                    node_uploads::log_store_error(&error);
-                }
-            });
-        }
         service.supervise("the erasure record expiry", coordinator::expire_records);
         if service.backups.is_some() {
             service.supervise("the erasure backup check", coordinator::complete_backup_records);

@@ -88,7 +88,7 @@ pub fn not_found(kind: DefinitionKind, name: &str) -> HttpProblem {
         Dashboard => ProblemKind::DashboardNotFound,
         Edge => ProblemKind::EdgeNotFound,
         RetentionPolicy => return missing(ProblemKind::RetentionPolicyNotFound),
-        Restore | RootKeyUse | Conflict | Allocation | Settings | NodeSettings | StampRetention => {
+        Restore | RootKeyUse | Conflict | Allocation | Settings | NodeSettings | StampRetention | StoreMarker => {
             return missing(ProblemKind::NotFound)
         }
         DeviceCa => return crate::ca::missing(),

@@ -8,6 +8,7 @@ mod credentials;
 mod error;
 mod fault;
 mod http;
+mod marker;
 mod open;
 mod probe;
 mod purge;
@@ -34,6 +35,7 @@ use serde::Serialize;
 
 pub use error::BlobStoreError;
 pub use fault::StoreFaultInjector;
+pub use marker::StoreDirectory;
 pub use probe::{BlobStoreProbe, StoreProbeReport};
 pub use settings::{BlobStoreSettings, RedactedString, S3Settings};
 pub use upload::{BlobUpload, PART_BYTES};
@@ -216,12 +218,13 @@ impl BlobStore {
         Ok(listed)
     }
 
-    /// Lists the direct subfolders of `folder`; `""` is the root.
+    /// Lists the direct subfolders of `folder`; `""` is the root, whose markers are omitted.
     pub async fn folders(&self, folder: &str) -> Result<Vec<String>, BlobStoreError> {
         let path = (!folder.is_empty()).then(|| Path::from(folder));
         let found = self.store.list_with_delimiter(path.as_ref()).await;
         let found = found.map_err(|error| BlobStoreError::classify(folder, error))?;
         let names = found.common_prefixes.iter().filter_map(|path| path.filename());
+        let names = names.filter(|name| !folder.is_empty() || !name.starts_with(marker::MARKER_PREFIX));
         Ok(names.map(str::to_owned).collect())
     }
 

@@ -30,8 +30,6 @@ pub struct StoreProbeReport {
     pub encryption: Option<String>,
     /// The store denies aborting the probe's upload, so writes are no longer probed.
     pub is_abort_denied: bool,
-    /// Only the parent of the directory was probed.
-    pub is_directory_absent: bool,
 }
 
 /// A request extension that receives the response's `x-amz-server-side-encryption`.
@@ -48,14 +46,15 @@ impl BlobStoreProbe {
         }
     }
 
-    /// Does not return while a directory's file system hangs.
+    /// Creates a directory that has not existed yet, as a writer would. Does not return while a directory's file system hangs.
     pub async fn run(&mut self) -> Result<StoreProbeReport, BlobStoreError> {
         let Some(directory) = open::directory_path(&self.settings).map(ToOwned::to_owned) else {
             return self.probe_bucket().await;
         };
-        let must_exist = self.has_seen_directory;
+        let new = (!self.has_seen_directory).then(|| self.settings.clone());
         let probe = tokio::task::spawn_blocking(move || {
-            probe_directory(&directory, must_exist).map_err(|error| {
+            new.as_ref().map_or(Ok(()), open::create_directory)?;
+            probe_directory(&directory).map_err(|error| {
                 let message = format!("{}: {error}", directory.display());
                 match error.kind() {
                     std::io::ErrorKind::NotFound => BlobStoreError::Unreachable(message),
@@ -63,13 +62,11 @@ impl BlobStoreProbe {
                 }
             })
         });
-        self.has_seen_directory = probe
+        probe
             .await
             .map_err(|error| BlobStoreError::Failed(error.to_string()))??;
-        Ok(StoreProbeReport {
-            is_directory_absent: !self.has_seen_directory,
-            ..StoreProbeReport::default()
-        })
+        self.has_seen_directory = true;
+        Ok(StoreProbeReport::default())
     }
 
     async fn probe_bucket(&mut self) -> Result<StoreProbeReport, BlobStoreError> {
@@ -96,7 +93,6 @@ impl BlobStoreProbe {
             _ => Ok(StoreProbeReport {
                 encryption: confirmed.0.get().cloned(),
                 is_abort_denied: !is_aborted?,
-                is_directory_absent: false,
             }),
         }
     }
@@ -118,15 +114,11 @@ impl BlobStoreProbe {
     }
 }
 
-/// Returns whether the directory exists. The first writer creates it, so until then its parent must be writable.
-fn probe_directory(directory: &std::path::Path, must_exist: bool) -> std::io::Result<bool> {
-    let exists = must_exist || directory.symlink_metadata().is_ok();
-    let target = directory.parent().filter(|_| !exists).unwrap_or(directory);
-    target.read_dir()?.next().transpose()?;
-    let mut file = tempfile::tempfile_in(target)?;
+fn probe_directory(directory: &std::path::Path) -> std::io::Result<()> {
+    directory.read_dir()?.next().transpose()?;
+    let mut file = tempfile::tempfile_in(directory)?;
     file.write_all(NAME.as_bytes())?;
-    file.sync_data()?;
-    Ok(exists)
+    file.sync_data()
 }
 
 #[cfg(test)]
@@ -142,11 +134,9 @@ mod tests {
             ..BlobStoreSettings::default()
         });
         assert!(probe.run().await.is_err());
-        for directory in [&mount, &store] {
-            std::fs::create_dir(directory).unwrap();
-            assert_eq!(probe.run().await.unwrap().is_directory_absent, !store.exists());
-            assert_eq!(directory.read_dir().unwrap().count(), 0);
-        }
+        std::fs::create_dir(mount).unwrap();
+        probe.run().await.unwrap();
+        assert_eq!(store.read_dir().unwrap().count(), 0);
         std::fs::remove_dir(store).unwrap();
         assert!(probe.run().await.is_err());
     }

@@ -48,7 +48,7 @@ pub fn start(control: &Control, cluster: &Cluster, provider: OidcProviderSource)
         state,
         |cluster, (monitor, security, provider, stores)| async move {
             let stores = stores.into_iter().filter_map(|(kind, settings)| {
-                Some(monitor.run(kind, node_objectstore::BlobStoreProbe::new(settings?)))
+                Some(monitor.run(kind, store::StoreProbe::new(settings?, cluster.clone())))
             });
             futures::future::join4(
                 monitor.run(DependencyKind::Kms, kms::KmsProbe::new(security, cluster.root())),

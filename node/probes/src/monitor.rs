@@ -38,6 +38,7 @@ pub struct DependencyOutcome {
     pub state: DependencyState,
     pub detail: String,
     pub encryption: Option<String>,
+    pub is_marker_missing: bool,
 }
 
 impl DependencyOutcome {
@@ -46,6 +47,7 @@ impl DependencyOutcome {
             state,
             detail: detail.to_string(),
             encryption: None,
+            is_marker_missing: false,
         }
     }
 }
@@ -172,6 +174,7 @@ impl DependencyMonitor {
                 detail: outcome.detail,
                 checked_at: result.as_ref().map(|it| rfc3339::text(it.at)),
                 server_side_encryption: outcome.encryption,
+                marker_missing: outcome.is_marker_missing,
             }
         };
         self.results.borrow().iter().map(view).collect()

@@ -71,7 +71,7 @@ pub fn start(
     let thread = super::stamps::LinkThread::start();
     let edges = super::edge::start(control, cluster, images, &thread);
     let (stamps, link) = super::stamps::start(control, cluster, thread);
-    let uploads = node_uploads::UploadStore::new(config);
+    let uploads = node_uploads::UploadStore::new(config, cluster.definitions());
     let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, uploads, stamps.clone());
     Ok(Some(DataServices {
         cluster: cluster.clone(),

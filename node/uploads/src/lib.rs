@@ -8,17 +8,17 @@ mod staging;
 mod tests;
 mod writer;
 
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use actors::device::TelemetryMessage;
+use cluster::catalog::Definitions;
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_config::uploads::UploadSection;
 use node_config::NodeConfig;
-use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings};
+use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings, StoreDirectory};
 use serde_json::json;
-use tokio::sync::OnceCell;
+use tokio::sync::{watch, OnceCell};
 use tokio::time::Instant;
 
 use self::budget::{UploadBudget, UploadBudgetLimits};
@@ -77,7 +77,8 @@ pub struct UploadStore {
     location: BlobStoreSettings,
     /// Opened on first use, so that a missing mount does not keep the node from starting.
     store: OnceCell<BlobStore>,
-    marked_location_file: PathBuf,
+    /// Has the marker of a directory.
+    definitions: watch::Receiver<Arc<Definitions>>,
     requests: UploadBudget,
     buffers: UploadBudget,
     joins: UploadBudget,
@@ -86,19 +87,23 @@ pub struct UploadStore {
 
 impl UploadStore {
     /// `None` without `uploads.url`.
-    pub fn new(config: &NodeConfig) -> Option<Arc<Self>> {
+    pub fn new(config: &NodeConfig, definitions: watch::Receiver<Arc<Definitions>>) -> Option<Arc<Self>> {
         let settings = config.uploads.clone();
         let location =
             node_backup::configured::blob_store_settings(settings.url.as_ref()?, &settings.store, config.security.mode);
-        Some(Arc::new(Self::at(location, settings, &config.node.data_dir)))
+        Some(Arc::new(Self::at(location, settings, definitions)))
     }
 
-    fn at(location: BlobStoreSettings, settings: UploadSection, data_dir: &Path) -> Self {
+    fn at(
+        location: BlobStoreSettings,
+        settings: UploadSection,
+        definitions: watch::Receiver<Arc<Definitions>>,
+    ) -> Self {
         Self {
             settings,
             location,
             store: OnceCell::new(),
-            marked_location_file: data_dir.join(erasure::MARKED_LOCATION_FILE),
+            definitions,
             requests: UploadBudget::new("requests", REQUESTS),
             buffers: UploadBudget::new("buffer_bytes", MEMORY),
             joins: UploadBudget::new("join_bytes", MEMORY),
@@ -161,7 +166,16 @@ impl UploadStore {
         }
     }
 
+    /// Fails while a directory is not mounted: a file would be lost below the mount point, and an erasure would find
+    /// nothing.
     async fn open(&self) -> Result<&BlobStore, BlobStoreError> {
+        if let Some(directory) = StoreDirectory::of(&self.location) {
+            let marker = self.definitions.borrow().store_marker(&directory.name());
+            if let Some(id) = marker {
+                let checked = directory.check_marker(&id).await;
+                checked.map_err(|error| BlobStoreError::Unreachable(error.to_string()))?;
+            }
+        }
         let create = || async { BlobStore::create(&self.location) };
         self.store.get_or_try_init(create).await
     }

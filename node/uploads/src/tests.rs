@@ -1,6 +1,7 @@
 //! Uploads to a directory, with little memory and with devices that stall or are deleted.
 
 use std::cell::Cell;
+use std::path::Path;
 use std::time::Duration;
 
 use actors::id::{DeviceId, DeviceKey, TenantId};
@@ -33,7 +34,7 @@ fn store(directory: &Path, buffer_bytes: usize) -> UploadStore {
     );
     UploadStore {
         buffers,
-        ..UploadStore::at(location, settings, directory)
+        ..UploadStore::at(location, settings, watch::channel(Arc::default()).1)
     }
 }
 

@@ -45,6 +45,8 @@ pub enum DefinitionKind {
     NodeSettings,
     /// How long another stamp keeps the data of a tenant.
     StampRetention,
+    /// The marker of an object store in a directory, named by the directory's path.
+    StoreMarker,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -81,6 +83,7 @@ impl DefinitionKind {
             Self::Settings => ("settings", Level::SETTINGS, 1, 256 << 10),
             Self::NodeSettings => ("node settings", Level::SETTINGS, 1_024, 1 << 20),
             Self::StampRetention => ("stamp retention", Level::SETTINGS, 64, 4 << 10),
+            Self::StoreMarker => ("store marker", Level::PROBES, 1_000, 1 << 10),
         };
         KindProperties {
             name,
@@ -98,7 +101,7 @@ impl DefinitionKind {
     pub fn belongs_to_tenant(self) -> bool {
         use DefinitionKind::*;
         match self {
-            Restore | RootKeyUse | NodeSettings | StampRetention => false,
+            Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
             | Slo | Dashboard | Settings => true,
         }
@@ -110,7 +113,7 @@ impl DefinitionKind {
         match self {
             Route | Rule | Slo => true,
             Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model
-            | Decoder | Dashboard | Settings | NodeSettings | StampRetention => false,
+            | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker => false,
         }
     }
 
@@ -120,7 +123,7 @@ impl DefinitionKind {
         match self {
             Rule | Table | Model | Decoder | Slo | Dashboard => true,
             Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Settings
-            | NodeSettings | StampRetention => false,
+            | NodeSettings | StampRetention | StoreMarker => false,
         }
     }
 
@@ -130,7 +133,7 @@ impl DefinitionKind {
         match self {
             DeviceCa => true,
             Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | Model
-            | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention => false,
+            | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker => false,
         }
     }
 
@@ -142,7 +145,7 @@ impl DefinitionKind {
             Rule | Table | Decoder | Slo | Dashboard => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings
-            | NodeSettings | StampRetention => return Ok(()),
+            | NodeSettings | StampRetention | StoreMarker => return Ok(()),
         };
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
