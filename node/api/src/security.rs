@@ -53,6 +53,9 @@ pub struct SecuritySettingsView {
     /// Whether other nodes must use TLS.
     pub peer_tls: bool,
     pub certificates: Vec<NodeCertificateView>,
+    /// The check values of the node's root keys. The first one wraps new keys.
+    #[serde(default)]
+    pub root_keys: Vec<String>,
     /// The provider, if a KMS wraps all root keys.
     pub kms: Option<String>,
     /// Whether new backup data is encrypted; null without backups.

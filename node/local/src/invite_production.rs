@@ -11,12 +11,15 @@ use cluster::NodeAddress;
 use node_api::client::ApiClient;
 use node_auth::tls::{certificates, CertificateInfo};
 use node_command::failure::{CliError, Exit};
+use node_command::progress;
 use node_config::{NodeConfig, SeedNode};
 use toml_edit::{value, DocumentMut, Item};
 
+use crate::access::{self, ClusterAccess};
 use crate::ca::CaDirectory;
-use crate::directory::{create_private_dir, write_private};
+use crate::directory::{create_private_dir, is_production, write_private};
 use crate::environment::{self, bad_config};
+use crate::host_credentials::HostCredentials;
 use crate::invite::{create_token, TOKEN_TTL};
 use crate::{node_settings, production, rebalance};
 
@@ -63,11 +66,29 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>) -> Result<I
         return Err(failure);
     }
     crate::cluster_policy::adopt(&client, &node_dir.join("node.toml")).await?;
+    let credentials = HostCredentials::read(&node_dir)?;
+    credentials.renew_certificates(&dir.join("ca"))?;
+    // The invitation exists, and the file can still be corrected.
+    if let Err(stale) = credentials.check_root_key(Ok(&client)).await {
+        progress::warn(&format!(
+            "warning: {}: {}; replace it by the root key file of a running node",
+            stale.message, stale.cause
+        ));
+    }
     Ok(InvitedHost {
         id,
         node_dir,
         until: join_token.expires_at,
     })
+}
+
+/// A client for the URL of `target`, or else for the cluster in its directory.
+pub(crate) fn client_of(target: &ClusterAccess) -> Result<ApiClient, CliError> {
+    if target.url.is_none() && is_production(&target.dir) {
+        api_client(&target.dir, target.token.as_deref())
+    } else {
+        access::client(target)
+    }
 }
 
 /// A client for the initial members of the production cluster in `dir`.

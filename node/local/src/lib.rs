@@ -16,6 +16,7 @@ pub mod directory;
 pub mod drain;
 pub mod encryption;
 pub mod environment;
+mod host_credentials;
 pub mod http_client;
 pub mod install;
 pub mod invite;

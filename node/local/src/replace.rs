@@ -12,10 +12,11 @@ use node_api::membership::ReplaceBody;
 use node_command::failure::{CliError, Exit};
 use toml_edit::{value, DocumentMut};
 
-use crate::access::{self, ClusterAccess};
+use crate::access::ClusterAccess;
 use crate::ca::CaDirectory;
 use crate::directory::{is_production, write_private};
 use crate::environment::{self, bad_config};
+use crate::host_credentials::HostCredentials;
 use crate::invite_production::{self, move_listeners, NodeFilesTemplate};
 use crate::node_settings::read_document;
 use crate::production;
@@ -48,11 +49,12 @@ pub async fn begin(target: &ClusterAccess, id: u64, host: Option<&str>) -> Resul
             .host();
         moved_to = Some(host).filter(|host| !host.eq_ignore_ascii_case(&former));
     }
-    let client = if target.url.is_none() && is_production(dir) {
-        invite_production::api_client(dir, target.token.as_deref())?
-    } else {
-        access::client(target)?
-    };
+    let client = invite_production::client_of(target)?;
+    if host.is_some() {
+        let credentials = HostCredentials::read(&node_dir)?;
+        credentials.check_root_key(Ok(&client)).await?;
+        credentials.renew_certificates(&dir.join("ca"))?;
+    }
     let body = ReplaceBody {
         host: host.map(str::to_owned),
     };

@@ -64,6 +64,7 @@ fn settings(start: &NodeConfig, current: &NodeConfig, is_storage_encrypted: bool
         .keyring
         .as_ref()
         .is_some_and(|it| it.kms_wrapped_count() == it.ids().len());
+    let root_keys = start.security.keyring.iter().flat_map(|keyring| keyring.ids());
     SecuritySettingsView {
         cluster_id: start.cluster.id.clone(),
         commit: node_base::version::commit().map(str::to_owned),
@@ -77,6 +78,7 @@ fn settings(start: &NodeConfig, current: &NodeConfig, is_storage_encrypted: bool
             .as_ref()
             .is_some_and(|peers| peers.mode == cluster::transport::tls::PeerMode::Require),
         certificates: certificates.collect(),
+        root_keys: root_keys.map(|id| id.to_string()).collect(),
         kms: current
             .security
             .kms

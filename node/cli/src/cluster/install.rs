@@ -7,7 +7,7 @@ use clap::Args;
 use node_local::install::{install, InstallPlan};
 use serde_json::json;
 
-use super::DirArg;
+use crate::device::ClusterTarget;
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
 use crate::value_parsers;
@@ -30,12 +30,12 @@ pub struct ClusterInstallArgs {
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = actors::wire::duration::parse)]
     wait: Duration,
     #[command(flatten)]
-    dir: DirArg,
+    target: ClusterTarget,
 }
 
 pub async fn run(args: &ClusterInstallArgs, output: OutputMode) -> Result<(), CliError> {
     let plan = InstallPlan {
-        dir: &args.dir.dir,
+        target: &args.target,
         hosts: &args.hosts,
         package: args.package.as_deref(),
         ssh_user: args.ssh_user.as_deref(),

@@ -44,7 +44,7 @@ pub async fn run(args: &ReplaceArgs, output: OutputMode) -> Result<(), CliError>
     let pending = replace::begin(target, args.id, args.host.as_deref()).await?;
     if args.package.is_some() {
         let plan = InstallPlan {
-            dir: &target.dir,
+            target,
             hosts: args.host.as_slice(),
             package: args.package.as_deref(),
             ssh_user: args.ssh_user.as_deref(),

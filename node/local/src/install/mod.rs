@@ -14,13 +14,16 @@ use node_command::progress;
 
 use self::node_files::{ConfiguredHost, NodeFiles};
 use self::ssh::HostStep;
+use crate::access::ClusterAccess;
 use crate::directory::{is_production, write_private};
+use crate::host_credentials::HostCredentials;
+use crate::invite_production::client_of;
 use crate::production::HOST_FILE;
 
 pub struct InstallPlan<'a> {
-    /// The directory that `cluster init --production` wrote.
-    pub dir: &'a Path,
-    /// Empty selects every host in `dir`.
+    /// Its directory is the one that `cluster init --production` wrote.
+    pub target: &'a ClusterAccess,
+    /// Empty selects every host in the directory.
     pub hosts: &'a [String],
     /// The `.deb` for new hosts.
     pub package: Option<&'a Path>,
@@ -46,8 +49,9 @@ struct HostInventory {
 /// # Errors
 /// Completed steps are not undone, and a second call continues after them.
 pub async fn install(plan: &InstallPlan<'_>) -> Result<Vec<InstalledHost>, CliError> {
-    if !is_production(plan.dir) {
-        let message = format!("{} does not contain a production cluster", plan.dir.display());
+    let dir = &plan.target.dir;
+    if !is_production(dir) {
+        let message = format!("{} does not contain a production cluster", dir.display());
         return Err(CliError::new(Exit::BadInput, message)
             .advise("pass the directory that `holdfast cluster init --production` wrote with --dir"));
     }
@@ -55,10 +59,11 @@ pub async fn install(plan: &InstallPlan<'_>) -> Result<Vec<InstalledHost>, CliEr
         |file: &Path| std::fs::read(file).map_err(|e| CliError::disk(format!("cannot read {}", file.display()), &e));
     let package = plan.package.map(read).transpose()?;
     let mut nodes = Vec::new();
-    for node in NodeFiles::select(plan.dir, plan.hosts)? {
+    for node in NodeFiles::select(dir, plan.hosts)? {
         let found = inspect(plan, &node).await?;
         nodes.push((node, found));
     }
+    check_credentials(plan, &nodes).await?;
     for (node, found) in &nodes {
         let host = &node.location.host;
         if let Some(package) = package.as_ref().filter(|_| !found.has_binary || found.config.is_none()) {
@@ -77,7 +82,7 @@ pub async fn install(plan: &InstallPlan<'_>) -> Result<Vec<InstalledHost>, CliEr
             progress::warn(&format!(
                 "note: the cluster of {} has run before, so hosts without data wait for a restore; \
                  see docs/repair.md#host-file",
-                plan.dir.display()
+                dir.display()
             ));
         }
         start(plan, &nodes).await?;
@@ -121,6 +126,19 @@ async fn inspect(plan: &InstallPlan<'_>, node: &NodeFiles) -> Result<HostInvento
     Ok(HostInventory { has_binary, config })
 }
 
+/// Covers the hosts that will get files.
+async fn check_credentials(plan: &InstallPlan<'_>, nodes: &[(NodeFiles, HostInventory)]) -> Result<(), CliError> {
+    let may_be_running = !plan.hosts.is_empty() || nodes.iter().any(|(_, found)| found.config.is_some());
+    for (node, _) in nodes.iter().filter(|(_, found)| found.config.is_none()) {
+        let credentials = HostCredentials::read(&node.dir)?;
+        if may_be_running {
+            credentials.check_root_key(client_of(plan.target).as_ref()).await?;
+        }
+        credentials.renew_certificates(&plan.target.dir.join("ca"))?;
+    }
+    Ok(())
+}
+
 async fn start(plan: &InstallPlan<'_>, nodes: &[(NodeFiles, HostInventory)]) -> Result<(), CliError> {
     for (node, _) in nodes {
         ssh::run(&node.location.host, plan.ssh_user, HostStep::Start).await?;
@@ -133,7 +151,7 @@ async fn start(plan: &InstallPlan<'_>, nodes: &[(NodeFiles, HostInventory)]) -> 
         let wait = plan.wait.saturating_sub(started.elapsed());
         ssh::run(host, plan.ssh_user, HostStep::Await { url, wait }).await?;
     }
-    mark_formed(plan.dir)
+    mark_formed(&plan.target.dir)
 }
 
 /// Gives the files of every host an empty host file, so that machines that are installed later never bootstrap.
