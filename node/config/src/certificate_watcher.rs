@@ -17,12 +17,15 @@ use rustls::pki_types::UnixTime;
 use tracing::info;
 
 use crate::control::Control;
+use crate::peer_renewal::{self, is_same, PeerHandshakes};
 use crate::tls::read_roots;
-use crate::{schema, NodeConfig};
+use crate::{schema, NodeConfig, PeerSection};
 
 pub struct CertificateWatcher {
     node: NodeId,
     watched: BTreeMap<CertificateFiles, WatchState>,
+    /// The last identity that the peers have accepted. A reload makes no handshakes, so the watcher corrects it.
+    verified_peers: Option<PeerSection>,
 }
 
 /// The device, inode, size and change time.
@@ -59,27 +62,32 @@ enum CertificateFiles {
 }
 
 impl CertificateWatcher {
-    pub fn new(node: NodeId) -> Self {
+    pub fn new(node: NodeId, control: &Control) -> Self {
         for result in ["loaded", "failed"] {
             metrics::counter!(names::CERTIFICATE_RELOADS, "result" => result).increment(0);
         }
         Self {
             node,
             watched: BTreeMap::new(),
+            verified_peers: control.current().tls.peers,
         }
     }
 
-    /// Blocks on the file system.
-    pub fn poll(&mut self, control: &Control) {
+    /// Blocks on the file system and on `handshakes`.
+    pub fn poll(&mut self, control: &Control, handshakes: PeerHandshakes<'_>) {
         let mut configured = BTreeSet::new();
         control.renew(|config| {
             configured = CertificateFiles::of(config);
             false
         });
         // Outside the lock of the configuration, because the file system may hang.
-        let due = self.find_due(configured);
-        if !due.is_empty() {
-            control.renew(|config| self.load(&due, config));
+        for files in self.find_due(configured) {
+            let result = files.load(control, (self.node, &mut self.verified_peers), handshakes);
+            let state = self.watched.entry(files).or_default();
+            if result.is_err() && state.error.is_none() {
+                metrics::counter!(names::CERTIFICATE_RELOADS, "result" => "failed").increment(1);
+            }
+            (state.is_loaded, state.error) = (result.is_ok(), result.err());
         }
     }
 
@@ -104,29 +112,6 @@ impl CertificateWatcher {
             !has_changed && !state.is_loaded
         });
         configured
-    }
-
-    /// Returns whether `config` changed.
-    fn load(&mut self, due: &BTreeSet<CertificateFiles>, config: &mut NodeConfig) -> bool {
-        let mut has_changed = false;
-        // A reload may have selected other files in the meantime.
-        for files in due.intersection(&CertificateFiles::of(config)) {
-            let state = self.watched.entry(files.clone()).or_default();
-            let result = files.load(config, self.node);
-            match &result {
-                Ok(true) => {
-                    has_changed = true;
-                    info!(files = ?files.paths(), "loaded renewed certificate files");
-                    metrics::counter!(names::CERTIFICATE_RELOADS, "result" => "loaded").increment(1);
-                }
-                Err(_) if state.error.is_none() => {
-                    metrics::counter!(names::CERTIFICATE_RELOADS, "result" => "failed").increment(1);
-                }
-                _ => {}
-            }
-            (state.is_loaded, state.error) = (result.is_ok(), result.err());
-        }
-        has_changed
     }
 
     /// The reasons why files are not loaded.
@@ -188,17 +173,34 @@ impl CertificateFiles {
         }
     }
 
-    /// Returns whether `config` changed. After an error it has not.
-    fn load(&self, config: &mut NodeConfig, node: NodeId) -> Result<bool, String> {
+    /// Reads the files outside the lock of the configuration.
+    fn load(
+        &self,
+        control: &Control,
+        (node, verified): (NodeId, &mut Option<PeerSection>),
+        handshakes: PeerHandshakes<'_>,
+    ) -> Result<(), String> {
+        let apply = |change: &dyn Fn(&mut NodeConfig) -> bool| {
+            control.renew(|config| {
+                // A reload may have selected other files in the meantime.
+                let has_changed = Self::of(config).contains(self) && change(config);
+                if has_changed {
+                    info!(files = ?self.paths(), "loaded renewed certificate files");
+                    metrics::counter!(names::CERTIFICATE_RELOADS, "result" => "loaded").increment(1);
+                }
+                has_changed
+            });
+        };
         match self {
             Self::Listeners { certificate, key } => {
-                let Some(current) = &mut config.tls.identity else {
-                    return Ok(false);
+                let Some(current) = control.current().tls.identity else {
+                    return Ok(());
                 };
                 let new = load_successor(&current.facts, (certificate, key))?;
-                let has_changed = new.key.cert != current.key.cert;
-                *current = new;
-                Ok(has_changed)
+                apply(&|config| {
+                    let previous = config.tls.identity.replace(new.clone());
+                    previous.is_some_and(|it| it.key.cert != new.key.cert)
+                });
             }
             Self::Peers {
                 certificate,
@@ -206,38 +208,53 @@ impl CertificateFiles {
                 ca,
                 is_shared,
             } => {
-                let Some(current) = &mut config.tls.peers else {
-                    return Ok(false);
+                let Some(current) = verified else {
+                    return Ok(());
                 };
                 let new = load_successor(&current.facts, (certificate, key))?;
                 let identity = PeerIdentity {
                     key: new.key.clone(),
                     roots: read_roots(ca)?,
                 };
-                let (file, now) = (certificate.display(), UnixTime::now());
-                PeerTls::new(&config.cluster.id, node, identity.clone(), current.mode)
-                    .map_err(|error| format!("{file}: {error}"))?;
-                if let (Ok(()), Err(error)) = (current.identity.verify(now), identity.verify(now)) {
-                    return Err(format!(
-                        "peers that trust {} would reject {file}: {error}",
-                        ca.display()
-                    ));
+                PeerTls::new(&control.start().cluster.id, node, identity.clone(), current.mode)
+                    .map_err(|error| format!("{}: {error}", certificate.display()))?;
+                let step = peer_renewal::next_step(&current.identity, identity, handshakes);
+                let uses_new_certificate = step.identity.key.cert == new.key.cert;
+                current.identity = step.identity;
+                if uses_new_certificate {
+                    current.facts = new.facts.clone();
                 }
-                let has_changed =
-                    identity.key.cert != current.identity.key.cert || identity.roots != current.identity.roots;
-                (current.identity, current.facts) = (identity, new.facts.clone());
-                if *is_shared {
-                    config.tls.identity = Some(new);
+                apply(&|config| {
+                    if *is_shared && uses_new_certificate {
+                        config.tls.identity = Some(new.clone());
+                    }
+                    let Some(peers) = &mut config.tls.peers else {
+                        return false;
+                    };
+                    peers.facts = current.facts.clone();
+                    !is_same(
+                        &std::mem::replace(&mut peers.identity, current.identity.clone()),
+                        &current.identity,
+                    )
+                });
+                if let Some(obstacle) = step.obstacle {
+                    return Err(format!("{}, {}: {obstacle}", certificate.display(), ca.display()));
                 }
-                Ok(has_changed)
             }
-            Self::DeviceCa(ca) => Ok(replace(&mut config.tls.device_roots, read_roots(ca)?)),
+            Self::DeviceCa(ca) => {
+                let roots = read_roots(ca)?;
+                apply(&|config| replace(&mut config.tls.device_roots, roots.clone()));
+            }
             Self::DestinationCa { name, ca } => {
-                let (roots, destination) = (Some(read_roots(ca)?), config.destinations.get_mut(name));
-                Ok(destination.is_some_and(|it| it.roots != roots && replace(&mut Arc::make_mut(it).roots, roots)))
+                let roots = Some(read_roots(ca)?);
+                apply(&|config| {
+                    let changed = config.destinations.get_mut(name).filter(|it| it.roots != roots);
+                    changed.is_some_and(|it| replace(&mut Arc::make_mut(it).roots, roots.clone()))
+                });
             }
-            Self::ServiceCa(ca) => node_auth::https::ca_file::load(ca).map(|_| false),
+            Self::ServiceCa(ca) => return node_auth::https::ca_file::load(ca).map(drop),
         }
+        Ok(())
     }
 }
 

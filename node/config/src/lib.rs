@@ -26,6 +26,7 @@ mod members;
 mod messages;
 mod object_store;
 pub mod oidc;
+mod peer_renewal;
 mod proxy;
 mod reader;
 mod schema;

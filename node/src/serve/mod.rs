@@ -22,6 +22,7 @@ mod listeners;
 mod machine;
 mod misplaced_data;
 mod notify;
+mod peer_handshakes;
 mod reload;
 mod restart;
 mod restore_drill;

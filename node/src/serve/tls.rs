@@ -13,9 +13,10 @@ use node_auth::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use node_base::observe::metrics::names;
 use node_config::certificate_watcher::CertificateWatcher;
 use node_config::control::Control;
+use tokio::runtime::Handle;
 use tracing::{info, warn};
 
-use super::ServeError;
+use super::{peer_handshakes, ServeError};
 
 /// Update interval of the expiry gauge.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -98,11 +99,14 @@ pub fn watch_files(control: &Arc<Control>, cluster: &Cluster) {
         "the certificate file watcher",
         control.clone(),
         |cluster, control| async move {
-            let mut watcher = CertificateWatcher::new(cluster.gateway().node);
+            let mut watcher = CertificateWatcher::new(cluster.gateway().node, &control);
             loop {
-                let control = control.clone();
+                let (control, node, runtime) = (control.clone(), cluster.clone(), Handle::current());
                 let poll = actix_rt::task::spawn_blocking(move || {
-                    watcher.poll(&control);
+                    let cluster_id = &control.start().cluster.id;
+                    watcher.poll(&control, &|identity| {
+                        runtime.block_on(peer_handshakes::failures(&node, cluster_id, identity))
+                    });
                     watcher
                 });
                 watcher = match poll.await.map_err(tokio::task::JoinError::try_into_panic) {
