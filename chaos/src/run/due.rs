@@ -59,8 +59,14 @@ impl DueMessages {
 
     /// The fraction that was acknowledged in time; `None` without data.
     pub fn availability(&self) -> Option<f64> {
+        let (served, due) = self.served_of_due();
+        (due > 0).then(|| served as f64 / due as f64)
+    }
+
+    /// The numerator and the denominator of [`Self::availability`].
+    pub fn served_of_due(&self) -> (u64, u64) {
         let due = self.acked.len() + self.failed + self.waiting.older_than(SERVED_US);
-        (due > 0).then(|| self.acked.count_between(0, SERVED_US) as f64 / due as f64)
+        (self.acked.count_between(0, SERVED_US), due)
     }
 
     /// The longest wait in µs, like [`Self::p99_us`].

@@ -8,7 +8,7 @@ use simulator::report::SimulatorReport;
 
 use super::due::{describe_max, describe_p99, DueMessages};
 use super::runner::DrillRunner;
-use crate::check::{DrillEvidence, InvariantResult, InvariantViolation};
+use crate::check::{DrillEvidence, InvariantResult, InvariantViolation, SERVED_US};
 use crate::drill::model::Hypothesis;
 
 /// The names of a hypothesis and of its phase.
@@ -118,10 +118,15 @@ pub fn evaluate(
 /// For each threshold, whether it is met and a description; `None` if there is no data.
 fn compare(hypothesis: &Hypothesis, measured: &PhaseMeasurement) -> Vec<Option<(bool, String)>> {
     let availability = hypothesis.availability_min.map(|min| {
-        let actual = measured.due.availability()?;
+        let (actual, (served, due)) = (measured.due.availability()?, measured.due.served_of_due());
         Some((
             actual >= min,
-            format!("availability {:.2} %, minimum {:.2} %", actual * 100.0, min * 100.0),
+            format!(
+                "availability {:.2} % ({served} of {due} messages acknowledged within {} s), minimum {:.2} %",
+                actual * 100.0,
+                SERVED_US / 1_000_000,
+                min * 100.0
+            ),
         ))
     });
     let latency = hypothesis.latency_p99_max.map(|max| {
