@@ -1,22 +1,25 @@
-//! Checks the certificates and the root key in a `node-N` directory before a new machine gets them. The directory may
+//! Checks the certificates and the secrets in a `node-N` directory before a new machine gets them. The directory may
 //! be a year older than the files of the running nodes.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use cluster::transport::tls::node_of;
-use node_api::client::ApiClient;
 use node_api::security::NodeSecurityView;
 use node_auth::tls::ca::CertificateSubject;
 use node_auth::tls::{certificates, CertificateInfo};
 use node_command::failure::{CliError, Exit};
 use node_command::progress;
 use rustls::pki_types::CertificateDer;
+use tokio::time::timeout;
 use toml_edit::DocumentMut;
 
+use crate::access::ClusterAccess;
 use crate::ca::{CaDirectory, DAY, NODE_DAYS};
 use crate::directory::write_private;
+use crate::invite_production::client_of;
 use crate::node_settings::read_document;
+use crate::production::read_text;
 use crate::root_key::read_keyring;
 
 /// A certificate with fewer days left is renewed.
@@ -37,13 +40,37 @@ impl HostCredentials {
         })
     }
 
-    /// Compares the root keys with those of the running nodes. Only warns if the cluster does not respond.
-    pub async fn check_root_key(&self, client: Result<&ApiClient, &CliError>) -> Result<(), CliError> {
+    /// Fails if a node with these files would bring back a secret that the cluster has retired. Only warns if the
+    /// cluster does not respond.
+    pub async fn check_secrets(&self, target: &ClusterAccess) -> Result<(), CliError> {
+        self.check_root_key(target).await?;
+        let Some(file) = self.file("security", "operator_token_file") else {
+            return Ok(());
+        };
+        let with_own_token = ClusterAccess {
+            token: Some(read_text(&file)?),
+            ..target.clone()
+        };
+        let Ok(client) = client_of(&with_own_token) else {
+            return Ok(());
+        };
+        match timeout(CLUSTER_TIMEOUT, client.get_session()).await {
+            Ok(Err(error)) if error.status() == Some(401) => Err(CliError::new(
+                Exit::BadInput,
+                format!("{} is out of date", file.display()),
+            )
+            .because("the cluster rejects this operator token, which the new node would accept again")
+            .advise("replace it by the token file of a running node, or remove security.operator_token_file")),
+            _ => Ok(()),
+        }
+    }
+
+    async fn check_root_key(&self, target: &ClusterAccess) -> Result<(), CliError> {
         let Some(file) = self.file("security", "root_key_file") else {
             return Ok(());
         };
         let own: Vec<String> = read_keyring(&file)?.ids().iter().map(ToString::to_string).collect();
-        let running = match self.running_root_keys(client).await {
+        let running = match self.running_root_keys(target).await {
             Ok(running) => running,
             Err(cause) => {
                 let file = file.display();
@@ -57,7 +84,7 @@ impl HostCredentials {
             return Err(
                 CliError::new(Exit::BadInput, format!("{} is out of date", file.display()))
                     .because(cause)
-                    .advise("replace it by the root key file of a running node, and run the command again"),
+                    .advise("replace it by the root key file of a running node"),
             );
         }
         if let Some(id) = running.iter().flatten().find(|id| !own.contains(id)) {
@@ -132,9 +159,9 @@ impl HostCredentials {
     }
 
     /// The root keys of each node that responds, in the order of its file.
-    async fn running_root_keys(&self, client: Result<&ApiClient, &CliError>) -> Result<Vec<Vec<String>>, String> {
-        let request = client.map_err(|error| error.message.clone())?.cluster_security();
-        let response = tokio::time::timeout(CLUSTER_TIMEOUT, request).await;
+    async fn running_root_keys(&self, target: &ClusterAccess) -> Result<Vec<Vec<String>>, String> {
+        let client = client_of(target).map_err(|error| error.message)?;
+        let response = timeout(CLUSTER_TIMEOUT, client.cluster_security()).await;
         let response = response.map_err(|_| "the cluster did not respond".to_owned())?;
         let nodes = response.map_err(|error| CliError::from(error).message)?.body.nodes;
         let keys = |node: NodeSecurityView| match node.settings.root_keys {

@@ -68,11 +68,16 @@ pub async fn invite(dir: &Path, host: &str, api_token: Option<&str>) -> Result<I
     crate::cluster_policy::adopt(&client, &node_dir.join("node.toml")).await?;
     let credentials = HostCredentials::read(&node_dir)?;
     credentials.renew_certificates(&dir.join("ca"))?;
+    let target = ClusterAccess {
+        dir: dir.to_owned(),
+        token: api_token.map(str::to_owned),
+        ..ClusterAccess::default()
+    };
     // The invitation exists, and the file can still be corrected.
-    if let Err(stale) = credentials.check_root_key(Ok(&client)).await {
+    if let Err(stale) = credentials.check_secrets(&target).await {
         progress::warn(&format!(
-            "warning: {}: {}; replace it by the root key file of a running node",
-            stale.message, stale.cause
+            "warning: {}: {}; {}",
+            stale.message, stale.cause, stale.advice
         ));
     }
     Ok(InvitedHost {

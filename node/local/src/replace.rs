@@ -52,7 +52,7 @@ pub async fn begin(target: &ClusterAccess, id: u64, host: Option<&str>) -> Resul
     let client = invite_production::client_of(target)?;
     if host.is_some() {
         let credentials = HostCredentials::read(&node_dir)?;
-        credentials.check_root_key(Ok(&client)).await?;
+        credentials.check_secrets(target).await?;
         credentials.renew_certificates(&dir.join("ca"))?;
     }
     let body = ReplaceBody {

@@ -17,7 +17,6 @@ use self::ssh::HostStep;
 use crate::access::ClusterAccess;
 use crate::directory::{is_production, write_private};
 use crate::host_credentials::HostCredentials;
-use crate::invite_production::client_of;
 use crate::production::HOST_FILE;
 
 pub struct InstallPlan<'a> {
@@ -132,7 +131,7 @@ async fn check_credentials(plan: &InstallPlan<'_>, nodes: &[(NodeFiles, HostInve
     for (node, _) in nodes.iter().filter(|(_, found)| found.config.is_none()) {
         let credentials = HostCredentials::read(&node.dir)?;
         if may_be_running {
-            credentials.check_root_key(client_of(plan.target).as_ref()).await?;
+            credentials.check_secrets(plan.target).await?;
         }
         credentials.renew_certificates(&plan.target.dir.join("ca"))?;
     }
