@@ -28,7 +28,12 @@ pub async fn controls(facts: &ComplianceFacts, args: &ComplianceArgs) -> [Contro
         ControlResult::new(
             "backup-encryption",
             "All backup data is encrypted.",
-            all_of([new_backups, backup_locations(facts), stored_backups(args).await]),
+            all_of([
+                new_backups,
+                backup_locations(facts),
+                facts.backup_mounts(),
+                stored_backups(args).await,
+            ]),
         ),
         ControlResult::new(
             "object-store-encryption",

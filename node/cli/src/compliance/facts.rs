@@ -4,7 +4,7 @@ use actors::time::Timestamp;
 use node_api::audit::{ChainParams, ChainView, ChainsParams};
 use node_api::client::ApiClient;
 use node_api::cluster::ClusterView;
-use node_api::dependencies::DependencyList;
+use node_api::dependencies::{DependencyKind, DependencyList};
 use node_api::security::{ClusterSecurityView, NodeSecurityView};
 
 use super::finding::{about, or_unknown, unknown, ControlEvidence, EvidenceResult};
@@ -30,6 +30,15 @@ impl ComplianceFacts {
             security: async { Ok(api.cluster_security().await?.body) }.await,
             chains: chains(api).await,
         }
+    }
+
+    /// What was read from the backup store is evidence only if that is the directory which holds the backups.
+    pub fn backup_mounts(&self) -> EvidenceResult {
+        let probes = self.dependencies.iter().flat_map(|list| &list.items);
+        let unmounted = probes.filter(|it| it.dependency == DependencyKind::Backup && it.marker_missing);
+        Ok(unmounted
+            .map(|it| unknown(format!("node {}: {}", it.node, it.detail)))
+            .collect())
     }
 
     /// Has evidence about every member, including those that did not respond.

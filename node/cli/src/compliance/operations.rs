@@ -32,7 +32,7 @@ pub async fn controls(client: &ApiClient, facts: &ComplianceFacts, args: &Compli
         ControlResult::new(
             "restore-drill",
             recent("restore"),
-            restore_drill(client, args.since).await,
+            all_of([restore_drill(client, args.since).await, facts.backup_mounts()]),
         ),
         ControlResult::new(
             "failover-drill",
