@@ -13,7 +13,6 @@ use node_auth::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use node_base::observe::metrics::names;
 use node_config::certificate_watcher::CertificateWatcher;
 use node_config::control::Control;
-use tokio::runtime::Handle;
 use tracing::{info, warn};
 
 use super::{peer_handshakes, ServeError};
@@ -101,11 +100,11 @@ pub fn watch_files(control: &Arc<Control>, cluster: &Cluster) {
         |cluster, control| async move {
             let mut watcher = CertificateWatcher::new(cluster.gateway().node, &control);
             loop {
-                let (control, node, runtime) = (control.clone(), cluster.clone(), Handle::current());
+                let (control, node) = (control.clone(), cluster.clone());
                 let poll = actix_rt::task::spawn_blocking(move || {
                     let cluster_id = &control.start().cluster.id;
                     watcher.poll(&control, &|identity| {
-                        runtime.block_on(peer_handshakes::failures(&node, cluster_id, identity))
+                        peer_handshakes::failures(&node, cluster_id, identity)
                     });
                     watcher
                 });
