@@ -91,7 +91,7 @@ pub(crate) enum LinkRequest {
     Listeners,
     /// Returns the active `Level`. A version that supports only level 2 answers with an error.
     FeatureLevel,
-    /// Returns the `StampLimits` of each shared tenant, or an error below level 3.
+    /// Returns a `RetentionReport`, or an error below level 3.
     Retention,
 }
 

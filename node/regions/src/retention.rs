@@ -24,6 +24,13 @@ const TENANT_LIMITS_MAX: [(&str, u64); 2] = [
 /// By key of the configuration. Durations are in milliseconds, and `u64::MAX` means no limit.
 pub type StampLimits = BTreeMap<String, u64>;
 
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RetentionReport {
+    /// Also applies to a tenant whose standby does not exist yet.
+    cluster: StampLimits,
+    tenants: BTreeMap<TenantId, StampLimits>,
+}
+
 /// What another stamp keeps of a tenant that has no values of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StampRetention {
@@ -79,7 +86,7 @@ impl StampService {
     }
 
     /// Includes what former stamps of each tenant kept, but not the caller's own limits, which it could then never lower.
-    pub(crate) async fn retention_for(&self, caller: &str) -> Result<BTreeMap<TenantId, StampLimits>> {
+    pub(crate) async fn retention_for(&self, caller: &str) -> Result<RetentionReport> {
         let (own, stamps) = (self.agreed_limits().await?, self.stamps());
         let definitions = self.cluster.definitions().borrow().clone();
         let of_tenant = |tenant: TenantId| {
@@ -94,7 +101,8 @@ impl StampService {
             }
             (tenant, limits)
         };
-        Ok(stamps.shared_with(caller).map(|(id, _)| of_tenant(id)).collect())
+        let tenants = stamps.shared_with(caller).map(|(id, _)| of_tenant(id)).collect();
+        Ok(RetentionReport { cluster: own, tenants })
     }
 
     /// Fails while the limits of this node may be shorter than those of the cluster.
@@ -134,8 +142,7 @@ impl StampService {
         if shared.is_empty() || self.cluster.level() < Level::SETTINGS {
             return;
         }
-        let reported = self.call_peer::<BTreeMap<TenantId, StampLimits>>(peer, LinkRequest::Retention);
-        let reported = reported.await;
+        let reported = self.call_peer::<RetentionReport>(peer, LinkRequest::Retention).await;
         for (tenant, replication) in shared {
             let Some(name) = StampRetention::current_name(&self.stamps(), tenant) else {
                 continue;
@@ -143,16 +150,14 @@ impl StampService {
             let definitions = self.cluster.definitions().borrow().clone();
             let stored = definitions.find::<StampRetention>(tenant, &name);
             let stored = stored.and_then(|it| it.read().ok());
-            let record = match reported.as_ref().map(|all| all.get(&tenant)) {
-                Ok(Some(limits)) => StampRetention {
+            let record = match &reported {
+                Ok(report) => StampRetention {
                     stamp: peer.to_owned(),
                     is_known: true,
-                    limits: limits.clone(),
+                    limits: report.tenants.get(&tenant).unwrap_or(&report.cluster).clone(),
                 },
-                // The standby does not exist yet.
-                Ok(None) if replication.phase.is_source() => continue,
-                _ if stored.as_ref().is_some_and(|it| !it.limits.is_empty()) => continue,
-                _ => StampRetention::unknown(peer, replication.epoch > 0 || !replication.phase.is_source()),
+                Err(_) if stored.as_ref().is_some_and(|it| !it.limits.is_empty()) => continue,
+                Err(_) => StampRetention::unknown(peer, replication.epoch > 0 || !replication.phase.is_source()),
             };
             if stored.as_ref() == Some(&record) {
                 continue;

@@ -80,7 +80,10 @@ impl SettingsSnapshot {
             let reasons: Vec<_> = problems.iter().map(|it| format!("{}: {}", it.key, it.reason)).collect();
             return Err(SettingsRefusal::Invalid(reasons.join("; ")));
         }
-        let [before, after] = both.map(|values| self.resolve(&values));
+        let [mut before, after] = both.map(|values| self.resolve(&values));
+        if owner == CLUSTER {
+            self.extend_by_former_stamps(&mut before);
+        }
         let mut changed = keys::SHARED.iter().filter(|key| is_changed(key.name));
         let changes = changed.clone().map(|key| SettingChangeView {
             key: key.name.to_owned(),

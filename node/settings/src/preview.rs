@@ -12,7 +12,6 @@ use futures::future::{join_all, LocalBoxFuture};
 use futures::{stream, StreamExt as _};
 use node_api::settings::SettingDeletion;
 use node_backup::BackupService;
-use node_config::keys::{self, KeyScope};
 use node_regions::StampService;
 use tokio::time::Instant;
 
@@ -46,7 +45,8 @@ impl ExcessCount {
 }
 
 impl DeletionPreview<'_> {
-    /// Empty only if it is certain that nothing is deleted.
+    /// Empty only if it is certain that nothing is deleted. The longer retention of another stamp does not count,
+    /// because that stamp may be lowering it at the same time.
     pub fn deletions(&self) -> LocalBoxFuture<'_, Vec<SettingDeletion>> {
         let all = join_all(self.plan.shortened().map(|(key, limit)| self.deletion(key, limit)));
         Box::pin(async { all.await.into_iter().flatten().collect() })
@@ -54,27 +54,27 @@ impl DeletionPreview<'_> {
 
     async fn deletion(&self, key: &str, limit: u64) -> Option<SettingDeletion> {
         use ExcessMeasure::*;
-        let by_count = async |measure: fn(u64) -> ExcessMeasure, when| (self.total(key, limit, &measure).await, when);
+        let by_count = async |measure, when| (self.total(key, measure).await, when);
         let (unit, (found, when)) = match key {
             "retention.telemetry_age" => ("telemetry messages", self.by_age(key, limit, TelemetryBefore).await),
             "retention.telemetry_count" => (
                 "telemetry messages",
-                by_count(TelemetryBeyond, " as their devices send").await,
+                by_count(TelemetryBeyond(limit), " as their devices send").await,
             ),
             "retention.telemetry_bytes" => (
                 "bytes of telemetry",
                 (self.node_excess(key, limit).await, " on the fullest node (estimated)"),
             ),
             "retention.audit_age" => ("audit records", self.by_age(key, limit, AuditBefore).await),
-            "retention.audit_records" => ("audit records", by_count(AuditBeyond, "").await),
+            "retention.audit_records" => ("audit records", by_count(AuditBeyond(limit), "").await),
             "feed.retention" => ("feed records", self.by_age(key, limit, FeedBefore).await),
-            "feed.retention_bytes" => ("bytes of feed records", by_count(FeedBytesBeyond, "").await),
-            "messages.dead_letters_max" => ("dead letters", by_count(DeadLettersBeyond, "").await),
-            "messages.feedback_max" => ("feedback records", by_count(FeedbackBeyond, "").await),
+            "feed.retention_bytes" => ("bytes of feed records", by_count(FeedBytesBeyond(limit), "").await),
+            "messages.dead_letters_max" => ("dead letters", by_count(DeadLettersBeyond(limit), "").await),
+            "messages.feedback_max" => ("feedback records", by_count(FeedbackBeyond(limit), "").await),
             "backup.retention" => ("backup objects", (self.backup_objects(limit).await?, "")),
             "messages.deliveries_max" => (
                 "queued messages",
-                by_count(DeliveriesFrom, " at their next delivery attempt").await,
+                by_count(DeliveriesFrom(limit), " at their next delivery attempt").await,
             ),
             "replication.backlog_bytes" => {
                 let (count, is_partial) = self.stamps.backlog_beyond(limit).await;
@@ -108,15 +108,15 @@ impl DeletionPreview<'_> {
         age_ms: u64,
         measure: fn(Timestamp) -> ExcessMeasure,
     ) -> (ExcessCount, &'static str) {
-        let now = self.cluster.clock().now();
-        let expired = self
-            .total(key, age_ms, &|age_ms| measure(now.minus_millis(age_ms)))
-            .await;
+        let cutoff = self.cluster.clock().now().minus_millis(age_ms);
+        let expired = self.total(key, measure(cutoff)).await;
         if expired != ExcessCount::default() {
             return (expired, "");
         }
-        let soon = |age_ms| measure(now.plus_millis(SOON_MS).minus_millis(age_ms));
-        (self.total(key, age_ms, &soon).await, " within an hour")
+        (
+            self.total(key, measure(cutoff.plus_millis(SOON_MS))).await,
+            " within an hour",
+        )
     }
 
     async fn backup_objects(&self, age_ms: u64) -> Option<ExcessCount> {
@@ -134,9 +134,10 @@ impl DeletionPreview<'_> {
     }
 
     async fn node_excess(&self, key: &str, bytes_max: u64) -> ExcessCount {
-        let tenants = self.affected_tenants(key, bytes_max).into_values().flatten().collect();
-        let shards = self.by_shard(tenants, ExcessMeasure::TelemetryBytes).await;
-        let catalog = self.cluster.catalog();
+        let (shards, catalog) = (
+            self.by_shard(key, ExcessMeasure::TelemetryBytes).await,
+            self.cluster.catalog(),
+        );
         let mut nodes = BTreeMap::<NodeId, u64>::new();
         for (shard, found) in &shards {
             for node in catalog.placement(*shard).iter().flat_map(|it| &it.holders) {
@@ -149,21 +150,18 @@ impl DeletionPreview<'_> {
         }
     }
 
-    async fn total(&self, key: &str, limit: u64, measure: &dyn Fn(u64) -> ExcessMeasure) -> ExcessCount {
-        let mut total = ExcessCount::default();
-        for (limit, tenants) in self.affected_tenants(key, limit) {
-            for found in self.by_shard(tenants, measure(limit)).await.into_values() {
-                total.count += found.count;
-                total.is_partial |= found.is_partial;
-            }
+    async fn total(&self, key: &str, measure: ExcessMeasure) -> ExcessCount {
+        let shards = self.by_shard(key, measure).await;
+        ExcessCount {
+            count: shards.values().map(|found| found.count).sum(),
+            is_partial: shards.values().any(|found| found.is_partial),
         }
-        total
     }
 
-    async fn by_shard(&self, tenants: BTreeSet<TenantId>, measure: ExcessMeasure) -> BTreeMap<ShardId, ExcessCount> {
+    async fn by_shard(&self, key: &str, measure: ExcessMeasure) -> BTreeMap<ShardId, ExcessCount> {
         let query = &ExcessQuery {
             measure,
-            tenants,
+            tenants: self.affected_tenants(key),
             from: None,
         };
         let shards = stream::iter(self.cluster.shard_map().shards_and_catalog());
@@ -193,24 +191,17 @@ impl DeletionPreview<'_> {
         found
     }
 
-    /// The tenants whose retention becomes shorter, by their new limit. That of another stamp can exceed `limit`.
-    fn affected_tenants(&self, key: &str, limit: u64) -> BTreeMap<u64, BTreeSet<TenantId>> {
-        let mut affected = BTreeMap::from([(limit, BTreeSet::from([self.plan.owner]))]);
+    fn affected_tenants(&self, key: &str) -> BTreeSet<TenantId> {
         if self.plan.owner != CLUSTER {
-            return affected;
+            return [self.plan.owner].into();
         }
-        let change = self.plan.changes.iter().find(|it| it.key == key);
-        let of_tenants = keys::find(key).filter(|key| key.scope == KeyScope::Tenant);
-        let before = of_tenants.and_then(|key| key.value_type.magnitude(change?.from.as_ref()?));
         let tenants = self.cluster.tenants().borrow().clone();
         let follows = |id: &TenantId| self.snapshot.document(*id).is_ok_and(|it| !it.values.contains_key(key));
-        for tenant in tenants.all().map(|tenant| tenant.id).filter(follows) {
-            let elsewhere = of_tenants.and_then(|_| self.snapshot.stamp_limit(Some(tenant), key));
-            let after = elsewhere.map_or(limit, |(other, _)| other.max(limit));
-            if before.is_none_or(|before| after < before) {
-                affected.entry(after).or_default().insert(tenant);
-            }
-        }
-        affected
+        tenants
+            .all()
+            .map(|tenant| tenant.id)
+            .filter(follows)
+            .chain([CLUSTER])
+            .collect()
     }
 }

@@ -61,8 +61,10 @@ impl SettingsSnapshot {
         let mut tenants = BTreeMap::<_, Vec<&str>>::new();
         for (name, new) in plan.shortened().filter(|_| plan.owner == CLUSTER) {
             for record in &self.stamps {
+                let stays =
+                    |key: &KeyDeclaration| key.scope == KeyScope::Tenant || record.is_current && is_extended(key);
                 let mut limits = self.limits_in(record);
-                let longer = limits.find(|(key, limit)| key.name == name && is_extended(key) && *limit > new);
+                let longer = limits.find(|(key, limit)| key.name == name && stays(key) && *limit > new);
                 if let Some((key, limit)) = longer {
                     let entry = (name, key.value_type.show(limit), &record.retention.stamp);
                     tenants.entry(entry).or_default().push(&record.tenant_name);
@@ -70,7 +72,10 @@ impl SettingsSnapshot {
             }
         }
         let warnings = tenants.into_iter().map(|((key, value, stamp), tenants)| {
-            format!("{key} stays {value} for {}, because of stamp {stamp}", names(&tenants))
+            format!(
+                "{key} stays {value} for {} while the value of stamp {stamp} applies",
+                names(&tenants)
+            )
         });
         warnings.collect()
     }
@@ -90,6 +95,16 @@ impl SettingsSnapshot {
         };
         let of_tenants = keys::SHARED.iter().filter(|key| key.scope == KeyScope::Tenant);
         of_tenants.filter_map(longer).collect()
+    }
+
+    /// Adds the longer values of former stamps that end when their key is set for the cluster.
+    pub(crate) fn extend_by_former_stamps(&self, of_cluster: &mut SettingValues) {
+        let former = self.stamps.iter().filter(|it| !it.is_current);
+        for (key, limit) in former.flat_map(|record| self.limits_in(record)) {
+            if key.scope == KeyScope::Cluster && limit > magnitude(key, of_cluster) {
+                of_cluster.insert(key.name.to_owned(), key.value_type.show(limit));
+            }
+        }
     }
 
     /// Removes the records of former stamps whose values are all reached or overridden.

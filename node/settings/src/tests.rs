@@ -341,11 +341,21 @@ fn only_the_tenants_own_value_overrides_a_former_stamp() {
         let patch = serde_json::from_value(json!({ "values": { COUNT: count } })).unwrap();
         snapshot.plan(owner, &patch).unwrap()
     };
-    let warning = format!("{COUNT} stays 9 for tenant acme, because of stamp us");
+    let warning = format!("{COUNT} stays 9 for tenant acme while the value of stamp us applies");
     assert_eq!(snapshot.plan_warnings(&plan(CLUSTER, "3")), [warning]);
     assert_eq!(plan(ACME, "5").shortened().collect::<Vec<_>>(), [(COUNT, 5)]);
     fixture.set(ACME, COUNT, "5");
     let snapshot = fixture.with_stamp(stamp_with(COUNT, 9), false);
     assert_eq!(snapshot.tenant_retention()[&ACME].telemetry_count, Some(5));
     assert!(snapshot.conflicts().is_empty() && snapshot.stamp_cleanup().len() == 1);
+}
+
+#[test]
+fn overriding_the_audit_retention_of_a_former_stamp_shortens_it() {
+    let key = "retention.audit_records";
+    let snapshot = SettingsFixture::default().with_stamp(stamp_with(key, 200_000), false);
+    let patch = serde_json::from_value(json!({ "values": { key: "100000" } })).unwrap();
+    let plan = snapshot.plan(CLUSTER, &patch).unwrap();
+    assert_eq!(plan.shortened().collect::<Vec<_>>(), [(key, 100_000)]);
+    assert!(snapshot.plan_warnings(&plan).is_empty());
 }
