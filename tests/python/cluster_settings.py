@@ -82,7 +82,7 @@ def disagreement(cluster: Stamp, _: Stamp) -> None:
     assert "telemetry_count = 1000" in next(cluster.directory.glob("*4/node.toml")).read_text()
 
 
-def tenants(cluster: Stamp, other: Stamp) -> None:
+def tenants(cluster: Stamp, former: Stamp) -> None:
     cluster.create(shards=2)
     for tenant in ("acme", "zeta"):
         cluster.run("tenant", "create", tenant)
@@ -113,7 +113,7 @@ def tenants(cluster: Stamp, other: Stamp) -> None:
     with ThreadPoolExecutor() as pool:
         assert set(pool.map(lambda key: change(cluster, {key: "20"}).status, keys)) == {200}
     assert {setting(cluster, key)["value"] for key in keys} == {"20"}, "a concurrent change is lost"
-    move_to_shorter_retention(other, cluster)
+    move_to_shorter_retention(former, cluster)
 
 
 def move_to_shorter_retention(old: Stamp, new: Stamp) -> None:

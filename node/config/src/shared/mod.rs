@@ -84,7 +84,7 @@ impl ClusterValues {
 }
 
 impl KeyDeclaration {
-    /// Whether the file has a say. A node without single sign-on signs nobody in, so it does not restrict the others.
+    /// Whether the file has a say. A node without single sign-on accepts no sign-in, so it restricts no other node.
     pub fn concerns(&self, file: &SettingValues) -> bool {
         self.scope == KeyScope::Node || self.parts().0 != "oidc" || file.contains_key("oidc.issuer")
     }
