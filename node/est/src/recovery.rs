@@ -58,7 +58,7 @@ pub struct RecoveryPeriod {
 pub enum IssueTime {
     /// From a serial number with a valid MAC.
     Authenticated(Timestamp),
-    /// From `notBefore`, rounded down to a second. Only the CA's signature vouches for it.
+    /// From `notBefore`, rounded down to a second. Only the CA's signature authenticates it.
     Signed(Timestamp),
 }
 

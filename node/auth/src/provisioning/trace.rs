@@ -1,4 +1,4 @@
-//! Reports registrations to device traces, with the reasons that a client is not told.
+//! Reports registrations to device traces, with the reasons that are hidden from the client.
 
 use node_trace::{DeviceTracer, TraceEventKind};
 use tokio::time::Instant;
