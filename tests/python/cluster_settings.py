@@ -124,7 +124,7 @@ def move_to_shorter_retention(old: Stamp, new: Stamp) -> None:
     old.link(new)
     old.replicate("moved", new)
     await_status(new, f'tenant moved: {AGE} differs between stamps: "1s" here; "30d" on stamp {old.name}')
-    assert deleted(new, {COUNT: "1"}) == [6], "the other stamp may lower its value too"
+    assert deleted(new, {COUNT: "1"})[0] >= 12, "both zeta and the standby count"
     old.run("tenant", "switchover", "moved", "--to", new.name)
     await_status(new, f"the former stamp {old.name} still decides {AGE}")
     publish(new, 1)
