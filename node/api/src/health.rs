@@ -301,7 +301,9 @@ impl HealthInput<'_> {
 
     /// Reports nodes on an older version, which holds back the cluster's feature level.
     fn check_versions(&self, issues: &mut HealthIssueList) {
-        let levels = || self.nodes.iter().filter_map(|row| Some((row, row.level?)));
+        // A node that has never registered has no known version.
+        let registered = || self.nodes.iter().filter(|row| !row.version.is_empty());
+        let levels = || registered().filter_map(|row| Some((row, row.level?)));
         let highest = levels().map(|(_, level)| level).max();
         let behind: Vec<&NodeRow> = levels()
             .filter(|(_, level)| Some(*level) < highest)
@@ -418,6 +420,9 @@ impl HealthIssueList {
             }
             _ if matches!(unfit.reason.as_str(), "catching_up" | "rejoining") => {
                 "stop no other node until it has caught up"
+            }
+            _ if unfit.reason == "empty_disk" => {
+                "start the nodes that have data; if most disks are lost, restore a backup"
             }
             _ if unfit.reason == "replica_halted" => "its other replicas keep running",
             (_, "no") => "it is not ready; only healthy nodes serve devices",

@@ -129,6 +129,11 @@ impl ClusterSurvey {
         views.max_by_key(|view| (view.moves.len(), view.epoch))
     }
 
+    /// Whether a node that responded has any catalog.
+    pub fn has_catalog(&self) -> bool {
+        self.views.iter().any(|(_, view)| view.epoch > 0)
+    }
+
     /// Feature level according to the node with the newest shard map.
     pub fn level(&self) -> Option<&FeatureLevelView> {
         let levels = self

@@ -143,6 +143,8 @@ fn print_table(
     }
     if let Some(rollback_note) = survey
         .level()
+        // A node without a catalog reports the lowest level.
+        .filter(|_| survey.has_catalog())
         .and_then(|level| view::rollback_note(level, &survey.target_args))
     {
         output::line(&rollback_note);
