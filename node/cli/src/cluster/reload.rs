@@ -55,6 +55,7 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
         };
         (view.node.to_string(), result)
     };
+    let ids: Vec<u64> = views.iter().map(|view| view.node).collect();
     let responses = futures::future::join_all(views.into_iter().map(complete)).await;
     if responses.is_empty() {
         let exit = if reach.node.is_some() {
@@ -70,12 +71,11 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
     let is_complete = skipped.is_empty() && responses.iter().all(|(_, result)| result.is_ok());
     let columns = ["node", "changed", "needs a restart"];
     nodes::report_with(responses, output, &columns, cells, |mut items| {
-        for item in &mut items {
-            let id = item["node"].clone();
+        for (item, id) in items.iter_mut().zip(ids) {
             if let Some(url) = url.as_ref().filter(|_| id == view.answered_by) {
                 item["node"] = json!(url);
             }
-            item["id"] = id;
+            item["id"] = json!(id);
         }
         json!({ "nodes": items, "complete": is_complete, "skipped": skipped })
     })
