@@ -1,5 +1,6 @@
 """Settings of the cluster and its tenants. Usage: cluster_settings.py SCENARIO BINARY DIRECTORY BASE_PORT"""
 
+import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -136,15 +137,22 @@ def move_to_shorter_retention(old: Stamp, new: Stamp) -> None:
 
 
 def restore(cluster: Stamp, restored: Stamp) -> None:
+    uploads = cluster.directory.with_name("uploads")
+    for stamp in (cluster, restored):
+        stamp.environment["HOLDFAST_UPLOADS_URL"] = str(uploads)
     cluster.create(shards=1)
+    eventually("the store is marked", lambda: list(uploads.glob("_holdfast-*")))
     publish(cluster, 4)
     assert change(cluster, {COUNT: "2"}, confirm=True).status == 200
     backup = str(cluster.directory.parent / "backup")
     cluster.run("backup", "create", "--to", backup)
     cluster.down()
+    shutil.rmtree(uploads)
     source = ["--from", backup, "--root-key-file", str(cluster.directory / "root_key")]
     restored.run("backup", "restore", *source, "--nodes", "1", "--base-port", str(restored.port))
     restored.up()
+    eventually("the store that replaces the lost one is marked", lambda: list(uploads.glob("_holdfast-*")))
+    restored.run("cluster", "dependencies")
     assert setting(restored, COUNT)["value"] == "2"
     publish(restored, 4)
     assert (stored(restored), restored.metric("holdfast_retention_suspended")) == (48, 1)

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use actors::level::Level;
+use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::AnyAdminRequest;
@@ -17,6 +18,8 @@ const DEADLINE: Duration = Duration::from_secs(3);
 #[derive(Serialize, Deserialize)]
 struct StoreMarker {
     id: String,
+    /// The restore point of the cluster that wrote the record.
+    restored_to: Option<Timestamp>,
 }
 
 impl DefinitionType for StoreMarker {
@@ -28,8 +31,15 @@ impl DefinitionType for StoreMarker {
 }
 
 impl Definitions {
-    /// Returns the id of the directory's marker.
+    /// Returns the id of the directory's marker. A record from before a restore does not count, because the store may
+    /// have been lost with the cluster.
     pub fn store_marker(&self, directory: &str) -> Option<String> {
+        let record = self.find::<StoreMarker>(CLUSTER, directory)?.read().ok()?;
+        (record.restored_to == self.restore().restored_to).then_some(record.id)
+    }
+
+    /// Like [`Self::store_marker`], but also from before a restore.
+    pub fn last_store_marker(&self, directory: &str) -> Option<String> {
         Some(self.find::<StoreMarker>(CLUSTER, directory)?.read().ok()?.id)
     }
 }
@@ -40,10 +50,17 @@ impl Cluster {
         self.level() >= Level::PROBES && self.caught_up()
     }
 
-    /// Only the first record of a directory is stored. [`Definitions::store_marker`] shows the outcome.
+    /// Only the first record since the last restore is stored. [`Definitions::store_marker`] shows the outcome.
     pub async fn record_store_marker(&self, directory: &str, id: String) {
-        let text = serde_json::json!(StoreMarker { id }).to_string();
-        let change = DefinitionChange::put(StoreMarker::key(CLUSTER, directory), text, Some(0));
+        let definitions = self.definitions().borrow().clone();
+        if definitions.store_marker(directory).is_some() {
+            return;
+        }
+        let stored = definitions.find::<StoreMarker>(CLUSTER, directory);
+        let revision = stored.map_or(0, |it| it.record.revision);
+        let restored_to = definitions.restore().restored_to;
+        let text = serde_json::json!(StoreMarker { id, restored_to }).to_string();
+        let change = DefinitionChange::put(StoreMarker::key(CLUSTER, directory), text, Some(revision));
         let request = AnyAdminRequest::ChangeDefinition(Box::new(change));
         let outcome = self.admin(None, request, DEADLINE).await;
         tracing::debug!(directory, ?outcome, "proposed the marker of a store");

@@ -4,7 +4,7 @@ use actors::id::{ShardId, ShardMap};
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::api::ManifestRecords;
-use node_objectstore::BlobStoreError;
+use node_objectstore::{BlobStoreError, StoreDirectory};
 
 use crate::error::{ArchiveError, Result};
 use crate::manifest::{ConfirmedCheckpoint, Manifest, ManifestHeader, ShardPosition};
@@ -32,6 +32,7 @@ impl TenantArchive {
                 self.url().unwrap_or_default()
             )));
         }
+        self.mark_directory().await?;
         // From here on, no node of this cluster starts a checkpoint or commits a file.
         let own = self
             .update_header(|header| (header.is_loading, header.epoch) = (true, header.epoch + 1))
@@ -68,6 +69,19 @@ impl TenantArchive {
         .await?;
         tracing::info!(tenant = self.name, files = adopted.files.len(), "adopted the archive");
         self.publish().await.map(drop)
+    }
+
+    /// The adopted directory is the store from now on, also if it is new or was copied without its marker.
+    async fn mark_directory(&self) -> Result<()> {
+        let Some(directory) = self.context.settings.store.as_ref().and_then(StoreDirectory::of) else {
+            return Ok(());
+        };
+        let marker = self.cluster().definitions().borrow().store_marker(&directory.name());
+        if let Some(id) = marker {
+            let created = directory.create_marker(&id).await;
+            created.map_err(|error| BlobStoreError::Unreachable(error.to_string()))?;
+        }
+        Ok(())
     }
 
     async fn manifest_to_adopt(&self, checkpoint: Option<&String>) -> Result<Manifest> {

@@ -50,8 +50,16 @@ impl StoreProbe {
         directory.check_marker(&recorded).await.map(|()| true)
     }
 
-    /// Nodes that start together propose different markers, so they notice if they do not share the directory.
+    /// Nodes that start together propose different markers, so they notice if they do not share the directory. A
+    /// restored cluster keeps the marker that it finds.
     async fn mark(&mut self, directory: &StoreDirectory) -> io::Result<()> {
+        let inherited = self.cluster.definitions().borrow().last_store_marker(&directory.name());
+        if let Some(id) = inherited {
+            if directory.check_marker(&id).await.is_ok() {
+                self.cluster.record_store_marker(&directory.name(), id).await;
+                return Ok(());
+            }
+        }
         let new = || node_base::random::hex(MARKER_ID_BYTES).map_err(|_| io::Error::other("no random numbers"));
         let id = self.proposed.clone().map_or_else(new, Ok)?;
         directory.create_marker(&id).await?;

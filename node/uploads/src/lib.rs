@@ -77,6 +77,7 @@ pub struct UploadStore {
     location: BlobStoreSettings,
     /// Opened on first use, so that a missing mount does not keep the node from starting.
     store: OnceCell<BlobStore>,
+    directory: Option<StoreDirectory>,
     /// Has the marker of a directory.
     definitions: watch::Receiver<Arc<Definitions>>,
     requests: UploadBudget,
@@ -101,6 +102,7 @@ impl UploadStore {
     ) -> Self {
         Self {
             settings,
+            directory: StoreDirectory::of(&location),
             location,
             store: OnceCell::new(),
             definitions,
@@ -169,7 +171,7 @@ impl UploadStore {
     /// Fails while a directory is not mounted: a file would be lost below the mount point, and an erasure would find
     /// nothing.
     async fn open(&self) -> Result<&BlobStore, BlobStoreError> {
-        if let Some(directory) = StoreDirectory::of(&self.location) {
+        if let Some(directory) = &self.directory {
             let marker = self.definitions.borrow().store_marker(&directory.name());
             if let Some(id) = marker {
                 let checked = directory.check_marker(&id).await;
