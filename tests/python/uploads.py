@@ -106,12 +106,15 @@ def erasure(cluster: Stamp, _: Stamp) -> None:
 
 
 def unmounted_store(cluster: Stamp, _: Stamp) -> None:
+    backups = cluster.directory.with_name("backups")
+    cluster.environment |= {"HOLDFAST_BACKUP_URL": str(backups), "HOLDFAST_BACKUP_INTERVAL": "1s"}
     start(cluster)
     assert Upload(cluster, "car-7").put(SECRET) == 201
     root = cluster.directory.with_name("uploads")
     (root / "default/car-7/left by a crash#1").write_bytes(SECRET)
     upload = Upload(cluster, "car-7", "later")
     eventually("the store is marked", lambda: list(root.glob("_holdfast-*")))
+    eventually("the backup store is marked", lambda: list(backups.glob("_holdfast-*")))
     cluster.run("cluster", "dependencies")
     volume = root.rename(root.with_name("volume"))
     root.mkdir(exist_ok=True)
@@ -133,6 +136,12 @@ def unmounted_store(cluster: Stamp, _: Stamp) -> None:
     cluster.run("erase", "show", created, "--wait")
     cluster.run("erase", "verify", created)
     assert not (root / "default").exists()
+    cluster.down()
+    marker = next(backups.glob("_holdfast-*"))
+    marker.rmdir()
+    cluster.up()
+    assert str(marker) in cluster.run("erase", "verify", created, code=1)
+    marker.mkdir()
     (root / "default/car-7").mkdir(parents=True)
     (root / "default/car-7/copied back").write_bytes(SECRET)
     cluster.run("erase", "verify", created, code=1)

@@ -12,10 +12,11 @@ use std::time::Duration;
 use actors::id::{DeviceKey, ShardId};
 use actors::time::Timestamp;
 use cluster::api::ErasureSubject;
+use cluster::catalog::Definitions;
 use cluster::faults::Faults;
 use metrics::gauge;
 use node_base::observe::metrics::names;
-use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings};
+use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings, StoreDirectory};
 use tokio::time::{sleep, timeout};
 
 use crate::drill_monitor::DrillMonitor;
@@ -39,6 +40,7 @@ pub struct BackupService {
     pub drills: DrillMonitor,
     pub(crate) encryption_scan: EncryptionScan,
     location: String,
+    directory: Option<StoreDirectory>,
     interval: Duration,
     retention: Duration,
     source: OnceLock<Arc<dyn BackupShardSource>>,
@@ -98,6 +100,7 @@ impl BackupService {
             drills: DrillMonitor::default(),
             encryption_scan: EncryptionScan::default(),
             location: store.location.clone(),
+            directory: StoreDirectory::of(store),
             interval: writer.interval,
             retention: writer.retention,
             source: OnceLock::new(),
@@ -235,6 +238,21 @@ impl BackupService {
                 .unwrap_or_default(),
         };
         with_timeout(store.put_json(&erasure::partial_object_name(&history, subject), &record)).await
+    }
+
+    /// Fails while the store is a directory that is not mounted, so that no restore would see what is written there.
+    pub async fn check_mount(&self, definitions: &Definitions) -> Result<(), BlobStoreError> {
+        let Some(directory) = &self.directory else {
+            return Ok(());
+        };
+        let Some(id) = definitions.store_marker(&directory.name()) else {
+            return Ok(());
+        };
+        with_timeout(async {
+            let checked = directory.check_marker(&id).await;
+            checked.map_err(|error| BlobStoreError::Unreachable(error.to_string()))
+        })
+        .await
     }
 
     /// Whether the store has a record that covers the erasure, or no backup from before it.

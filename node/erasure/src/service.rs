@@ -233,8 +233,12 @@ impl ErasureService {
         if let Some(failed) = self.missing_upload_store(&ErasureProgress::of(&record)) {
             found.tier(StorageTier::Uploads).status = failed;
         }
+        let definitions = self.cluster.definitions().borrow().clone();
         let is_applied = match &self.backups {
-            Some(backups) => backups.applies_erasure(&record.subject).await,
+            Some(backups) => match backups.check_mount(&definitions).await {
+                Ok(()) => backups.applies_erasure(&record.subject).await,
+                Err(error) => Err(error),
+            },
             None => Ok(true),
         };
         found.tier(StorageTier::Backups).status = match is_applied {
@@ -253,14 +257,18 @@ impl ErasureService {
     }
 
     pub(crate) async fn record_in_backups(&self, subject: &ErasureSubject) -> Result<()> {
-        match (&self.backups, &subject.messages) {
-            (None, _) => Ok(()),
-            (Some(backups), None) => Ok(backups.erase(subject.device.clone(), subject.until).await?),
-            (Some(backups), Some(_)) => {
-                let written = backups.erase_messages(subject).await;
-                written.map_err(|error| ErasureError::Unavailable(error.to_string()))
-            }
+        let Some(backups) = &self.backups else {
+            return Ok(());
+        };
+        if subject.messages.is_some() {
+            let written = backups.erase_messages(subject).await;
+            written.map_err(|error| ErasureError::Unavailable(error.to_string()))?;
+        } else {
+            backups.erase(subject.device.clone(), subject.until).await?;
         }
+        let definitions = self.cluster.definitions().borrow().clone();
+        let mounted = backups.check_mount(&definitions).await;
+        mounted.map_err(|error| ErasureError::Unavailable(error.to_string()))
     }
 
     /// Reads pages up to the query's limit.
