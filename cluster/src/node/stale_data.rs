@@ -11,6 +11,7 @@ use std::time::Duration;
 use actors::id::{NodeId, ShardId};
 use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::wire::codec;
+use tokio::time::Instant;
 
 use super::bootstrap::INITIAL_LISTEN_TIME;
 use super::replicas::ReplicaManager;
@@ -30,6 +31,8 @@ const POLL: Duration = Duration::from_millis(10);
 /// Interval for checking with newly connected peers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a node must be without any peer before nodes from another history can outnumber it.
+const ISOLATION_TIME: Duration = Duration::from_secs(2);
 
 /// The boot id of each peer at its last check.
 type CheckedPeers = BTreeMap<NodeId, u64>;
@@ -39,13 +42,13 @@ impl ReplicaManager {
     pub async fn first_contact(&self) -> io::Result<Option<String>> {
         let others: Vec<NodeId> = self.others();
         let alone = others.is_empty();
-        let deadline = tokio::time::Instant::now() + if alone { INITIAL_LISTEN_TIME } else { FIRST_CONTACT };
+        let deadline = Instant::now() + if alone { INITIAL_LISTEN_TIME } else { FIRST_CONTACT };
         loop {
             if let Some(reason) = self.quarantine_reason()? {
                 return Ok(Some(reason));
             }
             let all = !alone && others.iter().all(|id| self.peers.is_connected(*id));
-            if all || tokio::time::Instant::now() >= deadline {
+            if all || Instant::now() >= deadline {
                 break;
             }
             tokio::time::sleep(POLL).await;
@@ -59,7 +62,7 @@ impl ReplicaManager {
             // Already quarantined.
             return Ok(());
         }
-        let mut checked = CheckedPeers::new();
+        let (mut checked, mut isolated_since) = (CheckedPeers::new(), Instant::now());
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
@@ -69,7 +72,10 @@ impl ReplicaManager {
             if !self.peers.is_confirmed() {
                 continue;
             }
-            let reason = match self.quarantine_reason()? {
+            let reason = match self
+                .quarantine_reason()?
+                .or_else(|| self.outnumbered(&mut isolated_since))
+            {
                 Some(reason) => Some(reason),
                 None => self.compare(&mut checked).await?,
             };
@@ -85,6 +91,25 @@ impl ReplicaManager {
             Some(reason) => Ok(Some(reason)),
             None => self.detect_pre_growth_copy(),
         }
+    }
+
+    /// Detects a directory that no peer accepts, while a majority rejects it because of a restore. A single rejection
+    /// proves nothing: one old disk would otherwise quarantine a whole restored cluster.
+    fn outnumbered(&self, isolated_since: &mut Instant) -> Option<String> {
+        let is_isolated = self.peers.connected().is_empty();
+        if is_isolated && isolated_since.elapsed() < ISOLATION_TIME {
+            return None;
+        }
+        *isolated_since = Instant::now();
+        let (rejecting, others) = (self.transport.take_other_histories(), self.others().len());
+        (is_isolated && others > 0 && rejecting.len() * 2 > others + 1).then(|| {
+            format!(
+                "node {} is registered with a different data directory than {}: this one is from before a restore, or \
+                 from another restore than those of the other nodes",
+                self.peers.me.node,
+                self.env.config.data_dir.display()
+            )
+        })
     }
 
     /// Detects a copy from before the cluster grew, which knows no peers and would form a quorum alone. Its run number

@@ -401,6 +401,12 @@ async fn start_transport(
         level: peers.router.level.clone(),
         nonces,
     };
+    // The first handshake must already recognize a node from before a restore. A read error is reported later.
+    if let Ok(catalog) = on_disk(&*disk.state) {
+        let others = catalog.nodes.iter().filter(|(id, _)| **id != config.node_id);
+        disk.ledger.learn(others.map(|(id, node)| (*id, node.uuid)));
+        peers.router.set_epoch(catalog.epoch);
+    }
     let connector = env.machine.connector(config.peer_tls.clone());
     let handler = Arc::new(PeerHandler(peers.clone()));
     let ledger = disk.ledger.clone();

@@ -496,6 +496,12 @@ impl TransportShared {
                 count(&self.counters.refused_by_authenticated_peer[reason.index()]);
                 "refused by peer"
             }
+            HandshakeError::OtherHistory(node) => {
+                let nodes = self.other_histories.lock();
+                nodes.unwrap_or_else(std::sync::PoisonError::into_inner).insert(*node);
+                count(&self.counters.refused_by_peer[HandshakeRejection::Ledger.index()]);
+                "other history"
+            }
             HandshakeError::TimedOut => {
                 count(&self.counters.handshakes_timed_out);
                 "timed out"

@@ -24,6 +24,8 @@ use super::{NodeRun, PeerAdmission, PeerLedger, TrafficClass, TransportConfig};
 const PROOF_BYTES: usize = 32;
 /// The HMAC label of an introduction.
 const INTRODUCTION: &[u8] = b"I0";
+/// A restore raises the catalog epoch to the next multiple of this.
+pub(crate) const EPOCHS_PER_RESTORE: u64 = 1 << 40;
 
 /// The reason why a connection was rejected. It is sent to the other side, so it must not contain secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,6 +119,12 @@ pub enum HandshakeError {
     /// Rejected by an authenticated peer, so the reason can be trusted.
     #[error("refused by the authenticated peer: {0}")]
     RefusedByAuthenticatedPeer(HandshakeRejection),
+    /// A restore has separated the two directories. The rejection does not show which of them is the wrong one.
+    #[error(
+        "the data directories of this node and node {0} are from different restores, or one is from before a restore; \
+         stop the node with the wrong directory, and start it with an empty one"
+    )]
+    OtherHistory(NodeId),
     #[error("handshake interrupted: {0}")]
     Io(#[from] io::Error),
     #[error("handshake timed out")]
@@ -256,7 +264,7 @@ pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         hello::send(stream, &out).await?;
         match hello::receive_any(stream).await? {
             (_, HandshakeTag::Proof, proof) => transcript.verify(HandshakeSide::Dialer, &proof)?,
-            (_, HandshakeTag::Refused, refusal) => return Err(transcript.refused(&refusal, &hello, ledger)),
+            (_, HandshakeTag::Refused, refusal) => return Err(transcript.refused(&refusal, &hello, ledger, epoch)),
             _ => return Err(HandshakeRejection::Malformed.into()),
         }
         if !member(&hello) {
@@ -406,14 +414,17 @@ impl HandshakeTranscript<'_> {
     }
 
     /// Interprets the dialer's rejection. An authenticated one comes from a cluster member, which is then recorded in
-    /// the ledger.
-    fn refused(&self, refusal: &[u8], dialer: &PeerHello, ledger: &dyn PeerLedger) -> HandshakeError {
+    /// the ledger. A dialer that this node rejects too, or that has missed a restore, must not send it into quarantine.
+    fn refused(&self, refusal: &[u8], dialer: &PeerHello, ledger: &dyn PeerLedger, epoch: u64) -> HandshakeError {
         let reason = hello::refusal_of(refusal);
         let proof = refusal.get(1..).unwrap_or_default();
         if self.mac(&[b'R', reason as u8]).verify_slice(proof).is_err() {
             return HandshakeError::RefusedByPeer(reason);
         }
-        let _ = admit(ledger, dialer);
+        let has_missed_restore = dialer.epoch / EPOCHS_PER_RESTORE < epoch / EPOCHS_PER_RESTORE;
+        if has_missed_restore || admit(ledger, dialer) == Err(HandshakeRejection::Ledger) {
+            return HandshakeError::OtherHistory(dialer.node);
+        }
         HandshakeError::RefusedByAuthenticatedPeer(reason)
     }
 

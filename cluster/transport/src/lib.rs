@@ -33,7 +33,7 @@ pub mod testing;
 mod tests;
 pub mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -204,6 +204,8 @@ struct TransportShared {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
     /// Lock order: before `peers`.
     introductions: Mutex<BTreeMap<NodeId, Introduction>>,
+    /// See [`Transport::take_other_histories`]. At most one entry per node id that knows the cluster secret.
+    other_histories: Mutex<BTreeSet<NodeId>>,
     counters: Arc<Counters>,
     log_limiter: TopicLogLimiter,
     names: Arc<resolver::HostResolver>,
@@ -289,6 +291,7 @@ impl Transport {
             ledger,
             peers: RwLock::default(),
             introductions: Mutex::default(),
+            other_histories: Mutex::default(),
             counters,
             log_limiter,
             names: Arc::default(),
@@ -325,6 +328,12 @@ impl Transport {
         drop(peers);
         shared.add_peers(desired);
         removed
+    }
+
+    /// The nodes that have rejected this one since the last call, and that a restore separates from it.
+    pub fn take_other_histories(&self) -> BTreeSet<NodeId> {
+        let nodes = self.shared.other_histories.lock();
+        std::mem::take(&mut *nodes.unwrap_or_else(PoisonError::into_inner))
     }
 
     pub fn peers(&self) -> Vec<NodeId> {

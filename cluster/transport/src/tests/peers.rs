@@ -66,6 +66,49 @@ async fn changed_directory_for_node_id_is_rejected() {
     assert_eq!(two.transport.boot_of(1), None);
 }
 
+/// Node 1 is a restored node. The caller has recorded the directory that node 1 had before.
+#[tokio::test]
+async fn rejection_from_another_history_is_not_trusted() {
+    for (is_mutual, restores, is_trusted) in [(false, 0, true), (true, 0, false), (false, 1, false)] {
+        let ledger_with = |node: Option<NodeId>| {
+            let (ledger, uuid) = (MemoryPeerLedger::default(), 99);
+            if let Some(node) = node {
+                ledger.admit(
+                    node,
+                    NodeRun {
+                        uuid,
+                        starts: 1,
+                        boot: 1,
+                    },
+                );
+            }
+            Arc::new(ledger)
+        };
+        let ((here, at), (there, caller_at)) = (bind_loopback(), bind_loopback());
+        let connector = |listener| Arc::new(TcpConnector::with_listener(listener));
+        let one = start_with(
+            connector(here),
+            config(1, 11, at, &[]),
+            ledger_with(is_mutual.then_some(2)),
+        );
+        let ahead = restores * crate::handshake::EPOCHS_PER_RESTORE;
+        one.recorded.epochs_ahead.store(ahead, Ordering::Relaxed);
+        let _caller = start_with(
+            connector(there),
+            config(2, 21, caller_at, &[(1, at)]),
+            ledger_with(Some(1)),
+        );
+        eventually("the caller has rejected node 1 twice", || {
+            one.transport.counters().refused_by_peer_for(HandshakeRejection::Ledger) > 1
+        })
+        .await;
+        let counters = one.transport.counters();
+        let trusted = counters.refused_by_authenticated_peer_for(HandshakeRejection::Ledger);
+        assert_eq!(trusted > 0, is_trusted, "{is_mutual}, {restores}");
+        assert_eq!(one.transport.take_other_histories().contains(&2), !is_trusted);
+    }
+}
+
 /// Restarts node 2 with an empty data directory and no known peers.
 async fn wiped_pair(secret: &[u8]) -> (TransportTestNode, TransportTestNode) {
     let (one, two) = pair().await;
