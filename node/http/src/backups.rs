@@ -95,7 +95,12 @@ fn backup_view(overview: BackupOverview, mut drills: DrillStatus) -> BackupView 
     responses((status = 200, description = "The available restore points and the result of the last restore drill", body = BackupView)))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let view = match &context.app.config.backups {
-        Some(backups) => backup_view(backups.overview().await, backups.drills.status()),
+        Some(backups) => {
+            let definitions = context.app.backend.definitions();
+            let (mounted, mut overview) = tokio::join!(backups.check_mount(&definitions), backups.overview());
+            overview.store = mounted.and(overview.store);
+            backup_view(overview, backups.drills.status())
+        }
         None => BackupView {
             keep_seconds: Some(0),
             ..BackupView::default()
@@ -129,10 +134,10 @@ pub async fn lineage(context: HttpRequestContext) -> Result<HttpResponse, HttpPr
 pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let at = now();
     let backups = service(&context)?;
-    backups
-        .request_full_backups(at)
-        .await
-        .map_err(|error| unavailable(&error, "no backup was started"))?;
+    let not_started = |error| unavailable(&error, "no backup was started");
+    let definitions = context.app.backend.definitions();
+    backups.check_mount(&definitions).await.map_err(not_started)?;
+    backups.request_full_backups(at).await.map_err(not_started)?;
     let since = rfc3339::text(at);
     context.audit_change(
         "backup".to_owned(),
