@@ -4,7 +4,7 @@
 //!
 //! This catches what checksums cannot: a truncated log or an older copy of the data directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ const POLL: Duration = Duration::from_millis(10);
 /// Interval for checking with newly connected peers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a node must be without any peer before nodes from another history can outnumber it.
-const ISOLATION_TIME: Duration = Duration::from_secs(2);
+/// Rejections by nodes from another history are counted over this time, in which each of them dials at least once.
+const REJECTION_WINDOW: Duration = Duration::from_secs(2);
 
 /// The boot id of each peer at its last check.
 type CheckedPeers = BTreeMap<NodeId, u64>;
@@ -53,7 +53,10 @@ impl ReplicaManager {
             }
             tokio::time::sleep(POLL).await;
         }
-        self.compare(&mut CheckedPeers::new()).await
+        match self.outnumbered() {
+            Some(reason) => Ok(Some(reason)),
+            None => self.compare(&mut CheckedPeers::new()).await,
+        }
     }
 
     /// Keeps checking with peers that connect after startup.
@@ -62,7 +65,7 @@ impl ReplicaManager {
             // Already quarantined.
             return Ok(());
         }
-        let (mut checked, mut isolated_since) = (CheckedPeers::new(), Instant::now());
+        let (mut checked, mut counted_at) = (CheckedPeers::new(), Instant::now());
         loop {
             tokio::select! {
                 () = stop.stopped() => return Ok(()),
@@ -72,10 +75,12 @@ impl ReplicaManager {
             if !self.peers.is_confirmed() {
                 continue;
             }
-            let reason = match self
-                .quarantine_reason()?
-                .or_else(|| self.outnumbered(&mut isolated_since))
-            {
+            let mut reason = self.quarantine_reason()?;
+            if reason.is_none() && counted_at.elapsed() >= REJECTION_WINDOW {
+                counted_at = Instant::now();
+                reason = self.outnumbered();
+            }
+            let reason = match reason {
                 Some(reason) => Some(reason),
                 None => self.compare(&mut checked).await?,
             };
@@ -93,16 +98,9 @@ impl ReplicaManager {
         }
     }
 
-    /// Detects a directory that no peer accepts, while a majority rejects it because of a restore. A single rejection
-    /// proves nothing: one old disk would otherwise quarantine a whole restored cluster.
-    fn outnumbered(&self, isolated_since: &mut Instant) -> Option<String> {
-        let is_isolated = self.peers.connected().is_empty();
-        if is_isolated && isolated_since.elapsed() < ISOLATION_TIME {
-            return None;
-        }
-        *isolated_since = Instant::now();
-        let (rejecting, others) = (self.transport.take_other_histories(), self.others().len());
-        (is_isolated && others > 0 && rejecting.len() * 2 > others + 1).then(|| {
+    /// Detects a directory that a majority has rejected because of a restore, since the last call.
+    fn outnumbered(&self) -> Option<String> {
+        is_majority(&self.transport.take_other_histories(), &self.others()).then(|| {
             format!(
                 "node {} is registered with a different data directory than {}: this one is from before a restore, or \
                  from another restore than those of the other nodes",
@@ -200,6 +198,15 @@ impl ReplicaManager {
     fn others(&self) -> Vec<NodeId> {
         self.transport.peers()
     }
+}
+
+/// Whether the rejecting nodes outnumber a node that has these peers. A single rejection proves nothing, and neither do
+/// those of former members: old disks would otherwise quarantine a whole restored cluster. A node without peers counts
+/// every caller, because it may have been restored into a cluster that has grown.
+fn is_majority(rejecting: &BTreeSet<NodeId>, peers: &[NodeId]) -> bool {
+    let counted = rejecting.iter().filter(|id| peers.is_empty() || peers.contains(id));
+    let count = counted.count();
+    count > 1 && count * 2 > peers.len() + 1
 }
 
 fn applied_on_disk(state: &dyn StateStore, shard: ShardId) -> io::Result<u64> {
@@ -334,6 +341,23 @@ mod tests {
         let ops = rows.map(|(key, value)| StateOp::Put { key, value }).into();
         state.write(StateBatch { ops }).unwrap();
         latest_catalog(&log, &state).unwrap().epoch
+    }
+
+    #[test]
+    fn only_a_majority_from_another_history_outnumbers_a_node() {
+        let cases: [(&[NodeId], &[NodeId], bool); 7] = [
+            (&[2], &[], false),
+            (&[2, 3], &[], true),
+            (&[3], &[2, 3], false),
+            (&[2, 3], &[2, 3], true),
+            (&[4, 5], &[2, 3], false),
+            (&[4, 5], &[2, 3, 4, 5], false),
+            (&[3, 4, 5], &[2, 3, 4, 5], true),
+        ];
+        for (rejecting, peers, expected) in cases {
+            let rejecting: BTreeSet<NodeId> = rejecting.iter().copied().collect();
+            assert_eq!(is_majority(&rejecting, peers), expected, "{rejecting:?}, {peers:?}");
+        }
     }
 
     /// A node killed right after admitting its first peer has that change only in its log.

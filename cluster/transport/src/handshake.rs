@@ -422,7 +422,7 @@ impl HandshakeTranscript<'_> {
             return HandshakeError::RefusedByPeer(reason);
         }
         let has_missed_restore = dialer.epoch / EPOCHS_PER_RESTORE < epoch / EPOCHS_PER_RESTORE;
-        if has_missed_restore || admit(ledger, dialer) == Err(HandshakeRejection::Ledger) {
+        if admit(ledger, dialer) == Err(HandshakeRejection::Ledger) || has_missed_restore {
             return HandshakeError::OtherHistory(dialer.node);
         }
         HandshakeError::RefusedByAuthenticatedPeer(reason)
