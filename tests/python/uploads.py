@@ -142,7 +142,7 @@ def unmounted_store(cluster: Stamp, _: Stamp) -> None:
     cluster.up()
     assert str(marker) in cluster.run("erase", "verify", created, code=1)
     assert str(marker) in cluster.run("backup", "create", code=69)
-    assert str(marker) in cluster.run("backup", "status", code=69)
+    assert str(marker) in str(cluster.request("GET", "/api/v1/backups"))
     marker.mkdir()
     (root / "default/car-7").mkdir(parents=True)
     (root / "default/car-7/copied back").write_bytes(SECRET)
