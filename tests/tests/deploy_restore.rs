@@ -369,6 +369,10 @@ fn machines_that_are_restored_or_invited_later_join() {
     let old = ProductionDeployment::init(work.path().join("old"), 1, &backup_dir);
     let lost = old.start(1);
     let time = back_up_device(&old.ready(1));
+    old.ready(1).put("/api/v1/devices/lamp-2", "{}").expect(201);
+    let other_time = eventually("a later restore point", || {
+        Some(back_up_device(&old.ready(1))).filter(|later| *later > time)
+    });
     drop(lost);
 
     let new = ProductionDeployment::init(work.path().join("new"), 3, &backup_dir);
@@ -380,8 +384,19 @@ fn machines_that_are_restored_or_invited_later_join() {
     for id in [1, 2] {
         expect(&mut init_container(&new, id, &time), 0, "restored backup");
     }
+    expect(&mut init_container(&new, 3, &other_time), 0, "restored backup");
     nodes.extend([new.start(1), new.start(2)]);
     back_up_device(&new.ready(1));
+
+    // A disk from another restore quarantines only its own node.
+    let wrong = new.start(3);
+    let is_quarantined = |id| new.data(id).join("damage").exists();
+    wait_until("node 3 is quarantined", || is_quarantined(3));
+    new.ready(2).get(DEVICE).expect(200);
+    assert!(!is_quarantined(1) && !is_quarantined(2));
+    drop(wrong);
+    fs::remove_dir_all(new.data(3)).unwrap();
+
     expect(&mut init_container(&new, 3, &time), 0, "joins the nodes");
     nodes.push(new.start(3));
     new.ready(3).get(DEVICE).expect(200);
