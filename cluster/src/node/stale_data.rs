@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use actors::id::{NodeId, ShardId};
+use actors::id::{host_of, NodeId, ShardId};
 use actors::shell::supervisor::{StopSignal, TaskError};
 use actors::wire::codec;
 use tokio::time::Instant;
@@ -202,9 +202,14 @@ impl ReplicaManager {
 
 /// Whether the rejecting nodes outnumber a node that has these peers. A single rejection proves nothing, and neither do
 /// those of former members: old disks would otherwise quarantine a whole restored cluster. A node without peers counts
-/// every caller, because it may have been restored into a cluster that has grown.
+/// every caller, because it may have been restored into a cluster that has grown. Hosts are compared, because a
+/// restore gives a host that had rejoined its configured id again.
 fn is_majority(rejecting: &BTreeSet<NodeId>, peers: &[NodeId]) -> bool {
-    let counted = rejecting.iter().filter(|id| peers.is_empty() || peers.contains(id));
+    let rejecting: BTreeSet<NodeId> = rejecting.iter().copied().map(host_of).collect();
+    let peers: BTreeSet<NodeId> = peers.iter().copied().map(host_of).collect();
+    let counted = rejecting
+        .iter()
+        .filter(|host| peers.is_empty() || peers.contains(*host));
     let count = counted.count();
     count > 1 && count * 2 > peers.len() + 1
 }
@@ -345,7 +350,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_from_another_history_outnumbers_a_node() {
-        let cases: [(&[NodeId], &[NodeId], bool); 7] = [
+        let cases: [(&[NodeId], &[NodeId], bool); 10] = [
             (&[2], &[], false),
             (&[2, 3], &[], true),
             (&[3], &[2, 3], false),
@@ -353,6 +358,9 @@ mod tests {
             (&[4, 5], &[2, 3], false),
             (&[4, 5], &[2, 3, 4, 5], false),
             (&[3, 4, 5], &[2, 3, 4, 5], true),
+            (&[2, 3], &[3, 1_000_002], true),
+            (&[3, 1_000_002], &[2, 3], true),
+            (&[2, 1_000_002], &[2, 3], false),
         ];
         for (rejecting, peers, expected) in cases {
             let rejecting: BTreeSet<NodeId> = rejecting.iter().copied().collect();

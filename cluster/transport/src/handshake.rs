@@ -415,6 +415,7 @@ impl HandshakeTranscript<'_> {
 
     /// Interprets the dialer's rejection. An authenticated one comes from a cluster member, which is then recorded in
     /// the ledger. A dialer that this node rejects too, or that has missed a restore, must not send it into quarantine.
+    /// Neither must one that expects another directory than a restored one: two restores can have the same epoch.
     fn refused(&self, refusal: &[u8], dialer: &PeerHello, ledger: &dyn PeerLedger, epoch: u64) -> HandshakeError {
         let reason = hello::refusal_of(refusal);
         let proof = refusal.get(1..).unwrap_or_default();
@@ -422,7 +423,8 @@ impl HandshakeTranscript<'_> {
             return HandshakeError::RefusedByPeer(reason);
         }
         let has_missed_restore = dialer.epoch / EPOCHS_PER_RESTORE < epoch / EPOCHS_PER_RESTORE;
-        if admit(ledger, dialer) == Err(HandshakeRejection::Ledger) || has_missed_restore {
+        let rejects_restore = reason == HandshakeRejection::Ledger && epoch >= EPOCHS_PER_RESTORE;
+        if admit(ledger, dialer) == Err(HandshakeRejection::Ledger) || has_missed_restore || rejects_restore {
             return HandshakeError::OtherHistory(dialer.node);
         }
         HandshakeError::RefusedByAuthenticatedPeer(reason)

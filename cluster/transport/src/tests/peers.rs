@@ -69,7 +69,14 @@ async fn changed_directory_for_node_id_is_rejected() {
 /// Node 1 is a restored node. The caller has recorded the directory that node 1 had before.
 #[tokio::test]
 async fn rejection_from_another_history_is_not_trusted() {
-    for (is_mutual, restores, is_trusted) in [(false, 0, true), (true, 0, false), (false, 1, false)] {
+    let cases = [
+        (false, (0, 0), true),
+        (true, (0, 0), false),
+        (false, (1, 0), false),
+        (false, (1, 1), false),
+        (false, (1, 2), false),
+    ];
+    for (is_mutual, (restores, caller_restores), is_trusted) in cases {
         let ledger_with = |node: Option<NodeId>| {
             let (ledger, uuid) = (MemoryPeerLedger::default(), 99);
             if let Some(node) = node {
@@ -93,18 +100,20 @@ async fn rejection_from_another_history_is_not_trusted() {
         );
         let ahead = restores * crate::handshake::EPOCHS_PER_RESTORE;
         one.recorded.epochs_ahead.store(ahead, Ordering::Relaxed);
-        let _caller = start_with(
+        let caller = start_with(
             connector(there),
             config(2, 21, caller_at, &[(1, at)]),
             ledger_with(Some(1)),
         );
+        let ahead = caller_restores * crate::handshake::EPOCHS_PER_RESTORE;
+        caller.recorded.epochs_ahead.store(ahead, Ordering::Relaxed);
         eventually("the caller has rejected node 1 twice", || {
             one.transport.counters().refused_by_peer_for(HandshakeRejection::Ledger) > 1
         })
         .await;
         let counters = one.transport.counters();
         let trusted = counters.refused_by_authenticated_peer_for(HandshakeRejection::Ledger);
-        assert_eq!(trusted > 0, is_trusted, "{is_mutual}, {restores}");
+        assert_eq!(trusted > 0, is_trusted, "{is_mutual}, {restores}, {caller_restores}");
         assert_eq!(one.transport.take_other_histories().contains(&2), !is_trusted);
     }
 }
