@@ -200,18 +200,17 @@ impl ReplicaManager {
     }
 }
 
-/// Whether the rejecting nodes outnumber a node that has these peers. A single rejection proves nothing, and neither do
-/// those of former members: old disks would otherwise quarantine a whole restored cluster. A node without peers counts
-/// every caller, because it may have been restored into a cluster that has grown. Hosts are compared, because a
-/// restore gives a host that had rejoined its configured id again.
+/// Whether the rejecting nodes are a majority of a node's peers. Fewer prove nothing, and neither do former members: old
+/// disks would otherwise quarantine a whole restored cluster. Two halves reject each other, so that they do not both
+/// acknowledge writes. Hosts are compared, because a restore gives a host that had rejoined its configured id again.
 fn is_majority(rejecting: &BTreeSet<NodeId>, peers: &[NodeId]) -> bool {
     let rejecting: BTreeSet<NodeId> = rejecting.iter().copied().map(host_of).collect();
     let peers: BTreeSet<NodeId> = peers.iter().copied().map(host_of).collect();
-    let counted = rejecting
-        .iter()
-        .filter(|host| peers.is_empty() || peers.contains(*host));
-    let count = counted.count();
-    count > 1 && count * 2 > peers.len() + 1
+    if peers.is_empty() {
+        // The node may have been restored into a cluster that has grown.
+        return rejecting.len() > 1;
+    }
+    rejecting.intersection(&peers).count() * 2 > peers.len()
 }
 
 fn applied_on_disk(state: &dyn StateStore, shard: ShardId) -> io::Result<u64> {
@@ -350,7 +349,10 @@ mod tests {
 
     #[test]
     fn only_a_majority_from_another_history_outnumbers_a_node() {
-        let cases: [(&[NodeId], &[NodeId], bool); 10] = [
+        let cases: [(&[NodeId], &[NodeId], bool); 13] = [
+            (&[2], &[2], true),
+            (&[2], &[2, 3, 4], false),
+            (&[2, 3], &[2, 3, 4], true),
             (&[2], &[], false),
             (&[2, 3], &[], true),
             (&[3], &[2, 3], false),
