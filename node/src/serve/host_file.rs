@@ -21,7 +21,7 @@ use super::ServeError;
 const FORMING_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The contents of the host file. The default stands for a file that an operator has created, which may be empty.
+/// The contents of the host file. The default represents a file that an operator has created, which may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRecord {
