@@ -206,6 +206,9 @@ pub async fn dial<S: AsyncRead + AsyncWrite + Unpin>(
                 // An older release has already closed the connection.
                 let _ = hello::send(stream, &out).await;
             }
+            if needs_majority(reason, &hello, epoch) {
+                return Err(HandshakeError::OtherHistory(peer));
+            }
             return Err(HandshakeError::RefusedByAuthenticatedPeer(reason));
         }
         welcome => welcome?,
@@ -355,6 +358,12 @@ fn admit(ledger: &dyn PeerLedger, hello: &PeerHello) -> Result<(), HandshakeReje
     }
 }
 
+/// Whether one peer's rejection of this node's directory proves nothing. Two restores can have the same epoch, and a
+/// quarantined peer only knows the directory that it saw first. A node without a catalog has no data to defend.
+fn needs_majority(reason: HandshakeRejection, peer: &PeerHello, epoch: u64) -> bool {
+    reason == HandshakeRejection::Ledger && (epoch >= EPOCHS_PER_RESTORE || (peer.quarantined && epoch > 0))
+}
+
 /// If the result is a local rejection, sends its reason to the other side (best effort).
 async fn send_rejection<T>(
     result: Result<T, HandshakeError>,
@@ -415,7 +424,6 @@ impl HandshakeTranscript<'_> {
 
     /// Interprets the dialer's rejection. An authenticated one comes from a cluster member, which is then recorded in
     /// the ledger. A dialer that this node rejects too, or that has missed a restore, must not send it into quarantine.
-    /// Neither must one that expects another directory than a restored one: two restores can have the same epoch.
     fn refused(&self, refusal: &[u8], dialer: &PeerHello, ledger: &dyn PeerLedger, epoch: u64) -> HandshakeError {
         let reason = hello::refusal_of(refusal);
         let proof = refusal.get(1..).unwrap_or_default();
@@ -423,8 +431,8 @@ impl HandshakeTranscript<'_> {
             return HandshakeError::RefusedByPeer(reason);
         }
         let has_missed_restore = dialer.epoch / EPOCHS_PER_RESTORE < epoch / EPOCHS_PER_RESTORE;
-        let rejects_restore = reason == HandshakeRejection::Ledger && epoch >= EPOCHS_PER_RESTORE;
-        if admit(ledger, dialer) == Err(HandshakeRejection::Ledger) || has_missed_restore || rejects_restore {
+        let is_mutual = admit(ledger, dialer) == Err(HandshakeRejection::Ledger);
+        if is_mutual || has_missed_restore || needs_majority(reason, dialer, epoch) {
             return HandshakeError::OtherHistory(dialer.node);
         }
         HandshakeError::RefusedByAuthenticatedPeer(reason)

@@ -118,6 +118,36 @@ async fn rejection_from_another_history_is_not_trusted() {
     }
 }
 
+/// Node 2 has kept running while the directory of node 1 was exchanged. Only node 1 can dial the other.
+#[tokio::test]
+async fn rejection_by_a_dialed_node_may_need_a_majority() {
+    for (is_quarantined, restores, is_trusted) in [(false, 0, true), (false, 1, false), (true, 0, false)] {
+        let ((here, at), (there, peer_at)) = (bind_loopback(), bind_loopback());
+        let (_silent, silent_at) = bind_loopback();
+        let ledger = MemoryPeerLedger::default();
+        let first_seen = NodeRun {
+            uuid: 99,
+            starts: 1,
+            boot: 1,
+        };
+        ledger.admit(1, first_seen);
+        let mut settings = config(2, 21, peer_at, &[(1, silent_at)]);
+        settings.quarantined = is_quarantined;
+        let _two = start_with(Arc::new(TcpConnector::with_listener(there)), settings, Arc::new(ledger));
+        let one = start_on(here, config(1, 11, at, &[(2, peer_at)]));
+        let ahead = restores * crate::handshake::EPOCHS_PER_RESTORE;
+        one.recorded.epochs_ahead.store(ahead, Ordering::Relaxed);
+        eventually("node 2 has rejected node 1 twice", || {
+            one.transport.counters().refused_by_peer_for(HandshakeRejection::Ledger) > 1
+        })
+        .await;
+        let counters = one.transport.counters();
+        let trusted = counters.refused_by_authenticated_peer_for(HandshakeRejection::Ledger);
+        assert_eq!(trusted > 0, is_trusted, "{is_quarantined}, {restores}");
+        assert_eq!(one.transport.take_other_histories().contains(&2), !is_trusted);
+    }
+}
+
 /// Restarts node 2 with an empty data directory and no known peers.
 async fn wiped_pair(secret: &[u8]) -> (TransportTestNode, TransportTestNode) {
     let (one, two) = pair().await;
