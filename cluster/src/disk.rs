@@ -24,6 +24,9 @@ const STEADY_POLLS: u16 = 16;
 const POLLS_MAX: u16 = 500;
 /// Free space required before a log write: one batch, or the lowest watermark on a small disk.
 const LOG_HEADROOM: u64 = 8 << 20;
+/// Appends may take one part in this many of the free space between two polls. They are written to the log and to the
+/// state, and those from before the poll may not have been written yet.
+const ADMISSION_DIVISOR: u64 = 4;
 
 pub struct DiskGuard {
     dir: PathBuf,
@@ -34,6 +37,10 @@ pub struct DiskGuard {
     level: AtomicU8,
     /// Bytes accepted but not yet written, as of the last poll.
     pending: AtomicU64,
+    /// Bytes of appends that [`Self::admit`] has counted since the last poll.
+    admitted: AtomicU64,
+    /// The limit for `admitted`.
+    admitted_max: AtomicU64,
     /// Free space that the next compaction may need.
     compaction_space: AtomicU64,
     /// See [`CompactionLoad::level0_space_bytes`].
@@ -105,6 +112,8 @@ impl DiskGuard {
             faults: None,
             level: AtomicU8::new(0),
             pending: AtomicU64::new(0),
+            admitted: AtomicU64::new(0),
+            admitted_max: AtomicU64::new(u64::MAX),
             compaction_space: AtomicU64::new(0),
             level0_space: AtomicU64::new(0),
             state: Mutex::new(state),
@@ -177,6 +186,13 @@ impl DiskGuard {
         self.free() >= self.pending.load(Ordering::Relaxed) + 2 * bytes + 3 * self.watermarks.full
     }
 
+    /// Counts an append, unless the level is too old to decide on it. A busy node polls late, and the backlog of its
+    /// leaders would meanwhile fill the disk beyond recovery. The first append after a poll is always counted.
+    pub fn admit(&self, bytes: u64) -> bool {
+        let before = self.admitted.fetch_add(bytes, Ordering::Relaxed);
+        before == 0 || before.saturating_add(bytes) <= self.admitted_max.load(Ordering::Relaxed)
+    }
+
     /// Checks free space and updates the level. Call many times per second. `pending` is the number of bytes accepted
     /// but not yet written.
     pub fn poll(&self, pending: u64) {
@@ -196,6 +212,9 @@ impl DiskGuard {
         }
         let free = self.free().saturating_sub(pending);
         metrics::gauge!("holdfast_disk_free_bytes").set(free as f64);
+        let admitted_max = free.saturating_sub(self.watermarks.critical) / ADMISSION_DIVISOR;
+        self.admitted_max.store(admitted_max, Ordering::Relaxed);
+        self.admitted.store(0, Ordering::Relaxed);
         let was = self.level();
         let mut is = self.current_watermarks().level(was, free);
         if !state.allocated && state.reserve.is_some() {

@@ -53,8 +53,11 @@ pub(super) struct FullDiskState {
 impl PeerRegistry {
     /// Whether this node does not store an append, for lack of space.
     pub(super) fn declines_append(&self, group: &RaftGroup, append: &Bytes) -> bool {
-        if group.shard == ShardId::CATALOG || !self.disk.is_exhausted() {
+        if group.shard == ShardId::CATALOG {
             return false;
+        }
+        if !self.disk.is_exhausted() {
+            return append.len() > SMALL_APPEND_BYTES && !self.disk.admit(append.len() as u64);
         }
         if !self.full_disks.is_reported.load(Relaxed) || self.others_have_space(group) {
             return true;
