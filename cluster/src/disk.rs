@@ -344,6 +344,27 @@ mod tests {
         free.enumerate().find(|(_, free)| release_delay.should_release(*free))
     }
 
+    struct SmallDisk;
+
+    impl DiskSpace for SmallDisk {
+        fn size(&self, _: &std::path::Path) -> std::io::Result<u64> {
+            Ok(400 << 20)
+        }
+
+        fn free(&self, _: &std::path::Path) -> std::io::Result<u64> {
+            Ok(50 << 20)
+        }
+    }
+
+    #[test]
+    fn appends_between_two_polls_take_a_part_of_the_free_space() {
+        let guard = DiskGuard::without_reserve(PathBuf::new(), Arc::new(SmallDisk));
+        guard.poll(0);
+        assert_eq!([4 << 20; 3].map(|bytes| guard.admit(bytes)), [true, true, false]);
+        guard.poll(0);
+        assert!(guard.admit(30 << 20), "a large append must not wait for ever");
+    }
+
     #[test]
     fn reserve_is_released_after_free_space_stabilizes() {
         let pausing = (0..40).rev().flat_map(|free| [free; 10]).chain([0; 100]);
