@@ -362,7 +362,7 @@ mod tests {
         guard.poll(0);
         assert_eq!([4 << 20; 3].map(|bytes| guard.admit(bytes)), [true, true, false]);
         guard.poll(0);
-        assert!(guard.admit(30 << 20), "a large append must not wait for ever");
+        assert!(guard.admit(30 << 20), "a large append must not be starved");
     }
 
     #[test]
