@@ -43,6 +43,10 @@ pub struct ScenarioTarget {
     /// Tenant of fleets that do not set their own. Default: the cluster's `default` tenant.
     #[serde(default)]
     pub tenant: Option<String>,
+    /// Without `tenant`, creates a tenant for the run and deletes it afterwards with all its data. If the token or the
+    /// cluster does not allow that, the run uses the default tenant and says so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub temporary_tenant: bool,
     /// Telemetry topic if `kind` is `mqtt`. `${device}` and `${stream}` are substituted.
     #[serde(default = "broker_topic")]
     pub topic: String,
