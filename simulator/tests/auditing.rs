@@ -483,6 +483,27 @@ fn unknown_outcomes_are_neither_success_nor_loss() {
     assert_eq!((findings.unknown_stored, findings.unknown_absent), (1, 1));
 }
 
+/// Messages that retention may have removed count as neither stored nor lost.
+#[test]
+fn missing_qos0_messages_are_counted() {
+    for (removed, lost) in [(0, 4), (2, 2)] {
+        let mut fixture = AuditFixture::valid();
+        fixture.ops.retain(|record| record.subject() == 1);
+        for n in 1..=MESSAGES {
+            let op = fixture.op(1, SimOpKind::Telemetry, n);
+            (op.outcome, op.unconfirmed, op.version, op.position) = (SimOpOutcome::Unknown, true, 0, None);
+        }
+        let kept = (3..=MESSAGES - 2).zip(removed + 1..);
+        *fixture.device("d-2") = kept.map(|(n, seq)| stored(1, n, seq)).collect();
+        fixture.cluster.removed = removed;
+        let findings = fixture.audit("thermostat", true);
+        assert!(findings.is_clean(), "{:?}", findings.violations);
+        let qos0 = findings.qos0;
+        assert_eq!((qos0.total.stored, qos0.total.lost), (MESSAGES - 4, lost));
+        assert_eq!((qos0.fleets[&0], qos0.phases[&0]), (qos0.total, qos0.total));
+    }
+}
+
 /// A killed simulator has not recorded its last acknowledgements, so additional stored messages are not violations.
 #[test]
 fn incomplete_history_allows_unrecorded_messages() {

@@ -47,6 +47,7 @@ pub fn failures(report: &SimulatorReport) -> Vec<String> {
     requests
         .chain(report.jobs.iter().filter_map(JobResults::failures))
         .chain(messages)
+        .chain(report.qos0_shortfall())
         .collect()
 }
 

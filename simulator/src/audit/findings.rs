@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::qos0::Qos0Findings;
 use super::restored::RestoreLoss;
 
 /// Maximum number of violations reported in detail. The counts always include all of them.
@@ -145,6 +146,9 @@ pub struct AuditFindings {
     /// Numbers of unanswered messages that are stored and that are absent. Neither is a violation.
     pub unknown_stored: u64,
     pub unknown_absent: u64,
+    /// The QoS 0 messages among the unanswered ones.
+    #[serde(default)]
+    pub qos0: Qos0Findings,
     /// Messages without a message ID that are stored more than once. This is allowed, so they are counted separately.
     pub duplicates_without_ids: u64,
     /// Stored messages from other runs or senders; not checked.
@@ -203,6 +207,7 @@ impl AuditFindings {
         self.stored += other.stored;
         self.unknown_stored += other.unknown_stored;
         self.unknown_absent += other.unknown_absent;
+        self.qos0.add(other.qos0);
         self.duplicates_without_ids += other.duplicates_without_ids;
         self.others += other.others;
         self.stored_during_run += other.stored_during_run;

@@ -11,6 +11,7 @@ pub const HAS_ID: u8 = 8;
 pub const RESENT: u8 = 16;
 pub const ACKED_OUT_OF_ORDER: u8 = 32;
 pub const NEVER_SENT: u8 = 64;
+pub const QOS0: u8 = 128;
 
 /// A telemetry message, 56 bytes.
 #[derive(Clone, Copy, Debug)]
@@ -157,6 +158,7 @@ fn message(op: &HistoryOp, run: u32) -> LedgerMessage {
         code,
         flags: outcome
             | flag(op.has_id, HAS_ID)
+            | flag(op.unconfirmed, QOS0)
             | flag(op.sends > 1, RESENT)
             | flag(op.acked_out_of_order, ACKED_OUT_OF_ORDER),
     }

@@ -9,6 +9,7 @@ mod anonymous;
 mod findings;
 mod jobs;
 mod ledger;
+mod qos0;
 mod restored;
 mod runner;
 mod source;
@@ -17,6 +18,7 @@ mod twin;
 
 pub use findings::{AuditFindings, AuditInvariant, AuditViolation, REPORTED_VIOLATIONS_MAX};
 pub use jobs::jobs;
+pub use qos0::{Qos0Counts, Qos0Findings};
 pub use restored::{RestoreEvent, RestoreLoss};
 pub use runner::{audit, audit_device, sample, AuditError, AuditInput};
 pub use source::{write_marker, AuditSource, AuditedDevice, AuditedRegistration, FinalTwin, HttpAuditSource};

@@ -271,14 +271,18 @@ async fn check_subject(
         tenant: input.plan.tenant(input.plan.roster.fleet_of_subject(subject)),
         id: &id,
     };
+    let phases = input.plan.curve.spans().iter();
+    let phase_starts_us: Vec<u64> = phases.map(|phase| input.plan.loaded.real_us(phase.start_us)).collect();
     let scope = AuditScope {
         runs: input.runs,
+        phase_starts_us: &phase_starts_us,
         restored: input.restored,
         read: input.read,
         is_complete,
         is_final,
     };
     let mut findings = compare_device(&scope, source, device, &ledger).await?;
+    findings.qos0.set_fleet(input.plan.roster.fleet_of_subject(subject));
     if is_final {
         check_desired_delivery(input, subject, &device.to_string(), &ledger, &mut findings);
     }
@@ -297,6 +301,7 @@ pub async fn audit_device(
     ledger.sort_and_merge();
     let scope = AuditScope {
         runs: &[run],
+        phase_starts_us: &[],
         restored: &[],
         read: &AtomicU64::default(),
         is_complete: true,
@@ -308,6 +313,7 @@ pub async fn audit_device(
 /// The part of the history that a ledger covers.
 struct AuditScope<'a> {
     runs: &'a [u32],
+    phase_starts_us: &'a [u64],
     restored: &'a [RestoreEvent],
     /// Messages read back so far.
     read: &'a AtomicU64,
@@ -349,8 +355,9 @@ async fn compare_device(
         }
     }
     let name = device_ref.to_string();
-    let mut comparison =
-        TelemetryChecker::new(&name, ledger, scope.runs, scope.is_complete, first_seq).restored(scope.restored);
+    let mut comparison = TelemetryChecker::new(&name, ledger, scope.runs, scope.is_complete, first_seq)
+        .restored(scope.restored)
+        .phases(scope.phase_starts_us);
     let mut after = first_seq - 1;
     loop {
         scope.read.fetch_add(page.len() as u64, Ordering::Relaxed);

@@ -2,7 +2,9 @@
 
 use super::anonymous::{AnonymousMatcher, StoredMessageOrigin};
 use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
-use super::ledger::{LedgerMessage, SubjectLedger, ACKED, ACKED_OUT_OF_ORDER, NEVER_SENT, REFUSED, RESENT, UNKNOWN};
+use super::ledger::{
+    LedgerMessage, SubjectLedger, ACKED, ACKED_OUT_OF_ORDER, NEVER_SENT, QOS0, REFUSED, RESENT, UNKNOWN,
+};
 use super::restored::{age_of_lost, RestoreEvent, RestoreLoss, SequenceEras};
 
 /// One stored message, as read back.
@@ -39,6 +41,10 @@ pub struct TelemetryChecker<'a> {
     retains_earlier_message: bool,
     restored: &'a [RestoreEvent],
     eras: SequenceEras,
+    /// In real µs.
+    phase_starts_us: &'a [u64],
+    /// QoS 0 messages that retention may have removed.
+    expired_qos0: u64,
     pub findings: AuditFindings,
 }
 
@@ -59,6 +65,8 @@ impl<'a> TelemetryChecker<'a> {
             retains_earlier_message: false,
             restored: &[],
             eras: SequenceEras::default(),
+            phase_starts_us: &[],
+            expired_qos0: 0,
             findings: AuditFindings::default(),
         }
     }
@@ -66,6 +74,12 @@ impl<'a> TelemetryChecker<'a> {
     /// Sets the restores that occurred during the run.
     pub fn restored(mut self, restored: &'a [RestoreEvent]) -> Self {
         self.restored = restored;
+        self
+    }
+
+    /// Sets the start times of the phases, by which QoS 0 messages are counted.
+    pub fn phases(mut self, starts_us: &'a [u64]) -> Self {
+        self.phase_starts_us = starts_us;
         self
     }
 
@@ -180,9 +194,13 @@ impl<'a> TelemetryChecker<'a> {
         for index in 0..self.ledger.messages.len() {
             let message = self.ledger.messages[index];
             let stored_seq = self.stored_seqs[index];
+            let is_before = first_found.is_none_or(|first| index < first);
             if message.has_flag(ACKED) {
-                self.check_acked(&message, stored_seq, first_found.is_none_or(|first| index < first));
+                self.check_acked(&message, stored_seq, is_before);
             } else if message.has_flag(UNKNOWN) {
+                if message.has_flag(QOS0) {
+                    self.count_qos0(&message, stored_seq != 0, is_before);
+                }
                 match stored_seq {
                     0 => self.findings.unknown_absent += 1,
                     _ => self.findings.unknown_stored += 1,
@@ -233,8 +251,7 @@ impl<'a> TelemetryChecker<'a> {
             let has_expired = match message.seq {
                 // A restore renumbers the messages, and retention has not had time to run.
                 _ if !self.restored.is_empty() => false,
-                // Without a receipt: the oldest messages expire first, and no more can expire than were removed.
-                0 => is_before && !self.retains_earlier_message && self.findings.expired < self.first_seq - 1,
+                0 => is_before && self.may_have_expired(),
                 seq => seq < self.first_seq,
             };
             if has_expired {
@@ -266,6 +283,23 @@ impl<'a> TelemetryChecker<'a> {
                 description,
             );
         }
+    }
+
+    fn count_qos0(&mut self, message: &LedgerMessage, is_stored: bool, is_before: bool) {
+        if is_before && self.may_have_expired() {
+            self.expired_qos0 += 1;
+            return;
+        }
+        let started = self
+            .phase_starts_us
+            .partition_point(|start_us| *start_us <= message.at_us);
+        self.findings.qos0.record(started.saturating_sub(1), is_stored);
+    }
+
+    /// Whether retention may have removed another message without a receipt. The oldest messages expire first, and no
+    /// more can expire than were removed.
+    fn may_have_expired(&self) -> bool {
+        !self.retains_earlier_message && self.findings.expired + self.expired_qos0 < self.first_seq - 1
     }
 
     /// Counts a message lost in a restore and checks that its sequence number was not reused.

@@ -93,6 +93,7 @@ impl<'a> AbortEvaluator<'a> {
             unserved: total.waited.len() + backlog.telemetry.older_than(self.scenario.run.ack_timeout.micros()),
             latency: &(&latency).into(),
             per_second: None,
+            qos0: Default::default(),
             requests: &total.requests,
             backlog,
         };

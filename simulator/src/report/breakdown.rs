@@ -3,14 +3,16 @@
 use node_formats::numbers::LatencyPercentiles;
 
 use super::builder::SimReportBuilder;
+use super::qos0::Qos0Measurement;
 use super::{sending, verdict, FleetResults, PhaseResults, RunConditions, ThresholdCheck};
+use crate::audit::Qos0Findings;
 use crate::drive::backlog::Backlog;
 use crate::drive::requests::RequestStats;
 use crate::drive::stats::LoadStats;
 use crate::plan::curve::PhaseSpan;
 use crate::run::directory::RunFile;
 use crate::run::window::StatsWindow;
-use crate::scenario::HumanDuration;
+use crate::scenario::{HumanDuration, ScenarioFleet};
 
 impl SimReportBuilder<'_> {
     pub(super) fn fleets(&self, run: &RunFile) -> Vec<FleetResults> {
@@ -19,9 +21,7 @@ impl SimReportBuilder<'_> {
         }
         let fleets = self.scenario.fleet.iter().zip(&self.summary.fleets);
         let results = fleets.map(|(fleet, part)| {
-            let real_us = |at: HumanDuration| (at.micros() as f64 / run.compression.max(1e-9)) as u64;
-            let (joins, leaves) = (fleet.joins.map_or(0, real_us), fleet.leaves.map_or(u64::MAX, real_us));
-            let us = sending::sending_within_us(run, &self.series.windows, joins, leaves);
+            let us = self.fleet_sending_us(run, fleet);
             FleetResults {
                 name: fleet.name.clone(),
                 devices: fleet.count,
@@ -40,8 +40,7 @@ impl SimReportBuilder<'_> {
         }
         let phases = run.phases.iter().zip(&self.summary.phases);
         let results = phases.map(|(span, part)| {
-            let end_us = span.end_us.min(run.sending_ended_us.unwrap_or(self.end_us));
-            let length_us = end_us.saturating_sub(span.start_us).max(1);
+            let length_us = self.phase_sending_us(run, span).max(1);
             PhaseResults {
                 title: span.title.clone(),
                 kind: span.kind.clone(),
@@ -54,6 +53,17 @@ impl SimReportBuilder<'_> {
             }
         });
         results.collect()
+    }
+
+    fn fleet_sending_us(&self, run: &RunFile, fleet: &ScenarioFleet) -> u64 {
+        let real_us = |at: HumanDuration| (at.micros() as f64 / run.compression.max(1e-9)) as u64;
+        let (joins, leaves) = (fleet.joins.map_or(0, real_us), fleet.leaves.map_or(u64::MAX, real_us));
+        sending::sending_within_us(run, &self.series.windows, joins, leaves)
+    }
+
+    fn phase_sending_us(&self, run: &RunFile, span: &PhaseSpan) -> u64 {
+        let end_us = span.end_us.min(run.sending_ended_us.unwrap_or(self.end_us));
+        end_us.saturating_sub(span.start_us)
     }
 
     /// The requests of a phase. Those that come from the live metrics are attributed by their end, so the requests that
@@ -79,6 +89,7 @@ impl SimReportBuilder<'_> {
         run: &RunFile,
         fleets: &[FleetResults],
         phases: &[PhaseResults],
+        qos0: &Qos0Findings,
         conditions: &RunConditions,
     ) -> Vec<ThresholdCheck> {
         let mut found = Vec::new();
@@ -94,6 +105,11 @@ impl SimReportBuilder<'_> {
                 unserved: results.unserved,
                 latency: &results.latency,
                 per_second: per_second(results.acked_per_second),
+                qos0: Qos0Measurement::new(
+                    results.counts.unconfirmed,
+                    self.fleet_sending_us(run, fleet),
+                    qos0.fleets.get(&at),
+                ),
                 requests: &self
                     .summary
                     .fleets
@@ -122,6 +138,11 @@ impl SimReportBuilder<'_> {
                 unserved: results.unserved,
                 latency: &results.latency,
                 per_second: per_second(results.acked_per_second),
+                qos0: Qos0Measurement::new(
+                    results.counts.unconfirmed,
+                    self.phase_sending_us(run, &run.phases[at]),
+                    qos0.phases.get(&at),
+                ),
                 requests: &requests,
                 backlog: &backlog,
             };

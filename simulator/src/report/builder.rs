@@ -3,6 +3,7 @@
 use hdrhistogram::Histogram;
 use node_formats::numbers::LatencyPercentiles;
 
+use super::qos0::Qos0Measurement;
 use super::{
     jobs, sending, verdict, warnings, JobResults, ReportSeries, RequestResults, RunConditions, SimulatorReport,
 };
@@ -48,7 +49,9 @@ impl SimReportBuilder<'_> {
         let live = self.live();
         let totals = self.totals(&live);
         let (counts, latency) = (totals.counts, LatencyPercentiles::from(&totals.latency));
-        let seconds = sending::sending_us(&run, &self.series.windows).max(1) as f64 / 1e6;
+        let sending_us = sending::sending_us(&run, &self.series.windows);
+        let seconds = sending_us.max(1) as f64 / 1e6;
+        let qos0 = audit.as_ref().map(|audit| audit.qos0.clone()).unwrap_or_default();
         let acked_per_second = counts.acked.saturating_sub(summary.late_acks) as f64 / seconds;
         let lag = LatencyPercentiles::from(&live.lag);
         let growth = leak_detection::findings(&self.series.nodes, &self.series.windows);
@@ -65,13 +68,14 @@ impl SimReportBuilder<'_> {
             unserved: totals.unserved,
             latency: &latency,
             per_second: run.is_complete().then_some(acked_per_second),
+            qos0: Qos0Measurement::new(counts.unconfirmed, sending_us, Some(&qos0.total)),
             requests: &totals.requests,
             backlog: &Backlog::default(),
         };
         let mut checks = verdict::limits(&thresholds.limits(), &overall, &conditions);
         checks.extend(verdict::check_run_thresholds(thresholds, &counts, &run_data));
         let (fleets, phases) = (self.fleets(&run), self.phases(&run));
-        checks.extend(self.check_fleets_and_phases(&run, &fleets, &phases, &conditions));
+        checks.extend(self.check_fleets_and_phases(&run, &fleets, &phases, &qos0, &conditions));
         checks.extend(jobs::checks(&self.jobs, thresholds, self.end_us));
         let requests = RequestResults::all(&totals.requests);
         checks.extend(
@@ -102,6 +106,7 @@ impl SimReportBuilder<'_> {
         });
         let mut warnings = warnings::for_run(&run, thresholds, &counts, &latency, &conditions, &growth);
         warnings.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
+        warnings.extend(super::qos0::shortfall(counts.unconfirmed, audit.as_ref()));
         warnings.extend(audit.as_ref().map(warnings::for_audit).unwrap_or_default());
         warnings.extend(self.consumers.iter().flat_map(consumer::output::warnings));
         let mut consumers = self.consumers.clone();

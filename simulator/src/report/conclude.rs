@@ -50,7 +50,7 @@ pub enum AuditMode {
 }
 
 enum AuditStepResult {
-    Completed(AuditFindings),
+    Completed(Box<AuditFindings>),
     /// The audit is disabled, or there is nothing to read back.
     Skipped(String),
     /// A required audit is missing, so it is unknown whether the run passed.
@@ -94,7 +94,7 @@ pub(super) fn stored_report(files: &RunDir) -> Result<(SimulatorReport, super::R
 
 fn evaluate(dir: &Path, audited: AuditStepResult) -> Result<(SimulatorReport, super::ReportSeries), ReportError> {
     Ok(match audited {
-        AuditStepResult::Completed(findings) => compute(dir, Some(findings), None)?,
+        AuditStepResult::Completed(findings) => compute(dir, Some(*findings), None)?,
         AuditStepResult::Skipped(reason) => compute(dir, None, Some(reason))?,
         AuditStepResult::Missing(reason) => {
             let (mut report, series) = compute(dir, None, Some(reason.clone()))?;
@@ -106,7 +106,7 @@ fn evaluate(dir: &Path, audited: AuditStepResult) -> Result<(SimulatorReport, su
 
 fn load_earlier_audit(files: &RunDir, run: &RunFile) -> std::io::Result<AuditStepResult> {
     if let Ok(findings) = files.read_json("audit.json") {
-        return Ok(AuditStepResult::Completed(findings));
+        return Ok(AuditStepResult::Completed(Box::new(findings)));
     }
     Ok(match skip_reason(&scenario_of(files)?) {
         Some(reason) => AuditStepResult::Skipped(reason.into()),
@@ -144,7 +144,7 @@ fn audit_now(
     }
     let scope = AuditScope::of(files)?;
     let earlier = match scope.earlier_findings() {
-        Ok(findings) if scope.is_empty => return Ok(AuditStepResult::Completed(findings)),
+        Ok(findings) if scope.is_empty => return Ok(AuditStepResult::Completed(Box::new(findings))),
         Ok(findings) => findings,
         Err(reason) => return Ok(AuditStepResult::Missing(reason.into())),
     };
@@ -198,7 +198,7 @@ fn audit_now(
         ));
     }
     files.write_json("audit.json", &findings)?;
-    Ok(AuditStepResult::Completed(findings))
+    Ok(AuditStepResult::Completed(Box::new(findings)))
 }
 
 impl SimulatorReport {

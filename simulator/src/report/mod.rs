@@ -17,6 +17,7 @@ pub mod live;
 pub mod metrics;
 mod model;
 mod page;
+mod qos0;
 mod requests;
 mod sending;
 mod verdict;
@@ -118,6 +119,11 @@ fn scenario_of(files: &RunDir) -> io::Result<LoadScenario> {
 }
 
 impl SimulatorReport {
+    /// States how many QoS 0 messages are missing or unverified, if any.
+    pub fn qos0_shortfall(&self) -> Option<String> {
+        qos0::shortfall(self.counts.unconfirmed, self.audit.as_ref())
+    }
+
     /// Writes `report.json`, `report.html` and `junit.xml` to the run directory.
     pub fn write(&self, dir: &Path, series: &ReportSeries) -> io::Result<()> {
         let files = RunDir(dir.to_owned());

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attribution::{ProblemCause, RunConditions};
 use super::jobs::JobResults;
+use super::qos0::{self, Qos0Measurement};
 use super::requests::{self, RequestResults};
 use crate::audit::{AuditFindings, AuditInvariant};
 use crate::drive::backlog::Backlog;
@@ -121,6 +122,7 @@ pub struct ThresholdMeasurements<'a> {
     pub latency: &'a LatencyPercentiles,
     /// Acknowledged messages per second. `None` if nothing was to be sent or the run is incomplete.
     pub per_second: Option<f64>,
+    pub qos0: Qos0Measurement,
     pub requests: &'a RequestStats,
     /// Requests that were still waiting, and are therefore not in `requests`.
     pub backlog: &'a Backlog,
@@ -179,7 +181,9 @@ pub fn limits(
         }
         found.push(check);
     }
-    let completed = counts.acked + counts.refused + measured.unserved;
+    // The server gives no reason for dropping a QoS 0 message, so the message counts as both refused and unanswered.
+    let qos0 = measured.qos0.audited;
+    let completed = counts.acked + counts.refused + measured.unserved + qos0.stored + qos0.lost;
     for (name, limit, part, who) in [
         (
             "refused",
@@ -200,19 +204,25 @@ pub fn limits(
             format!("at most {:.3} %", limit * 100.0),
         );
         if completed == 0 {
-            found.push(ThresholdCheck::not_evaluated(&name, allowed, no_data_reason));
+            let reason = match counts.unconfirmed {
+                0 => no_data_reason,
+                _ => "QoS 0 messages are not acknowledged, and no audit checked them",
+            };
+            found.push(ThresholdCheck::not_evaluated(&name, allowed, reason));
             continue;
         }
-        let share = part as f64 / completed as f64;
-        let value = format!("{:.3} %", share * 100.0);
+        let share = (part + qos0.lost) as f64 / completed as f64;
+        let value = format!("{:.3} %{}", share * 100.0, measured.qos0.loss_remark());
         found.push(ThresholdCheck::new(&name, allowed, value, share <= limit, who));
     }
-    if let (Some(limit), Some(reached)) = (limits.throughput_min, measured.per_second) {
+    if let (Some(limit), Some(acked)) = (limits.throughput_min, measured.per_second) {
+        let reached = acked + measured.qos0.per_second();
         let name = format!("throughput{}", measured.of);
         let allowed = format!("at least {}/s", rate(limit));
         // Every due message was acknowledged promptly, so the offered load was too low.
-        let all_acked =
-            counts.refused + measured.unserved == 0 && latency.p99 < KEPT_UP_MS && !conditions.is_saturated();
+        let all_acked = counts.refused + measured.unserved + qos0.lost == 0
+            && latency.p99 < KEPT_UP_MS
+            && !conditions.is_saturated();
         let who = if all_acked {
             ProblemCause::Generator
         } else {
@@ -221,7 +231,7 @@ pub fn limits(
         found.push(ThresholdCheck::new(
             &name,
             allowed,
-            format!("{}/s", rate(reached)),
+            format!("{}/s{}", rate(reached), measured.qos0.throughput_remark()),
             reached >= limit,
             who,
         ));
@@ -360,6 +370,9 @@ pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
             grouped(case.counts.refused)
         );
     }
+    if let Some(shortfall) = qos0::shortfall(case.counts.unconfirmed, case.audit) {
+        summary += &format!("; {shortfall}");
+    }
     let failures = case.requests.iter().filter_map(RequestResults::failures);
     for failure in failures.chain(case.jobs.iter().filter_map(JobResults::failures)) {
         summary += &format!("; {failure}, which the thresholds allow");
@@ -429,6 +442,10 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     if counts.sent > 0 && counts.acked == 0 && counts.unconfirmed < counts.sent {
         reasons.push("nothing was acknowledged, so nothing was tested".into());
     }
+    let qos0 = case.audit.map(|audit| audit.qos0.total).unwrap_or_default();
+    if counts.acked == 0 && qos0.lost > 0 && qos0.stored == 0 {
+        reasons.push("none of the QoS 0 messages was stored, so nothing was tested".into());
+    }
     if counts.connects == 0 {
         reasons.push("no device ever connected, so nothing was tested".into());
     } else if case.sends && counts.sent + counts.dropped + counts.reports == 0 {
@@ -489,6 +506,7 @@ mod tests {
             unserved: 0,
             latency: &latency,
             per_second: None,
+            qos0: Qos0Measurement::default(),
             requests: &RequestStats::default(),
             backlog: &Backlog::default(),
         };
@@ -511,6 +529,38 @@ mod tests {
         for check in evaluate_limits(0.0, counts, &RunConditions::default()) {
             assert!(!check.holds && !check.is_failed(), "{check:?}");
             assert!(check.skip_reason.unwrap().contains("QoS 0"));
+        }
+    }
+
+    /// Each case gives the stored and lost messages of 100 per second, and whether the refused share, the unknown share
+    /// and the throughput hold. Without an audit, the shares cannot be evaluated.
+    #[test]
+    fn qos0_loss_counts_against_the_thresholds() {
+        let thresholds = ScopedThresholds {
+            refused_share_max: Some(0.01),
+            unknown_share_max: Some(0.01),
+            throughput_min: Some(90.0),
+            ..Default::default()
+        };
+        for (stored, lost, expected) in [
+            (100, 0, ["passed", "passed", "passed"]),
+            (95, 5, ["FAILED", "FAILED", "passed"]),
+            (12, 88, ["FAILED", "FAILED", "FAILED"]),
+            (0, 0, ["NOT EVALUATED", "NOT EVALUATED", "passed"]),
+        ] {
+            let measured = ThresholdMeasurements {
+                of: "",
+                counts: &LoadCounters::default(),
+                unserved: 0,
+                latency: &LatencyPercentiles::default(),
+                per_second: Some(0.0),
+                qos0: Qos0Measurement::new(100, 1_000_000, Some(&crate::audit::Qos0Counts { stored, lost })),
+                requests: &RequestStats::default(),
+                backlog: &Backlog::default(),
+            };
+            let checks = limits(&thresholds, &measured, &RunConditions::default());
+            let labels: Vec<_> = checks.iter().map(ThresholdCheck::status_label).collect();
+            assert_eq!(labels, expected, "{stored} stored, {lost} lost");
         }
     }
 

@@ -42,7 +42,7 @@ pub fn for_run(
     found.extend(conditions.repeated_close_message());
     if counts.unconfirmed > 0 {
         found.push(format!(
-            "{} messages were sent with QoS 0: their outcome is unknown, and they are not included in the latencies",
+            "{} messages were sent with QoS 0: they are not acknowledged, so they have no latency",
             grouped(counts.unconfirmed)
         ));
     }

@@ -230,6 +230,14 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
                 grouped(audit.count(AuditInvariant::StoredOnce)),
                 grouped(audit.counts.values().sum())
             ));
+            let qos0 = audit.qos0.total;
+            if qos0.lost_share().is_some() {
+                output::line(&format!(
+                    "QoS 0: {} stored, {} not stored",
+                    grouped(qos0.stored),
+                    grouped(qos0.lost)
+                ));
+            }
             audit
                 .violations
                 .iter()
