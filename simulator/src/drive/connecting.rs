@@ -27,7 +27,7 @@ impl SimDevice {
         {
             return self.finish(cx);
         }
-        let Some(endpoint) = self.endpoint(cx) else {
+        let Some((endpoint, turn)) = self.endpoint(cx).map(|(endpoint, turn)| (endpoint.clone(), turn)) else {
             return self.finish(cx);
         };
         self.connect_started_us.get_or_insert(cx.now_us);
@@ -51,7 +51,10 @@ impl SimDevice {
         };
         self.codec = SimMqttCodec::new(version);
         match DeviceSocket::connect(
-            cx.dns.current(endpoint.address),
+            (
+                cx.dns.current(endpoint.address, turn),
+                &cx.endpoints.authority(&endpoint),
+            ),
             source,
             (framing, tls_session),
             &cx.registry,
@@ -65,15 +68,16 @@ impl SimDevice {
         }
     }
 
-    /// Selects one of the fleet's endpoints. The device moves to the next one after each failure.
-    fn endpoint(&self, cx: &DriveContext) -> Option<Endpoint> {
+    /// Selects one of the fleet's endpoints, and returns it with the turn that selects one of its addresses. The device
+    /// moves on after each failure.
+    pub fn endpoint<'a>(&self, cx: &'a DriveContext) -> Option<(&'a Endpoint, usize)> {
         let all = cx.endpoints.of(self.plan.protocol);
         let chosen = &self.fleet.spec.endpoints;
-        let at = match chosen.len() {
-            0 => self.endpoint % all.len().max(1),
-            len => chosen[self.endpoint % len] % all.len().max(1),
+        let (at, choices) = match chosen.len() {
+            0 => (self.endpoint, all.len().max(1)),
+            len => (chosen[self.endpoint % len], len),
         };
-        all.get(at).cloned()
+        Some((all.get(at % all.len().max(1))?, self.endpoint / choices))
     }
 
     /// Creates the device's TLS session; `None` for a plaintext endpoint.

@@ -99,7 +99,7 @@ fn client(endpoints: &Endpoints, url: &Url) -> Option<Client> {
         let ip = endpoint.address.ip();
         let is_local = ip.is_loopback()
             && (host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback()));
-        let is_named = endpoints.hosts.get(&endpoint.address).is_some_and(|name| name == host);
+        let is_named = endpoints.resolvable_name(endpoint) == Some(host);
         is_local || is_named || host.parse() == Ok(ip) || endpoint.tls.as_deref() == Some(host)
     };
     let endpoint = endpoints.http.iter().find(is_target)?;
@@ -108,7 +108,7 @@ fn client(endpoints: &Endpoints, url: &Url) -> Option<Client> {
         .timeout(RETRY_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none());
     // A TLS server name may resolve to an address outside the target.
-    let builder = if endpoint.tls.as_deref() == Some(host) && !endpoints.hosts.contains_key(&endpoint.address) {
+    let builder = if endpoint.tls.as_deref() == Some(host) && endpoints.resolvable_name(endpoint).is_none() {
         builder.resolve(host, (endpoint.address.ip(), 0).into())
     } else {
         builder

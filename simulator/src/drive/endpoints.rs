@@ -74,6 +74,12 @@ pub struct Endpoints {
     /// The host names of the endpoints that have one. They are resolved again during the run.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hosts: BTreeMap<SocketAddr, String>,
+    /// All addresses of the endpoints whose name has several.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<SocketAddr, Vec<SocketAddr>>,
+    /// Whether host names must not be resolved again.
+    #[serde(skip)]
+    pub is_pinned: bool,
     #[serde(default)]
     pub tls: TlsSpec,
 }
@@ -194,6 +200,32 @@ impl Endpoints {
         }
     }
 
+    /// The addresses that `endpoint` had at the start of the run.
+    pub fn addresses_of<'a>(&'a self, endpoint: &'a Endpoint) -> &'a [SocketAddr] {
+        let several = self.addresses.get(&endpoint.address);
+        several.map_or(std::slice::from_ref(&endpoint.address), Vec::as_slice)
+    }
+
+    /// The endpoint's host name, if it has one that may be resolved again.
+    pub fn resolvable_name(&self, endpoint: &Endpoint) -> Option<&str> {
+        let name = self.hosts.get(&endpoint.address).filter(|_| !self.is_pinned);
+        name.map(String::as_str)
+    }
+
+    /// The value of the HTTP `Host` header, by which an ingress routes requests.
+    pub fn authority(&self, endpoint: &Endpoint) -> String {
+        let server_name = endpoint.tls.as_ref().filter(|name| name.parse::<IpAddr>().is_err());
+        let default_port = if endpoint.tls.is_some() { 443 } else { 80 };
+        match (
+            server_name.or_else(|| self.hosts.get(&endpoint.address)),
+            endpoint.address.port(),
+        ) {
+            (Some(name), port) if port == default_port => name.clone(),
+            (Some(name), port) => format!("{name}:{port}"),
+            (None, _) => endpoint.address.to_string(),
+        }
+    }
+
     /// # Errors
     /// Fails if a file, host name or token is missing, or if a fleet has no usable endpoint.
     pub fn resolve(loaded: &LoadedScenario) -> Result<Self, EndpointsError> {
@@ -217,12 +249,17 @@ impl Endpoints {
             ("http", &spec.http, &mut endpoints.http),
         ] {
             if !list.is_empty() {
-                *into = list
-                    .iter()
-                    .map(|text| resolve(name, text, spec))
-                    .collect::<Result<_, _>>()?;
-                let named = |(text, endpoint): (&String, &Endpoint)| Some((endpoint.address, host_name(name, text)?));
-                endpoints.hosts.extend(list.iter().zip(into.iter()).filter_map(named));
+                into.clear();
+            }
+            for text in list {
+                let (endpoint, addresses) = resolve(name, text, spec)?;
+                endpoints
+                    .hosts
+                    .extend(host_name(name, text).map(|host| (endpoint.address, host)));
+                if addresses.len() > 1 {
+                    endpoints.addresses.insert(endpoint.address, addresses);
+                }
+                into.push(endpoint);
             }
         }
         for fleet in &loaded.scenario.fleet {
@@ -285,7 +322,12 @@ impl Endpoints {
             .iter()
             .filter(|p| used(p))
             .flat_map(|p| self.of(*p))
-            .cloned()
+            .flat_map(|endpoint| {
+                self.addresses_of(endpoint).iter().map(|address| Endpoint {
+                    address: *address,
+                    tls: endpoint.tls.clone(),
+                })
+            })
             .collect();
         all.sort_unstable();
         all.dedup();
@@ -375,7 +417,7 @@ fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoin
             .iter()
             .filter_map(|node| of(node)[usize::from(target.tls.is_some())]);
         chosen
-            .map(|address| resolve(name, &address.to_string(), target))
+            .map(|address| resolve(name, &address.to_string(), target).map(|(endpoint, _)| endpoint))
             .collect::<Result<Vec<_>, _>>()
     };
     let wants_mqtt = target.kind == TargetKind::Holdfast || target.mqtt.is_empty();
@@ -388,18 +430,17 @@ fn from_cluster_file(target: &ScenarioTarget, scenario: &Path) -> Result<Endpoin
         ws: list("ws", &|node| [Some(node.ws), node.tls.map(|tls| tls.wss)])?,
         http: list("http", &|node| [Some(node.http), node.tls.map(|tls| tls.https)])?,
         token: Some(file.token.clone()),
-        generated_key: None,
-        hosts: BTreeMap::new(),
         nodes: file.nodes.iter().map(|node| node.id).collect(),
         tls: TlsSpec {
             roots_file: tls.roots_file.or_else(|| file.ca.clone()),
             ..tls
         },
+        ..Endpoints::default()
     })
 }
 
-/// An endpoint without a scheme uses TLS if the target has a `tls` table.
-fn resolve(list: &str, text: &str, target: &ScenarioTarget) -> Result<Endpoint, EndpointsError> {
+/// Returns the endpoint and all its addresses. An endpoint without a scheme uses TLS if the target has a `tls` table.
+fn resolve(list: &str, text: &str, target: &ScenarioTarget) -> Result<(Endpoint, Vec<SocketAddr>), EndpointsError> {
     let failed = |reason: String| EndpointsError::Resolve {
         endpoint: text.to_owned(),
         reason,
@@ -423,10 +464,11 @@ fn resolve(list: &str, text: &str, target: &ScenarioTarget) -> Result<Endpoint, 
         let configured = target.tls.as_ref().and_then(|tls| tls.server_name.clone());
         configured.unwrap_or_else(|| host.to_owned())
     };
-    Ok(Endpoint {
-        address,
-        tls: parsed_endpoint.tls.unwrap_or(target.tls.is_some()).then(name),
-    })
+    let tls = parsed_endpoint.tls.unwrap_or(target.tls.is_some()).then(name);
+    Ok((
+        Endpoint { address, tls },
+        super::dns::same_family(address, found.into_iter()),
+    ))
 }
 
 #[cfg(test)]
@@ -468,6 +510,24 @@ mod tests {
             assert_eq!(endpoint.to_string(), text);
         }
         assert!(Endpoint::try_from("nowhere".to_owned()).is_err());
+    }
+
+    #[test]
+    fn host_header_has_the_name() {
+        for (endpoint, host, expected) in [
+            ("127.0.0.1:8083", None, "127.0.0.1:8083"),
+            ("[::1]:8084 tls ::1", None, "[::1]:8084"),
+            ("127.0.0.1:8083", Some("hub.example"), "hub.example:8083"),
+            ("127.0.0.1:80", Some("hub.example"), "hub.example"),
+            ("127.0.0.1:443 tls hub.example", Some("balancer.example"), "hub.example"),
+        ] {
+            let endpoint = Endpoint::try_from(endpoint.to_owned()).unwrap();
+            let mut endpoints = Endpoints::default();
+            endpoints
+                .hosts
+                .extend(host.map(|host| (endpoint.address, host.to_owned())));
+            assert_eq!(endpoints.authority(&endpoint), expected);
+        }
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl DeviceEventLoop {
             clock: spec.clock,
             now_us: 0,
             mode: DriveMode::Run,
-            dns: super::dns::DnsRefresher::start(&spec.endpoints.hosts)?,
+            dns: super::dns::DnsRefresher::start(&spec.endpoints)?,
             endpoints: spec.endpoints,
             trust: spec.trust,
             fetcher: None,

@@ -64,14 +64,18 @@ pub(crate) fn check_share(
         return Err(SimPreflightError::NonLocalAddress(address));
     }
     let (ports, sources) = (ports(), u64::from(sources.len().max(1)));
-    for (list, endpoints) in [
+    for (list, targets) in [
         ("mqtt", &endpoints.mqtt),
         ("ws", &endpoints.ws),
         ("http", &endpoints.http),
     ] {
         let (needed, endpoints) = (
             connections(loaded, list).div_ceil(hosts.into()),
-            endpoints.len().max(1) as u64,
+            targets
+                .iter()
+                .map(|target| endpoints.addresses_of(target).len())
+                .sum::<usize>()
+                .max(1) as u64,
         );
         let available = ports * sources * endpoints;
         if needed > available {

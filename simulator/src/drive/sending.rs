@@ -223,9 +223,10 @@ impl SimDevice {
         let mut bytes = Vec::with_capacity(payload.len() + 128);
         if self.plan.protocol == DeviceProtocol::Http {
             let message_id = std::str::from_utf8(&cx.text).unwrap_or_default();
-            let host = cx.endpoints.http[self.endpoint % cx.endpoints.http.len().max(1)]
-                .address
-                .to_string();
+            let host = self
+                .endpoint(cx)
+                .map(|(endpoint, _)| cx.endpoints.authority(endpoint))
+                .unwrap_or_default();
             let request = ingest::SimIngestRequest {
                 host: &host,
                 device: id,

@@ -41,7 +41,7 @@ pub struct DeviceSocket {
 impl DeviceSocket {
     /// Starts connecting. The socket becomes writable when the attempt completes.
     pub fn connect(
-        to: SocketAddr,
+        (to, authority): (SocketAddr, &str),
         from: Option<Ipv4Addr>,
         (framing, tls_session): (MqttFraming, Option<TlsSession>),
         registry: &Registry,
@@ -62,10 +62,7 @@ impl DeviceSocket {
         }
         let mut stream = TcpStream::from_std(socket.into());
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
-        let upgrade_request = framing
-            .upgrade_request(&to.to_string())
-            .unwrap_or_default()
-            .into_bytes();
+        let upgrade_request = framing.upgrade_request(authority).unwrap_or_default().into_bytes();
         let (plain, outbound) = match &tls_session {
             Some(_) => (upgrade_request, Vec::new()),
             None => (Vec::new(), upgrade_request),

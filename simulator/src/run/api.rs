@@ -103,7 +103,7 @@ pub fn nodes(endpoints: &Endpoints, request_timeout: Duration) -> Result<Vec<Sim
     let builder = || reqwest::Client::builder().timeout(request_timeout).no_proxy();
     let plain = builder().build().map_err(SimApiError::Client)?;
     let node = |endpoint: &crate::drive::endpoints::Endpoint| {
-        let authority = match endpoints.hosts.get(&endpoint.address) {
+        let authority = match endpoints.resolvable_name(endpoint) {
             Some(host) => format!("{host}:{}", endpoint.address.port()),
             None => endpoint.address.to_string(),
         };

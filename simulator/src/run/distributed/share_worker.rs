@@ -51,10 +51,8 @@ impl ShareWorker {
             snapshot: GeneratorSnapshot::default(),
             cpu_at_start_us: cpu_us(),
         };
-        if allowed.is_some() {
-            // A name could later resolve to an address that is not allowed.
-            worker.share.endpoints.hosts.clear();
-        }
+        // A name could later resolve to an address that is not allowed.
+        worker.share.endpoints.is_pinned = allowed.is_some();
         let DecodedShare {
             plan,
             endpoints,
@@ -66,7 +64,9 @@ impl ShareWorker {
             .iter()
             .chain(&endpoints.ws)
             .chain(&endpoints.http)
-            .map(|to| to.address.ip());
+            .map(|to| &to.address)
+            .chain(endpoints.addresses.values().flatten())
+            .map(|address| address.ip());
         if let Some(ip) = targets.find(|ip| allowed.is_some_and(|allowed| !allowed.contains(ip))) {
             return Err(format!("{ip} is not allowed; add it to `load_targets` in agent.toml"));
         }
