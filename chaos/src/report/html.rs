@@ -232,6 +232,9 @@ fn timeline_section(result: &DrillResult, timeline: &ShardTimeline, windows: &[S
     let throughput = windows
         .iter()
         .map(|w| (middle(w), Some(w.counts.acked as f64 / w.seconds().max(0.001))));
+    let has_refusals = windows.iter().any(|w| w.counts.refused > 0);
+    let refused = windows.iter().filter(|_| has_refusals);
+    let refused = refused.map(|w| (middle(w), Some(w.counts.refused as f64 / w.seconds().max(0.001))));
     let connected = windows.iter().map(|w| (middle(w), Some(f64::from(w.states.connected))));
     out.push_str(&chart(&Chart {
         title: "Throughput",
@@ -243,6 +246,12 @@ fn timeline_section(result: &DrillResult, timeline: &ShardTimeline, windows: &[S
                 class: "c1",
                 points: throughput.collect(),
                 fill: true,
+            },
+            ChartLine {
+                name: "refused per second".into(),
+                class: "bad",
+                points: refused.collect(),
+                fill: false,
             },
             ChartLine {
                 name: "devices connected".into(),
@@ -257,7 +266,7 @@ fn timeline_section(result: &DrillResult, timeline: &ShardTimeline, windows: &[S
         unit: rate,
     }));
     let quantile = |window: &StatsWindow, q: f64| {
-        let histogram = window.latency.histogram();
+        let histogram = window.due_latency();
         (!histogram.is_empty()).then(|| histogram.value_at_quantile(q) as f64 / 1e3)
     };
     let latency = |q: f64| {
@@ -268,7 +277,7 @@ fn timeline_section(result: &DrillResult, timeline: &ShardTimeline, windows: &[S
     };
     out.push_str(&chart(&Chart {
         title: "Latency",
-        hint: "of acknowledged messages, from their intended send time",
+        hint: "from the intended send time; a message that is still waiting counts with its age",
         end_us,
         lines: vec![
             ChartLine {

@@ -29,6 +29,8 @@ struct WindowLine {
     counts: WindowCounts,
     states: WindowStates,
     latency: HistogramPairs,
+    #[serde(default)]
+    waited: HistogramPairs,
 }
 
 #[derive(Deserialize)]
@@ -40,6 +42,14 @@ struct WindowCounts {
 #[derive(Deserialize)]
 struct WindowStates {
     connected: u32,
+    #[serde(default)]
+    backlog: WindowBacklog,
+}
+
+#[derive(Default, Deserialize)]
+struct WindowBacklog {
+    /// The ages of the waiting messages.
+    telemetry: HistogramPairs,
 }
 
 /// A line of `nodes.jsonl`.
@@ -69,7 +79,10 @@ pub fn read(out: &Path, kind: RunKind) -> Option<RunTimeline> {
     let windows = records::<WindowLine>(&load.join("windows.jsonl")).filter(|window| window.to_us > window.from_us);
     let points = windows.map(|window| {
         let secs = (window.to_us - window.from_us) as f64 / 1e6;
-        let latency = window.latency.histogram();
+        // Acknowledgements alone would hide an outage.
+        let mut latency = window.latency.histogram();
+        window.waited.add_to(&mut latency);
+        window.states.backlog.telemetry.add_to(&mut latency);
         let quantile = |quantile| (!latency.is_empty()).then(|| latency.value_at_quantile(quantile) as f64 / 1e3);
         RunPoint {
             at_ms: millis(window.to_us),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hdrhistogram::Histogram;
 use node_formats::latency::HistogramPairs;
 use serde::{Deserialize, Serialize};
 
@@ -66,6 +67,14 @@ impl StatsWindow {
         }
     }
 
+    /// The latencies of the messages that were acknowledged or abandoned in this window, and the ages of those that
+    /// still wait at its end, in µs. Acknowledgements alone would hide an outage.
+    pub fn due_latency(&self) -> Histogram<u64> {
+        let mut ended = self.latency.histogram();
+        self.waited.add_to(&mut ended);
+        self.states.backlog.telemetry.merged_with(&ended)
+    }
+
     pub fn seconds(&self) -> f64 {
         (self.to_us.saturating_sub(self.from_us)) as f64 / 1e6
     }
@@ -77,6 +86,21 @@ mod tests {
 
     use super::*;
     use crate::payloads::SeededRng;
+
+    #[test]
+    fn due_latency_rises_during_an_outage() {
+        let mut tally = LoadStats::default();
+        tally.latency.record_n(1_000, 50).unwrap();
+        let p99 = |states| {
+            StatsWindow::of(&tally, states, 0, 1)
+                .due_latency()
+                .value_at_quantile(0.99)
+        };
+        let mut states = DeviceStateCounts::default();
+        assert_eq!(p99(states), 1_000);
+        states.backlog.telemetry.record(8_000_000, 50);
+        assert!(p99(states) >= 8_000_000);
+    }
 
     /// Serialization preserves the percentiles.
     #[test]
