@@ -7,19 +7,22 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::spec::ScenarioConsumer;
 use super::tracker::{ConsumerDelivery, DeliveryTracker, UNMATCHED_MAX};
+use crate::drive::endpoints::relative_to_scenario;
 use crate::drive::ingest::escape;
-use crate::drive::tls::{server_name, TlsClientFactory};
+use crate::drive::tls::{server_name, SimClientIdentity, TlsClientFactory};
 use crate::drive::{Endpoints, RunClock};
 use crate::history;
 use crate::plan::LoadPlan;
 use crate::run::api::SimApiClient;
-use crate::scenario::{LoadScenario, TargetKind};
+use crate::scenario::{text, LoadScenario, TargetKind};
 
 /// Time after which a server that does not respond is treated as failed.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,6 +30,8 @@ pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time allowed for one step of the setup or cleanup, including retries.
 pub const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
+
+const PEM_BYTES_MAX: u64 = 1 << 20;
 
 /// A TCP or TLS connection.
 pub trait ConsumerStream: AsyncRead + AsyncWrite + Unpin {}
@@ -147,13 +152,40 @@ impl ConsumerContext {
         }
     }
 
+    /// Reads `cert_file` and `key_file`, if they are set.
+    pub fn identity(&self) -> io::Result<Option<SimClientIdentity>> {
+        let (Some(cert_file), Some(key_file)) = (&self.spec.cert_file, &self.spec.key_file) else {
+            return Ok(None);
+        };
+        let invalid = |file: &str, reason: &dyn std::fmt::Display| denied(format!("failed to load {file}: {reason}"));
+        let read = |file: &str| {
+            let path = relative_to_scenario(&self.plan.loaded.path, file);
+            text::read(&path, PEM_BYTES_MAX).map_err(|error| invalid(file, &error))
+        };
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(cert_file)?.as_bytes()).collect();
+        let chain = chain.ok().filter(|chain| !chain.is_empty());
+        let key = PrivateKeyDer::from_pem_slice(read(key_file)?.as_bytes());
+        Ok(Some(SimClientIdentity {
+            chain: chain.ok_or_else(|| invalid(cert_file, &"it contains no valid PEM certificate"))?,
+            key: key.map_err(|_| invalid(key_file, &"it contains no unencrypted PEM private key"))?,
+        }))
+    }
+
     /// Opens a connection, with TLS if the certificate's expected name is given.
     pub async fn connect(&self, address: impl ToSocketAddrs, tls: Option<&str>) -> io::Result<Box<dyn ConsumerStream>> {
+        let identity = self.identity()?;
+        if identity.is_some() && tls.is_none() {
+            return Err(denied("cert_file is set, but the endpoint does not use TLS".into()));
+        }
         let socket = with_timeout(TcpStream::connect(address)).await?;
         socket.set_nodelay(true)?;
         let Some(name) = tls else { return Ok(Box::new(socket)) };
         let trust = TlsClientFactory::new(&self.endpoints.tls).map_err(io::Error::other)?;
-        let connector = tokio_rustls::TlsConnector::from(trust.device(None).map_err(io::Error::other)?);
+        let connector = tokio_rustls::TlsConnector::from(
+            trust
+                .device(identity)
+                .map_err(|error| denied(format!("failed to use cert_file and key_file: {error}")))?,
+        );
         let name = server_name(name).map_err(io::Error::other)?;
         Ok(Box::new(with_timeout(connector.connect(name, socket)).await?))
     }
@@ -176,6 +208,11 @@ impl ConsumerContext {
         let path = format!("/api/v1/groups/{}", escape(name));
         self.call(reqwest::Method::DELETE, &path, None).await.map(drop)
     }
+}
+
+/// An error that [`with_retries`] does not retry.
+pub fn denied(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, reason)
 }
 
 /// Fails if `operation` takes longer than [`RESPONSE_TIMEOUT`].

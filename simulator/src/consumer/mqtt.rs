@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 
-use super::context::{with_retries, with_timeout, ConsumerContext, ConsumerStream, RESPONSE_TIMEOUT, RETRY_PAUSE};
+use super::context::{
+    denied, with_retries, with_timeout, ConsumerContext, ConsumerStream, RESPONSE_TIMEOUT, RETRY_PAUSE,
+};
 use crate::clients::mqtt::SimMqttClient;
 use crate::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttVersion};
 
@@ -87,10 +89,6 @@ fn login(context: &ConsumerContext) -> io::Result<(Option<String>, Option<String
     Ok((context.spec.username.clone(), password))
 }
 
-fn denied(reason: String) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, reason)
-}
-
 /// Receives messages, and reconnects to the next endpoint after each failure.
 async fn consume(subscriber: MqttSubscriber) {
     let (context, member) = (subscriber.context.clone(), subscriber.member);
@@ -125,10 +123,13 @@ impl MqttSubscriber {
         is_persistent: bool,
     ) -> io::Result<Self> {
         let endpoints = &context.endpoints.mqtt;
-        let endpoint = endpoints.get((usize::from(member) + attempt) % endpoints.len().max(1));
+        let turn = usize::from(member) + attempt;
+        let endpoint = endpoints.get(turn % endpoints.len().max(1));
         let endpoint = endpoint.ok_or_else(|| denied("the target has no mqtt endpoint".into()))?;
         let (username, password) = login(context)?;
-        let stream = context.connect(endpoint.address, endpoint.tls.as_deref()).await?;
+        let addresses = context.endpoints.addresses_of(endpoint);
+        let address = addresses[turn / endpoints.len() % addresses.len()];
+        let stream = context.connect(address, endpoint.tls.as_deref()).await?;
         let options = SimConnectOptions {
             client_id: &format!("{}-{member}", context.resource),
             clean_start: !is_persistent,
@@ -146,7 +147,7 @@ impl MqttSubscriber {
         match with_timeout(client.next_control_packet()).await? {
             SimIncomingPacket::Connected { .. } => Ok(client),
             SimIncomingPacket::ConnectRefused { code, is_final, .. } => {
-                let reason = format!("{} rejected CONNECT with code {code:#04x}", endpoint.address);
+                let reason = format!("{address} rejected CONNECT with code {code:#04x}");
                 Err(if is_final {
                     denied(reason)
                 } else {

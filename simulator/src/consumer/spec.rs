@@ -46,9 +46,10 @@ pub struct ScenarioConsumer {
     pub destination: Option<String>,
     /// webhook: the `ip:port` at which the simulator receives the requests of `destination`.
     pub listen: Option<String>,
-    /// webhook: PEM certificate chain for HTTPS, relative to the scenario.
+    /// PEM certificate chain, relative to the scenario. mqtt, kafka: the client certificate. webhook: the server
+    /// certificate for HTTPS.
     pub cert_file: Option<String>,
-    /// webhook: PEM private key of `cert_file`.
+    /// PEM private key of `cert_file`.
     pub key_file: Option<String>,
 }
 
@@ -165,7 +166,12 @@ fn validate(scenario: &LoadScenario, index: usize, reject: &mut dyn FnMut(&str, 
         ("password_env", has_password, "username", has_user),
         ("destination", has_destination, "listen", has_listen),
         ("listen", has_listen, "destination", has_destination),
-        ("cert_file", has_cert, "destination", has_destination),
+        (
+            "cert_file",
+            has_cert && consumer.protocol == ConsumerProtocol::Webhook,
+            "destination",
+            has_destination,
+        ),
         ("cert_file", has_cert, "key_file", has_key),
         ("key_file", has_key, "cert_file", has_cert),
     ] {
@@ -206,6 +212,8 @@ mod tests {
     fn invalid_consumers_are_rejected_by_key() {
         for (text, expected) in [
             ("consumer = [{protocol='mqtt'}, {protocol='mqtt'}]", ""),
+            ("consumer = [{protocol='mqtt', cert_file='c', key_file='k'}]", ""),
+            ("consumer = [{protocol='mqtt', cert_file='c'}]", "consumer[0].cert_file"),
             ("thresholds.end_to_end_p99 = '1s'", "thresholds.end_to_end_p99"),
             ("consumer = [{protocol='mqtt', count=0}]", "consumer[0].count"),
             ("consumer = [{protocol='mqtt', name='a/b'}]", "consumer[0].name"),

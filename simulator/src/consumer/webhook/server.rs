@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,13 +18,10 @@ use tokio::task::spawn_local;
 use tokio_rustls::TlsAcceptor;
 
 use crate::consumer::context::{with_timeout, ConsumerContext, ConsumerStream, RETRY_PAUSE};
-use crate::drive::endpoints::relative_to_scenario;
-use crate::scenario::text;
 
 const CONNECTIONS_MAX: usize = 512;
 const HEAD_BYTES_MAX: usize = 128 << 10;
 const BODY_BYTES_MAX: usize = 16 << 20;
-const PEM_BYTES_MAX: u64 = 1 << 20;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Deserialize)]
@@ -80,21 +75,17 @@ pub async fn start(context: &Arc<ConsumerContext>) -> io::Result<(SocketAddr, Rc
 }
 
 fn acceptor(context: &ConsumerContext) -> io::Result<Option<TlsAcceptor>> {
-    let (Some(cert_file), Some(key_file)) = (&context.spec.cert_file, &context.spec.key_file) else {
+    let Some(identity) = context.identity()? else {
         return Ok(None);
     };
-    let read = |file| text::read(&relative_to_scenario(&context.plan.loaded.path, file), PEM_BYTES_MAX);
-    let load = || -> Result<_, Box<dyn std::error::Error>> {
-        let chain = CertificateDer::pem_slice_iter(read(cert_file)?.as_bytes()).collect::<Result<_, _>>()?;
-        let key = PrivateKeyDer::from_pem_slice(read(key_file)?.as_bytes())?;
-        let builder = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-        Ok(builder
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_single_cert(chain, key)?)
-    };
-    let config =
-        load().map_err(|error| io::Error::other(format!("failed to load {cert_file} and {key_file}: {error}")))?;
+    let config = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| {
+            builder
+                .with_no_client_auth()
+                .with_single_cert(identity.chain, identity.key)
+        })
+        .map_err(|error| io::Error::other(format!("failed to use cert_file and key_file: {error}")))?;
     Ok(Some(Arc::new(config).into()))
 }
 
