@@ -4,6 +4,7 @@
 //! Secrets never appear in `Debug` output or in a run's reports.
 
 mod export;
+mod logins;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -24,9 +25,11 @@ use sha2::{Digest as _, Sha256};
 
 use crate::drive::ingest::escape;
 use crate::drive::tls::SimClientIdentity;
-use crate::scenario::{CredentialsSpec, KeyPresentation};
+use crate::scenario::{CredentialsSpec, KeyPresentation, ScenarioFleet};
 
 pub(crate) use export::ExportedCredentials;
+pub use logins::DeviceLogin;
+use logins::FleetLogins;
 
 /// Valid length of a device or group key in bytes, as the server enforces it.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
@@ -107,6 +110,7 @@ enum FleetSecretSource {
     Group(SimDeviceKey),
     PerDevice(Arc<BTreeMap<String, SimDeviceKey>>),
     Certificates(PathBuf),
+    Logins(Arc<FleetLogins>),
     /// Certificates that a load agent received from its controller.
     Received(Arc<BTreeMap<String, export::ExportedCertificate>>),
 }
@@ -128,37 +132,73 @@ pub enum RegisteredCredential {
 }
 
 impl FleetCredentials {
+    /// Reads the files and environment variables that a fleet names. Returns `None` if it names none.
+    ///
+    /// # Errors
+    /// Returns the key path within the fleet's table, such as `.password_env`, and the reason.
+    pub fn of_fleet(fleet: &ScenarioFleet, base: &Path) -> Result<Option<Self>, (String, String)> {
+        let logins = match (&fleet.credentials, &fleet.password_env) {
+            (None, None) => return Ok(None),
+            (None, Some(name)) => FleetLogins::from_env(name, fleet.username_env.as_deref())
+                .map_err(|(key, reason)| (key.to_owned(), reason))?,
+            (Some(spec), _) => {
+                let others = [
+                    &spec.group_key_file,
+                    &spec.group_key_env,
+                    &spec.keys_file,
+                    &spec.certificates,
+                ];
+                let is_only_source = others.into_iter().all(Option::is_none);
+                let Some(file) = spec.passwords_file.as_ref().filter(|_| is_only_source) else {
+                    let loaded = Self::load(spec, base).map_err(|(key, reason)| (format!(".credentials{key}"), reason));
+                    return loaded.map(Some);
+                };
+                let (path, failed) = (base.join(file), |reason| {
+                    (".credentials.passwords_file".to_owned(), reason)
+                });
+                check_permissions(&path).map_err(failed)?;
+                FleetLogins::read(&path, fleet).map_err(|error| failed(format!("{file}: {error}")))?
+            }
+        };
+        Ok(Some(Self {
+            source: FleetSecretSource::Logins(Arc::new(logins)),
+            present: KeyPresentation::Key,
+            lifetime_secs: 0,
+        }))
+    }
+
     /// # Errors
     /// Returns the key path within the credentials table and the reason if a file is missing, is accessible to other
     /// users, or contains no keys.
-    pub fn load(spec: &CredentialsSpec, base: &Path) -> Result<Self, (&'static str, String)> {
+    fn load(spec: &CredentialsSpec, base: &Path) -> Result<Self, (&'static str, String)> {
         let source = match (
             &spec.group_key_file,
             &spec.group_key_env,
             &spec.keys_file,
             &spec.certificates,
+            &spec.passwords_file,
         ) {
-            (Some(file), None, None, None) => {
+            (Some(file), None, None, None, None) => {
                 let text = read_secret(&base.join(file)).map_err(|reason| (".group_key_file", reason))?;
                 let key = SimDeviceKey::parse(&text)
                     .map_err(|reason| (".group_key_file", format!("{file}: the key {reason}")))?;
                 FleetSecretSource::Group(key)
             }
-            (None, Some(name), None, None) => {
+            (None, Some(name), None, None, None) => {
                 let text = env::var(name).map_err(|_| (".group_key_env", format!("{name} is not set")))?;
                 FleetSecretSource::Group(
                     SimDeviceKey::parse(&text)
                         .map_err(|reason| (".group_key_env", format!("{name}: the key {reason}")))?,
                 )
             }
-            (None, None, Some(file), None) => {
+            (None, None, Some(file), None, None) => {
                 let path = base.join(file);
                 check_permissions(&path).map_err(|reason| (".keys_file", reason))?;
                 FleetSecretSource::PerDevice(Arc::new(
                     keys(&path).map_err(|reason| (".keys_file", format!("{file}: {reason}")))?,
                 ))
             }
-            (None, None, None, Some(dir)) => {
+            (None, None, None, Some(dir), None) => {
                 let dir = base.join(dir);
                 if !dir.is_dir() {
                     return Err((".certificates", format!("{} is not a directory", dir.display())));
@@ -166,7 +206,8 @@ impl FleetCredentials {
                 FleetSecretSource::Certificates(dir)
             }
             _ => {
-                let reason = "needs exactly one of group_key_file, group_key_env, keys_file and certificates";
+                let reason =
+                    "needs exactly one of group_key_file, group_key_env, keys_file, passwords_file and certificates";
                 return Err(("", reason.into()));
             }
         };
@@ -191,7 +232,20 @@ impl FleetCredentials {
         match &self.source {
             FleetSecretSource::Group(key) => Some(key.derive(device)),
             FleetSecretSource::PerDevice(keys) => keys.get(device).cloned(),
-            FleetSecretSource::Certificates(_) | FleetSecretSource::Received(_) => None,
+            FleetSecretSource::Certificates(_) | FleetSecretSource::Received(_) | FleetSecretSource::Logins(_) => None,
+        }
+    }
+
+    /// Whether every device needs a [`DeviceLogin`].
+    pub fn has_logins(&self) -> bool {
+        matches!(self.source, FleetSecretSource::Logins(_))
+    }
+
+    /// Returns the user name and password of the device with the index `at` in its fleet.
+    pub fn login(&self, device: &str, at: u32) -> Option<DeviceLogin> {
+        match &self.source {
+            FleetSecretSource::Logins(logins) => logins.get(device, at),
+            _ => None,
         }
     }
 

@@ -49,30 +49,66 @@ pub enum SimPubackOutcome {
     Refused(u8),
 }
 
+/// The limits and settings in a CONNACK. MQTT 3.1.1 has none, which gives the defaults.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SimServerLimits {
+    pub receive_maximum: u16,
+    pub qos_max: u8,
+    pub packet_bytes_max: u32,
+    pub is_retain_available: bool,
+    /// Replaces the client's keep-alive interval.
+    pub keep_alive_secs: Option<u16>,
+    /// Replaces the client ID.
+    pub assigned_client_id: Option<Box<str>>,
+}
+
+impl Default for SimServerLimits {
+    fn default() -> Self {
+        Self {
+            receive_maximum: u16::MAX,
+            qos_max: 2,
+            packet_bytes_max: u32::MAX,
+            is_retain_available: true,
+            keep_alive_secs: None,
+            assigned_client_id: None,
+        }
+    }
+}
+
 /// A packet from the server, independent of the MQTT version.
 #[derive(Debug)]
 pub enum SimIncomingPacket {
     Connected {
         session_present: bool,
-        receive_maximum: u16,
+        limits: SimServerLimits,
     },
     ConnectRefused {
         code: u8,
         is_final: bool,
         server_reference: Option<ByteString>,
     },
+    /// The last packet of a publish: PUBACK, PUBCOMP, or a PUBREC that rejects it.
     Acknowledged {
         packet_id: NonZeroU16,
         outcome: SimPubackOutcome,
     },
+    /// PUBREC: the server accepted a QoS 2 publish.
+    Received(NonZeroU16),
+    /// PUBREL: the server will not resend its QoS 2 publish.
+    Released(NonZeroU16),
     Subscribed {
         refused: bool,
+        packet_id: NonZeroU16,
+        /// The granted QoS, or a reason code of 0x80 or higher.
+        code: u8,
     },
     Message {
         topic: ByteString,
         payload: Bytes,
         packet_id: Option<NonZeroU16>,
         message_id: Option<ByteString>,
+        is_qos2: bool,
+        is_retained: bool,
     },
     Disconnected {
         code: u8,
@@ -142,19 +178,25 @@ impl SimMqttCodec {
         self.write(|| v311_packet().into(), || v5_packet().into(), out)
     }
 
-    /// Subscribes to one filter with QoS 1.
+    /// Subscribes to one filter.
     pub fn subscribe(
         &mut self,
         packet_id: NonZeroU16,
         filter: &str,
+        qos: u8,
         out: &mut BytesMut,
     ) -> Result<(), SimProtocolError> {
+        let qos = match qos {
+            0 => QoS::AtMostOnce,
+            1 => QoS::AtLeastOnce,
+            _ => QoS::ExactlyOnce,
+        };
         let v311_packet = || v3::Packet::Subscribe {
             packet_id,
-            topic_filters: vec![(filter.into(), QoS::AtLeastOnce)],
+            topic_filters: vec![(filter.into(), qos)],
         };
         let options = v5::SubscriptionOptions {
-            qos: QoS::AtLeastOnce,
+            qos,
             ..Default::default()
         };
         let v5_packet = || {
@@ -232,7 +274,7 @@ fn from_v311(packet: v3::Packet) -> SimIncomingPacket {
         v3::Packet::ConnectAck(ack) => match u8::from(ack.return_code) {
             0 => SimIncomingPacket::Connected {
                 session_present: ack.session_present,
-                receive_maximum: u16::MAX,
+                limits: SimServerLimits::default(),
             },
             code => SimIncomingPacket::ConnectRefused {
                 code,
@@ -240,12 +282,17 @@ fn from_v311(packet: v3::Packet) -> SimIncomingPacket {
                 server_reference: None,
             },
         },
-        v3::Packet::PublishAck { packet_id } => SimIncomingPacket::Acknowledged {
-            packet_id,
-            outcome: SimPubackOutcome::Stored(None),
-        },
-        v3::Packet::SubscribeAck { status, .. } => SimIncomingPacket::Subscribed {
-            refused: status.contains(&v3::SubscribeReturnCode::Failure),
+        v3::Packet::PublishReceived { packet_id } => SimIncomingPacket::Received(packet_id),
+        v3::Packet::PublishRelease { packet_id } => SimIncomingPacket::Released(packet_id),
+        v3::Packet::PublishAck { packet_id } | v3::Packet::PublishComplete { packet_id } => {
+            SimIncomingPacket::Acknowledged {
+                packet_id,
+                outcome: SimPubackOutcome::Stored(None),
+            }
+        }
+        v3::Packet::SubscribeAck { packet_id, status } => match status.first() {
+            Some(v3::SubscribeReturnCode::Success(qos)) => subscribed(packet_id, u8::from(*qos)),
+            _ => subscribed(packet_id, 0x80),
         },
         v3::Packet::Publish(publish) => message(*publish),
         _ => SimIncomingPacket::Other,
@@ -257,7 +304,14 @@ fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
         v5::Packet::ConnectAck(ack) => match u8::from(ack.reason_code) {
             0 => SimIncomingPacket::Connected {
                 session_present: ack.session_present,
-                receive_maximum: ack.receive_max.get(),
+                limits: SimServerLimits {
+                    receive_maximum: ack.receive_max.get(),
+                    qos_max: ack.max_qos.into(),
+                    packet_bytes_max: ack.max_packet_size.unwrap_or(u32::MAX),
+                    is_retain_available: ack.retain_available,
+                    keep_alive_secs: ack.server_keepalive_sec,
+                    assigned_client_id: ack.assigned_client_id.map(|id| Box::from(&*id)),
+                },
             },
             // Unavailable, busy, quota exceeded, use another server and rate exceeded are retryable. All other codes
             // are permanent.
@@ -267,7 +321,16 @@ fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
                 server_reference: ack.server_reference,
             },
         },
-        v5::Packet::PublishAck(ack) => {
+        v5::Packet::PublishReceived(ack) if u8::from(ack.reason_code) < 0x80 => {
+            SimIncomingPacket::Received(ack.packet_id)
+        }
+        v5::Packet::PublishRelease(release) => SimIncomingPacket::Released(release.packet_id),
+        // "Packet identifier not found" is the response to a repeated PUBREL, and no error.
+        v5::Packet::PublishComplete(complete) => SimIncomingPacket::Acknowledged {
+            packet_id: complete.packet_id,
+            outcome: SimPubackOutcome::Stored(None),
+        },
+        v5::Packet::PublishAck(ack) | v5::Packet::PublishReceived(ack) => {
             let code = u8::from(ack.reason_code);
             let outcome = if code < 0x80 {
                 SimPubackOutcome::Stored(receipt(&ack.properties))
@@ -279,15 +342,24 @@ fn from_v5(packet: v5::Packet) -> SimIncomingPacket {
                 outcome,
             }
         }
-        v5::Packet::SubscribeAck(ack) => SimIncomingPacket::Subscribed {
-            refused: ack.status.iter().any(|status| u8::from(*status) >= 0x80),
-        },
+        v5::Packet::SubscribeAck(ack) => subscribed(
+            ack.packet_id,
+            ack.status.first().map_or(0x80, |status| u8::from(*status)),
+        ),
         v5::Packet::Publish(publish) => message(*publish),
         v5::Packet::Disconnect(disconnect) => SimIncomingPacket::Disconnected {
             code: u8::from(disconnect.reason_code),
             server_reference: disconnect.server_reference,
         },
         _ => SimIncomingPacket::Other,
+    }
+}
+
+fn subscribed(packet_id: NonZeroU16, code: u8) -> SimIncomingPacket {
+    SimIncomingPacket::Subscribed {
+        refused: code >= 0x80,
+        packet_id,
+        code,
     }
 }
 
@@ -299,6 +371,8 @@ fn message(publish: Publish) -> SimIncomingPacket {
         topic: publish.topic,
         payload: publish.payload,
         packet_id: publish.packet_id,
+        is_qos2: publish.qos == QoS::ExactlyOnce,
+        is_retained: publish.retain,
     }
 }
 

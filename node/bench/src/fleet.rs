@@ -188,7 +188,7 @@ impl FleetSpec {
              threads = {}\nconnect_rate = {}\nconnect_timeout = \"{}ms\"\nack_timeout = \"{}ms\"\nbackoff = \"20ms\"\n\
              backoff_max = \"1s\"\n[[fleet]]\nname = \"{}\"\nprofile = \"bench\"\ncount = {}\n\
              protocols = {{ mqtt5 = {mqtt5}, mqtt311 = 1 }}\nwindow = {window}\npayload_bytes = {}\n\
-             session_expiry = \"1h\"\n{more}[[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n\
+             clean_start = false\n{more}[[phase]]\nkind = \"drain\"\nname = \"connect\"\nduration = \"{}ms\"\n\
              [[phase]]\nkind = \"steady\"\nduration = \"{SCENARIO_DURATION}\"\n[profile.bench]\ntitle = \"bench\"\n\
              message_ids = {}\n",
             self.run,

@@ -263,6 +263,13 @@ mod tests {
         assert_ne!(read(r#"{"seq": 1, "body": null}"#).digest, digest(b""));
     }
 
+    #[test]
+    fn binary_payload_that_lost_a_whitespace_byte_is_altered() {
+        let stored = |base64: &str| read(&format!(r#"{{"seq": 1, "body_base64": "{base64}"}}"#)).digest;
+        assert_eq!(stored("CgFh"), digest(b"\n\x01a"));
+        assert_ne!(stored("AWE="), digest(b"\n\x01a"));
+    }
+
     /// The run starts at 2026-01-01T00:00:00Z.
     #[test]
     fn classifies_messages_stored_before_and_during_run() {

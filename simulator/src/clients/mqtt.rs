@@ -54,14 +54,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SimMqttClient<S> {
 
     /// Queues a subscription with QoS 1.
     pub fn subscribe(&mut self, filter: &str) -> io::Result<()> {
-        Ok(self.codec.subscribe(SUBSCRIBE_PACKET_ID, filter, &mut self.output)?)
+        Ok(self.codec.subscribe(SUBSCRIBE_PACKET_ID, filter, 1, &mut self.output)?)
     }
 
     /// Subscribes on a connection that has nothing in flight, and waits for the SUBACK.
     pub async fn subscribe_and_wait(&mut self, filter: &str) -> io::Result<()> {
         self.subscribe(filter)?;
         match self.exchange().await? {
-            SimIncomingPacket::Subscribed { refused: false } => Ok(()),
+            SimIncomingPacket::Subscribed { refused: false, .. } => Ok(()),
             _ => Err(io::Error::other("the subscription was rejected")),
         }
     }

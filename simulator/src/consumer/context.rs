@@ -64,16 +64,15 @@ impl ConsumerContext {
         let suffix = xxh3_64(plan.roster.subject_id(&plan.loaded, 0).0.as_bytes()) as u16;
         let (fleets, mut subjects) = (spec.fleets(scenario), HashMap::new());
         for &fleet in &fleets {
+            if scenario.target.kind == TargetKind::Mqtt {
+                plan.visit_topics(fleet, |subject, topic| {
+                    subjects.insert(xxh3_64(topic.as_bytes()), subject);
+                });
+                continue;
+            }
             for subject in plan.roster.subjects_of(fleet) {
                 let (id, _) = plan.roster.subject_id(&plan.loaded, subject);
-                if scenario.target.kind == TargetKind::Holdfast {
-                    subjects.insert(xxh3_64(id.as_bytes()), subject);
-                    continue;
-                }
-                for stream in plan.streams(fleet).iter() {
-                    let topic = scenario.target.topic.replace("${device}", &id);
-                    subjects.insert(xxh3_64(topic.replace("${stream}", &stream.name).as_bytes()), subject);
-                }
+                subjects.insert(xxh3_64(id.as_bytes()), subject);
             }
         }
         Self {

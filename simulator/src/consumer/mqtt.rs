@@ -39,7 +39,7 @@ pub async fn start(context: &Arc<ConsumerContext>) -> io::Result<()> {
 /// Deletes the group or the persistent sessions.
 pub async fn remove(context: &Arc<ConsumerContext>) -> io::Result<()> {
     if is_holdfast_group(context) {
-        return context.delete_group(&filter(context)).await;
+        return context.delete_group(&filters(context).concat()).await;
     }
     if !context.is_broker() {
         return context.delete_group(&format!("mqtt/{}-0", context.resource)).await;
@@ -56,18 +56,17 @@ fn is_holdfast_group(context: &ConsumerContext) -> bool {
     context.spec.count > 1 && !context.is_broker()
 }
 
-fn filter(context: &ConsumerContext) -> String {
-    let levels = context.scenario().target.topic.split('/');
-    let levels = levels.map(|level| if level.contains("${") { "+" } else { level });
-    let filter = if context.is_broker() {
-        levels.collect::<Vec<_>>().join("/")
+fn filters(context: &ConsumerContext) -> Vec<String> {
+    let filters = if context.is_broker() {
+        context.plan.topic_filters()
     } else {
-        "devices/+/telemetry/#".into()
+        vec!["devices/+/telemetry/#".into()]
     };
-    match context.spec.count {
+    let shared = |filter| match context.spec.count {
         1 => filter,
         _ => format!("$share/{}/{filter}", context.resource),
-    }
+    };
+    filters.into_iter().map(shared).collect()
 }
 
 /// MQTT 5 carries message IDs, but a broker whose devices all use 3.1.1 may not support it.
@@ -160,14 +159,18 @@ impl MqttSubscriber {
 
     async fn subscribe(context: &Arc<ConsumerContext>, member: u16, attempt: usize) -> io::Result<Self> {
         let mut client = Self::connect(context, member, attempt, !is_holdfast_group(context)).await?;
-        let filter = filter(context);
-        client.connection.subscribe(&filter)?;
-        let failed = |reason: String| io::Error::other(format!("the subscription to {filter} failed: {reason}"));
-        match with_timeout(client.next_control_packet()).await {
-            Ok(SimIncomingPacket::Subscribed { refused: false }) => Ok(client),
-            Ok(_) => Err(failed("the server rejected it".into())),
-            Err(error) => Err(failed(error.to_string())),
+        for filter in filters(context) {
+            client.connection.subscribe(&filter)?;
+            let reason = match with_timeout(client.next_control_packet()).await {
+                Ok(SimIncomingPacket::Subscribed { refused: false, .. }) => continue,
+                Ok(_) => "the server rejected it".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            return Err(io::Error::other(format!(
+                "the subscription to {filter} failed: {reason}"
+            )));
         }
+        Ok(client)
     }
 
     /// Records and acknowledges messages until a CONNACK or SUBACK arrives.
@@ -175,6 +178,8 @@ impl MqttSubscriber {
         loop {
             match self.connection.next_buffered()? {
                 None => self.fill().await?,
+                // Each SUBSCRIBE repeats the retained messages, which is no duplicate delivery.
+                Some(SimIncomingPacket::Message { is_retained: true, .. }) => {}
                 Some(SimIncomingPacket::Message {
                     topic,
                     payload,

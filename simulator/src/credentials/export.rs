@@ -8,8 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
 
-use super::{FleetCredentials, FleetSecretSource, SimDeviceKey};
+use super::{DeviceLogin, FleetCredentials, FleetLogins, FleetSecretSource, SimDeviceKey};
 use crate::drive::tls::SimClientIdentity;
+use crate::plan::roster::DevicePlan;
 use crate::scenario::KeyPresentation;
 
 #[derive(Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub struct ExportedCredentials {
     lifetime_secs: u64,
     keys: BTreeMap<String, String>,
     certificates: BTreeMap<String, ExportedCertificate>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    logins: Option<BTreeMap<String, DeviceLogin>>,
 }
 
 /// Base64 of DER. The `Debug` output is redacted.
@@ -54,11 +57,16 @@ impl FleetCredentials {
             lifetime_secs: self.lifetime_secs,
             keys: BTreeMap::new(),
             certificates: BTreeMap::new(),
+            logins: self.has_logins().then(BTreeMap::new),
         }
     }
 
     /// Adds the credentials of one device. Fails if its certificate cannot be read.
-    pub(crate) fn export(&self, device: &str, into: &mut ExportedCredentials) -> Result<(), String> {
+    pub(crate) fn export(&self, plan: &DevicePlan, into: &mut ExportedCredentials) -> Result<(), String> {
+        let device = plan.id.as_str();
+        if let Some(logins) = &mut into.logins {
+            logins.extend(self.login(device, plan.at).map(|login| (device.to_owned(), login)));
+        }
         into.keys
             .extend(self.key(device).map(|key| (device.to_owned(), key.expose())));
         if let Some(identity) = self.certificate(device)? {
@@ -84,7 +92,9 @@ impl TryFrom<ExportedCredentials> for FleetCredentials {
             .collect::<Result<_, _>>()
             .map_err(|reason| format!("a device key {reason}"))?;
         Ok(Self {
-            source: if exported.certificates.is_empty() {
+            source: if let Some(logins) = exported.logins {
+                FleetSecretSource::Logins(Arc::new(FleetLogins::ByDevice(logins)))
+            } else if exported.certificates.is_empty() {
                 FleetSecretSource::PerDevice(Arc::new(keys))
             } else {
                 FleetSecretSource::Received(Arc::new(exported.certificates))

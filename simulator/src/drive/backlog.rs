@@ -132,7 +132,7 @@ impl SimDevice {
     /// Adds the operations for which this device is waiting.
     pub fn sample_backlog(&self, backlog: &mut Backlog, cx: &DriveContext) {
         use SimDeviceState::{Done, Offline, Waiting};
-        if self.is_rival || matches!(self.state, Waiting | Offline { .. } | Done) {
+        if self.is_rival || self.session.is_ending || matches!(self.state, Waiting | Offline { .. } | Done) {
             return;
         }
         let age_us = |since_us: u64| cx.now_us.saturating_sub(since_us);

@@ -1,7 +1,6 @@
 //! Applies a profile's behavior to a device's connection: outages, reconnect storms, firmware reboots and misbehavior.
 
 use std::collections::VecDeque;
-use std::num::NonZeroU16;
 
 use super::context::{DriveContext, DriveMode, FleetContext};
 use super::device::{BehaviorSchedules, SimDevice, SimDeviceState};
@@ -280,54 +279,6 @@ impl SimDevice {
                 self.go_offline(until_us, true, cx)
             }
             UpdaterAction::Offline(_) => {}
-        }
-    }
-
-    /// Subscribes to the topics that the profile needs, unless the server still has the session.
-    pub fn subscribe(&mut self, session_present: bool, cx: &mut DriveContext) {
-        let profile = &self.fleet.profile;
-        let has_twin = profile.twin.is_some();
-        if !session_present {
-            let id = &self.plan.id;
-            let filters = [
-                (has_twin, format!("devices/{id}/twin/res/#")),
-                (has_twin, format!("devices/{id}/twin/desired")),
-                (profile.methods.is_some(), format!("devices/{id}/methods/+/+")),
-                (profile.messages, format!("devices/{id}/messages/+")),
-            ];
-            let mut out = bytes::BytesMut::new();
-            for (_, filter) in filters.iter().filter(|(enabled, _)| *enabled) {
-                let packet_id = NonZeroU16::new(self.in_flight.packet_id()).expect("packet ids are not 0");
-                match self.codec.subscribe(packet_id, filter, &mut out) {
-                    Ok(()) => self.pending_subscriptions += 1,
-                    Err(_) => cx.tally.error("failed to encode a subscription".into()),
-                }
-            }
-            if let Some(wire) = &mut self.socket {
-                wire.out.extend_from_slice(&out);
-            }
-        }
-        if self.pending_subscriptions == 0 {
-            self.catch_up(cx);
-        }
-    }
-
-    /// Handles a SUBACK.
-    pub fn on_suback(&mut self, cx: &mut DriveContext) {
-        self.pending_subscriptions = self.pending_subscriptions.saturating_sub(1);
-        if self.pending_subscriptions == 0 {
-            self.waiting_us = self.is_awaiting().then_some(cx.now_us);
-            self.catch_up(cx);
-        }
-    }
-
-    /// Fetches the twin to pick up changes made while the device was offline. This runs only after all subscriptions
-    /// are acknowledged; otherwise a change between the response and the SUBACK would be missed.
-    fn catch_up(&mut self, cx: &mut DriveContext) {
-        let profile = &self.fleet.profile;
-        let obeys = profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());
-        if profile.twin.is_some() && (obeys || profile.firmware.is_some()) {
-            self.request_twin(cx);
         }
     }
 }

@@ -1,19 +1,17 @@
 //! Connection lifecycle of a simulated device: connect, handle rejection or loss, disconnect, and retry with full
 //! jitter.
 
-use super::clock::unix_us;
 use super::context::{DriveContext, DriveMode};
 use super::device::{InFlightReport, SimDevice, SimDeviceState};
 use super::endpoints::Endpoint;
 use super::errors::{SimConnectionError, TAKEN_OVER, TAKEN_OVER_TEXT, TLS_FAILED, UNTRUSTED};
 use super::framing::MqttFraming;
-use super::in_flight::SimPublishKind;
 use super::sending::record_unknown;
 use super::socket::DeviceSocket;
 use super::tls_session::{TlsHandshakeKind, TlsSession};
 use crate::history::{ConnectionEventKind, SimOpOutcome, HANDSHAKE_FULL, HANDSHAKE_RESUMED};
 use crate::payloads::SeededRng;
-use crate::protocol::{SimConnectOptions, SimMqttCodec, SimMqttVersion};
+use crate::protocol::{SimMqttCodec, SimMqttVersion, SimServerLimits};
 use crate::scenario::DeviceProtocol;
 
 /// How long the server may take to process an abandoned CONNECT, in µs.
@@ -23,14 +21,16 @@ const OVERDUE_US: u64 = 2_000_000;
 
 impl SimDevice {
     pub fn connect(&mut self, cx: &mut DriveContext) {
-        if cx.mode != DriveMode::Run && self.in_flight.is_empty() && (cx.mode == DriveMode::Stop || self.due.is_empty())
-        {
+        let is_idle = self.in_flight.is_empty() && (cx.mode == DriveMode::Stop || self.due.is_empty());
+        if cx.mode != DriveMode::Run && is_idle && !self.session.is_ending {
             return self.finish(cx);
         }
         let Some((endpoint, turn)) = self.endpoint(cx).map(|(endpoint, turn)| (endpoint.clone(), turn)) else {
             return self.finish(cx);
         };
-        self.connect_started_us.get_or_insert(cx.now_us);
+        if !self.session.is_ending {
+            self.connect_started_us.get_or_insert(cx.now_us);
+        }
         let tls_session = match self.tls_session(&endpoint, cx) {
             Ok(tls_session) => tls_session,
             Err(error) => return self.on_connection_lost(error, cx),
@@ -120,7 +120,7 @@ impl SimDevice {
                 }
                 match self.send_connect(cx) {
                     Ok(()) => {
-                        if self.is_rival {
+                        if self.is_rival && !self.session.is_ending {
                             cx.note(self.plan.subject, ConnectionEventKind::RivalAsked, 0);
                         }
                         self.enter(SimDeviceState::Opening { since_us }, cx);
@@ -137,45 +137,19 @@ impl SimDevice {
         let is_opening = matches!(self.state, SimDeviceState::Opening { .. });
         let is_open = self.socket.as_ref().is_some_and(DeviceSocket::is_open);
         if self.plan.protocol == DeviceProtocol::Http && is_opening && is_open {
-            self.on_opened(false, u16::MAX, cx);
+            self.on_opened(false, SimServerLimits::default(), cx);
         }
-    }
-
-    fn send_connect(&mut self, cx: &DriveContext) -> Result<(), SimConnectionError> {
-        let spec = &self.fleet.spec;
-        let expand = |text: &Option<String>| text.as_ref().map(|text| text.replace("${device}", &self.plan.id));
-        let credentials = self.fleet.credentials.as_ref();
-        let credential = credentials.and_then(|with| with.password(&self.plan.id, unix_us() / 1_000_000));
-        let password = credential.or_else(|| expand(&spec.password));
-        let of_tenant = || Some(format!("{}@{}", self.plan.id, self.fleet.tenant.as_ref()?));
-        // MQTT 3.1.1 does not allow a password without a user name.
-        let mut username = expand(&spec.username)
-            .or_else(of_tenant)
-            .or_else(|| password.as_ref().map(|_| self.plan.id.clone()));
-        if let Some(model) = self.fleet.profile.model.as_ref().filter(|_| cx.is_holdfast()) {
-            let name = username.as_deref().unwrap_or(&self.plan.id);
-            username = Some(format!("{name}?model-id={model}"));
-        }
-        let opening = SimConnectOptions {
-            client_id: &self.plan.id,
-            clean_start: false,
-            keep_alive_secs: spec.keep_alive.0.as_secs().min(65_535) as u16,
-            session_expiry_secs: u32::try_from(spec.session_expiry.0.as_secs()).unwrap_or(u32::MAX),
-            username: username.as_deref(),
-            password: password.as_deref(),
-        };
-        let wire = self.socket.as_mut().expect("the connection was just opened");
-        let mut out = bytes::BytesMut::new();
-        self.codec.connect(&opening, &mut out)?;
-        wire.out.extend_from_slice(&out);
-        Ok(())
     }
 
     /// Handles a successful CONNACK. The device may send from now on.
-    pub fn on_opened(&mut self, session_present: bool, receive_maximum: u16, cx: &mut DriveContext) {
+    pub fn on_opened(&mut self, session_present: bool, limits: SimServerLimits, cx: &mut DriveContext) {
         let SimDeviceState::Opening { since_us } = self.state else {
             return;
         };
+        if self.session.is_ending {
+            self.write_disconnect();
+            return self.enter_done(cx);
+        }
         let handshake_code = match self.socket.as_ref().and_then(DeviceSocket::handshake) {
             None => 0,
             Some(TlsHandshakeKind::Full) => HANDSHAKE_FULL,
@@ -203,7 +177,7 @@ impl SimDevice {
             self.fleet
                 .spec
                 .window
-                .min(receive_maximum.saturating_sub(reserved))
+                .min(limits.receive_maximum.saturating_sub(reserved))
                 .max(1),
         );
         if self.plan.protocol == DeviceProtocol::Http {
@@ -211,11 +185,7 @@ impl SimDevice {
         }
         (self.ready_us, self.written_us, self.ping_us) = (cx.now_us, cx.now_us, None);
         self.backlog = None;
-        self.in_flight.drop_gets();
-        self.resend(cx);
-        if !self.is_rival && self.plan.protocol != DeviceProtocol::Http && cx.is_holdfast() {
-            self.subscribe(session_present && self.was_connected, cx);
-        }
+        self.resume_session(session_present, limits, cx);
         self.waiting_us = self.is_awaiting().then_some(cx.now_us);
         self.was_connected = true;
         self.behaviors
@@ -230,6 +200,10 @@ impl SimDevice {
 
     /// Handles a lost connection or a failed connection attempt, and schedules a retry.
     pub fn on_connection_lost(&mut self, error: SimConnectionError, cx: &mut DriveContext) {
+        if self.session.is_ending {
+            cx.tally.error(format!("failed to remove a session: {error}"));
+            return self.enter_done(cx);
+        }
         let was_live = self.is_live();
         let is_idle = self.plan.protocol == DeviceProtocol::Http && self.in_flight.is_empty();
         if was_live && is_idle && matches!(error, SimConnectionError::Closed | SimConnectionError::Reset) {
@@ -383,6 +357,13 @@ impl SimDevice {
         if self.state == SimDeviceState::Done {
             return;
         }
+        if self.session.is_ending {
+            if cx.mode == DriveMode::Abort {
+                cx.tally.error("failed to remove a session: run.drain ended".into());
+                self.enter_done(cx);
+            }
+            return;
+        }
         // A device that was able to send when it was stopped was not waiting for the server.
         let could_send = match self.state {
             SimDeviceState::Live { .. } => self.has_capacity() && cx.now_us >= self.pause_until_us,
@@ -391,16 +372,25 @@ impl SimDevice {
         };
         self.abandon_requests(could_send, cx);
         self.close_socket(cx);
-        let flights: Vec<_> = self.in_flight.drain().collect();
-        for flight in flights {
-            cx.states.outstanding = cx.states.outstanding.saturating_sub(1);
-            if flight.kind != SimPublishKind::Get {
-                record_unknown(&flight, &self.subjects, cx);
-            }
-        }
+        self.abandon_publishes(cx);
         self.drop_unsent(!could_send, cx);
+        if !self.schedule_session_removal(cx) {
+            self.enter_done(cx);
+        }
+    }
+
+    fn enter_done(&mut self, cx: &mut DriveContext) {
+        self.close_socket(cx);
         self.enter(SimDeviceState::Done, cx);
         self.wake_us = u64::MAX;
+    }
+
+    /// Records the in-flight publishes as unknown.
+    pub fn abandon_publishes(&mut self, cx: &mut DriveContext) {
+        for flight in self.in_flight.drain() {
+            cx.states.outstanding = cx.states.outstanding.saturating_sub(1);
+            record_unknown(&flight, &self.subjects, cx);
+        }
     }
 
     /// Records the connect and the twin operations for which a finishing device is still waiting.

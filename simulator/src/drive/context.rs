@@ -14,7 +14,9 @@ use super::tls::TlsClientFactory;
 use crate::consumer::PublishedMessage;
 use crate::credentials::FleetCredentials;
 use crate::history::{ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, HistoryWriter, SimOpKind};
+use crate::plan::publication::StreamPublication;
 use crate::plan::stream::StreamPlan;
+use crate::plan::topic::TopicTemplate;
 use crate::plan::LoadPlan;
 use crate::profiles::DeviceProfile;
 use crate::scenario::{LoopMode, ScenarioFleet, TargetKind};
@@ -48,6 +50,9 @@ pub struct FleetContext {
     pub spec: ScenarioFleet,
     pub profile: DeviceProfile,
     pub streams: Arc<[StreamPlan]>,
+    /// One for each stream.
+    pub publications: Vec<StreamPublication>,
+    pub subscriptions: Vec<TopicTemplate>,
     pub qos: u8,
     pub message_ids: bool,
     pub offline_queue: u32,
@@ -63,6 +68,12 @@ impl FleetContext {
         let configured = plan.loaded.credentials.get(&at).cloned();
         Rc::new(Self {
             streams: plan.streams(at).clone(),
+            publications: StreamPublication::of_fleet(&plan.loaded, at),
+            subscriptions: spec
+                .subscribe
+                .iter()
+                .map(|filter| TopicTemplate::new(filter, &spec, ""))
+                .collect(),
             qos: spec.qos.unwrap_or(profile.qos),
             message_ids: spec.message_ids.unwrap_or(profile.message_ids),
             offline_queue: spec.offline_queue.unwrap_or(profile.offline_queue),
@@ -99,6 +110,8 @@ pub struct DriveContext {
     pub payload: Vec<u8>,
     pub text: Vec<u8>,
     pub topic: Vec<u8>,
+    /// Why the scenario cannot be run as it is written. It ends the run without a verdict.
+    pub failure: Option<String>,
 }
 
 impl DriveContext {

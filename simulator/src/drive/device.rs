@@ -1,7 +1,7 @@
 //! A simulated device: its state, timers and event dispatch.
 //!
-//! Connection handling is in `connecting`, outbound traffic in `sending`, inbound traffic in `receiving`, and profile
-//! behavior in `behavior`. No method blocks.
+//! Connection handling is in `connecting` and `session`, outbound traffic in `sending`, inbound traffic in
+//! `receiving`, and profile behavior in `behavior`. No method blocks.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -15,6 +15,7 @@ use super::context::{DriveContext, DriveMode, FleetContext};
 use super::download::DownloadHandle;
 use super::in_flight::InFlightWindow;
 use super::offline_periods::OfflinePeriods;
+use super::session::SimSession;
 use super::socket::DeviceSocket;
 use super::subject::{DueMessageQueue, OfflineBacklog, SimSubject};
 use crate::payloads::seeded_rng::{salt, SeededRng};
@@ -112,6 +113,7 @@ pub struct SimDevice {
     /// The TLS configuration and the server it was last used with. TLS sessions cannot be resumed on another server.
     pub tls_config: Option<(SocketAddr, Arc<ClientConfig>)>,
     pub codec: SimMqttCodec,
+    pub session: SimSession,
     pub in_flight: InFlightWindow,
     pub window: usize,
     /// Time since which the device has been able to send, in real µs. Send lag is measured from here.
@@ -177,6 +179,7 @@ impl SimDevice {
             socket: None,
             tls_config: None,
             codec: SimMqttCodec::new(version),
+            session: SimSession::new(&plan, &fleet),
             in_flight: InFlightWindow::default(),
             window: 1,
             ready_us: 0,
@@ -434,7 +437,12 @@ impl SimDevice {
     }
 
     pub fn ping_interval_us(&self) -> u64 {
-        self.fleet.spec.keep_alive.micros() / 2
+        // An interval of 0 from the server disables its check, but pings still detect a dead connection.
+        let of_server = self.session.limits.keep_alive_secs.filter(|secs| *secs > 0);
+        of_server.map_or_else(
+            || self.fleet.spec.keep_alive.micros(),
+            |secs| u64::from(secs) * 1_000_000,
+        ) / 2
     }
 }
 

@@ -133,6 +133,7 @@ impl DeviceEventLoop {
             payload: Vec::new(),
             text: Vec::new(),
             topic: Vec::new(),
+            failure: None,
             plan: spec.plan,
         };
         let mut event_loop = Self {
@@ -330,6 +331,9 @@ impl DeviceEventLoop {
         self.cx.history.flush();
         if let Some(failure) = self.cx.history.failure() {
             self.board.fail(&format!("failed to write the history: {failure}"));
+        }
+        if let Some(failure) = &self.cx.failure {
+            self.board.fail(failure);
         }
         let busy_us = (self.cx.now_us - self.ticked_us).saturating_sub(std::mem::take(&mut self.idle_us));
         self.cx.tally.counts.busy_us += busy_us;

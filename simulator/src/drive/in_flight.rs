@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use super::packet::{self, Qos2Packet};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SimPublishKind {
     Telemetry,
@@ -12,11 +14,21 @@ pub enum SimPublishKind {
     Get,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SimPublishStage {
+    /// Not yet sent on this connection, because it would exceed the server's Receive Maximum.
+    Deferred,
+    Sent,
+    /// QoS 2: PUBREL was sent, so the PUBLISH must not be sent again.
+    Released,
+}
+
 /// An in-flight publish. Times are real µs since the start of the run.
 #[derive(Debug)]
 pub struct InFlightPublish {
     pub packet_id: u16,
     pub kind: SimPublishKind,
+    pub stage: SimPublishStage,
     /// Index into the device's subjects.
     pub subject: u16,
     pub n: u64,
@@ -33,6 +45,8 @@ pub struct InFlightPublish {
 pub struct InFlightWindow {
     list: VecDeque<InFlightPublish>,
     next_id: u16,
+    /// Number of publishes in the stage `Deferred`.
+    deferred: u16,
 }
 
 impl InFlightWindow {
@@ -44,8 +58,65 @@ impl InFlightWindow {
         self.list.is_empty()
     }
 
-    pub fn push(&mut self, flight: InFlightPublish) {
+    /// Adds a publish, and writes it to `out` as soon as the server's `receive_maximum` allows.
+    pub fn send(&mut self, mut flight: InFlightPublish, receive_maximum: u16, out: &mut Vec<u8>) {
+        if self.deferred == 0 && self.list.len() < usize::from(receive_maximum) {
+            out.extend_from_slice(&flight.bytes);
+        } else {
+            flight.stage = SimPublishStage::Deferred;
+            self.deferred += 1;
+        }
         self.list.push_back(flight);
+    }
+
+    /// Writes the deferred publishes that `receive_maximum` allows, oldest first.
+    pub fn send_deferred(&mut self, receive_maximum: u16, out: &mut Vec<u8>) {
+        if self.deferred == 0 {
+            return;
+        }
+        let room = usize::from(receive_maximum).saturating_sub(self.list.len() - usize::from(self.deferred));
+        let deferred = self
+            .list
+            .iter_mut()
+            .filter(|flight| flight.stage == SimPublishStage::Deferred);
+        for flight in deferred.take(room) {
+            out.extend_from_slice(&flight.bytes);
+            flight.stage = SimPublishStage::Sent;
+            self.deferred -= 1;
+        }
+    }
+
+    /// Continues every publish on a new connection. Returns the number that are sent again.
+    pub fn resend(&mut self, is_mqtt: bool, receive_maximum: u16, out: &mut Vec<u8>) -> u64 {
+        let mut resent = 0;
+        for flight in &mut self.list {
+            match flight.stage {
+                SimPublishStage::Deferred => {}
+                SimPublishStage::Released => Qos2Packet::Release.write(flight.packet_id, out),
+                SimPublishStage::Sent => {
+                    if is_mqtt {
+                        packet::mark_dup(&mut flight.bytes);
+                    }
+                    (flight.stage, flight.sends) = (SimPublishStage::Deferred, flight.sends.saturating_add(1));
+                    self.deferred += 1;
+                    resent += 1;
+                }
+            }
+        }
+        self.send_deferred(receive_maximum, out);
+        resent
+    }
+
+    /// Handles a PUBREC. Returns `false` if no publish has `packet_id`.
+    pub fn release(&mut self, packet_id: u16, out: &mut Vec<u8>) -> bool {
+        Qos2Packet::Release.write(packet_id, out);
+        let at = self.position(packet_id);
+        at.map(|at| self.list[at].stage = SimPublishStage::Released).is_some()
+    }
+
+    fn position(&self, packet_id: u16) -> Option<usize> {
+        let is_match = |it: &InFlightPublish| it.packet_id == packet_id && it.stage != SimPublishStage::Deferred;
+        self.list.iter().position(is_match)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &InFlightPublish> {
@@ -72,7 +143,7 @@ impl InFlightWindow {
 
     /// Removes the publish with `packet_id` and returns it, with whether it was the oldest.
     pub fn remove(&mut self, packet_id: u16) -> Option<(InFlightPublish, bool)> {
-        let at = self.list.iter().position(|flight| flight.packet_id == packet_id)?;
+        let at = self.position(packet_id)?;
         Some((self.list.remove(at)?, at == 0))
     }
 
@@ -82,11 +153,19 @@ impl InFlightWindow {
 
     /// Removes all publishes, oldest first.
     pub fn drain(&mut self) -> impl Iterator<Item = InFlightPublish> + '_ {
+        self.deferred = 0;
         self.list.drain(..)
     }
 
-    pub fn drop_gets(&mut self) {
+    /// Removes the twin reads and returns their number.
+    pub fn drop_gets(&mut self) -> u64 {
+        let before = self.list.len();
         self.list.retain(|flight| flight.kind != SimPublishKind::Get);
+        self.deferred = self
+            .iter()
+            .filter(|flight| flight.stage == SimPublishStage::Deferred)
+            .count() as u16;
+        (before - self.list.len()) as u64
     }
 }
 
@@ -98,6 +177,7 @@ mod tests {
         InFlightPublish {
             packet_id,
             kind,
+            stage: SimPublishStage::Sent,
             subject: 0,
             n: u64::from(packet_id),
             intended_us: 0,
@@ -105,7 +185,26 @@ mod tests {
             sends: 1,
             digest: 0,
             has_id: true,
-            bytes: Vec::new(),
+            bytes: vec![0x34, packet_id as u8],
+        }
+    }
+
+    /// MQTT-4.3.3-6 and MQTT-4.9.0-2. The second connection has a lower Receive Maximum.
+    #[test]
+    fn reconnect_repeats_pubrel_and_respects_the_receive_maximum() {
+        let (mut flights, mut out) = (InFlightWindow::default(), Vec::new());
+        for id in 1..=4 {
+            flights.send(flight(id, SimPublishKind::Telemetry), 3, &mut out);
+        }
+        assert!(flights.release(1, &mut out));
+        assert_eq!(std::mem::take(&mut out), [0x34, 1, 0x34, 2, 0x34, 3, 0x62, 2, 0, 1]);
+        assert_eq!(flights.resend(true, 2, &mut out), 2);
+        assert_eq!(std::mem::take(&mut out), [0x62, 2, 0, 1, 0x3c, 2]);
+        assert!(flights.remove(3).is_none());
+        for (acknowledged, next) in [(1, [0x3c, 3]), (2, [0x34, 4])] {
+            flights.remove(acknowledged).unwrap();
+            flights.send_deferred(2, &mut out);
+            assert_eq!(std::mem::take(&mut out), next);
         }
     }
 
@@ -114,7 +213,7 @@ mod tests {
         let mut flights = InFlightWindow::default();
         for _ in 0..3 {
             let id = flights.packet_id();
-            flights.push(flight(id, SimPublishKind::Telemetry));
+            flights.send(flight(id, SimPublishKind::Telemetry), 8, &mut Vec::new());
         }
         for _ in 0..0x8000 {
             assert!(!(1..=3).contains(&flights.packet_id()));
@@ -122,7 +221,7 @@ mod tests {
         assert!(matches!(flights.remove(2), Some((found, false)) if found.n == 2));
         assert!(flights.remove(2).is_none());
         assert!(matches!(flights.remove(1), Some((_, true))));
-        flights.push(flight(9, SimPublishKind::Get));
+        flights.send(flight(9, SimPublishKind::Get), 8, &mut Vec::new());
         flights.drop_gets();
         assert_eq!(flights.len(), 1);
     }

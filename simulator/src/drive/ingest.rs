@@ -17,17 +17,19 @@ pub struct SimIngestRequest<'a> {
     pub token: Option<&'a str>,
     pub tenant: Option<&'a str>,
     pub message_id: Option<&'a str>,
+    /// Default: JSON or bytes, by the first byte of the payload.
+    pub content_type: Option<&'a str>,
 }
 
 /// Appends a POST request to `out`.
 pub fn request(request: &SimIngestRequest<'_>, payload: &[u8], out: &mut Vec<u8>) {
     use std::io::Write;
     let is_json = matches!(payload.first(), Some(b'{' | b'['));
-    let content_type = if is_json {
+    let content_type = request.content_type.unwrap_or(if is_json {
         "application/json"
     } else {
         "application/octet-stream"
-    };
+    });
     let _ = write!(
         out,
         "POST /api/v1/devices/{}/telemetry HTTP/1.1\r\nHost: {}\r\nContent-Type: {content_type}\r\n\
@@ -155,11 +157,13 @@ mod tests {
             token: Some("t"),
             tenant: Some("acme"),
             message_id: Some("1-2"),
+            content_type: Some("application/senml+json"),
         };
         request(&head, b"{}", &mut out);
         let text = String::from_utf8(out).unwrap();
         assert!(text.starts_with("POST /api/v1/devices/a%2Fb/telemetry HTTP/1.1\r\n"));
         for part in [
+            "Content-Type: application/senml+json\r\n",
             "Content-Length: 2\r\n",
             "Authorization: Bearer t\r\n",
             "Holdfast-Tenant: acme\r\n",

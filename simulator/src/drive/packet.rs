@@ -13,19 +13,53 @@ pub struct SimPublishHeader<'a> {
     pub properties: &'a [(&'a [u8], &'a [u8])],
 }
 
+/// The fields that only telemetry sets.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SimPublishOptions<'a> {
+    /// Applies only with a packet ID.
+    pub is_qos2: bool,
+    pub retain: bool,
+    /// Applies only to MQTT 5.
+    pub content_type: Option<&'a str>,
+}
+
+/// The packets of the QoS 2 handshake, by their first byte. They are the same in both MQTT versions.
+#[derive(Clone, Copy, Debug)]
+pub enum Qos2Packet {
+    Received = 0x50,
+    Release = 0x62,
+    Complete = 0x70,
+}
+
+impl Qos2Packet {
+    pub fn write(self, packet_id: u16, out: &mut Vec<u8>) {
+        let [high, low] = packet_id.to_be_bytes();
+        out.extend_from_slice(&[self as u8, 2, high, low]);
+    }
+}
+
 const DUP: u8 = 0x08;
+const QOS2: u8 = 0x04;
 const QOS1: u8 = 0x02;
+const CONTENT_TYPE: u8 = 0x03;
+
+/// Appends a PUBLISH packet with QoS 0 or 1 to `out`.
+pub fn publish(head: &SimPublishHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
+    publish_with(head, SimPublishOptions::default(), payload, out);
+}
 
 /// Appends a PUBLISH packet to `out`.
-pub fn publish(head: &SimPublishHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
+pub fn publish_with(head: &SimPublishHeader<'_>, options: SimPublishOptions<'_>, payload: &[u8], out: &mut Vec<u8>) {
     let text = |bytes: &[u8]| 2 + bytes.len();
     let properties: usize = head.properties.iter().map(|(k, v)| 1 + text(k) + text(v)).sum();
+    let properties = properties + options.content_type.map_or(0, |name| 1 + text(name.as_bytes()));
     let mut length = text(head.topic) + head.packet_id.map_or(0, |_| 2) + payload.len();
     if head.v5 {
         length += properties + varint_len(properties);
     }
     out.reserve(length + 5);
-    out.push(0x30 | head.packet_id.map_or(0, |_| QOS1));
+    let qos = if options.is_qos2 { QOS2 } else { QOS1 };
+    out.push(0x30 | head.packet_id.map_or(0, |_| qos) | u8::from(options.retain));
     put_length(length, out);
     put_text(head.topic, out);
     if let Some(id) = head.packet_id {
@@ -33,6 +67,10 @@ pub fn publish(head: &SimPublishHeader<'_>, payload: &[u8], out: &mut Vec<u8>) {
     }
     if head.v5 {
         put_length(properties, out);
+        if let Some(name) = options.content_type {
+            out.push(CONTENT_TYPE);
+            put_text(name.as_bytes(), out);
+        }
         for (key, value) in head.properties {
             out.push(0x26);
             put_text(key, out);

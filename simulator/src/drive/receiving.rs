@@ -9,6 +9,7 @@ use super::device::{SimDevice, SimDeviceState};
 use super::errors::SimConnectionError;
 use super::in_flight::SimPublishKind;
 use super::ingest;
+use super::packet::Qos2Packet;
 use super::sending::op_of;
 use crate::history::{self, HistoryOp, ReceiptPosition, SimOpKind, SimOpOutcome};
 use crate::profiles::methods;
@@ -54,12 +55,12 @@ impl SimDevice {
             SimIncomingPacket::Acknowledged { packet_id, outcome } => self.on_puback(packet_id.get(), outcome, cx),
             SimIncomingPacket::Connected {
                 session_present,
-                receive_maximum,
+                limits,
             } => {
                 if !matches!(self.state, SimDeviceState::Opening { .. }) {
                     return Err(unexpected("CONNACK"));
                 }
-                self.on_opened(session_present, receive_maximum, cx);
+                self.on_opened(session_present, limits, cx);
             }
             SimIncomingPacket::ConnectRefused { code, is_final, .. } => {
                 return Err(SimConnectionError::ConnectRefused { code, is_final })
@@ -68,24 +69,30 @@ impl SimDevice {
                 topic,
                 payload,
                 packet_id,
+                is_qos2,
                 ..
             } => {
-                if let (Some(id), false) = (packet_id, self.plan.habits.never_acks) {
-                    let mut out = bytes::BytesMut::new();
-                    self.codec.acknowledge(id, &mut out)?;
-                    if let Some(wire) = &mut self.socket {
-                        wire.out.extend_from_slice(&out);
-                    }
+                let is_new = packet_id.map_or(Ok(true), |id| self.acknowledge(id, is_qos2))?;
+                if is_new && !self.is_rival {
+                    self.count_received(&topic, &payload, cx);
+                    self.on_message(&topic, &payload, cx);
                 }
-                self.on_message(&topic, &payload, cx);
+            }
+            SimIncomingPacket::Received(packet_id) => {
+                if let Some(wire) = &mut self.socket {
+                    let is_known = self.in_flight.release(packet_id.get(), &mut wire.out);
+                    cx.tally.counts.acks_foreign += u64::from(!is_known);
+                    self.waiting_us = self.is_awaiting().then_some(cx.now_us);
+                }
+            }
+            SimIncomingPacket::Released(packet_id) => {
+                self.session.unreleased.remove(&packet_id);
+                if let Some(wire) = &mut self.socket {
+                    Qos2Packet::Complete.write(packet_id.get(), &mut wire.out);
+                }
             }
             SimIncomingPacket::Disconnected { code, .. } => return Err(SimConnectionError::Disconnected(code)),
-            SimIncomingPacket::Subscribed { refused } => {
-                if refused {
-                    cx.tally.error("subscription refused".into());
-                }
-                self.on_suback(cx);
-            }
+            SimIncomingPacket::Subscribed { packet_id, code, .. } => self.on_suback(packet_id, code, cx),
             SimIncomingPacket::Other => {}
         }
         Ok(())
@@ -121,6 +128,10 @@ impl SimDevice {
             cx.tally.counts.acks_foreign += 1;
             return;
         };
+        if let Some(wire) = &mut self.socket {
+            self.in_flight
+                .send_deferred(self.session.limits.receive_maximum, &mut wire.out);
+        }
         let (outcome, seq, position) = match ack {
             SimPubackOutcome::Stored(receipt) => {
                 let position = receipt.map(|receipt| ReceiptPosition {
@@ -236,7 +247,7 @@ impl SimDevice {
     }
 
     fn on_message(&mut self, topic: &ByteString, payload: &[u8], cx: &mut DriveContext) {
-        if self.is_rival {
+        if !cx.is_holdfast() {
             return;
         }
         let Some(suffix) = topic

@@ -1,16 +1,13 @@
-//! Outbound traffic of a simulated device: due telemetry, twin reports, and retransmission of unacknowledged publishes.
+//! Outbound traffic of a simulated device: due telemetry, twin reports and pings.
 
 use super::context::{DriveContext, DriveMode};
 use super::device::{InFlightReport, SimDevice, SimDeviceState, TWIN_RESPONSE_TIMEOUT_US};
 use super::errors::SimConnectionError;
-use super::in_flight::{InFlightPublish, SimPublishKind};
-use super::ingest;
+use super::in_flight::{InFlightPublish, SimPublishKind, SimPublishStage};
 use super::packet::{self, SimPublishHeader};
 use super::subject::{with_setting, OfflineBacklog, SimSubject};
 use crate::history::{self, HistoryOp, SimOpKind, SimOpOutcome};
-use crate::payloads::template::put_unsigned;
 use crate::plan::cursor::StreamSender;
-use crate::protocol::MESSAGE_ID_PROPERTY;
 use crate::scenario::{DeviceProtocol, WindowOverflow};
 
 /// The device stops publishing while this many bytes are buffered for its socket.
@@ -138,17 +135,21 @@ impl SimDevice {
         let pending = &cursors[usize::from(cursor)];
         let mut payload = std::mem::take(&mut cx.payload);
         payload.clear();
-        let is_duplicated = with_setting(
+        let rendered = with_setting(
             &self.fleet,
             &cx.plan.curve,
             sender,
             &self.twin.obeyed,
             pending.stream,
             |setting| {
-                pending.write(setting, &mut payload);
-                pending.is_duplicated(setting.plan)
+                let written = pending.try_write(setting, &mut payload);
+                written.map(|()| pending.is_duplicated(setting.plan))
             },
         );
+        let is_duplicated = match rendered {
+            Ok(is_duplicated) => is_duplicated,
+            Err(reason) => return self.fail_run(&format!("failed to encode a payload: {reason}"), cx),
+        };
         let (number, n, stream) = (*number, *n, pending.stream);
         let digest = history::digest(&payload);
         let expects_ack = self.fleet.qos > 0 || self.plan.protocol == DeviceProtocol::Http;
@@ -156,8 +157,11 @@ impl SimDevice {
         for copy in 0..copies {
             let packet_id = if expects_ack { self.in_flight.packet_id() } else { 0 };
             let bytes = self.encode_message(subject, stream, n, packet_id, &payload, cx);
+            if !self.check_packet_size(bytes.len(), cx) {
+                return;
+            }
+            let has_id = self.carries_id(stream);
             let wire = self.socket.as_mut().expect("only connected devices send");
-            wire.out.extend_from_slice(&bytes);
             cx.tally.counts.payload_bytes += payload.len() as u64;
             let flight = InFlightPublish {
                 packet_id,
@@ -166,13 +170,14 @@ impl SimDevice {
                 } else {
                     SimPublishKind::Repeat
                 },
+                stage: SimPublishStage::Sent,
                 subject,
                 n,
                 intended_us,
                 sent_us: cx.now_us,
                 sends: 1,
                 digest,
-                has_id: self.carries_id(cx),
+                has_id,
                 bytes,
             };
             match copy {
@@ -180,9 +185,11 @@ impl SimDevice {
                 _ => cx.tally.counts.repeats += 1,
             }
             if expects_ack {
-                self.in_flight.push(flight);
+                self.in_flight
+                    .send(flight, self.session.limits.receive_maximum, &mut wire.out);
                 cx.states.outstanding += 1;
             } else {
+                wire.out.extend_from_slice(&flight.bytes);
                 cx.tally.counts.unconfirmed += 1;
                 let mut op = HistoryOp::new(number, SimOpKind::Telemetry, n);
                 (op.intended_us, op.sent_us, op.done_us) = (intended_us, cx.now_us, cx.now_us);
@@ -195,92 +202,6 @@ impl SimDevice {
         self.written_us = cx.now_us;
         if expects_ack {
             self.waiting_us.get_or_insert(cx.now_us);
-        }
-    }
-
-    /// Whether this device's messages carry an ID. With MQTT 3.1.1 the ID is part of the topic, which only Holdfast
-    /// understands.
-    fn carries_id(&self, cx: &DriveContext) -> bool {
-        self.fleet.message_ids && (self.plan.protocol.is_v5() || cx.is_holdfast())
-    }
-
-    /// Encodes one message as an MQTT packet or HTTP request.
-    fn encode_message(
-        &self,
-        subject: u16,
-        stream: u8,
-        n: u64,
-        packet_id: u16,
-        payload: &[u8],
-        cx: &mut DriveContext,
-    ) -> Vec<u8> {
-        let id = &self.subjects[usize::from(subject)].id;
-        let stream = self.fleet.streams[usize::from(stream)].name.as_str();
-        cx.text.clear();
-        put_unsigned(u64::from(cx.run), 1, &mut cx.text);
-        cx.text.push(b'-');
-        put_unsigned(n, 1, &mut cx.text);
-        let mut bytes = Vec::with_capacity(payload.len() + 128);
-        if self.plan.protocol == DeviceProtocol::Http {
-            let message_id = std::str::from_utf8(&cx.text).unwrap_or_default();
-            let host = self
-                .endpoint(cx)
-                .map(|(endpoint, _)| cx.endpoints.authority(endpoint))
-                .unwrap_or_default();
-            let request = ingest::SimIngestRequest {
-                host: &host,
-                device: id,
-                stream,
-                token: cx.endpoints.token.as_deref(),
-                tenant: self.fleet.tenant.as_deref(),
-                message_id: self.fleet.message_ids.then_some(message_id),
-            };
-            ingest::request(&request, payload, &mut bytes);
-            return bytes;
-        }
-        let v5 = self.plan.protocol.is_v5();
-        let in_topic = self.fleet.message_ids && !v5 && cx.is_holdfast();
-        cx.topic.clear();
-        if !cx.is_holdfast() {
-            let template = &cx.plan.loaded.scenario.target.topic;
-            let topic = template.replace("${device}", id).replace("${stream}", stream);
-            cx.topic.extend_from_slice(topic.as_bytes());
-        } else {
-            cx.topic.extend_from_slice(b"devices/");
-            cx.topic.extend_from_slice(id.as_bytes());
-            if in_topic {
-                cx.topic.extend_from_slice(b"/messages/events/$.mid=");
-                cx.topic.extend_from_slice(&cx.text);
-            } else {
-                cx.topic.extend_from_slice(b"/telemetry");
-                if !stream.is_empty() {
-                    cx.topic.push(b'/');
-                    cx.topic.extend_from_slice(stream.as_bytes());
-                }
-            }
-        }
-        let property = [(MESSAGE_ID_PROPERTY.as_bytes(), &cx.text[..])];
-        let head = SimPublishHeader {
-            v5,
-            packet_id: (packet_id != 0).then_some(packet_id),
-            topic: &cx.topic,
-            properties: if v5 && self.fleet.message_ids { &property } else { &[] },
-        };
-        packet::publish(&head, payload, &mut bytes);
-        bytes
-    }
-
-    /// Resends all in-flight publishes, oldest first, with the DUP flag set.
-    pub fn resend(&mut self, cx: &mut DriveContext) {
-        let Some(wire) = &mut self.socket else { return };
-        let is_http = self.plan.protocol == DeviceProtocol::Http;
-        for flight in self.in_flight.iter_mut() {
-            if !is_http {
-                packet::mark_dup(&mut flight.bytes);
-            }
-            wire.out.extend_from_slice(&flight.bytes);
-            flight.sends = flight.sends.saturating_add(1);
-            cx.tally.counts.resent += 1;
         }
     }
 
@@ -335,7 +256,6 @@ impl SimDevice {
 
     /// Sends a QoS 1 publish other than telemetry.
     fn publish(&mut self, kind: SimPublishKind, n: u64, topic: &[u8], payload: &[u8], cx: &mut DriveContext) {
-        let Some(wire) = &mut self.socket else { return };
         let packet_id = self.in_flight.packet_id();
         let head = SimPublishHeader {
             v5: self.plan.protocol.is_v5(),
@@ -345,10 +265,14 @@ impl SimDevice {
         };
         let mut bytes = Vec::new();
         packet::publish(&head, payload, &mut bytes);
-        wire.out.extend_from_slice(&bytes);
-        self.in_flight.push(InFlightPublish {
+        let fits = self.check_packet_size(bytes.len(), cx);
+        let (true, Some(wire)) = (fits, &mut self.socket) else {
+            return;
+        };
+        let flight = InFlightPublish {
             packet_id,
             kind,
+            stage: SimPublishStage::Sent,
             subject: 0,
             n,
             intended_us: cx.now_us,
@@ -357,7 +281,9 @@ impl SimDevice {
             digest: 0,
             has_id: false,
             bytes,
-        });
+        };
+        self.in_flight
+            .send(flight, self.session.limits.receive_maximum, &mut wire.out);
         cx.states.outstanding += 1;
         self.written_us = cx.now_us;
         self.waiting_us.get_or_insert(cx.now_us);

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use hdrhistogram::Histogram;
 use node_formats::latency::histogram;
+use node_formats::numbers::grouped;
 use serde::{Deserialize, Serialize};
 
 use super::backlog::Backlog;
@@ -37,6 +38,14 @@ pub struct LoadCounters {
     pub desired_seen: u64,
     pub method_calls: u64,
     pub messages: u64,
+    /// Accepted subscriptions to the filters in a fleet's `subscribe`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub subscriptions: u64,
+    /// Messages that devices received through these subscriptions, and the size of their payloads.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub received: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub received_bytes: u64,
     /// Acknowledgements that matched no in-flight publish; `acks_disordered` counts those that arrived out of order.
     pub acks_foreign: u64,
     pub acks_disordered: u64,
@@ -60,9 +69,22 @@ pub struct LoadCounters {
     pub busy_us: u64,
 }
 
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
 impl LoadCounters {
+    /// Describes the traffic of the fleets' own subscriptions, if there are any.
+    pub fn received_summary(&self) -> Option<String> {
+        (self.subscriptions > 0).then(|| {
+            let [messages, bytes, subscriptions] =
+                [self.received, self.received_bytes, self.subscriptions].map(grouped);
+            format!("{messages} messages with {bytes} bytes, through {subscriptions} subscriptions")
+        })
+    }
+
     pub fn add(&mut self, other: &LoadCounters) {
-        let pairs: [(&mut u64, u64); 29] = [
+        let pairs: [(&mut u64, u64); 32] = [
             (&mut self.sent, other.sent),
             (&mut self.acked, other.acked),
             (&mut self.refused, other.refused),
@@ -81,6 +103,9 @@ impl LoadCounters {
             (&mut self.desired_seen, other.desired_seen),
             (&mut self.method_calls, other.method_calls),
             (&mut self.messages, other.messages),
+            (&mut self.subscriptions, other.subscriptions),
+            (&mut self.received, other.received),
+            (&mut self.received_bytes, other.received_bytes),
             (&mut self.acks_foreign, other.acks_foreign),
             (&mut self.acks_disordered, other.acks_disordered),
             (&mut self.connects, other.connects),

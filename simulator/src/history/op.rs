@@ -136,9 +136,14 @@ impl HistoryOp {
     }
 }
 
-/// CRC-32C of a payload without surrounding whitespace, which the API strips from JSON.
+/// CRC-32C of a payload. Text is taken without surrounding whitespace, which the API strips from JSON.
 pub fn digest(payload: &[u8]) -> u32 {
-    crc32c::crc32c(payload.trim_ascii())
+    let trimmed = payload.trim_ascii();
+    let is_control = |byte: &u8| *byte < b' ' && !byte.is_ascii_whitespace();
+    let is_binary = || std::str::from_utf8(payload).is_err() || payload.iter().any(is_control);
+    // Many Protobuf messages start with the byte of a newline.
+    let is_significant = trimmed.len() < payload.len() && is_binary();
+    crc32c::crc32c(if is_significant { payload } else { trimmed })
 }
 
 /// Codes of [`ConnectionEventKind::Connected`] for a full and a resumed TLS handshake. The code is 0 without TLS.

@@ -1,12 +1,15 @@
 //! Payload templates: text with `${name}` placeholders, compiled once and rendered many times.
 //!
 //! A lone `$` is literal, so JSON needs no escaping. `${name:2}` writes a number with two decimals, and `${n:5}` pads
-//! with zeros.
+//! with zeros. In a template for raw bytes, the text is hexadecimal and numbers have a binary type: `01 ${n:u16}`.
 
 use std::collections::BTreeMap;
 
 use base64::prelude::{Engine, BASE64_STANDARD};
 
+use super::encoding::SimPayloadFormat;
+use super::raw::{parse_hex, BinaryField};
+use super::seeded_rng::{salt, SeededRng};
 use super::value::{PayloadVariable, VariableValue};
 
 /// Placeholders that are available in every template, in addition to its variables.
@@ -14,7 +17,7 @@ pub const BUILT_IN: [&str; 8] = ["device", "fleet", "stream", "n", "time", "time
 
 #[derive(Clone, Debug, PartialEq)]
 enum PayloadTemplatePart {
-    Text(Box<str>),
+    Literal(Box<[u8]>),
     Device,
     Fleet,
     Stream,
@@ -37,6 +40,12 @@ enum PayloadTemplatePart {
     Lon {
         at: usize,
     },
+    /// The bytes of a `hex` or `base64` variable, not encoded.
+    RawVariable {
+        at: usize,
+    },
+    /// The number of another part, in binary.
+    Binary(Box<PayloadTemplatePart>, BinaryField),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -44,6 +53,7 @@ pub struct PayloadTemplate {
     parts: Vec<PayloadTemplatePart>,
     /// Index of `Pad`, if there is one.
     pad: Option<usize>,
+    is_binary: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,9 +66,14 @@ pub enum PayloadTemplateError {
     Format(String),
     #[error("more than one ${{pad}}")]
     MultiplePads,
+    #[error("{0}; write a template such as \"01 ${{n:u32}} ${{pad}}\"")]
+    Hex(String),
+    #[error("${{{0}}} needs a number and a binary type: u8 to u64, i8 to i64, f32 or f64, with le for little-endian")]
+    BinaryType(String),
 }
 
 /// The values used to render a template.
+#[derive(Clone, Copy)]
 pub struct PayloadInputs<'a> {
     pub device: &'a str,
     pub fleet: &'a str,
@@ -74,19 +89,35 @@ pub struct PayloadInputs<'a> {
 
 impl PayloadTemplate {
     pub fn parse(text: &str, variables: &BTreeMap<String, PayloadVariable>) -> Result<Self, PayloadTemplateError> {
+        Self::parse_as(SimPayloadFormat::Text, text, variables)
+    }
+
+    pub fn parse_as(
+        format: SimPayloadFormat,
+        text: &str,
+        variables: &BTreeMap<String, PayloadVariable>,
+    ) -> Result<Self, PayloadTemplateError> {
+        let is_binary = format == SimPayloadFormat::Bytes;
+        let placeholder = if is_binary { binary_part } else { part };
+        let literal = |text: &str| -> Result<_, PayloadTemplateError> {
+            let bytes = if is_binary { parse_hex(text) } else { Ok(text.into()) };
+            Ok(PayloadTemplatePart::Literal(
+                bytes.map_err(PayloadTemplateError::Hex)?.into(),
+            ))
+        };
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some(at) = rest.find("${") {
             if at > 0 {
-                parts.push(PayloadTemplatePart::Text(rest[..at].into()));
+                parts.push(literal(&rest[..at])?);
             }
             let inner = &rest[at + 2..];
             let end = inner.find('}').ok_or(PayloadTemplateError::Unclosed)?;
-            parts.push(part(&inner[..end], variables)?);
+            parts.push(placeholder(&inner[..end], variables)?);
             rest = &inner[end + 1..];
         }
         if !rest.is_empty() {
-            parts.push(PayloadTemplatePart::Text(rest.into()));
+            parts.push(literal(rest)?);
         }
         let mut pads = parts
             .iter()
@@ -96,7 +127,11 @@ impl PayloadTemplate {
         if pads.next().is_some() {
             return Err(PayloadTemplateError::MultiplePads);
         }
-        Ok(Self { parts, pad })
+        Ok(Self { parts, pad, is_binary })
+    }
+
+    pub fn has_pad(&self) -> bool {
+        self.pad.is_some()
     }
 
     /// Appends the payload to `out`.
@@ -117,7 +152,13 @@ impl PayloadTemplate {
             let end = out.len();
             out.resize(end + missing, b'x');
             out.copy_within(before..end, before + missing);
-            out[before..before + missing].fill(b'x');
+            let pad = &mut out[before..before + missing];
+            if self.is_binary {
+                let mut rng = SeededRng::fork(salt(inputs.device), &[salt(inputs.stream), inputs.n]);
+                rand::RngCore::fill_bytes(&mut rng, pad);
+            } else {
+                pad.fill(b'x');
+            }
         }
     }
 }
@@ -172,10 +213,59 @@ fn part(
     })
 }
 
+fn binary_part(
+    inner: &str,
+    variables: &BTreeMap<String, PayloadVariable>,
+) -> Result<PayloadTemplatePart, PayloadTemplateError> {
+    use PayloadTemplatePart::{Binary, Device, Fleet, Pad, RawVariable, Stream, Time, Variable};
+    let (name, field) = inner
+        .split_once(':')
+        .map_or((inner, None), |(name, field)| (name, Some(field)));
+    let invalid = || PayloadTemplateError::BinaryType(inner.to_owned());
+    let field = field
+        .map(|text| BinaryField::parse(text).ok_or_else(invalid))
+        .transpose()?;
+    match (part(name, variables)?, variables.get(name), field) {
+        (text @ (Device | Fleet | Stream | Time | Pad), _, None) => Ok(text),
+        (Device | Fleet | Stream | Time | Pad, ..) => Err(invalid()),
+        (Variable { at, .. }, Some(PayloadVariable::Hex { .. } | PayloadVariable::Base64 { .. }), field) => {
+            field.map_or(Ok(RawVariable { at }), |_| Err(invalid()))
+        }
+        (Variable { .. }, Some(PayloadVariable::Place { .. }), _) => Err(invalid()),
+        (text @ Variable { .. }, Some(variable), None) if !variable.texts().is_empty() => Ok(text),
+        (number, _, Some(field)) => Ok(Binary(Box::new(number), field)),
+        (.., None) => Err(invalid()),
+    }
+}
+
+/// The value of a numeric part. The value of a variable with strings is the index of the current one.
+fn number(part: &PayloadTemplatePart, inputs: &PayloadInputs<'_>) -> f64 {
+    match part {
+        PayloadTemplatePart::Number { .. } => inputs.n as f64,
+        PayloadTemplatePart::TimeMillis => inputs.time_ms as f64,
+        PayloadTemplatePart::Variable { at, .. }
+        | PayloadTemplatePart::Lat { at }
+        | PayloadTemplatePart::Lon { at } => match inputs.values[*at] {
+            VariableValue::Number(number) => number,
+            VariableValue::Text(index) => f64::from(index),
+            VariableValue::Position { lat, .. } if matches!(part, PayloadTemplatePart::Lat { .. }) => lat,
+            VariableValue::Position { lon, .. } => lon,
+            VariableValue::Bytes(_) => 0.0,
+        },
+        _ => 0.0,
+    }
+}
+
 fn write_part(part: &PayloadTemplatePart, inputs: &PayloadInputs<'_>, out: &mut Vec<u8>) {
     use std::io::Write;
     match part {
-        PayloadTemplatePart::Text(text) => out.extend_from_slice(text.as_bytes()),
+        PayloadTemplatePart::Literal(bytes) => out.extend_from_slice(bytes),
+        PayloadTemplatePart::Binary(part, field) => field.write(number(part, inputs), out),
+        PayloadTemplatePart::RawVariable { at } => {
+            if let VariableValue::Bytes(bytes) = &inputs.values[*at] {
+                out.extend_from_slice(bytes);
+            }
+        }
         PayloadTemplatePart::Device => out.extend_from_slice(inputs.device.as_bytes()),
         PayloadTemplatePart::Fleet => out.extend_from_slice(inputs.fleet.as_bytes()),
         PayloadTemplatePart::Stream => out.extend_from_slice(inputs.stream.as_bytes()),
@@ -365,6 +455,41 @@ mod tests {
             let payload = &out[6..];
             assert_eq!(payload.len(), length, "{size}");
             assert!(payload.starts_with(br#"{"n":42,"p":""#) && payload.ends_with(br#""}"#));
+        }
+    }
+
+    #[test]
+    fn raw_templates_write_binary_fields() {
+        let variables = BTreeMap::from([
+            (
+                "blob".to_owned(),
+                PayloadVariable::Hex {
+                    bytes: Default::default(),
+                },
+            ),
+            ("t".to_owned(), PayloadVariable::Constant { value: -1.5 }),
+        ]);
+        let list: Vec<PayloadVariable> = variables.values().cloned().collect();
+        let values = [VariableValue::Bytes(vec![0, 255]), VariableValue::Number(-1.5)];
+        let parse = |text| PayloadTemplate::parse_as(SimPayloadFormat::Bytes, text, &variables);
+        let render = |text, size| {
+            let mut out = Vec::new();
+            parse(text).unwrap().write(&inputs(&list, &values, size), &mut out);
+            out
+        };
+        for (text, expected) in [
+            ("0xCA fe:01 ${blob}", "cafe0100ff"),
+            ("${n:u8}${n:u16}${n:u32le}", "2a002a2a000000"),
+            ("${t:i16} ${t:f32} ${t:f64le}", "fffebfc00000000000000000f8bf"),
+            ("${time_ms:u64}${device}", "0000018df4dc5495642d31"),
+        ] {
+            assert_eq!(render(text, 0), parse_hex(expected).unwrap(), "{text}");
+        }
+        let padded = render("01${pad}02", 64);
+        assert_eq!((padded.len(), padded[0], padded[63]), (64, 1, 2));
+        assert_eq!(padded, render("01${pad}02", 64));
+        for bad in ["{}", "123", "${n}", "${t:2}", "${device:u8}", "${blob:u8}", "${n:u24}"] {
+            assert!(parse(bad).is_err(), "{bad}");
         }
     }
 

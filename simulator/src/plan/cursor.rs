@@ -28,7 +28,7 @@ pub struct MessageCursor {
     values: Vec<VariableValue>,
     size: usize,
     /// A payload that is held back to swap it with the next one.
-    held: Option<Vec<u8>>,
+    held: Option<Result<Vec<u8>, String>>,
     swapped: bool,
 }
 
@@ -215,7 +215,7 @@ impl MessageCursor {
         let every = context.plan.reorder_every;
         if every > 0 && self.k.is_multiple_of(every) {
             let mut later = Vec::new();
-            self.render(self.k, context, &mut later);
+            let later = self.render(self.k, context, &mut later).map(|()| later);
             self.step(context);
             (self.held, self.swapped) = (Some(later), true);
         }
@@ -236,14 +236,28 @@ impl MessageCursor {
         self.size = source.size.draw(&mut self.rng).clamp(0.0, f64::from(PAYLOAD_BYTES_MAX)) as usize;
     }
 
-    /// Appends the pending message's payload.
+    /// Appends the pending message's payload, for estimates and digests that do not depend on its being valid.
     pub fn write(&self, context: &CursorContext<'_>, out: &mut Vec<u8>) {
+        let _ = self.try_write(context, out);
+    }
+
+    /// Appends the pending message's payload. Returns the reason if it does not fit the stream's format.
+    pub fn try_write(&self, context: &CursorContext<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         match (&context.plan.source, &self.held) {
             (PayloadSource::Replay { trace, .. }, _) => {
                 let series = &trace.series[context.sender.at as usize % trace.series.len()];
+                let start = out.len();
                 out.extend_from_slice(trace.payload(&series[(self.k - 1) as usize % series.len()]));
+                context
+                    .plan
+                    .encoder
+                    .as_ref()
+                    .map_or(Ok(()), |encoder| encoder.encode(out, start))
             }
-            (_, Some(held)) if !self.swapped => out.extend_from_slice(held),
+            (_, Some(held)) if !self.swapped => {
+                out.extend_from_slice(held.as_ref().map_err(String::clone)?);
+                Ok(())
+            }
             (_, Some(_)) => self.render(self.k + 1, context, out),
             (_, None) => self.render(self.k, context, out),
         }
@@ -254,23 +268,25 @@ impl MessageCursor {
         plan.duplicate_every > 0 && self.k.is_multiple_of(plan.duplicate_every)
     }
 
-    fn render(&self, number: u64, context: &CursorContext<'_>, out: &mut Vec<u8>) {
+    fn render(&self, number: u64, context: &CursorContext<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         let PayloadSource::Template(source) = &context.plan.source else {
-            return;
+            return Ok(());
         };
         let at_ms = i64::try_from(self.at_us / 1_000).unwrap_or(0);
-        source.template.write(
-            &PayloadInputs {
-                device: context.sender.device,
-                fleet: context.sender.fleet,
-                stream: &context.plan.name,
-                n: number,
-                time_ms: SCENARIO_EPOCH_MS + at_ms + context.sender.clock_skew_ms,
-                variables: &source.variables,
-                values: &self.values,
-                size: self.size,
-            },
-            out,
-        );
+        let inputs = PayloadInputs {
+            device: context.sender.device,
+            fleet: context.sender.fleet,
+            stream: &context.plan.name,
+            n: number,
+            time_ms: SCENARIO_EPOCH_MS + at_ms + context.sender.clock_skew_ms,
+            variables: &source.variables,
+            values: &self.values,
+            size: self.size,
+        };
+        if let Some(encoder) = &context.plan.encoder {
+            return encoder.render(&source.template, &inputs, out);
+        }
+        source.template.write(&inputs, out);
+        Ok(())
     }
 }

@@ -5,8 +5,10 @@ pub mod cursor;
 pub mod curve;
 pub mod names;
 pub mod presence;
+pub mod publication;
 pub mod roster;
 pub mod stream;
+pub mod topic;
 pub mod traffic;
 
 use std::sync::Arc;
@@ -35,7 +37,8 @@ pub struct LoadPlan {
 impl LoadPlan {
     pub fn new(loaded: Arc<LoadedScenario>) -> Self {
         let fleets = loaded.scenario.fleet.iter().enumerate();
-        let streams = fleets.map(|(at, fleet)| stream::prepare(fleet, loaded.profile(at), loaded.traces.get(&at)));
+        let streams = fleets
+            .map(|(at, fleet)| stream::prepare(fleet, loaded.profile(at), loaded.traces.get(&at), &loaded.descriptors));
         Self {
             curve: Arc::new(LoadCurve::new(&loaded.scenario.phase)),
             roster: FleetRoster::new(&loaded),

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::payloads::{Dist, PayloadTemplate, PayloadVariable};
+use crate::payloads::{Dist, PayloadTemplate, PayloadVariable, SimPayloadEncoder};
 use crate::profiles::{DeviceProfile, IntervalSpread, StreamProfile};
+use crate::scenario::messages::{DescriptorSets, MessageSettings};
 use crate::scenario::ScenarioFleet;
 use crate::trace::ReplayTrace;
 
@@ -13,6 +14,8 @@ use crate::trace::ReplayTrace;
 pub struct StreamPlan {
     pub name: String,
     pub source: PayloadSource,
+    /// `None` if the source already gives the bytes to send.
+    pub encoder: Option<SimPayloadEncoder>,
     /// Factor applied to all intervals, derived from the fleet's `rate` or `interval`.
     scale: f64,
     interval_us: f64,
@@ -69,7 +72,12 @@ impl StreamPlan {
 }
 
 /// Prepares the streams of a fleet. The scenario must have been validated.
-pub fn prepare(fleet: &ScenarioFleet, profile: &DeviceProfile, trace: Option<&ReplayTrace>) -> Arc<[StreamPlan]> {
+pub fn prepare(
+    fleet: &ScenarioFleet,
+    profile: &DeviceProfile,
+    trace: Option<&ReplayTrace>,
+    descriptors: &DescriptorSets,
+) -> Arc<[StreamPlan]> {
     if let (Some(trace), Some(replay)) = (trace, &fleet.replay) {
         let mut plan = default_plan(String::new(), 1.0);
         plan.source = PayloadSource::Replay {
@@ -77,13 +85,17 @@ pub fn prepare(fleet: &ScenarioFleet, profile: &DeviceProfile, trace: Option<&Re
             speed: replay.speed,
             repeat: replay.repeat,
         };
+        plan.encoder = MessageSettings::new(fleet, None).encoder(descriptors);
         return [plan].into();
     }
     let scale = scale(fleet, profile);
     profile
         .stream
         .iter()
-        .map(|stream| prepare_stream(stream, fleet, profile, scale))
+        .map(|stream| StreamPlan {
+            encoder: MessageSettings::new(fleet, Some(stream)).encoder(descriptors),
+            ..prepare_stream(stream, fleet, profile, scale)
+        })
         .collect()
 }
 
@@ -110,6 +122,7 @@ fn default_plan(name: String, scale: f64) -> StreamPlan {
             speed: 1.0,
             repeat: false,
         },
+        encoder: None,
         scale,
         interval_us: 1e6,
         intervals_us: Vec::new(),
@@ -122,7 +135,8 @@ fn default_plan(name: String, scale: f64) -> StreamPlan {
 }
 
 fn prepare_stream(stream: &StreamProfile, fleet: &ScenarioFleet, profile: &DeviceProfile, scale: f64) -> StreamPlan {
-    let payload = padded(&stream.payload, fleet.payload_bytes.is_some());
+    let settings = MessageSettings::new(fleet, Some(stream));
+    let payload = padded(settings.template.unwrap_or_default(), fleet.payload_bytes.is_some());
     let by = stream.by.as_ref();
     let is_used = |name: &String| {
         let named = payload.match_indices("${").any(|(at, _)| {
@@ -146,7 +160,7 @@ fn prepare_stream(stream: &StreamProfile, fleet: &ScenarioFleet, profile: &Devic
         let micros = |state: &String| by.intervals.get(state).map(|span| span.micros() as f64);
         Some((at, states.map(micros).collect()))
     });
-    let template = PayloadTemplate::parse(&payload, &used).expect("the scenario was validated");
+    let template = PayloadTemplate::parse_as(settings.format, &payload, &used).expect("the scenario was validated");
     let size = fleet.payload_bytes.map(|bytes| Dist::Fixed(f64::from(bytes)));
     StreamPlan {
         source: PayloadSource::Template(Box::new(TemplateSource {

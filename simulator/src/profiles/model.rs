@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::payloads::{Dist, PayloadVariable};
+use crate::payloads::{Dist, PayloadVariable, SimPayloadFormat};
 use crate::scenario::HumanDuration;
 
 /// The behavior of one kind of device. Built-in profiles are TOML files; a scenario can define its own under
@@ -19,7 +19,7 @@ pub struct DeviceProfile {
     /// The DTDL model ID that devices announce in their MQTT user name, such as `dtmi:acme:Pump;1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
-    /// MQTT QoS: 0 or 1.
+    /// MQTT QoS: 0, 1 or 2.
     #[serde(default = "one")]
     pub qos: u8,
     /// Whether messages carry IDs, so that retransmissions are stored only once. Without IDs, possible duplicates are
@@ -91,6 +91,26 @@ pub struct StreamProfile {
     pub by: Option<IntervalsByState>,
     /// Payload template: text with `${…}` placeholders.
     pub payload: String,
+    /// The encoding of the payload. Default: `text`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<SimPayloadFormat>,
+    /// The content type of the messages. Default: that of the format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// For `protobuf`: a file written by `protoc --include_imports --descriptor_set_out`, relative to the scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-path" = true))]
+    pub descriptor: Option<String>,
+    /// For `protobuf`: the message type, if the descriptor set has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// MQTT topic; overrides the target's. `${device}`, `${fleet}`, `${stream}`, `${client_id}` and `${username}` are
+    /// substituted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// Publish with the MQTT retain flag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retain: bool,
     /// Payload size in bytes that `${pad}` pads to.
     #[serde(default)]
     pub size: Option<Dist>,

@@ -90,6 +90,8 @@ impl SimReportBuilder<'_> {
         }
         let mut caveats = warnings::for_operator(&self.scenario.operator, &totals.requests);
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
+        let is_unserved = counts.subscriptions > 0 && counts.received == 0;
+        caveats.extend(is_unserved.then(|| "the subscribed devices received no message".to_owned()));
         caveats.extend((!self.scenario.audit.enabled).then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
             run: &run,
@@ -183,6 +185,9 @@ impl SimReportBuilder<'_> {
                 resent: live.counts.resent,
                 payload_bytes: live.counts.payload_bytes,
                 method_calls: live.counts.method_calls,
+                subscriptions: live.counts.subscriptions,
+                received: live.counts.received,
+                received_bytes: live.counts.received_bytes,
                 acks_foreign: live.counts.acks_foreign,
                 malformed: live.counts.malformed,
                 busy_us: live.counts.busy_us,

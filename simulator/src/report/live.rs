@@ -114,6 +114,7 @@ pub fn screen(view: &RunProgress<'_>, width: usize) -> Vec<String> {
             grouped(failed_requests(view))
         ),
     ];
+    lines.extend(counts.received_summary().map(|text| format!("received  {text}")));
     lines.extend(view.consumers.iter().map(|it| format!("consumer  {}: {it}", it.name)));
     let mut errors: Vec<(&String, &u64)> = view.total.errors.iter().collect();
     errors.sort_by(|a, b| b.1.cmp(a.1));

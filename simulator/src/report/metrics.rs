@@ -89,6 +89,11 @@ pub fn text(view: &RunProgress<'_>) -> String {
             counts.dropped,
         ),
         ("resent", "Publishes resent.", counts.resent),
+        (
+            "received",
+            "Messages that subscribed devices received.",
+            counts.received,
+        ),
         ("reports_acked", "Twin reports acknowledged.", counts.reports_acked),
         ("connects", "Connections opened.", counts.connects),
         ("connects_failed", "Failed connection attempts.", counts.connects_failed),

@@ -6,6 +6,11 @@ pub const DEVICES_MAX: u64 = 1_000_000;
 pub const FLEETS_MAX: usize = 64;
 pub const PHASES_MAX: usize = 256;
 pub const STREAMS_MAX: usize = 8;
+/// Topic filters per fleet.
+pub const SUBSCRIPTIONS_MAX: usize = 16;
+/// Length of a topic, a topic filter or a content type, in bytes.
+pub const TOPIC_BYTES_MAX: usize = 1_024;
+pub const DESCRIPTOR_BYTES_MAX: u64 = 16 << 20;
 pub const VARIABLES_MAX: usize = 32;
 /// Total messages per second of real time, at factor 1.
 pub const RATE_MAX: f64 = 10_000_000.0;

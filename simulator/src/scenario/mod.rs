@@ -4,6 +4,7 @@ pub mod check;
 pub mod from_model;
 pub mod limits;
 pub mod locate;
+pub mod messages;
 mod model;
 mod overrides;
 pub mod shape;
@@ -43,6 +44,7 @@ pub struct LoadedScenario {
     pub traces: BTreeMap<usize, ReplayTrace>,
     /// Credentials, by fleet index.
     pub credentials: BTreeMap<usize, FleetCredentials>,
+    pub descriptors: messages::DescriptorSets,
     /// The group key of the fleets without credentials, if the run created their devices.
     pub generated_key: Option<SimDeviceKey>,
 }
@@ -108,11 +110,15 @@ pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
 
 /// Reloads a scenario from new text, reusing the traces and credentials already read.
 pub fn reload_with_text(loaded: LoadedScenario, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
-    read(
+    let reloaded = read(
         &loaded.path,
         text,
         ReferencedFiles::Known(loaded.traces, loaded.credentials),
-    )
+    )?;
+    Ok(LoadedScenario {
+        descriptors: loaded.descriptors,
+        ..reloaded
+    })
 }
 
 /// Loads the scenario of a past run without its credentials and traces, which may no longer exist.
@@ -172,6 +178,7 @@ fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScena
     // Range errors come first because they are more specific than the check for implausible values.
     let mut found = check::problems(&scenario);
     found.extend(locator.implausible_numbers());
+    let reads_files = matches!(files, ReferencedFiles::Read);
     let (traces, credentials) = match files {
         ReferencedFiles::Known(traces, credentials) => (traces, credentials),
         ReferencedFiles::Read => read_referenced_files(path, &scenario, &mut found),
@@ -182,15 +189,23 @@ fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScena
     let mut profiles = profiles::builtin_profiles();
     profiles.extend(scenario.profile.clone());
     profiles.retain(|name, _| scenario.fleet.iter().any(|fleet| fleet.profile == *name));
-    Ok(LoadedScenario {
+    let mut loaded = LoadedScenario {
         path: path.to_owned(),
-        text,
+        text: text.clone(),
         scenario,
         profiles,
         traces,
         credentials,
+        descriptors: BTreeMap::new(),
         generated_key: None,
-    })
+    };
+    if reads_files {
+        found = messages::load_descriptors(&mut loaded);
+    }
+    if !found.is_empty() {
+        return Err(invalid(locator.problems(found)));
+    }
+    Ok(loaded)
 }
 
 /// Reads the fleets' traces and credentials. A trace shared by several fleets is read once.
@@ -202,10 +217,9 @@ fn read_referenced_files(
     let (mut traces, mut credentials) = (BTreeMap::new(), BTreeMap::new());
     let base = path.parent().unwrap_or(Path::new("."));
     for (at, fleet) in scenario.fleet.iter().enumerate().take(limits::FLEETS_MAX) {
-        let Some(spec) = &fleet.credentials else { continue };
-        match FleetCredentials::load(spec, base) {
-            Ok(loaded) => drop(credentials.insert(at, loaded)),
-            Err((key, reason)) => found.push((format!("fleet[{at}].credentials{key}"), reason)),
+        match FleetCredentials::of_fleet(fleet, base) {
+            Ok(loaded) => credentials.extend(loaded.map(|loaded| (at, loaded))),
+            Err((key, reason)) => found.push((format!("fleet[{at}]{key}"), reason)),
         }
     }
     let mut known: BTreeMap<(&str, Option<trace::TraceTimeFormat>), usize> = BTreeMap::new();
@@ -309,6 +323,7 @@ impl LoadedScenario {
     /// Notes about the traces to show before they are replayed.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = check::ineffective_thresholds(&self.scenario);
+        notes.extend(check::message_notes(self));
         for (at, trace) in &self.traces {
             let fleet = &self.scenario.fleet[*at];
             let file = fleet.replay.as_ref().map_or("", |replay| replay.file.as_str());

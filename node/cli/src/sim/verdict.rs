@@ -173,6 +173,9 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
         grouped(counts.unknown),
         grouped(counts.dropped),
     ));
+    if let Some(received) = counts.received_summary() {
+        output::line(&format!("devices received {received}"));
+    }
     if latency.count > 0 {
         let percentiles = latency.rows().map(|(name, ms)| format!("{name} {}", millis(ms)));
         output::line(&format!("latency from intended time: {}", percentiles.join(", ")));

@@ -82,7 +82,7 @@ fn tiles(report: &SimulatorReport, out: &mut String) {
         .as_ref()
         .map(|audit| audit.count(AuditInvariant::StoredOnce));
     let number = |value: Option<u64>| value.map_or("not audited".to_owned(), grouped);
-    let tiles = [
+    let mut tiles = vec![
         (
             "acknowledged",
             grouped(counts.acked),
@@ -117,6 +117,10 @@ fn tiles(report: &SimulatorReport, out: &mut String) {
         ),
         ("connections lost", grouped(counts.lost), opened(counts)),
     ];
+    if counts.subscriptions > 0 {
+        let through = format!("by devices, through {} subscriptions", grouped(counts.subscriptions));
+        tiles.push(("received", grouped(counts.received), through));
+    }
     write_tiles(tiles, out);
 }
 

@@ -35,6 +35,8 @@ struct EncodedShare {
     ca_pem: String,
     traces: BTreeMap<usize, ExportedTrace>,
     credentials: BTreeMap<usize, ExportedCredentials>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    descriptors: scenario::messages::DescriptorSets,
 }
 
 pub struct DecodedShare {
@@ -77,7 +79,7 @@ pub fn encode(plan: &LoadPlan, endpoints: &Endpoints, index: u16) -> Result<Vec<
     for device in devices(plan, index).map(|number| plan.device(number)) {
         uses_token |= device.protocol == DeviceProtocol::Http;
         if let Some(exported) = credentials.get_mut(&device.fleet) {
-            sources[&device.fleet].export(&device.id, exported)?;
+            sources[&device.fleet].export(&device, exported)?;
         }
     }
     endpoints.token = endpoints.token.filter(|_| uses_token);
@@ -92,6 +94,7 @@ pub fn encode(plan: &LoadPlan, endpoints: &Endpoints, index: u16) -> Result<Vec<
         endpoints,
         traces: loaded.traces.iter().map(|(at, trace)| (*at, trace.into())).collect(),
         credentials,
+        descriptors: loaded.descriptors.clone(),
     };
     serde_json::to_vec(&share).map_err(|error| error.to_string())
 }
@@ -110,6 +113,7 @@ pub fn decode(bytes: &[u8], ca_file: &Path) -> Result<DecodedShare, String> {
     (loaded.scenario.run.workers, loaded.scenario.run.threads) = (share.agents, share.threads);
     // The controller applies the retention, after it has received the segments.
     loaded.scenario.history.bytes_max = None;
+    loaded.descriptors = share.descriptors;
     for (at, trace) in share.traces {
         loaded.traces.insert(at, trace.try_into()?);
     }

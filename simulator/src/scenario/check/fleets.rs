@@ -75,7 +75,7 @@ impl ScenarioValidator {
             self.range(format!("{key}.interval"), interval.as_secs_f64(), 0.0001, 31_536_000.0);
         }
         let qos = fleet.qos.unwrap_or(0);
-        self.range(format!("{key}.qos"), f64::from(qos), 0.0, 1.0);
+        self.range(format!("{key}.qos"), f64::from(qos), 0.0, 2.0);
         self.range(
             format!("{key}.window"),
             f64::from(fleet.window),
@@ -118,6 +118,18 @@ impl ScenarioValidator {
         if fleet.leaves.is_some_and(|leaves| leaves.micros() <= joins) {
             self.reject(format!("{key}.leaves"), "must be after joins");
         }
+        if fleet.password_env.is_some() && (fleet.password.is_some() || fleet.credentials.is_some()) {
+            self.reject(
+                format!("{key}.password_env"),
+                "cannot be combined with password or credentials",
+            );
+        }
+        if fleet.username_env.is_some() && (fleet.username.is_some() || fleet.password_env.is_none()) {
+            self.reject(
+                format!("{key}.username_env"),
+                "requires password_env, and cannot be combined with username",
+            );
+        }
         if let Some(with) = &fleet.credentials {
             let key = format!("{key}.credentials");
             self.range(
@@ -129,7 +141,12 @@ impl ScenarioValidator {
             if fleet.password.is_some() {
                 self.reject(key.clone(), "and password are mutually exclusive");
             }
-            if with.register && scenario.target.kind == TargetKind::Mqtt {
+            if with.register && with.passwords_file.is_some() {
+                self.reject(
+                    format!("{key}.register"),
+                    "needs keys or certificates; Holdfast stores no passwords",
+                );
+            } else if with.register && scenario.target.kind == TargetKind::Mqtt {
                 self.reject(
                     format!("{key}.register"),
                     "needs a Holdfast target; a plain broker has no API to register keys",
@@ -140,6 +157,7 @@ impl ScenarioValidator {
             self.range(format!("{key}.replay.speed"), replay.speed, 0.001, 100_000.0);
         }
         self.protocols(key, fleet, profile, scenario);
+        self.messages(key, fleet, profile, scenario);
     }
 
     fn identity(&mut self, key: &str, fleet: &ScenarioFleet) {

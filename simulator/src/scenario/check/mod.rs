@@ -1,9 +1,10 @@
 //! Semantic validation of a scenario. Returns keys and reasons; `locate` maps the keys to lines.
 //!
-//! The submodules validate fleets, jobs, phases, profiles and thresholds.
+//! The submodules validate fleets, jobs, messages, phases, profiles and thresholds.
 
 mod fleets;
 mod jobs;
+mod messages;
 mod phases;
 mod profiles;
 mod thresholds;
@@ -15,6 +16,7 @@ use super::model::{LoadScenario, TargetKind};
 use crate::drive::{endpoints, sources, tls};
 
 pub use fleets::fleet_rate;
+pub use messages::message_notes;
 pub use profiles::profile_problems;
 pub use thresholds::ineffective_thresholds;
 
@@ -122,7 +124,7 @@ impl ScenarioValidator {
             self.reject("target.node_ids", "must have one ID for each entry of target.http");
         }
         if target.kind == TargetKind::Mqtt {
-            if !target.topic.contains("${device}") {
+            if !target.topic.as_deref().is_none_or(messages::names_device) {
                 self.reject(
                     "target.topic",
                     "must contain ${device} so that devices can be distinguished",

@@ -13,8 +13,8 @@ pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
     if profile.model.as_deref().is_some_and(|id| !dtdl::is_model_id(id)) {
         validator.reject("model", "is not a valid model ID: use the form dtmi:acme:Pump;1");
     }
-    if profile.qos > 1 {
-        validator.reject("qos", "must be 0 or 1");
+    if profile.qos > 2 {
+        validator.reject("qos", "must be 0, 1 or 2");
     }
     validator.range(
         "offline_queue",
@@ -58,7 +58,9 @@ impl ScenarioValidator {
                 31_536_000.0,
             );
             self.range(format!("{key}.jitter"), stream.jitter, 0.0, 1.0);
-            if let Err(error) = PayloadTemplate::parse(&stream.payload, &profile.variables) {
+            self.publication(&key, stream.topic.as_deref(), stream.content_type.as_deref());
+            let format = stream.format.unwrap_or_default();
+            if let Err(error) = PayloadTemplate::parse_as(format, &stream.payload, &profile.variables) {
                 self.reject(format!("{key}.payload"), error.to_string());
             }
             if stream.payload.len() > PAYLOAD_BYTES_MAX as usize {

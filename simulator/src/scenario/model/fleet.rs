@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::ScopedThresholds;
+use crate::payloads::SimPayloadFormat;
 use crate::scenario::limits::{DEVICES_MAX, OFFLINE_QUEUE_MAX, PAYLOAD_BYTES_MAX, WINDOW_MAX};
 use crate::scenario::HumanDuration;
 use crate::trace::TraceTimeFormat;
@@ -43,6 +44,12 @@ pub struct ScenarioFleet {
     pub username: Option<String>,
     #[serde(default)]
     pub password: Option<String>,
+    /// Name of the environment variable that contains the password. `${device}` in its value is substituted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_env: Option<String>,
+    /// Name of the environment variable that contains the user name. Requires `password_env`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub username_env: Option<String>,
     /// Per-device credentials, instead of a shared password.
     #[serde(default)]
     pub credentials: Option<CredentialsSpec>,
@@ -56,9 +63,42 @@ pub struct ScenarioFleet {
     #[serde(default)]
     #[schemars(range(max = PAYLOAD_BYTES_MAX))]
     pub payload_bytes: Option<u32>,
-    /// MQTT QoS: 0 or 1. Overrides the profile.
+    /// Payload template of all streams. Overrides the profile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<String>,
+    /// The encoding of the payloads, also of a replayed trace. Overrides the profile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<SimPayloadFormat>,
+    /// The content type of the messages. Overrides the profile. Default: that of the format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// For `protobuf`: a file written by `protoc --include_imports --descriptor_set_out`, relative to the scenario.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-path" = true))]
+    pub descriptor: Option<String>,
+    /// For `protobuf`: the message type, if the descriptor set has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// MQTT topic of all streams. Overrides the profile and the target. `${device}`, `${fleet}`, `${stream}`,
+    /// `${client_id}` and `${username}` are substituted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
+    /// MQTT QoS: 0, 1 or 2. Overrides the profile.
     #[serde(default)]
     pub qos: Option<u8>,
+    /// Publish with the MQTT retain flag. Overrides the profile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retain: Option<bool>,
+    /// Topic filters to which each device subscribes, with the placeholders of `topic` except `${stream}`. Up to 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscribe: Vec<String>,
+    /// QoS of the subscriptions: 0, 1 or 2. Default: 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subscribe_qos: Option<u8>,
+    /// Whether every connection starts a new session. Default: false, except for MQTT 3.1.1 devices on another broker
+    /// that use neither QoS 2 nor subscriptions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_start: Option<bool>,
     /// Maximum unacknowledged publishes per device. 1..=1024, and at most what the server allows.
     #[serde(default = "window")]
     #[schemars(range(min = 1, max = WINDOW_MAX))]
@@ -79,6 +119,7 @@ pub struct ScenarioFleet {
     /// MQTT keep-alive interval. 2s..=18h.
     #[serde(default = "keep_alive")]
     pub keep_alive: HumanDuration,
+    /// How long the server keeps the session of a disconnected device. With MQTT 3.1.1, only `0s` has an effect.
     #[serde(default = "session_expiry")]
     pub session_expiry: HumanDuration,
     /// Time after the start of the run at which the fleet's devices begin connecting, at the connect rate. Default:
@@ -100,12 +141,13 @@ pub struct ScenarioFleet {
 impl ScenarioFleet {
     /// Whether the scenario gives the devices no means of authentication.
     pub fn is_anonymous(&self) -> bool {
-        self.credentials.is_none() && self.password.is_none()
+        self.credentials.is_none() && self.password.is_none() && self.password_env.is_none()
     }
 }
 
-/// The source of a fleet's device credentials: exactly one of `group_key_file`, `group_key_env`, `keys_file` and
-/// `certificates`. Paths are relative to the scenario. Secret files that other users can read are rejected.
+/// The source of a fleet's device credentials: exactly one of `group_key_file`, `group_key_env`, `keys_file`,
+/// `passwords_file` and `certificates`. Paths are relative to the scenario. Secret files that other users can read are
+/// rejected.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CredentialsSpec {
@@ -116,6 +158,11 @@ pub struct CredentialsSpec {
     pub group_key_env: Option<String>,
     /// CSV file with the columns `device` and `key`. Keys are base64.
     pub keys_file: Option<String>,
+    /// CSV file with the column `password` and at least one of `username`, `client_id` and `device`. Without `device`,
+    /// the rows are assigned in order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-path" = true))]
+    pub passwords_file: Option<String>,
     /// Directory with `device-ID.pem` and `device-ID.key`, as created by `holdfast cert issue --device`. Requires TLS.
     pub certificates: Option<String>,
     /// How a device authenticates with its key.
@@ -133,6 +180,7 @@ impl Default for CredentialsSpec {
             group_key_file: None,
             group_key_env: None,
             keys_file: None,
+            passwords_file: None,
             certificates: None,
             present: KeyPresentation::Token,
             token_lifetime: HumanDuration::secs(3_600),

@@ -47,9 +47,10 @@ pub struct ScenarioTarget {
     /// cluster does not allow that, the run uses the default tenant and says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub temporary_tenant: bool,
-    /// Telemetry topic if `kind` is `mqtt`. `${device}` and `${stream}` are substituted.
-    #[serde(default = "broker_topic")]
-    pub topic: String,
+    /// MQTT topic of the streams that have none of their own. `${device}`, `${fleet}`, `${stream}`, `${client_id}` and
+    /// `${username}` are substituted. Default: `devices/${device}/telemetry`, on Holdfast followed by the stream's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topic: Option<String>,
 }
 
 /// Certificate verification and session resumption of TLS clients.
@@ -86,8 +87,4 @@ pub enum TargetKind {
     #[default]
     Holdfast,
     Mqtt,
-}
-
-fn broker_topic() -> String {
-    "devices/${device}/telemetry".into()
 }

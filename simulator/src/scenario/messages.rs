@@ -1,0 +1,287 @@
+//! The settings of a stream's messages after the fleet's overrides, and the Protobuf descriptors that they name.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::Path;
+
+use super::check::KeyedError;
+use super::limits::DESCRIPTOR_BYTES_MAX;
+use super::{LoadedScenario, ScenarioFleet};
+use crate::payloads::protobuf::ProtobufEncoder;
+use crate::payloads::SeededRng;
+use crate::payloads::{SimPayloadEncoder, SimPayloadFormat};
+use crate::plan::cursor::{CursorContext, MessageCursor, StreamSender};
+use crate::plan::curve::LoadCurve;
+use crate::plan::{names, stream};
+use crate::profiles::{DeviceProfile, StreamProfile};
+
+/// Number of payloads of each binary stream that are encoded when a scenario is loaded.
+const SAMPLED_PAYLOADS: usize = 100;
+
+/// The content of descriptor files, by their path as the scenario has it.
+pub type DescriptorSets = BTreeMap<String, Vec<u8>>;
+
+#[derive(Clone, Copy, Debug)]
+pub struct MessageSettings<'a> {
+    pub stream: &'a str,
+    /// `None` for a replayed trace.
+    pub template: Option<&'a str>,
+    pub format: SimPayloadFormat,
+    pub content_type: Option<&'a str>,
+    pub descriptor: Option<&'a str>,
+    pub message: Option<&'a str>,
+    pub topic: Option<&'a str>,
+    pub retain: bool,
+}
+
+impl<'a> MessageSettings<'a> {
+    /// `stream` is `None` for a replayed trace.
+    pub fn new(fleet: &'a ScenarioFleet, stream: Option<&'a StreamProfile>) -> Self {
+        let of_stream = stream.and_then(|stream| stream.format).unwrap_or_default();
+        let format = fleet.format.unwrap_or(of_stream);
+        // The stream's content type describes the stream's format.
+        let content_type = stream
+            .filter(|_| format == of_stream)
+            .and_then(|it| it.content_type.as_deref());
+        Self {
+            stream: stream.map_or("", |stream| &stream.name),
+            template: stream.map(|stream| fleet.payload.as_deref().unwrap_or(&stream.payload)),
+            format,
+            content_type: (fleet.content_type.as_deref().or(content_type))
+                .or(format.default_content_type())
+                .filter(|name| !name.is_empty()),
+            descriptor: fleet
+                .descriptor
+                .as_deref()
+                .or(stream.and_then(|it| it.descriptor.as_deref())),
+            message: fleet.message.as_deref().or(stream.and_then(|it| it.message.as_deref())),
+            topic: fleet.topic.as_deref().or(stream.and_then(|it| it.topic.as_deref())),
+            retain: fleet.retain.unwrap_or(stream.is_some_and(|stream| stream.retain)),
+        }
+    }
+
+    /// Returns one entry for each stream that the fleet sends.
+    pub fn of_fleet(fleet: &'a ScenarioFleet, profile: &'a DeviceProfile) -> Vec<Self> {
+        match fleet.replay {
+            Some(_) => vec![Self::new(fleet, None)],
+            None => profile.stream.iter().map(|it| Self::new(fleet, Some(it))).collect(),
+        }
+    }
+
+    /// Returns `None` if the payloads need no conversion.
+    pub fn encoder(&self, descriptors: &DescriptorSets) -> Option<SimPayloadEncoder> {
+        match self.format {
+            SimPayloadFormat::Text | SimPayloadFormat::Json => None,
+            SimPayloadFormat::Bytes => self.template.is_none().then_some(SimPayloadEncoder::Hex),
+            SimPayloadFormat::Cbor => Some(SimPayloadEncoder::Cbor),
+            SimPayloadFormat::Protobuf => {
+                let path = self.descriptor.unwrap_or_default();
+                let set = descriptors.get(path).ok_or_else(|| "the file is not loaded".to_owned());
+                Some(match set.and_then(|set| ProtobufEncoder::new(set, self.message)) {
+                    Ok(encoder) => SimPayloadEncoder::Protobuf(encoder),
+                    Err(reason) => SimPayloadEncoder::Unavailable(format!("{path}: {reason}")),
+                })
+            }
+        }
+    }
+}
+
+/// The key under which a setting of a fleet's stream is written: in the fleet, or in a custom profile.
+pub(super) fn key_of(loaded: &LoadedScenario, fleet: usize, stream: usize, is_in_fleet: bool, name: &str) -> String {
+    let spec = &loaded.scenario.fleet[fleet];
+    if is_in_fleet {
+        format!("fleet[{fleet}].{name}")
+    } else if spec.replay.is_none() && loaded.scenario.profile.contains_key(&spec.profile) {
+        format!("profile.{}.stream[{stream}].{name}", spec.profile)
+    } else {
+        format!("fleet[{fleet}].format")
+    }
+}
+
+/// Reads the descriptors of a valid scenario, and encodes the first payloads of each binary stream.
+pub(super) fn load_descriptors(loaded: &mut LoadedScenario) -> Vec<KeyedError> {
+    let base = loaded.path.parent().unwrap_or(Path::new("."));
+    let (mut descriptors, mut found) = (DescriptorSets::new(), Vec::new());
+    for (at, fleet) in loaded.scenario.fleet.iter().enumerate() {
+        for (stream, settings) in MessageSettings::of_fleet(fleet, loaded.profile(at)).iter().enumerate() {
+            let is_needed =
+                |path: &&str| settings.format == SimPayloadFormat::Protobuf && !descriptors.contains_key(*path);
+            let Some(path) = settings.descriptor.filter(is_needed) else {
+                continue;
+            };
+            match read_descriptor(&base.join(path)) {
+                Ok(bytes) => drop(descriptors.insert(path.to_owned(), bytes)),
+                Err(error) => {
+                    let key = key_of(loaded, at, stream, fleet.descriptor.is_some(), "descriptor");
+                    found.push((key, format!("failed to read {path}: {error}")));
+                }
+            }
+        }
+    }
+    loaded.descriptors = descriptors;
+    if found.is_empty() {
+        found.extend((0..loaded.scenario.fleet.len()).flat_map(|at| encoding_problems(loaded, at)));
+    }
+    found.dedup();
+    found
+}
+
+fn read_descriptor(path: &Path) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?
+        .take(DESCRIPTOR_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > DESCRIPTOR_BYTES_MAX {
+        return Err(std::io::Error::other(format!(
+            "it is larger than {DESCRIPTOR_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(bytes)
+}
+
+fn encoding_problems(loaded: &LoadedScenario, at: usize) -> Vec<KeyedError> {
+    let fleet = &loaded.scenario.fleet[at];
+    let streams = stream::prepare(fleet, loaded.profile(at), loaded.traces.get(&at), &loaded.descriptors);
+    let (curve, device) = (
+        LoadCurve::new(&loaded.scenario.phase),
+        names::device(fleet, fleet.first),
+    );
+    let sender = StreamSender {
+        device: &device,
+        fleet: &fleet.name,
+        at: 0,
+        clock_skew_ms: 0,
+    };
+    let mut found = Vec::new();
+    for (index, plan) in streams.iter().enumerate() {
+        match &plan.encoder {
+            None => continue,
+            Some(SimPayloadEncoder::Unavailable(reason)) => {
+                found.push((
+                    key_of(loaded, at, index, fleet.descriptor.is_some(), "descriptor"),
+                    reason.clone(),
+                ));
+                continue;
+            }
+            Some(_) => {}
+        }
+        let context = CursorContext::new(plan, &curve, sender);
+        let mut cursor = MessageCursor::start(0, &context, 0, SeededRng::new(loaded.scenario.seed));
+        // The first message may be due after the end of a short run.
+        cursor.at_us = 0;
+        let error = (0..SAMPLED_PAYLOADS).find_map(|_| {
+            let written = cursor.try_write(&context, &mut Vec::new());
+            cursor.advance_untimed(&context);
+            written.err()
+        });
+        found.extend(error.map(|reason| (key_of(loaded, at, index, fleet.payload.is_some(), "payload"), reason)));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::plan::LoadPlan;
+
+    const PROTOBUF: &str = "format = 'protobuf'\ndescriptor = 'meter.pb'\nmessage = 'acme.Reading'";
+
+    fn load(fleet: &str) -> Result<LoadedScenario, String> {
+        let text = format!(
+            "name = 't'\n[[phase]]\nkind = 'steady'\nduration = '10s'\n[[fleet]]\nname = 'f'\nprofile = 'constant'\n\
+             count = 1\n{fleet}"
+        );
+        let path = std::env::current_dir().unwrap().join("tests/data/s.toml");
+        crate::scenario::parse(&path, text).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn payload_bytes_is_the_size_on_the_wire() {
+        for format in [
+            "format = 'cbor'",
+            "format = 'bytes'\npayload = '${n:u32}'",
+            &format!("{PROTOBUF}\npayload = '{{\"n\":${{n}}}}'"),
+        ] {
+            for size in [100, 300, 70_000] {
+                let plan = LoadPlan::new(Arc::new(load(&format!("{format}\npayload_bytes = {size}")).unwrap()));
+                let sender = StreamSender {
+                    device: "d",
+                    fleet: "f",
+                    at: 0,
+                    clock_skew_ms: 0,
+                };
+                let (context, mut out) = (CursorContext::new(&plan.streams(0)[0], &plan.curve, sender), Vec::new());
+                plan.cursors(&plan.device(0), 0, sender)[0]
+                    .try_write(&context, &mut out)
+                    .unwrap();
+                assert_eq!(out.len(), size, "{format}");
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected_by_key() {
+        for (fleet, expected) in [
+            ("format = 'protobuf'", "fleet[0].descriptor: is required"),
+            (
+                "format = 'protobuf'\ndescriptor = 'none.pb'",
+                "fleet[0].descriptor: failed to read",
+            ),
+            (
+                "format = 'protobuf'\ndescriptor = 'meter.proto'",
+                "is not a descriptor set",
+            ),
+            (
+                &format!("{PROTOBUF}\npayload = '{{\"x\":1}}'"),
+                "fleet[0].payload: acme.Reading has no field",
+            ),
+            (
+                "format = 'cbor'\npayload = 't=${n}'",
+                "fleet[0].payload: the format needs JSON",
+            ),
+            (
+                "format = 'bytes'",
+                "fleet[0].payload: the format needs pairs of hexadecimal digits",
+            ),
+            ("topic = 'a/+'", "fleet[0].topic: must not contain"),
+            ("topic = 'a/${id}'", "fleet[0].topic: has an unknown placeholder"),
+            ("subscribe = ['a/#/b']", "fleet[0].subscribe[0]: is not a topic filter"),
+            ("content_type = \"a\\r\\nb\"", "fleet[0].content_type: must have"),
+            (
+                "password_env = 'SIM_TEST_UNSET'",
+                "fleet[0].password_env: the environment variable SIM_TEST_UNSET",
+            ),
+        ] {
+            let error = load(fleet).unwrap_err();
+            assert!(error.contains(expected), "{fleet}: {error}");
+        }
+    }
+
+    #[test]
+    fn settings_that_cannot_be_honoured_are_reported() {
+        for (fleet, expected) in [
+            ("qos = 2", "qos = 2 is not supported by Holdfast"),
+            (
+                "topic = 'plant/${device}/up'",
+                "Holdfast rejects telemetry on the topic \"plant/f-1/up\"",
+            ),
+            (
+                "retain = true\nprotocols = { http = 1 }",
+                "retain has no effect on HTTP devices",
+            ),
+            (
+                "format = 'cbor'\ntopic = 'devices/${device}/telemetry/a'\nprotocols = { mqtt311 = 1 }",
+                "content_type is not sent",
+            ),
+        ] {
+            let notes = load(fleet).unwrap().notes().join("\n");
+            assert!(notes.contains(expected), "{fleet}: {notes}");
+        }
+        assert!(load("format = 'cbor'\ntopic = 'devices/${device}/telemetry/a'")
+            .unwrap()
+            .notes()
+            .is_empty());
+    }
+}
