@@ -1,5 +1,5 @@
 //! `chaos inject`: injects a single fault, which is healed when its duration ends, on Ctrl-C, or when this command
-//! dies.
+//! dies. The quorum guard of drills applies unless it is overridden.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,15 @@ use node_command::failure::{CliError, Exit};
 use node_command::progress;
 
 use crate::agent::{remote, AgentHandle, FaultOwner, HealReport, InjectionRequest};
-use crate::drill::{predict, resolve_targets, ObservedCluster, PlannedFault};
+use crate::drill::{predict, Disruption, ObservedCluster, PlannedFault};
 use crate::fault_step::InjectionOutcome;
+use crate::guard::{resolve_fault, Admission, ClusterWatch, GuardStop, QuorumGuard};
 use crate::host_agent::controller::DrillAgents;
 use crate::setup;
 use crate::target_cluster::TargetCluster;
+
+const TICK: Duration = Duration::from_millis(50);
+const OVERRIDE_ADVICE: &str = "check `holdfast status` and repair the cluster, or pass --force to accept the outage";
 
 pub struct InjectedFault {
     pub nodes: Vec<u64>,
@@ -19,16 +23,17 @@ pub struct InjectedFault {
     pub healed: Option<HealReport>,
 }
 
-/// Injects the fault, and heals it after `length` or an interruption.
+/// Injects the fault, and heals it after its length or an interruption. `is_forced` disables the quorum guard.
 pub fn inject_fault(
     site: &TargetCluster,
     planned: &PlannedFault,
     view: &ObservedCluster,
     mut hosts: Option<DrillAgents>,
-    length: Duration,
+    is_forced: bool,
     is_interrupted: impl Fn() -> bool,
 ) -> Result<InjectedFault, CliError> {
-    let mut targeted = resolve_targets(planned, view)
+    let length = planned.length;
+    let (targeted, disruption) = resolve_fault(planned, view, hosts.as_ref())
         .map_err(|reason| CliError::new(Exit::BadInput, "the fault has no target").because(reason))?;
     if planned.entry.family == "load" {
         return Err(CliError::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
@@ -36,7 +41,24 @@ pub fn inject_fault(
             .advise("run a drill that includes it: holdfast chaos run reconnect-storm --dir …"));
     }
     let log = std::env::temp_dir().join(format!("holdfast-warden-{}.log", std::process::id()));
-    if !predict(&targeted, view, &|_| 0).majority_survives {
+    let owner = FaultOwner::current(format!("fault {}", planned.kind), false);
+    setup::register(hosts.as_mut(), &owner)?;
+    let lost_host = || hosts.as_ref().and_then(DrillAgents::failure);
+    let mut agent = setup::start_agent(site, &log, &owner)?;
+    setup::ensure_no_remote_drill(site, &remote::marker(&owner), false)?;
+    let agent_exited = |error| {
+        CliError::new(Exit::Harness, "the fault agent exited")
+            .because(error)
+            .advise("holdfast chaos heal")
+    };
+    let guard = (!is_forced).then(|| InjectionGuard::start(site, view));
+    let mut guard = guard.transpose()?;
+    if let Some(Err(refusal)) = guard.as_mut().map(|it| it.admit(planned, &disruption, &is_interrupted)) {
+        agent.shutdown().map_err(agent_exited)?;
+        let _ = std::fs::remove_file(&log);
+        return Err(refusal);
+    }
+    if !predict(&disruption, &Disruption::default(), view, &|_| 0).majority_survives {
         let health_issues = view.health_issues();
         let current_issues = if health_issues.is_empty() {
             String::new()
@@ -47,19 +69,7 @@ pub fn inject_fault(
             "at least one shard has no quorum during this fault{current_issues}"
         ));
     }
-    let owner = FaultOwner::current(format!("fault {}", planned.kind), false);
-    setup::register(hosts.as_mut(), &owner)?;
-    if let Some(hosts) = &hosts {
-        hosts.route(planned, view, &mut targeted);
-    }
-    let lost_host = || hosts.as_ref().and_then(DrillAgents::failure);
-    let mut agent = setup::start_agent(site, &log, &owner)?;
-    setup::ensure_no_remote_drill(site, &remote::marker(&owner), false)?;
-    let agent_exited = |error| {
-        CliError::new(Exit::Harness, "the fault agent exited")
-            .because(error)
-            .advise("holdfast chaos heal")
-    };
+    let mut stop = None;
     let request = InjectionRequest {
         fault: planned.id.clone(),
         deeds: targeted.steps,
@@ -75,7 +85,12 @@ pub fn inject_fault(
         ));
         let end = Instant::now() + length;
         while Instant::now() < end && !is_interrupted() && agent.exit_reason().or_else(lost_host).is_none() {
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(TICK);
+            stop = guard.as_mut().and_then(|guard| guard.observe().err());
+            if let Some(stop) = &stop {
+                progress::warn(&format!("healing {} early: {stop}", planned.kind));
+                break;
+            }
         }
     }
     if let Some(reason) = agent.exit_reason() {
@@ -94,11 +109,63 @@ pub fn inject_fault(
     let healed = agent.healed().into_iter().find(|healed| healed.fault == planned.id);
     agent.shutdown().map_err(agent_exited)?;
     let _ = std::fs::remove_file(&log);
+    if let Some(stop) = stop.filter(|_| healed.as_ref().is_none_or(|healed| healed.problem.is_none())) {
+        let error = CliError::new(Exit::Harness, format!("{} was healed early", planned.id));
+        return Err(error.because(stop).advise(OVERRIDE_ADVICE));
+    }
     Ok(InjectedFault {
         nodes: targeted.nodes,
         outcome,
         healed,
     })
+}
+
+/// The quorum guard, with its own clock and view of the cluster.
+struct InjectionGuard {
+    guard: QuorumGuard,
+    watch: ClusterWatch,
+    started: Instant,
+}
+
+impl InjectionGuard {
+    fn start(site: &TargetCluster, view: &ObservedCluster) -> Result<Self, CliError> {
+        let started = Instant::now();
+        let watch = ClusterWatch::start(site, |_, _, _| {})
+            .map_err(|error| CliError::new(Exit::Internal, "failed to watch the cluster").because(error))?;
+        Ok(Self {
+            guard: QuorumGuard::new(view.clone(), Duration::ZERO),
+            watch,
+            started,
+        })
+    }
+
+    fn observe(&mut self) -> Result<(), GuardStop> {
+        let now_us = self.started.elapsed().as_micros() as u64;
+        self.guard.observe(now_us, self.watch.reports(now_us))
+    }
+
+    /// Waits until the fault is safe, and registers it.
+    fn admit(
+        &mut self,
+        planned: &PlannedFault,
+        disruption: &Disruption,
+        is_interrupted: &impl Fn() -> bool,
+    ) -> Result<(), CliError> {
+        let refusal = |exit| CliError::new(exit, format!("{} was not injected", planned.kind));
+        while !is_interrupted() {
+            // `admit` also refuses while a shard has no majority, but waits longer for a node that is starting.
+            let _ = self.observe();
+            match self.guard.admit(disruption, |_| true) {
+                Ok(Admission::Inject) => {
+                    self.guard.begin(&planned.id, disruption.clone());
+                    return Ok(());
+                }
+                Ok(Admission::Wait) => std::thread::sleep(TICK),
+                Err(stop) => return Err(refusal(Exit::Unavailable).because(stop).advise(OVERRIDE_ADVICE)),
+            }
+        }
+        Err(refusal(Exit::Harness).because("interrupted"))
+    }
 }
 
 /// Handles a killed fault agent by cleaning up from its journal.

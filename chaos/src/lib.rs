@@ -15,6 +15,7 @@ pub mod drill;
 pub mod edge_site;
 pub mod fault_step;
 pub mod free_ports;
+pub mod guard;
 pub mod harness;
 pub mod heal;
 pub mod host_agent;

@@ -100,6 +100,7 @@ pub fn existing(site: TargetCluster, log: &Path, owner: &FaultOwner) -> Result<D
     Ok(DrillEnvironment {
         site,
         agent,
+        is_temporary: false,
         notes: Vec::new(),
         receiver: None,
         hosts: None,
@@ -265,6 +266,7 @@ pub fn temporary(
     Ok(DrillEnvironment {
         site,
         agent,
+        is_temporary: true,
         notes,
         receiver: None,
         hosts: None,

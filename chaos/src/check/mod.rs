@@ -22,6 +22,7 @@ mod one_owner_per_term;
 mod one_session;
 mod presence_converges;
 mod replicas_agree;
+mod shards_available;
 mod stored_once;
 mod twin_linearizable;
 mod unaffected_undisturbed;
@@ -30,7 +31,9 @@ use serde::{Deserialize, Serialize};
 use simulator::audit::{AuditFindings, AuditInvariant, RestoreEvent};
 
 pub use facts::{AckedPosition, HistoryStats, TrafficBucket, BUCKET_US, SERVED_US};
+pub use memory_bounded::MemoryPeak;
 pub use one_alarm::{AlarmEffects, AlarmEvidence};
+pub use shards_available::{ServiceTimeline, ShardService, OUTAGE_ALLOWANCE_US};
 
 /// Maximum number of violations reported in detail per invariant. Counts are never truncated.
 pub const REPORTED_VIOLATIONS_MAX: usize = 50;
@@ -52,14 +55,14 @@ pub struct DrillEvidence {
     pub presence: Option<PresenceCounts>,
     /// Alarms of the drill's rule, if it has one, or the reason they could not be collected.
     pub alarms: Option<Result<AlarmEvidence, String>>,
-    /// Peak resident memory of each node, in bytes.
-    pub memory: Vec<(u64, u64)>,
+    pub memory: Vec<MemoryPeak>,
+    /// The state of each shard during the fault phase.
+    pub service: ServiceTimeline,
     pub limits: InvariantLimits,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct InvariantLimits {
-    pub memory_bytes: u64,
     pub unaffected_gap_us: u64,
     pub request_us: u64,
     /// When the devices were instructed to disconnect.
@@ -73,7 +76,6 @@ pub struct InvariantLimits {
 impl Default for InvariantLimits {
     fn default() -> Self {
         Self {
-            memory_bytes: u64::MAX,
             unaffected_gap_us: 10_000_000,
             request_us: 13_000_000,
             sending_ended_us: u64::MAX,
@@ -163,7 +165,7 @@ pub struct InvariantViolation {
 
 type InvariantChecker = fn(&DrillEvidence) -> InvariantResult;
 
-const ALL: [(&str, InvariantChecker); 19] = [
+const ALL: [(&str, InvariantChecker); 20] = [
     (acked_survive::NAME, acked_survive::check),
     (lost_is_recent::NAME, lost_is_recent::check_lost_is_recent),
     (stored_once::NAME, stored_once::check_stored_once),
@@ -176,6 +178,7 @@ const ALL: [(&str, InvariantChecker); 19] = [
     (one_method_answer::NAME, one_method_answer::check_one_method_answer),
     (desired_arrives::NAME, desired_arrives::check_desired_arrives),
     (presence_converges::NAME, presence_converges::check_presence_converges),
+    (shards_available::NAME, shards_available::check_shards_available),
     (no_hang::NAME, no_hang::check_no_hang),
     (memory_bounded::NAME, memory_bounded::check_memory_bounded),
     (
@@ -277,7 +280,7 @@ impl InvariantResult {
 
     /// Whether the drill file asks for this check. Such a check must have data for the drill to pass.
     pub fn is_user_defined(&self) -> bool {
-        ["hypothesis_", "probe: ", "alert: ", "workload: "]
+        ["hypothesis_", "probe: ", "alert: ", "workload: ", "majority_lost"]
             .iter()
             .any(|prefix| self.invariant.starts_with(prefix))
     }

@@ -161,14 +161,18 @@ fn evidence(records: &[HistoryRecord]) -> DrillEvidence {
             listed_after_leaving: Some(0),
         }),
         alarms: Some(Ok(alarms(&[3, 9], &[3, 9]))),
-        memory: vec![(1, 100 << 20)],
+        memory: memory(&[(100, 1_024)], None),
+        service: {
+            let mut service = ServiceTimeline::default();
+            service.record(crate::drill::ShardName::Data(1), 0..20_000_000, ShardService::default());
+            service
+        },
         restored: vec![RestoreEvent {
             restore_point_us: 30_000_000,
             died_us: 34_000_000,
             began_us: 40_000_000,
         }],
         limits: InvariantLimits {
-            memory_bytes: 1 << 30,
             unaffected_gap_us: 2_000_000,
             sending_ended_us: 20_000_000,
             ..Default::default()
@@ -365,9 +369,36 @@ fn detects_divergence_stale_presence_and_memory_excess() {
         listed_after_leaving: Some(2),
     });
     assert_violates(&stale_presence, "presence_converges");
-    let mut large = valid_evidence();
-    large.memory.push((2, 2 << 30));
-    assert_violates(&large, "memory_bounded");
+}
+
+/// The peaks of one node, from samples of its usage and its own limit in MiB.
+fn memory(samples: &[(u64, u64)], limit_mib: Option<u64>) -> Vec<MemoryPeak> {
+    let sample = |(used, limit): &(u64, u64)| simulator::leak_detection::NodeSample {
+        metrics: [("memory", used), ("memory_limit", limit)]
+            .map(|(name, mib)| (name.to_owned(), (mib << 20) as f64))
+            .into(),
+        ..Default::default()
+    };
+    let samples: Vec<_> = samples.iter().map(sample).collect();
+    MemoryPeak::of_samples(&samples, limit_mib.map(|mib| mib << 20))
+}
+
+#[test]
+fn memory_is_compared_with_the_limit_of_its_node() {
+    for (samples, limit_mib, is_violated) in [
+        (&[(3_000, 8_000)][..], None, false),
+        (&[(100, 256), (300, 256)], None, true),
+        (&[(900, 1_024), (300, 256)], None, true),
+        (&[(3_000, 8_000)], Some(2_048), true),
+    ] {
+        let mut evidence = valid_evidence();
+        evidence.memory = memory(samples, limit_mib);
+        assert_eq!(
+            violated(&evidence).contains_key("memory_bounded"),
+            is_violated,
+            "{samples:?}"
+        );
+    }
 }
 
 #[test]

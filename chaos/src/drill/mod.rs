@@ -3,6 +3,7 @@
 pub mod builtin;
 mod check;
 mod commands;
+mod disruption;
 mod feasibility;
 pub mod model;
 mod plan;
@@ -21,13 +22,14 @@ use simulator::scenario::locate::{line_of, TomlLocator};
 use simulator::scenario::{shape, text, FileValidationError};
 
 pub(crate) use check::check_range;
+pub use disruption::{Disruption, Loss};
 pub use feasibility::SkipPredictor;
 pub use model::Drill;
 pub use plan::{plan, single, PlannedFault};
 pub use predict::{predict, FaultImpact};
 pub use scenario::{scenario, temporary_device_count, LoadTarget};
 pub use targeting::{candidate_steps, resolve_targets, selected_nodes, TargetedFault};
-pub use view::{ObservedCluster, ObservedNode, ObservedShard};
+pub use view::{ObservedCluster, ObservedNode, ObservedShard, ShardName};
 
 /// Maximum size of a drill file.
 const FILE_BYTES_MAX: u64 = 1 << 20;

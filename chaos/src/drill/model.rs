@@ -245,8 +245,8 @@ pub struct CheckSettings {
     pub without: Vec<String>,
     /// Give no verdict if any fault was skipped or had no effect.
     pub require_all_faults: bool,
-    /// Maximum resident memory of any node, in MiB.
-    pub memory_mib_max: u64,
+    /// Maximum resident memory of any node, in MiB. Default: each node's own `limits.memory_bytes_max`.
+    pub memory_mib_max: Option<u64>,
     /// Maximum disk writes of any local node from the first fault until service has resumed, in MB.
     pub written_mb_max: Option<u64>,
     /// Maximum gap between acknowledgements on a shard that no fault affects.
@@ -264,7 +264,7 @@ impl Default for CheckSettings {
         Self {
             without: Vec::new(),
             require_all_faults: false,
-            memory_mib_max: 2_048,
+            memory_mib_max: None,
             written_mb_max: None,
             unaffected_gap_max: HumanDuration::secs(10),
             request_max: HumanDuration::secs(13),
@@ -273,12 +273,12 @@ impl Default for CheckSettings {
     }
 }
 
-/// The drill author's expectation, shown next to the predicted and measured impact.
+/// The drill author's expectation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Expect")]
 pub struct DrillExpectation {
-    /// Whether every shard is expected to keep a quorum throughout the drill.
+    /// Whether every shard is expected to keep a quorum throughout the drill. The drill fails if this is wrong.
     pub majority_survives: Option<bool>,
     pub text: String,
 }

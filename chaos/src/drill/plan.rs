@@ -38,6 +38,11 @@ impl PlannedFault {
     pub fn is_maintenance(&self) -> bool {
         matches!(self.kind, "operator.upgrade" | "operator.replace")
     }
+
+    /// Whether this fault is planned to be still active when `later` starts.
+    pub fn overlaps(&self, later: &Self) -> bool {
+        self.at + self.length > later.at
+    }
 }
 
 /// All faults of the drill, sorted by start time.

@@ -140,7 +140,12 @@ fn faults_resolve_to_selected_targets() {
         let planned = &plan(&drill, 1)[0];
         let targeted = resolve_targets(planned, &view).unwrap();
         assert!(!targeted.steps.is_empty(), "{}", entry.id);
-        let impact = predict(&targeted, &view, &|_| 10);
+        let impact = predict(
+            &Disruption::of(&targeted, &view.ids()),
+            &Disruption::default(),
+            &view,
+            &|_| 10,
+        );
         if entry.id == "process.kill" {
             assert_eq!(targeted.nodes, [2]);
             assert_eq!((impact.shards_leaderless, impact.devices_reconnect), (2, 10));
@@ -169,7 +174,8 @@ fn ring_leaves_every_node_a_majority() {
         *unreachable_peers.entry(fault["peer"].as_u64().unwrap()).or_default() += 1;
     }
     assert_eq!(unreachable_peers.values().copied().collect::<Vec<_>>(), [2; 5]);
-    assert!(predict(&targeted, &view, &|_| 0).majority_survives);
+    let ring = Disruption::of(&targeted, &view.ids());
+    assert!(predict(&ring, &Disruption::default(), &view, &|_| 0).majority_survives);
 }
 
 /// Set-up takes 5 s and the steady phase 8 s; the fault starts 1 s later and lasts 28 s.

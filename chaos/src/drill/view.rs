@@ -2,66 +2,125 @@
 //!
 //! Faults target machines, so a node that has rejoined under a new id appears under the number of its host.
 
-use actor_types::id::{host_of, ShardMap};
-use serde::{Deserialize, Deserializer, Serialize};
+use std::fmt;
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+use actor_types::id::{host_of, ShardMap};
+use node_api::cluster::{ClusterShardView, ClusterView};
+use node_api::health::{NodeRow, ShardRow};
+use serde::Deserialize;
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(from = "ClusterView")]
 pub struct ObservedCluster {
-    #[serde(default)]
     pub instance: Option<String>,
-    #[serde(deserialize_with = "nodes_by_host")]
     pub nodes: Vec<ObservedNode>,
     pub shards: Vec<ObservedShard>,
-    #[serde(default)]
     pub catalog: Option<ObservedShard>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedNode {
     pub id: u64,
     pub zone: String,
     pub state: String,
-    #[serde(default)]
     pub version: String,
     pub http: String,
     pub mqtt: String,
     /// The address for node-to-node traffic.
-    #[serde(default)]
     pub peer: String,
     /// The reason the node is unhealthy, such as a full disk.
-    #[serde(default)]
     pub fault: Option<String>,
+    /// Whether the node can store log entries.
+    pub can_write: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ObservedShard {
     pub id: u16,
-    #[serde(default, deserialize_with = "leader_by_host")]
     pub leader: Option<u64>,
     pub term: u64,
-    #[serde(deserialize_with = "voters_by_host")]
     pub voters: Vec<u64>,
-    #[serde(default)]
-    pub applied: u64,
-    #[serde(default)]
+    /// The voters that have the committed entries and can store new ones. Empty without a leader.
+    pub in_sync: Vec<u64>,
     pub fault: Option<String>,
 }
 
-/// Keeps the oldest node of each host, so that the host counts as down until its replacement is complete.
-fn nodes_by_host<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<ObservedNode>, D::Error> {
-    let mut nodes = Vec::<ObservedNode>::deserialize(from)?;
-    nodes.iter_mut().for_each(|node| node.id = host_of(node.id));
-    nodes.sort_by_key(|node| node.id);
-    nodes.dedup_by_key(|node| node.id);
-    Ok(nodes)
+/// Identifies a Raft group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ShardName {
+    Data(u16),
+    Catalog,
 }
 
-fn leader_by_host<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    Ok(Option::deserialize(from)?.map(host_of))
+impl fmt::Display for ShardName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Data(id) => write!(f, "shard {id}"),
+            Self::Catalog => f.write_str("the catalog"),
+        }
+    }
 }
 
-fn voters_by_host<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u64>, D::Error> {
-    Ok(Vec::deserialize(from)?.into_iter().map(host_of).collect())
+impl From<ClusterView> for ObservedCluster {
+    fn from(view: ClusterView) -> Self {
+        let rows: Vec<NodeRow> = view.nodes.iter().cloned().map(NodeRow::from).collect();
+        let node = |(node, row): (node_api::cluster::ClusterNodeView, &NodeRow)| ObservedNode {
+            id: host_of(node.id),
+            zone: node.zone,
+            state: node.state,
+            version: node.version,
+            http: node.http,
+            mqtt: node.mqtt,
+            peer: node.peer,
+            fault: node.fault,
+            can_write: row.can_write(),
+        };
+        let mut nodes: Vec<ObservedNode> = view.nodes.into_iter().zip(&rows).map(node).collect();
+        // Keeps the oldest node of each host, so that the host counts as down until its replacement is complete.
+        nodes.sort_by_key(|node| node.id);
+        nodes.dedup_by_key(|node| node.id);
+        Self {
+            instance: view.instance,
+            nodes,
+            shards: view
+                .shards
+                .into_iter()
+                .map(|it| ObservedShard::new(it, &rows))
+                .collect(),
+            catalog: Some(ObservedShard::new(view.catalog, &rows)),
+        }
+    }
+}
+
+impl ObservedShard {
+    fn new(view: ClusterShardView, nodes: &[NodeRow]) -> Self {
+        let faulty_replica = view.fault.as_deref().and_then(|fault| {
+            let (node, fault) = fault.strip_prefix("node ")?.split_once(": ")?;
+            Some((node.parse().ok()?, fault.to_owned()))
+        });
+        let row = ShardRow {
+            leader: view.leader,
+            voters: view.voters,
+            progress: view.progress,
+            lags: view.lag,
+            faults: faulty_replica.into_iter().collect(),
+            ..ShardRow::default()
+        };
+        let hosts = |ids: &[u64]| {
+            let mut hosts: Vec<u64> = ids.iter().copied().map(host_of).collect();
+            hosts.sort_unstable();
+            hosts.dedup();
+            hosts
+        };
+        Self {
+            id: view.id,
+            leader: view.leader.map(host_of),
+            term: view.term,
+            voters: hosts(&row.voters),
+            in_sync: hosts(&row.in_sync(nodes)),
+            fault: view.fault,
+        }
+    }
 }
 
 impl ObservedCluster {
@@ -75,6 +134,7 @@ impl ObservedCluster {
             id: *id,
             zone: format!("zone-{}", (id - 1) % zones + 1),
             state: "up".into(),
+            can_write: true,
             ..Default::default()
         };
         let shard = |id: u16| {
@@ -84,6 +144,7 @@ impl ObservedCluster {
                 id,
                 leader: voters.first().copied(),
                 term: 1,
+                in_sync: voters.clone(),
                 voters,
                 ..Default::default()
             }
@@ -133,6 +194,26 @@ impl ObservedCluster {
             && self.offline_nodes().is_empty()
             && !is_drained
             && shards.all(|shard| shard.leader.is_some())
+    }
+
+    /// All shards, and then the catalog.
+    pub fn groups(&self) -> impl Iterator<Item = (ShardName, &ObservedShard)> {
+        let shards = self.shards.iter().map(|shard| (ShardName::Data(shard.id), shard));
+        shards.chain(self.catalog.iter().map(|catalog| (ShardName::Catalog, catalog)))
+    }
+
+    pub fn group(&self, name: ShardName) -> Option<&ObservedShard> {
+        match name {
+            ShardName::Data(id) => {
+                let at = self.shards.binary_search_by_key(&id, |shard| shard.id).ok()?;
+                self.shards.get(at)
+            }
+            ShardName::Catalog => self.catalog.as_ref(),
+        }
+    }
+
+    pub fn node(&self, id: u64) -> Option<&ObservedNode> {
+        self.nodes.iter().find(|node| node.id == id)
     }
 
     pub fn ids(&self) -> Vec<u64> {

@@ -1,7 +1,6 @@
 //! The final stage of a drill: audits the data, collects digests and presence, checks the invariants, decides the
 //! verdict and writes the result files.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
@@ -20,10 +19,10 @@ use super::observe::observe;
 use super::result::{DrillResult, FaultRecord};
 use super::runner::{copy_logs, DrillRunner};
 use super::verdict::{self, VerdictInput};
-use super::{cost, effectiveness, hypothesis, measure, workload, DrillError};
+use super::{cost, effectiveness, expectation, hypothesis, measure, workload, DrillError};
 use crate::check::{
     self, DrillEvidence, FaultInterval, HistoryStats, InvariantLimits, InvariantResult, InvariantViolation,
-    LeaderObservation, ReplicaDigests,
+    LeaderObservation, MemoryPeak, ReplicaDigests,
 };
 use crate::drill::model::DrillExpectation;
 use crate::fault_step::disaster;
@@ -76,9 +75,9 @@ pub(super) fn conclude(
     };
     runner.reporter.event("comparing replicas");
     let nodes = runner.environment.site.current_nodes();
-    // Do not wait for nodes that were stopped externally.
+    // Do not wait for nodes that were stopped externally, or whose failure stopped the drill.
     let has_external_interference = runner.causes.iter().any(|cause| cause.by == Attribution::External);
-    let timeout = if has_external_interference {
+    let timeout = if has_external_interference || runner.guard_stop.is_some() {
         DIGEST_TIMEOUT_NODE_DOWN
     } else {
         DIGEST_TIMEOUT
@@ -106,7 +105,7 @@ pub(super) fn conclude(
         .extend(run.agents.iter().map(|agent| format!("agent {}: {agent}", agent.name)));
     for record in &mut runner.records {
         if record.outcome == "installed" {
-            record.measured = Some(measure::measure(record, &observations, &facts));
+            record.measured = Some(measure::measure(record, &observations, &facts, runner.guard.timeline()));
         }
     }
     let samples: Vec<NodeSample> = read_lines(&run_dir.join("nodes.jsonl")).unwrap_or_default();
@@ -121,7 +120,15 @@ pub(super) fn conclude(
         digests,
         presence: runner.presence.clone(),
         alarms: runner.alarms.take(),
-        memory: memory(&samples),
+        memory: MemoryPeak::of_samples(
+            &samples,
+            runner
+                .drill
+                .checks
+                .memory_mib_max
+                .map(|mib| mib.saturating_mul(1 << 20)),
+        ),
+        service: runner.guard.timeline().clone(),
         limits: invariant_limits(&runner, &run),
         leader_observations: observations,
         facts,
@@ -228,6 +235,7 @@ fn harness_failures(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<VerdictCause
 /// Findings that the verdict line states even if no check forbids them.
 fn caveats(runner: &DrillRunner<'_>, probes: &[ProbeRecord], report: Option<&SimulatorReport>) -> Vec<String> {
     let mut caveats = Vec::from_iter(effectiveness::shortfall(&runner.records));
+    caveats.extend(runner.guard_stop.clone());
     let (planned, started) = (runner.plan.len(), runner.records.len());
     if started < planned {
         caveats.push(format!("{} of {planned} faults were cancelled", planned - started));
@@ -240,7 +248,6 @@ fn caveats(runner: &DrillRunner<'_>, probes: &[ProbeRecord], report: Option<&Sim
 fn invariant_limits(runner: &DrillRunner<'_>, run: &RunFile) -> InvariantLimits {
     let checks = &runner.drill.checks;
     InvariantLimits {
-        memory_bytes: checks.memory_mib_max << 20,
         unaffected_gap_us: checks.unaffected_gap_max.micros(),
         request_us: checks.request_max.micros(),
         sending_ended_us: run.sending_ended_us.unwrap_or(u64::MAX),
@@ -278,17 +285,6 @@ pub fn fault_intervals(records: &[FaultRecord]) -> Vec<FaultInterval> {
             && !installed.iter().any(|other| overlaps(record, other)),
     };
     installed.iter().map(to_interval).collect()
-}
-
-fn memory(samples: &[NodeSample]) -> Vec<(u64, u64)> {
-    let mut peaks: BTreeMap<u64, u64> = BTreeMap::new();
-    for sample in samples {
-        if let Some(bytes) = sample.metrics.get("memory") {
-            let entry = peaks.entry(sample.node).or_default();
-            *entry = (*entry).max(*bytes as u64);
-        }
-    }
-    peaks.into_iter().collect()
 }
 
 /// Results of the run-level invariants: faults healed, service resumed, no abort, and the hypotheses.
@@ -354,6 +350,12 @@ fn run_invariants(
     if let (Some(writes), Some(mb_max)) = (&runner.writes, runner.drill.checks.written_mb_max) {
         results.push(writes.check(mb_max));
     }
+    results.extend(expectation::evaluate(
+        runner.drill.expect.majority_survives,
+        runner.majority_loss.as_deref(),
+        runner.plan.len(),
+        &runner.records,
+    ));
     results.extend(hypothesis::evaluate_all(runner, evidence, report));
     results
 }

@@ -1,7 +1,7 @@
 //! Measures the impact of each fault from the leader observations and the history, and scores the predictions.
 
 use super::result::{FaultMeasurement, FaultRecord, ImpactSummary};
-use crate::check::{HistoryStats, LeaderObservation};
+use crate::check::{HistoryStats, LeaderObservation, ServiceTimeline};
 use crate::drill::FaultImpact;
 
 /// Disconnects within this time after a heal are still attributed to the fault.
@@ -9,9 +9,14 @@ const AFTERMATH_US: u64 = 1_000_000;
 /// Time window after injection in which to look for an election.
 const ELECTION_WINDOW_US: u64 = 60_000_000;
 /// Minimum fault duration for determining whether every shard kept its quorum.
-const QUORUM_CHECK_MIN_US: u64 = 4_000_000;
+const QUORUM_CHECK_MIN_US: u64 = 2_000_000;
 
-pub fn measure(record: &FaultRecord, observations: &[LeaderObservation], facts: &HistoryStats) -> FaultMeasurement {
+pub fn measure(
+    record: &FaultRecord,
+    observations: &[LeaderObservation],
+    facts: &HistoryStats,
+    service: &ServiceTimeline,
+) -> FaultMeasurement {
     let changed = changed(record, observations);
     let (mut detect, mut elect, mut recover) = (None::<u64>, None::<u64>, None::<u64>);
     for (shard, old) in &changed {
@@ -28,7 +33,7 @@ pub fn measure(record: &FaultRecord, observations: &[LeaderObservation], facts: 
     let end = record.to_us + AFTERMATH_US;
     let lost = facts.disconnects.partition_point(|at| *at <= end)
         - facts.disconnects.partition_point(|at| *at < record.from_us);
-    let is_available = stayed_available(record, facts);
+    let is_available = stayed_available(record, facts, service);
     let has_failed_over = |(shard, old): &&(u16, u64)| {
         observations.iter().any(|s| {
             s.shard == *shard
@@ -106,14 +111,13 @@ fn election(
     (detected, elected)
 }
 
-/// Whether every shard acknowledged a write in the second half of the fault; `None` if the fault was too short.
-fn stayed_available(record: &FaultRecord, facts: &HistoryStats) -> Option<bool> {
-    if record.to_us.saturating_sub(record.from_us) < QUORUM_CHECK_MIN_US {
-        return None;
-    }
-    let middle = record.from_us + (record.to_us - record.from_us) / 2;
-    let acknowledges = |shard: &u16| facts.next_ack(*shard, middle).is_some_and(|at| at <= record.to_us);
-    Some(facts.acks.keys().all(acknowledges))
+/// Whether every shard served at some time in the second half of the fault; `None` if the fault was too short. The
+/// fault ends when its healing starts, because a restarted node serves before it is reported as healed.
+fn stayed_available(record: &FaultRecord, facts: &HistoryStats, service: &ServiceTimeline) -> Option<bool> {
+    let requested = Some(record.heal_requested_us).filter(|us| *us > 0);
+    let end_us = requested.unwrap_or(record.to_us).min(service.observed().end);
+    let length_us = end_us.saturating_sub(record.from_us);
+    (length_us >= QUORUM_CHECK_MIN_US).then(|| !service.has_outage_throughout(&(end_us - length_us / 2..end_us), facts))
 }
 
 /// The worst-case impact across all faults, and the prediction score.
@@ -184,16 +188,49 @@ mod tests {
             observed(1_700, Some(2), 5),
             observed(9_000, Some(1), 6),
         ];
-        let measured = measure(&record, &observations, &HistoryStats::default());
+        let measured = measure(
+            &record,
+            &observations,
+            &HistoryStats::default(),
+            &ServiceTimeline::default(),
+        );
         assert_eq!((measured.detect_us, measured.elect_us), (Some(200_000), Some(700_000)));
         assert_eq!(measured.impact.shards_leaderless, 1);
         assert_eq!(measured.shards_failed_over, 0, "the new leader acknowledged nothing");
-        let quiet = measure(&record, &observations[..1], &HistoryStats::default());
+        let quiet = measure(
+            &record,
+            &observations[..1],
+            &HistoryStats::default(),
+            &ServiceTimeline::default(),
+        );
         assert_eq!((quiet.detect_us, quiet.impact.shards_leaderless), (None, 0));
         let records = [FaultRecord {
             measured: Some(measured),
             ..record
         }];
         assert_eq!(impacts(&records, "").score, Some(1.0));
+    }
+
+    /// The node is killed at 10 s and restarted at 14 s. It acknowledges writes at 15 s, and counts as healed at 16 s.
+    #[test]
+    fn a_restart_is_not_a_retained_quorum() {
+        let record = FaultRecord {
+            from_us: 10_000_000,
+            heal_requested_us: 14_000_000,
+            to_us: 16_000_000,
+            ..Default::default()
+        };
+        let mut facts = HistoryStats::default();
+        facts.acks.insert(3, vec![9_000_000, 15_000_000]);
+        for (down_until_us, expected) in [(14_900_000, false), (11_000_000, true)] {
+            let (mut service, shard) = (ServiceTimeline::default(), crate::drill::ShardName::Data(3));
+            let down = crate::check::ShardService {
+                is_down: true,
+                ..Default::default()
+            };
+            service.record(shard, 10_200_000..down_until_us, down);
+            service.record(shard, down_until_us..20_000_000, Default::default());
+            assert_eq!(stayed_available(&record, &facts, &service), Some(expected));
+        }
     }
 }

@@ -8,6 +8,7 @@ mod conclusion;
 mod cost;
 mod due;
 mod effectiveness;
+mod expectation;
 mod hypothesis;
 mod interference;
 mod load_monitor;
@@ -63,6 +64,8 @@ pub struct DrillRunOptions {
 pub struct DrillEnvironment {
     pub site: TargetCluster,
     pub agent: AgentHandle,
+    /// Whether the cluster was started for the drill, so that an outage harms no other client.
+    pub is_temporary: bool,
     /// The agents on other hosts, with `--agents`.
     pub hosts: Option<DrillAgents>,
     /// Features that the environment lacks, with reasons.

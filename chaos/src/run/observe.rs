@@ -61,7 +61,7 @@ fn fetch_own_view(http: &NodeHttpClient, node: &TargetNode) -> Option<ObservedCl
 }
 
 /// The cluster state according to one node.
-pub fn fetch_view(http: &NodeHttpClient, node: &str) -> Option<ObservedCluster> {
+fn fetch_view(http: &NodeHttpClient, node: &str) -> Option<ObservedCluster> {
     let value = http.call("GET", node, "/api/v1/cluster", None, REQUEST_TIMEOUT).ok()?;
     serde_json::from_value(value).ok()
 }

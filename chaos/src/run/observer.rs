@@ -1,112 +1,82 @@
-//! Polls every node several times a second for shard leaders and terms, and records each change.
+//! Records each change of the shard leaders and terms that the nodes report.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use simulator::run::directory::JsonLinesWriter;
 
 use super::load_monitor::LoadMonitor;
-use super::observe::fetch_view;
 use crate::check::LeaderObservation;
 use crate::drill::ObservedCluster;
-use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetClusterError};
+use crate::guard::ClusterWatch;
+use crate::target_cluster::{TargetCluster, TargetClusterError};
 
-/// Polling interval, which is also the resolution of detection and election times.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The time of a slower response is too uncertain for measuring elections.
+const RESPONSE_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// Maximum number of observations retained, far more than a drill produces.
 const OBSERVATIONS_MAX: usize = 2_000_000;
 
-type SharedObservations = Arc<Mutex<Vec<LeaderObservation>>>;
+struct LeaderLog {
+    lines: JsonLinesWriter,
+    /// The latest leader and term, by reporting node and shard.
+    latest: BTreeMap<(u64, u16), (Option<u64>, u64)>,
+    observations: Vec<LeaderObservation>,
+}
 
-/// One polling thread per node. The threads stop when this is dropped.
+/// Polls the nodes until it is dropped.
 pub struct LeaderObserver {
-    stop: Arc<AtomicBool>,
-    observations: SharedObservations,
-    threads: Vec<std::thread::JoinHandle<()>>,
+    pub watch: ClusterWatch,
+    log: Arc<Mutex<LeaderLog>>,
 }
 
 impl LeaderObserver {
     pub fn start(site: &TargetCluster, monitor: &LoadMonitor, file: &Path) -> Result<Self, TargetClusterError> {
-        let lines = JsonLinesWriter::append(file).map_err(|error| TargetClusterError::file(file, error))?;
-        let lines = Arc::new(Mutex::new(lines));
-        let (stop, observations): (Arc<AtomicBool>, SharedObservations) = Default::default();
-        let mut threads = Vec::new();
-        for node in &site.nodes {
-            let http = NodeHttpClient::new(site)?;
-            let (stop, observations, lines, monitor, node) = (
-                stop.clone(),
-                observations.clone(),
-                lines.clone(),
-                monitor.clone(),
-                node.clone(),
-            );
-            threads.push(std::thread::spawn(move || {
-                let mut last: BTreeMap<u16, (Option<u64>, u64)> = BTreeMap::new();
-                while !stop.load(Ordering::Relaxed) {
-                    if let (Some(at_us), Some(view)) = (monitor.now_us(), fetch_view(&http, &node.http)) {
-                        record_changes(node.id, at_us, &view, &mut last, &observations, &lines);
-                    }
-                    std::thread::sleep(POLL_INTERVAL);
-                }
-            }));
-        }
-        Ok(Self {
-            stop,
-            observations,
-            threads,
-        })
+        let log = Arc::new(Mutex::new(LeaderLog {
+            lines: JsonLinesWriter::append(file).map_err(|error| TargetClusterError::file(file, error))?,
+            latest: BTreeMap::new(),
+            observations: Vec::new(),
+        }));
+        let (monitor, shared) = (monitor.clone(), log.clone());
+        let watch = ClusterWatch::start(site, move |node, response_time, view| {
+            if let Some(now_us) = monitor.now_us().filter(|_| response_time <= RESPONSE_TIME_MAX) {
+                let at_us = now_us.saturating_sub(response_time.as_micros() as u64);
+                shared
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .record_changes(node, at_us, view);
+            }
+        })?;
+        Ok(Self { watch, log })
     }
 
     /// Stops polling and returns the observations.
-    pub fn finish(mut self) -> Vec<LeaderObservation> {
-        self.shut_down();
-        std::mem::take(&mut *self.observations.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn shut_down(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for thread in self.threads.drain(..) {
-            let _ = thread.join();
-        }
+    pub fn finish(self) -> Vec<LeaderObservation> {
+        drop(self.watch);
+        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut log.observations)
     }
 }
 
-impl Drop for LeaderObserver {
-    fn drop(&mut self) {
-        self.shut_down();
-    }
-}
-
-fn record_changes(
-    node: u64,
-    at_us: u64,
-    view: &ObservedCluster,
-    last: &mut BTreeMap<u16, (Option<u64>, u64)>,
-    observations: &SharedObservations,
-    lines: &Mutex<JsonLinesWriter>,
-) {
-    let mut changed = Vec::new();
-    for shard in &view.shards {
-        let now = (shard.leader, shard.term);
-        if last.insert(shard.id, now) != Some(now) {
-            changed.push(LeaderObservation {
+impl LeaderLog {
+    fn record_changes(&mut self, node: u64, at_us: u64, view: &ObservedCluster) {
+        for shard in &view.shards {
+            let (leader, term) = (shard.leader, shard.term);
+            if self.latest.insert((node, shard.id), (leader, term)) == Some((leader, term)) {
+                continue;
+            }
+            let observation = LeaderObservation {
                 at_us,
                 node,
                 shard: shard.id,
-                leader: shard.leader,
-                term: shard.term,
-            });
+                leader,
+                term,
+            };
+            let _ = self.lines.write_line(&observation);
+            if self.observations.len() < OBSERVATIONS_MAX {
+                self.observations.push(observation);
+            }
         }
-    }
-    let mut lines = lines.lock().unwrap_or_else(PoisonError::into_inner);
-    for observation in &changed {
-        let _ = lines.write_line(observation);
-    }
-    let mut observations = observations.lock().unwrap_or_else(PoisonError::into_inner);
-    if observations.len() < OBSERVATIONS_MAX {
-        observations.extend(changed);
     }
 }

@@ -70,6 +70,9 @@ pub struct FaultRecord {
     /// When the outcome of the injection was known.
     #[serde(default)]
     pub outcome_us: u64,
+    /// When healing was requested; 0 before that. Healing can take long, because it includes the start of a node.
+    #[serde(default)]
+    pub heal_requested_us: u64,
     /// `installed`, `skipped` or `indeterminate`.
     pub outcome: String,
     /// A description of the injection, or the reason it was skipped.

@@ -18,7 +18,8 @@ const REQUIRED_INVARIANTS: [&str; 5] = [
     "serves_again",
 ];
 /// Invariants that an external node stop can violate without any product defect.
-const LIVENESS_INVARIANTS: [&str; 4] = [
+const LIVENESS_INVARIANTS: [&str; 5] = [
+    "shards_available",
     "desired_arrives",
     "presence_converges",
     "no_hang",
@@ -63,7 +64,9 @@ fn cause(by: Attribution, message: String) -> VerdictCause {
 fn violation_cause(result: &InvariantResult, by: Attribution) -> VerdictCause {
     let example = result.breaches.first().map(|violation| violation.what.clone());
     match (result.invariant.split(':').next(), example) {
-        (Some("probe" | "alert" | "workload" | "not_aborted"), Some(what)) => cause(Attribution::Unknown, what),
+        (Some("probe" | "alert" | "workload" | "not_aborted" | "majority_lost"), Some(what)) => {
+            cause(Attribution::Unknown, what)
+        }
         (_, example) => {
             let example = example.map_or(String::new(), |what| format!(", e.g. {what}"));
             cause(
@@ -84,7 +87,8 @@ fn is_delivery_guarantee(result: &InvariantResult) -> bool {
 /// Whether the invariant concerns liveness rather than safety.
 fn is_liveness(result: &InvariantResult) -> bool {
     let name = result.invariant.as_str();
-    !check::names().contains(&name) || LIVENESS_INVARIANTS.contains(&name)
+    // The model derives `majority_survives` from the placement of replicas, which interference does not change.
+    name != "majority_survives" && (!check::names().contains(&name) || LIVENESS_INVARIANTS.contains(&name))
 }
 
 impl VerdictInput<'_> {

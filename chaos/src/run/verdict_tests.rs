@@ -78,6 +78,21 @@ fn verdict_attributes_its_reasons() {
             DrillVerdict::HarnessFailure,
             "method calls",
         ),
+        (
+            "shards_available",
+            no,
+            vec![],
+            DrillVerdict::Violation,
+            "the product: shards_available",
+        ),
+        ("majority_lost", no, vec![], DrillVerdict::Violation, "majority_lost"),
+        (
+            "majority_lost",
+            unchecked,
+            vec![],
+            DrillVerdict::HarnessFailure,
+            "could not be checked",
+        ),
         // An optional invariant that did not apply.
         (
             "one_method_answer",
@@ -172,6 +187,29 @@ fn verdict_attributes_its_reasons() {
             .collect();
         assert_eq!(actual, verdict, "{name}: {reasons:?}");
         assert!(reasons[0].contains(expected), "{name}: {reasons:?}");
+    }
+}
+
+#[test]
+fn drill_without_an_injected_fault_never_passes() {
+    let skipped = [FaultRecord {
+        outcome: "skipped".into(),
+        ..Default::default()
+    }];
+    for (records, holds, verdict) in [
+        (&skipped[..], InvariantStatus::Yes, DrillVerdict::HarnessFailure),
+        (&[], InvariantStatus::Yes, DrillVerdict::HarnessFailure),
+        // The first fault was refused, because it would have taken a majority.
+        (&[], InvariantStatus::No, DrillVerdict::Violation),
+    ] {
+        let input = VerdictInput {
+            causes: Vec::new(),
+            records,
+            results: &[invariant_result("majority_survives", holds)],
+            evidence: &evidence(),
+            outage: None,
+        };
+        assert_eq!(input.verdict().0, verdict, "{records:?} {holds:?}");
     }
 }
 

@@ -19,7 +19,8 @@ impl NodeRow {
         self.unfit.iter().any(|issue| issue.reason == "disk_low")
     }
 
-    fn can_write(&self) -> bool {
+    /// Whether the node can store log entries.
+    pub fn can_write(&self) -> bool {
         let is_blocked = |reason: &str| matches!(reason, "disk_stalled" | "disk_full" | "worker_stalled" | "stopping");
         matches!(
             self.state.as_str(),

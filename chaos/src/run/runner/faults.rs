@@ -7,12 +7,12 @@ use simulator::drive::fleet_faults::FleetFaultState;
 use super::super::abort::AbortTracker;
 use super::super::cost::DiskWriteMeter;
 use super::super::hypothesis::PhaseMeasurement;
-use super::super::observe::observe_each;
 use super::super::result::FaultRecord;
 use super::{cause, ordering, Attribution, DrillRunner, VerdictCause};
 use crate::agent::{AgentError, HealReport, HealTrigger, InjectionRequest};
-use crate::drill::{predict, resolve_targets, PlannedFault};
+use crate::drill::{predict, PlannedFault};
 use crate::fault_step::{FaultStep, InjectionOutcome};
+use crate::guard::resolve_fault;
 use crate::probe::ProbeStage;
 use crate::target_cluster::{cluster_file, NodeHttpClient, TargetCluster};
 
@@ -20,6 +20,8 @@ use crate::target_cluster::{cluster_file, NodeHttpClient, TargetCluster};
 const GRACE_MS: u64 = 15_000;
 /// Maintenance extends the fault phase by at most this long, which the workload's recovery allowance covers.
 const EXTENSION_US_MAX: u64 = crate::launcher::DATA_COMMAND_DEADLINE.as_micros() as u64;
+/// Waiting for in-sync replicas extends the fault phase by at most this long, which the same allowance covers.
+const HOLD_EXTENSION_US_MAX: u64 = 180_000_000;
 
 impl DrillRunner<'_> {
     /// Injects the planned faults until the phase ends or the drill is aborted.
@@ -34,21 +36,38 @@ impl DrillRunner<'_> {
         let delay_us = from_us.saturating_sub(phases.ramp.micros() + phases.steady.micros());
         self.stage.set_fleet_faults(FleetFaultState::Released { delay_us });
         let (has_maintenance, mut late_us) = (self.plan.iter().any(PlannedFault::is_maintenance), 0);
-        while !self.check_abort() {
-            let elapsed_us = self.now().saturating_sub(from_us);
-            let overdue_us = self
-                .plan
-                .get(self.records.len())
-                .and_then(|next| elapsed_us.checked_sub(next.at.as_micros() as u64));
+        // The schedule stands still while the guard holds a fault back, so that later faults keep their distance.
+        let mut held_us = 0;
+        loop {
+            self.watch_shards()?;
+            if self.check_abort() {
+                break;
+            }
+            let now = self.now();
+            let elapsed_us = now.saturating_sub(from_us);
+            let overdue_us = self.plan.get(self.records.len()).and_then(|next| {
+                // The fleet starts its faults by itself.
+                let shift_us = if next.entry.family == "load" { 0 } else { held_us };
+                elapsed_us.checked_sub(next.at.as_micros() as u64 + shift_us)
+            });
             if let Some(overdue_us) = overdue_us.filter(|_| has_maintenance) {
                 late_us = overdue_us.min(EXTENSION_US_MAX);
             }
             let mut started = self.plan.iter().zip(&self.records);
             let is_busy = started.any(|(planned, record)| planned.is_maintenance() && record.outcome.is_empty());
             let extension_us = if is_busy { EXTENSION_US_MAX } else { late_us };
+            let is_over = elapsed_us >= phases.faults.micros() + extension_us + held_us.min(HOLD_EXTENSION_US_MAX);
             match overdue_us.and(ordering::next_ready(&self.plan, &self.records)).cloned() {
-                Some(planned) => self.inject(&planned)?,
-                None if elapsed_us >= phases.faults.micros() + extension_us => break,
+                Some(planned) => {
+                    if !self.inject(&planned)? {
+                        if is_over && held_us >= HOLD_EXTENSION_US_MAX {
+                            break;
+                        }
+                        self.tick()?;
+                        held_us += self.now().saturating_sub(now);
+                    }
+                }
+                None if is_over => break,
                 None => self.tick()?,
             }
             self.poll_faults()?;
@@ -62,11 +81,14 @@ impl DrillRunner<'_> {
         Ok(())
     }
 
-    /// Requests the fault and adds its record, unless the drill is aborted first.
-    fn inject(&mut self, planned: &PlannedFault) -> Result<(), VerdictCause> {
-        match observe_each(&self.http, &self.environment.site.current_nodes()) {
-            Some(view) => self.view = view,
-            None => self.view.nodes.iter_mut().for_each(|node| node.state = "down".into()),
+    /// Requests the fault and adds its record. Returns false if the fault must wait, or the drill has ended.
+    fn inject(&mut self, planned: &PlannedFault) -> Result<bool, VerdictCause> {
+        self.view = self.guard.view().clone();
+        let resolved = resolve_fault(planned, &self.view, self.environment.hosts.as_ref());
+        if let Ok((_, disruption)) = &resolved {
+            if !self.admit(planned, disruption)? {
+                return Ok(false);
+            }
         }
         let now = self.now();
         let mut record = FaultRecord {
@@ -79,9 +101,9 @@ impl DrillRunner<'_> {
             to_us: now,
             ..Default::default()
         };
-        match resolve_targets(planned, &self.view) {
+        match resolved {
             Err(reason) => (record.outcome, record.why) = ("skipped".into(), reason),
-            Ok(mut targeted) => {
+            Ok((targeted, disruption)) => {
                 let per_node = self.stage.counts().1 / (self.view.nodes.len().max(1) as u32);
                 // A request to a paused node would block the schedule until its timeout.
                 let connections = |node: u64| {
@@ -91,16 +113,14 @@ impl DrillRunner<'_> {
                         connections(&self.http, &self.environment.site, node).unwrap_or(per_node)
                     }
                 };
-                record.predicted = predict(&targeted, &self.view, &connections);
-                if let Some(hosts) = &self.environment.hosts {
-                    hosts.route(planned, &self.view, &mut targeted);
-                }
+                record.predicted = predict(&disruption, &self.guard.active(), &self.view, &connections);
                 record.shards = self.led_by(&targeted.nodes);
                 record.nodes = targeted.nodes;
                 // Querying the nodes can take seconds during an outage. A fleet fault has already started.
                 if planned.entry.family != "load" && self.check_abort() {
-                    return Ok(());
+                    return Ok(false);
                 }
+                self.guard_fault(planned, disruption);
                 let inject_ms = match targeted.steps.first() {
                     Some(FaultStep::Command { inject, .. }) => inject.timeout_ms,
                     _ => 0,
@@ -119,7 +139,7 @@ impl DrillRunner<'_> {
         }
         self.write(&record);
         self.records.push(record);
-        Ok(())
+        Ok(true)
     }
 
     /// The failure cause for a lost connection to the fault agent.
@@ -159,10 +179,9 @@ impl DrillRunner<'_> {
                 } else {
                     record.from_us
                 };
-                // Request the heal only once; an updated `to_us` records the request.
-                if record.to_us == record.from_us && now >= start_us + length {
+                if record.heal_requested_us == 0 && now >= start_us + length {
                     let id = record.id.clone();
-                    self.records[at].to_us = now;
+                    (self.records[at].to_us, self.records[at].heal_requested_us) = (now, now);
                     self.environment
                         .agent
                         .heal(&id)
@@ -190,6 +209,7 @@ impl DrillRunner<'_> {
             .event(&format!("{:>4.1} s  {}", now as f64 / 1e6, text.trim_end()));
         let record = record.clone();
         self.write(&record);
+        self.guard_outcome(&record);
     }
 
     /// After a restore, switches to the ID of the new cluster.
@@ -225,6 +245,7 @@ impl DrillRunner<'_> {
                     self.record_outcome(at, &outcome, now);
                 }
             }
+            self.guard.end(&fault, now);
             let record = &mut self.records[at];
             record.to_us = now;
             record.healed_by = Some(
@@ -250,9 +271,9 @@ impl DrillRunner<'_> {
         }
     }
 
-    /// Whether a failed cleanup, a probe or an abort condition has aborted the drill.
+    /// Whether the guard, a failed cleanup, a probe or an abort condition has ended the fault phase.
     fn check_abort(&mut self) -> bool {
-        if self.aborted.is_some() {
+        if self.aborted.is_some() || self.guard_stop.is_some() {
             return true;
         }
         let unhealed = self.unhealed.first().map(|fault| format!("failed to heal {fault}"));

@@ -1,6 +1,7 @@
 //! The drill runner: starts the load and the observers, and steps through the phases of a drill.
 
 mod faults;
+mod guarding;
 mod jobs;
 mod liveness;
 mod ordering;
@@ -32,6 +33,7 @@ use super::rule::DrillRuleMonitor;
 use super::{conclusion, DrillEnvironment, DrillError, DrillReporter, DrillRunOptions};
 use crate::check::{AlarmEvidence, PresenceCounts};
 use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
+use crate::guard::QuorumGuard;
 use crate::host_agent::controller::DrillAgents;
 use crate::probe::{ProbeMonitor, ProbeStage};
 use crate::target_cluster::NodeHttpClient;
@@ -106,6 +108,11 @@ pub(super) struct DrillRunner<'a> {
     pub unhealed: Vec<String>,
     pub not_serving_reason: Option<String>,
     pub aborted: Option<String>,
+    pub guard: QuorumGuard,
+    /// Why the guard ended the fault phase.
+    pub guard_stop: Option<String>,
+    /// Describes the first fault that took a majority, or would have taken one.
+    pub majority_loss: Option<String>,
     /// Nodes that synced their log during the steady phase.
     writers: BTreeSet<u64>,
     steady_rate: f64,
@@ -174,6 +181,9 @@ impl<'a> DrillRunner<'a> {
             .map_err(failed)?;
         Ok(Self {
             notes: environment.notes.clone(),
+            guard: QuorumGuard::new(view.clone(), drill.phases.settle.0),
+            guard_stop: None,
+            majority_loss: None,
             drill,
             options,
             environment,

@@ -31,6 +31,9 @@ pub struct InjectArgs {
     /// Fault parameter, such as percent=20; may be repeated
     #[arg(long = "with", value_name = "KEY=VALUE")]
     with: Vec<String>,
+    /// Inject and keep the fault even if, together with another failure, it costs a shard its in-sync majority
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     reach: DrillTargetArgs,
 }
@@ -57,7 +60,7 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
     let hosts = agents::check(&args.reach.agents, Some(&site), std::slice::from_ref(&planned))?;
     let signals = Signals::install()?;
     let InjectedFault { nodes, outcome, healed } =
-        inject_fault(&site, &planned, &view, hosts, args.length, || signals.received() > 0)?;
+        inject_fault(&site, &planned, &view, hosts, args.force, || signals.received() > 0)?;
     print_result(&planned.id, &nodes, &outcome, healed.as_ref(), output);
     match (outcome, healed.and_then(|healed| healed.problem)) {
         (_, Some(reason)) => Err(CliError::new(Exit::Harness, "failed to heal the fault")

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use chaos::drill::{
-    self, builtin, plan, predict, resolve_targets, FaultImpact, LoadedDrill, ObservedCluster, PlannedFault,
-    SkipPredictor,
+    self, builtin, plan, predict, Disruption, FaultImpact, LoadedDrill, ObservedCluster, PlannedFault, SkipPredictor,
 };
+use chaos::guard::resolve_fault;
 use chaos::host_agent::controller::DrillAgents;
 use clap::Args;
 use node_formats::numbers::format_duration;
@@ -137,16 +137,17 @@ pub fn dry_run(
     };
     let mut skipped = BTreeMap::new();
     let mut targeted: Vec<(&PlannedFault, String, FaultImpact)> = Vec::new();
+    let mut running: Vec<(&PlannedFault, Disruption)> = Vec::new();
     for planned in &planned {
-        let resolved = resolve_targets(planned, view).and_then(|mut fault| {
-            let impact = predict(&fault, view, &|_| per_node);
-            if let Some(hosts) = hosts {
-                hosts.route(planned, view, &mut fault);
-            }
-            skips.skip_reason(&fault.steps).map_or(Ok((fault, impact)), Err)
-        });
+        running.retain(|(earlier, _)| earlier.overlaps(planned));
+        let resolved = resolve_fault(planned, view, hosts)
+            .and_then(|(fault, disruption)| skips.skip_reason(&fault.steps).map_or(Ok((fault, disruption)), Err));
         match resolved {
-            Ok((fault, impact)) => {
+            Ok((fault, disruption)) => {
+                let mut active = Disruption::default();
+                running.iter().for_each(|(_, earlier)| active.add(earlier));
+                let impact = predict(&disruption, &active, view, &|_| per_node);
+                running.push((planned, disruption));
                 let nodes: Vec<String> = fault.nodes.iter().map(u64::to_string).collect();
                 targeted.push((planned, nodes.join(", "), impact));
             }

@@ -1,0 +1,109 @@
+//! Connects the fault phase with the quorum guard, and turns its decisions into the end of the drill.
+
+use super::{cause, Attribution, DrillRunner, VerdictCause};
+use crate::drill::{Disruption, PlannedFault};
+use crate::guard::{Admission, GuardStop};
+use crate::run::FaultRecord;
+
+/// Shorter waits for in-sync replicas are not reported.
+const REPORTED_WAIT_US_MIN: u64 = 1_000_000;
+const OVERRIDE: &str = "if the outage is intended, set expect.majority_survives = false";
+
+impl DrillRunner<'_> {
+    /// Passes the latest reports of the nodes to the guard.
+    ///
+    /// # Errors
+    /// Fails if an unplanned failure has stopped the drill.
+    pub(super) fn watch_shards(&mut self) -> Result<(), VerdictCause> {
+        let now = self.now();
+        let reports = self.observer.as_ref().map_or_else(Vec::new, |it| it.watch.reports(now));
+        let observed = self.guard.observe(now, reports);
+        observed.or_else(|stop| self.stop_faults(&stop, "the drill was stopped and its faults were healed"))
+    }
+
+    /// Whether the fault may start now.
+    ///
+    /// # Errors
+    /// Fails if an unplanned failure has stopped the drill.
+    pub(super) fn admit(&mut self, planned: &PlannedFault, disruption: &Disruption) -> Result<bool, VerdictCause> {
+        // The fleet has already started its fault.
+        if planned.entry.family == "load" {
+            return Ok(true);
+        }
+        let (plan, records) = (&self.plan, &self.records);
+        let continues = |id: &str| {
+            let mut started = plan.iter().zip(records).rev();
+            started.any(|(it, record)| it.id == id && it.overlaps(planned) && record.heal_requested_us == 0)
+        };
+        let wait = self.guard.wait().filter(|(us, _)| *us >= REPORTED_WAIT_US_MIN);
+        match self.guard.admit(disruption, continues) {
+            Ok(Admission::Inject) => {}
+            Ok(Admission::Wait) => return Ok(false),
+            Err(stop) => {
+                self.stop_faults(&stop, &format!("the drill was stopped before {}", planned.id))?;
+                return Ok(false);
+            }
+        }
+        if let Some((us, reason)) = wait {
+            let note = format!("{} was delayed by {:.1} s: {reason}", planned.id, us as f64 / 1e6);
+            self.reporter.event(&note);
+            self.notes.push(note);
+        }
+        // A temporary cluster shows the outage. On an existing one, the prediction is enough to fail the drill.
+        let must_survive = self.drill.expect.majority_survives == Some(true) && !self.environment.is_temporary;
+        let Some(loss) = self.guard.majority_loss(disruption).filter(|_| must_survive) else {
+            return Ok(true);
+        };
+        let reason = format!(
+            "{} was not injected, because it would take {loss}; {OVERRIDE}",
+            planned.id
+        );
+        self.reporter.event(&reason);
+        (self.majority_loss, self.guard_stop) = (Some(reason.clone()), Some(reason));
+        Ok(false)
+    }
+
+    /// Registers a fault that is about to be requested.
+    pub(super) fn guard_fault(&mut self, planned: &PlannedFault, mut disruption: Disruption) {
+        if disruption.is_opaque && self.drill.expect.majority_survives == Some(false) {
+            disruption.may_exit.extend(self.view.ids());
+            disruption.possible.nodes.extend(self.view.ids());
+        }
+        // A fleet with its own endpoints cannot move to another node.
+        let fleets = self.drill.workload.get("fleet").and_then(toml::Value::as_array);
+        disruption.strands_devices |= fleets.into_iter().flatten().any(|it| it.get("endpoints").is_some());
+        self.guard.begin(&planned.id, disruption);
+    }
+
+    pub(super) fn guard_outcome(&mut self, record: &FaultRecord) {
+        if record.outcome == "skipped" {
+            self.guard.cancel(&record.id);
+        } else if self.majority_loss.is_none() {
+            let loss = self.guard.majority_taken_by(&record.id);
+            self.majority_loss = loss.map(|loss| format!("{} took {loss}", record.id));
+        }
+    }
+
+    /// An unplanned failure ends the drill at once, without a verdict on the product. A cluster that does not recover
+    /// from the drill's own faults aborts it, which is a violation.
+    fn stop_faults(&mut self, stop: &GuardStop, action: &str) -> Result<(), VerdictCause> {
+        if self.guard_stop.is_some() {
+            return Ok(());
+        }
+        let mut reason = format!("{action}: {stop}");
+        if self.guard.active().is_opaque {
+            reason += &format!("; a command may have caused this, and {OVERRIDE}");
+        }
+        self.reporter.event(&reason);
+        self.guard_stop = Some(reason.clone());
+        match stop {
+            GuardStop::UnplannedFailure { .. } | GuardStop::Unconfirmed { .. } => {
+                Err(cause(Attribution::Unknown, reason))
+            }
+            GuardStop::NotRecovered { .. } | GuardStop::Outage { .. } => {
+                self.aborted = Some(reason);
+                Ok(())
+            }
+        }
+    }
+}
