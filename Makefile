@@ -125,7 +125,8 @@ test: setup ## run the test suite, without the long test matrices; CLIPPY=1 also
 
 soak: SETUP_MODE := --soak
 soak: export HOLDFAST_SEED ?= $(NEW_SEED)
-soak: build setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
+soak: export HOLDFAST_PLANTED_BIN := $(CURDIR)/bin/holdfast-planted
+soak: build planted setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
 	HOLDFAST_SOAK=1 $(TESTS) --seed $(HOLDFAST_SEED) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
 
 # The simulation never opens RocksDB, but links it. Its build includes the planted bugs, which are off without PLANT.

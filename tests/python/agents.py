@@ -105,7 +105,8 @@ def hung_agent_and_hung_controller_are_detected(hosts):
 def cut_off_controller_ends_load_and_faults(hosts):
     load = simulate("cut")
     wait_for_devices(10)
-    fault = hold("process.kill", 2)
+    # Without --force, the quorum guard would end the fault before the agent does.
+    fault = hold("process.kill", 2, "--force")
     assert node_state(2) == "down"
     with cut_off("controller"):
         wait_for_devices(0)
@@ -126,6 +127,7 @@ def process_faults_take_effect_and_heal(hosts):
         assert node_state(node) == "down"
         assert "reverted externally" not in release(fault)
         assert node_state(node) == "running"
+        hosts.wait_until_healthy()
     verbs = [verb for verb in Path("systemctl.log").read_text().split() if verb != "show"]
     assert verbs[-3:] == ["stop", "reset-failed", "start"], verbs
     for kind in ("process.crash_loop", "process.slow_start"):
@@ -141,6 +143,7 @@ def disk_faults_take_effect_and_heal(hosts):
     assert os.statvfs("plant/node-1/data").f_bavail > 1000
     release(fault)
     assert shutil.disk_usage("plant/node-2/data").free > free_before / 2
+    hosts.wait_until_healthy()
     fault = hold("disk.eio", 3)
     load = simulate("writes")
     wait("the node exits", lambda: node_state(3) == "down")

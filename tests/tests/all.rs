@@ -3,6 +3,7 @@
 mod aged_cluster;
 mod archive_guarantees;
 mod chaos_agents;
+mod chaos_claims;
 mod chaos_disaster;
 mod chaos_drills;
 mod chaos_faults;

@@ -322,6 +322,24 @@ fn external_node_stop_is_not_a_violation() {
     );
 }
 
+#[test]
+fn a_real_failure_stops_the_drill_and_heals_its_fault() {
+    let (fixture, cluster) = (DrillFixture::new(), TestCluster::up(3));
+    let faults = "kind = 'process.pause'\non = 'node:2'\nfor = '40m'\n[[fault]]\nkind = 'process.kill'\nat = '45m'";
+    let dir = cluster.dir().to_str().unwrap().to_owned();
+    let mut running = fixture.start_until_fault(&fixture.drill_for("50m", faults), &["--dir", &dir]);
+    cluster.kill(3);
+    eventually_true("the drill ends", DEADLINE, || running.0.try_wait().unwrap().is_some());
+    let result = fixture.result();
+    assert_eq!(running.0.wait().unwrap().code(), Some(75), "{result:#}");
+    assert!(
+        result["reasons"][0].to_string().contains("node 3 is down"),
+        "{result:#}"
+    );
+    assert_eq!(result["cancelled_faults"][0], "2-process.kill");
+    assert!(!cluster.process(2).is_stopped());
+}
+
 /// If the fault agent is killed during a fault, the node resumes immediately and the drill reports a harness failure.
 #[test]
 fn killed_fault_agent_is_reported_and_fault_healed() {

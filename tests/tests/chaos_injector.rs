@@ -169,3 +169,26 @@ fn conflicting_fault_is_rejected() {
     }
     let _ = std::fs::remove_dir_all(out);
 }
+
+#[test]
+fn the_last_majority_is_taken_only_with_force() {
+    let fixture = InjectorFixture::new();
+    let mut injector = fixture.injector.start("process.pause", VICTIM);
+    fixture.wait_paused();
+    fixture.cluster.kill(3);
+    fixture.wait_healed("the paused node resumes after the failure of node 3");
+    assert_eq!(injector.0.wait().unwrap().code(), Some(75));
+
+    let mut command = fixture
+        .injector
+        .command(&["inject", "process.pause", "--on", "node:2", "--for", "1s"]);
+    let refused = command.arg("--dir").arg(fixture.cluster.dir()).output().unwrap();
+    let output = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(69), "{output}");
+    assert!(
+        output.contains("node 3 is down") && output.contains("--force"),
+        "{output}"
+    );
+    let forced = command.arg("--force").output().unwrap();
+    assert!(forced.status.success(), "{forced:?}");
+}
