@@ -1,13 +1,17 @@
 //! `holdfast dev`: runs a single development node in this process, with all features enabled.
 //!
-//! It is a one-node local cluster, so `holdfast device … --dir` works with it.
+//! It is a one-node local cluster, which commands find through [`node_local::dev_nodes`].
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 
 use node_base::observe::logs::FILTER_DEFAULT;
 use node_cli::failure::{CliError, Exit};
 use node_cli::output::{self, OutputMode};
 use node_cli::{console, DevArgs};
+use node_local::dev_nodes;
 use node_local::directory::{ClusterDirectory, LocalClusterPlan, ALLOW_DRILLS, DEFAULT_BASE_PORT};
 use node_local::environment::{self, bad_config};
 use node_local::process::{check_ports, find_by_pid, running};
@@ -23,7 +27,10 @@ pub fn run(args: &DevArgs, output: OutputMode) -> Result<(), CliError> {
     match &args.data {
         Some(data) => run_in(data.clone(), args, output),
         None => {
-            let created = tempfile::Builder::new().prefix("holdfast-dev-").tempdir();
+            let created = tempfile::Builder::new()
+                .prefix("holdfast-dev-")
+                .permissions(Permissions::from_mode(0o700))
+                .tempdir();
             let temporary = created.map_err(|e| CliError::disk("cannot create a temporary directory", &e))?;
             let result = run_in(temporary.path().to_owned(), args, output);
             remove(temporary)?;
@@ -106,18 +113,29 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
         config.log.filter = "warn,openraft=error".to_owned();
     }
     let snapshot = directory.clone();
+    let record = Arc::new(OnceLock::new());
+    let record_slot = record.clone();
     let events = serve::LifecycleHooks {
-        serving: Some(Box::new(move |_| match output {
-            // Printed on this thread, so that the token is in the output by the time `/readyz` succeeds.
-            OutputMode::Json => {
-                output::json(&serde_json::to_value(&snapshot.file).expect("plain data serializes to JSON"))
+        serving: Some(Box::new(move |_| {
+            // Not earlier, because until now another process could have taken the node's ports.
+            match dev_nodes::register(&snapshot.path) {
+                Ok(registered) => drop(record_slot.set(registered)),
+                Err(error) => output::warn(&format!(
+                    "warning: commands need --dir, because this node failed to register itself: {error}"
+                )),
             }
-            // Fetch the link on another thread, because this one runs the node that serves the request.
-            OutputMode::Table => {
-                std::thread::spawn(move || {
-                    let link = console::local_link_blocking(&snapshot);
-                    print_endpoints(&snapshot, link.as_deref());
-                });
+            match output {
+                // Printed on this thread, so that the token is in the output by the time `/readyz` succeeds.
+                OutputMode::Json => {
+                    output::json(&serde_json::to_value(&snapshot.file).expect("plain data serializes to JSON"))
+                }
+                // Fetch the link on another thread, because this one runs the node that serves the request.
+                OutputMode::Table => {
+                    std::thread::spawn(move || {
+                        let link = console::local_link_blocking(&snapshot);
+                        print_endpoints(&snapshot, link.as_deref());
+                    });
+                }
             }
         })),
     };
@@ -126,6 +144,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
         output::line(&format!("holdfast is starting\n  token      {}", directory.file.token));
     }
     let ended = serve::run(config, events).map_err(to_cli_error);
+    drop(record);
     directory.record_process(directory.file.nodes[0].id, None)?;
     ended
 }

@@ -24,6 +24,7 @@ mod csv;
 mod dashboard;
 mod dead_letters;
 mod decoder;
+mod default_target;
 mod delivery;
 pub mod demo;
 mod destination;
@@ -76,7 +77,7 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use clap::{error::ErrorKind, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{error::ErrorKind, ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use node_bench::BenchOutput;
 
 use failure::{CliError, Exit};
@@ -347,8 +348,8 @@ enum CliCommand {
 /// Runs the CLI and returns its exit code (see [`Exit`]).
 pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoints) -> ExitCode {
     node_command::progress::install(output::PROGRESS);
-    let parsed = command().try_get_matches_from(arguments);
-    let cli = match parsed.and_then(|matches| Cli::from_arg_matches(&matches)) {
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let cli = match parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => return usage(error),
     };
@@ -359,6 +360,27 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoin
             code(failure.exit)
         }
     }
+}
+
+fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let mut matches = command().try_get_matches_from(arguments)?;
+    let (name, leaf) = leaf_command(&matches);
+    if let Some(dir) = default_target::dev_node_for(&name, leaf) {
+        // Every `--dir` of a cluster reads this variable.
+        std::env::set_var("HOLDFAST_DIR", dir);
+        matches = command().try_get_matches_from(arguments)?;
+    }
+    Cli::from_arg_matches(&matches)
+}
+
+/// The name of the selected command, such as `device list`, and its arguments.
+fn leaf_command(mut matches: &ArgMatches) -> (String, &ArgMatches) {
+    let mut names = Vec::new();
+    while let Some((name, arguments)) = matches.subcommand() {
+        names.push(name);
+        matches = arguments;
+    }
+    (names.join(" "), matches)
 }
 
 /// Builds the full command tree, including the long help texts.

@@ -4,3 +4,4 @@
 mod client_error;
 pub mod failure;
 pub mod progress;
+pub mod shell;

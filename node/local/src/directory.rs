@@ -114,9 +114,14 @@ impl ClusterDirectory {
             None => Err(
                 CliError::new(Exit::Unavailable, format!("there is no cluster in {}", path.display()))
                     .because(format!("it contains no {FILE}"))
-                    .advise(
-                        "pass the directory with --dir or HOLDFAST_DIR, or create a cluster with `holdfast cluster up`",
-                    ),
+                    .advise(match crate::dev_nodes::running().as_slice() {
+                        [] => {
+                            "pass the directory with --dir or HOLDFAST_DIR, start a single node with `holdfast dev`, \
+                               or create a cluster with `holdfast cluster up`"
+                                .to_owned()
+                        }
+                        dirs => crate::dev_nodes::advice(dirs),
+                    }),
             ),
         }
     }

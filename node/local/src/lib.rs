@@ -11,6 +11,7 @@ mod archive;
 pub mod backup;
 pub mod ca;
 mod cluster_policy;
+pub mod dev_nodes;
 pub mod direct;
 pub mod directory;
 pub mod drain;

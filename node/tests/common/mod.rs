@@ -19,6 +19,12 @@ pub fn holdfast() -> Command {
             command.env_remove(name);
         }
     }
+    // Otherwise commands would find the development nodes of other tests.
+    let test = std::thread::current().name().unwrap_or_default().replace(':', "-");
+    command.env(
+        "XDG_STATE_HOME",
+        format!("{}/state/{test}", env!("CARGO_TARGET_TMPDIR")),
+    );
     command
 }
 

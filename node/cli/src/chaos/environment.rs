@@ -11,7 +11,7 @@ use crate::remote_cluster::RemoteCluster;
 
 /// Resolves the running cluster that the arguments select, if any.
 pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError> {
-    if let Some(dir) = target.local_dir() {
+    if let Some(dir) = target.local_dir().or(target.dev_node.as_deref()) {
         node_local::listener_check::verify_cluster(dir)?;
         let site = TargetCluster::local(&current_binary(), dir, Vec::new());
         let site = site.map_err(|error| {

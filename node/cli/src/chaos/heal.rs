@@ -15,7 +15,7 @@ use crate::output::{self, OutputMode};
 #[derive(Args, Clone, Debug)]
 pub struct HealArgs {
     #[command(flatten)]
-    reach: DrillTargetArgs,
+    pub(super) reach: DrillTargetArgs,
 }
 
 pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {

@@ -35,7 +35,7 @@ pub struct InjectArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    reach: DrillTargetArgs,
+    pub(super) reach: DrillTargetArgs,
 }
 
 pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {

@@ -80,12 +80,23 @@ pub enum ChaosCommand {
 }
 
 /// Runs a chaos subcommand and returns its exit code.
-pub fn run(command: ChaosCommand, output: OutputMode) -> Result<u8, CliError> {
+pub fn run(mut command: ChaosCommand, output: OutputMode) -> Result<u8, CliError> {
     if !matches!(
         command,
         ChaosCommand::Status(_) | ChaosCommand::Heal(_) | ChaosCommand::Warden(_)
     ) {
         status::warn_about_leftovers();
+    }
+    // `run` and `schedule` start a temporary cluster instead.
+    match &mut command {
+        ChaosCommand::Inject(args) => args.reach.default_to_dev_node()?,
+        ChaosCommand::Heal(heal::HealArgs { reach: target, .. }) | ChaosCommand::Status(target) => {
+            // Both still cover the journals of all clusters.
+            if let Err(error) = target.default_to_dev_node() {
+                super::output::warn(&format!("note: no cluster is checked; {}", error.advice));
+            }
+        }
+        _ => {}
     }
     match command {
         ChaosCommand::Run(args) => run::run(&args, output),
@@ -121,9 +132,19 @@ pub struct DrillTargetArgs {
     /// StatefulSet that runs the cluster; allows faults on its pods, through kubectl and its current context
     #[arg(long, value_name = "NAMESPACE/STATEFULSET")]
     pub kubernetes: Option<chaos::kubernetes::StatefulSetName>,
+    /// The running development node, if no option selects a cluster.
+    #[arg(skip)]
+    dev_node: Option<PathBuf>,
 }
 
 impl DrillTargetArgs {
+    fn default_to_dev_node(&mut self) -> Result<(), CliError> {
+        if self.dir.is_none() && self.url.is_none() && self.kubernetes.is_none() && self.agents.file.is_none() {
+            self.dev_node = crate::default_target::find_dev_node()?;
+        }
+        Ok(())
+    }
+
     /// The directory, if it is that of a cluster on this machine.
     fn local_dir(&self) -> Option<&std::path::Path> {
         self.dir

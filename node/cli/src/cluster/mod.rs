@@ -40,7 +40,7 @@ use super::value_parsers;
 #[derive(Args, Clone, Debug)]
 pub struct DirArg {
     /// Directory of the local cluster
-    #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = value_parsers::path())]
+    #[arg(long, env = "HOLDFAST_DIR", default_value = crate::default_target::DEFAULT_DIR, value_name = "DIR", value_parser = value_parsers::path())]
     pub dir: PathBuf,
 }
 

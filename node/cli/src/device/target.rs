@@ -29,7 +29,7 @@ impl std::ops::Deref for ClusterTarget {
 #[derive(Args)]
 struct RawTargetArgs {
     /// Directory of a local cluster; address and token come from its cluster.json
-    #[arg(long, env = "HOLDFAST_DIR", default_value = "./holdfast-cluster", value_name = "DIR", value_parser = value_parsers::path())]
+    #[arg(long, env = "HOLDFAST_DIR", default_value = crate::default_target::DEFAULT_DIR, value_name = "DIR", value_parser = value_parsers::path())]
     dir: PathBuf,
     /// URL of a node's HTTP API, instead of --dir; with several, separated by commas, a ready node is used
     #[arg(long, env = "HOLDFAST_URL", value_name = "URL", value_parser = value_parsers::trimmed)]

@@ -7,6 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use node_command::failure::{CliError, Exit};
+use node_command::shell::quote;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
@@ -40,10 +41,10 @@ pub(super) async fn run(host: &str, user: Option<&str>, step: HostStep<'_>) -> R
         HostStep::Start => ("start", "start the node on", &[]),
         HostStep::Await { .. } => ("await", "get a ready node on", &[]),
     };
-    let mut remote = format!("sh -c {} {} {name}", shell_word(AS_ROOT), shell_word(SCRIPT));
+    let mut remote = format!("sh -c {} {} {name}", quote(AS_ROOT), quote(SCRIPT));
     let mut timeout = STEP_TIMEOUT;
     if let HostStep::Await { url, wait } = step {
-        remote = format!("{remote} {} {}", shell_word(url), wait.as_secs());
+        remote = format!("{remote} {} {}", quote(url), wait.as_secs());
         timeout = timeout.saturating_add(wait);
     }
     let failure = || CliError::new(Exit::Unavailable, format!("failed to {action} {host}"));
@@ -93,8 +94,4 @@ fn ssh_command(host: &str, user: Option<&str>) -> Command {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     command
-}
-
-fn shell_word(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -1,0 +1,125 @@
+//! Selects the cluster of a command whose options name none: from the environment, the default directory, or the
+//! running `holdfast dev` of this user.
+
+use std::path::{Path, PathBuf};
+
+use clap::parser::ValueSource;
+use clap::ArgMatches;
+use node_command::shell::quote;
+use node_local::dev_nodes;
+use node_local::directory::{is_production, FILE};
+
+use crate::failure::{CliError, Exit};
+use crate::output;
+
+pub const DEFAULT_DIR: &str = "./holdfast-cluster";
+
+/// Commands that create the cluster in `--dir`, or stop, replace or add its processes. They never default to a
+/// development node, which deletes its data when it stops.
+const MANAGING_COMMANDS: [&str; 17] = [
+    "backup restore",
+    "cluster add",
+    "cluster age",
+    "cluster down",
+    "cluster init",
+    "cluster install",
+    "cluster invite",
+    "cluster remove",
+    "cluster repair",
+    "cluster replace",
+    "cluster start",
+    "cluster stop",
+    "cluster up",
+    "cluster upgrade",
+    "edge agent",
+    "edge init",
+    "logout",
+];
+
+#[derive(Clone, Debug)]
+pub enum DefaultTarget {
+    Url(String),
+    Dir(PathBuf),
+}
+
+/// # Errors
+/// Several development nodes are running, or the only one cannot be trusted (64).
+#[allow(dead_code)]
+pub fn find() -> Result<Option<DefaultTarget>, CliError> {
+    match configured() {
+        Some(target) => Ok(Some(target)),
+        None => Ok(running_dev_node()?.map(DefaultTarget::Dir)),
+    }
+}
+
+/// Like [`find`], for commands that take no other cluster from the environment.
+pub fn find_dev_node() -> Result<Option<PathBuf>, CliError> {
+    match configured() {
+        Some(_) => Ok(None),
+        None => running_dev_node(),
+    }
+}
+
+/// The development node for the command `name`, if its `--dir` would otherwise have its default value.
+pub fn dev_node_for(name: &str, arguments: &ArgMatches) -> Option<PathBuf> {
+    let source = |id: &str| {
+        let exists = arguments.ids().any(|known| known == id);
+        exists.then(|| arguments.value_source(id)).flatten()
+    };
+    let has_default_dir = source("dir") == Some(ValueSource::DefaultValue)
+        && arguments
+            .try_get_one::<PathBuf>("dir")
+            .ok()
+            .flatten()
+            .map(PathBuf::as_path)
+            == Some(Path::new(DEFAULT_DIR));
+    let is_given = |id: &str| source(id) == Some(ValueSource::CommandLine);
+    let reads_files = match name {
+        "backup list" | "backup verify" => is_given("from") || is_given("config"),
+        "audit verify" => is_given("file"),
+        _ => false,
+    };
+    if !has_default_dir || is_given("url") || reads_files || MANAGING_COMMANDS.contains(&name) {
+        return None;
+    }
+    // Some commands need no cluster. The others list the nodes when they fail to open the default directory.
+    find_dev_node().ok().flatten()
+}
+
+fn configured() -> Option<DefaultTarget> {
+    let variable = |name| Some(std::env::var(name).ok()?.trim().to_owned()).filter(|text| !text.is_empty());
+    if let Some(url) = variable("HOLDFAST_URL") {
+        return Some(DefaultTarget::Url(url));
+    }
+    let default = Path::new(DEFAULT_DIR);
+    let default = (default.join(FILE).exists() || is_production(default)).then(|| default.to_owned());
+    let dir = variable("HOLDFAST_DIR").map(PathBuf::from).or(default);
+    dir.map(DefaultTarget::Dir)
+}
+
+fn running_dev_node() -> Result<Option<PathBuf>, CliError> {
+    match dev_nodes::running().as_slice() {
+        [] => Ok(None),
+        [dir] if dev_nodes::is_trusted(dir) => {
+            output::warn(&format!("using the development node in {}", quote(dir.display())));
+            Ok(Some(dir.clone()))
+        }
+        dirs => Err(CliError::new(Exit::Usage, "no cluster was specified").advise(dev_nodes::advice(dirs))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn managing_commands_exist() {
+        let root = crate::command();
+        for name in MANAGING_COMMANDS {
+            let found = name
+                .split(' ')
+                .try_fold(&root, |parent, word| parent.find_subcommand(word));
+            assert!(found.is_some(), "{name}");
+        }
+    }
+}
