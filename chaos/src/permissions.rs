@@ -55,5 +55,5 @@ pub fn token_error(error: &TokenError) -> CliError {
     }
     CliError::new(Exit::BadInput, "the permission check failed; nothing was started")
         .because(error)
-        .advise("pass --token with a token of the operator role; `holdfast token create` creates one")
+        .advise("pass --token with a token of the operator role; `holdfast token create --name drills --role operator` creates one")
 }

@@ -54,7 +54,7 @@ pub fn to_cli_error(error: ServeError) -> CliError {
         ServeError::AlreadyBootstrapped { .. } => (
             Exit::BadInput,
             "put its data back, restore it (`holdfast backup restore --this-node`), or start it while the other \
-             nodes run, so that it rejoins (if it was removed: `holdfast cluster rejoin`); \
+             nodes run, so that it rejoins (if it was removed: `holdfast cluster rejoin --config FILE`); \
              to bootstrap a new cluster, create an empty file with that name",
         ),
         ServeError::MisplacedData { .. } => (

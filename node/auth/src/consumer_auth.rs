@@ -243,7 +243,7 @@ impl ConsumerAuthenticator {
         } else {
             Err(access_denied(format!(
             "the session of this client id belongs to {owner}; use another client id, or a token with that token's \
-             name and permissions, or revoke that token, or delete the session with `holdfast group delete`"
+             name and permissions, or revoke that token, or delete the session with `holdfast group delete GROUP`"
         )))
         }
     }
@@ -273,8 +273,9 @@ impl ConsumerAuthenticator {
                 AccessRole::Owner.permissions(),
             )
         } else {
-            let unknown =
-                || access_denied("the password is not a valid token; create one with `holdfast token create`");
+            let unknown = || {
+                access_denied("the password is not a valid token; create one with `holdfast token create --name NAME --role ROLE`")
+            };
             let (id, secret) = parse(password).ok_or_else(unknown)?;
             let access = self.backend.access().borrow().clone();
             let token = verify_token(&access, id, secret, now()).map_err(|error| access_denied(error.to_string()))?;

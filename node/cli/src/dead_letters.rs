@@ -123,5 +123,5 @@ fn checked_id(id: &str) -> Result<&str, CliError> {
         return Ok(id);
     }
     let failure = CliError::new(Exit::BadInput, format!("{id:?} is not the id of a dead letter"));
-    Err(failure.advise("`holdfast route dead-letters list` shows the ids"))
+    Err(failure.advise("`holdfast route dead-letters list ROUTE` shows the ids"))
 }

@@ -80,7 +80,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         502 => (Exit::BadInput, "fix the response that the device sends"),
         403 if response.is("forbidden") => (
             Exit::BadInput,
-            "use a token with this permission; an owner can create one with `holdfast token create`",
+            "use a token with this permission; an owner can create one with `holdfast token create --name NAME --role ROLE`",
         ),
         401 | 403 => (
             Exit::BadInput,
@@ -92,13 +92,13 @@ fn from_response(response: &ErrorResponse) -> CliError {
         ),
         404 if response.is("device-not-found") => (
             Exit::BadInput,
-            "check the id with `holdfast device list`, or register the device with `holdfast device create`",
+            "check the id with `holdfast device list`, or register the device with `holdfast device create ID`",
         ),
         412 if reason.starts_with("the device is already registered") => (
             Exit::BadInput,
-            "choose another id, or change the existing device with `holdfast device update`",
+            "choose another id, or change the existing device with `holdfast device update ID`",
         ),
-        409 if response.is("device-disabled") => (Exit::BadInput, "enable it with `holdfast device enable`"),
+        409 if response.is("device-disabled") => (Exit::BadInput, "enable it with `holdfast device enable ID`"),
         404 if path.contains("/settings") && response.is("not-found") => (
             Exit::BadInput,
             "`holdfast settings list` shows the keys; a node of an older version has no cluster settings",
@@ -112,7 +112,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         ),
         412 if path.starts_with("/api/v1/enrollments") => (
             Exit::BadInput,
-            "a group with this id already exists; see `holdfast enrollment show`",
+            "a group with this id already exists; see `holdfast enrollment show ID`",
         ),
         404 if path.starts_with("/api/v1/routes") => {
             (Exit::BadInput, "check the route name and, for a dead letter, its id")
@@ -121,7 +121,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
             (Exit::BadInput, "check the name; `holdfast group list` shows the groups")
         }
         404 if path.starts_with("/api/v1/jobs") && response.is("artifact-not-found") => {
-            (Exit::BadInput, "upload the image with `holdfast artifact create`")
+            (Exit::BadInput, "upload the image with `holdfast artifact create FILE`")
         }
         404 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "check the id; `holdfast job list` shows the jobs"),
         404 if path.starts_with("/api/v1/configurations") => (
@@ -168,14 +168,14 @@ fn from_response(response: &ErrorResponse) -> CliError {
             Exit::BadInput,
             "`holdfast configuration explain DEVICE` shows which configuration manages each setting",
         ),
-        409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show` shows the state of the job"),
+        409 if path.starts_with("/api/v1/jobs") => (Exit::BadInput, "`holdfast job show JOB` shows the state of the job"),
         409 | 412 => (
             Exit::BadInput,
             "the resource already exists or its state has changed; read it again before retrying",
         ),
         429 if response.is("quota-exceeded") => (
             Exit::Unavailable,
-            "reduce usage, or ask the cluster operator to raise the quota; `holdfast tenant show` shows it",
+            "reduce usage, or ask the cluster operator to raise the quota; `holdfast tenant show NAME` shows it",
         ),
         503 if response.is("depot-unavailable") => (Exit::Unavailable, "retry when the backup store is reachable"),
         429 | 503 => (Exit::Unavailable, "nothing was changed; retry shortly"),

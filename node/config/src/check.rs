@@ -211,7 +211,7 @@ fn listen(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         if *name == "peer" && !config.tls.peer_tls_requested && is_production {
             let reason = format!(
                 "{address} can be reached from other machines, and security.mode is \"production\", which requires \
-                 mTLS between nodes; issue each node a certificate (`holdfast cert issue --node`), and set \
+                 mTLS between nodes; issue each node a certificate (`holdfast cert issue --node ID`), and set \
                  tls.peer_ca_file and tls.peer_mode = \"require\" (or \"accept\" while migrating a running cluster)"
             );
             reader.reject("listen", name, reason);
@@ -235,7 +235,7 @@ fn listen(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
             reader.reject(
                 "listen",
                 name,
-                "needs tls.cert_file and tls.key_file; create them with `holdfast cert`",
+                "needs tls.cert_file and tls.key_file; create them with `holdfast cert issue --node ID`",
             );
         }
     }

@@ -92,7 +92,7 @@ pub(super) fn check(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
         reader.reject(
             SECTION,
             "upstream",
-            "an edge is one node with one shard; create it with `holdfast edge init`",
+            "an edge is one node with one shard; create it with `holdfast edge init --upstream URL --token-file FILE`",
         );
     }
 }

@@ -115,7 +115,7 @@ impl CostForecast {
         if workload.payload_bytes > BYTES_PER_MESSAGE_COST {
             warnings.push(format!(
                 "CPU and memory were measured with {}-byte messages, and may be more than twice the forecast for \
-                 {:.0} bytes; confirm them with `holdfast sim run`",
+                 {:.0} bytes; confirm them with `holdfast sim run SCENARIO`",
                 measures::PAYLOAD_BYTES,
                 workload.payload_bytes
             ));

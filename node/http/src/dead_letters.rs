@@ -210,7 +210,7 @@ fn existing_id(context: &HttpRequestContext, text: &str) -> Result<(ShardId, Dea
 }
 
 fn not_found(id: &str) -> HttpProblem {
-    let detail = format!("the route has no dead letter {id:?}; `holdfast route dead-letters list` shows them");
+    let detail = format!("the route has no dead letter {id:?}; `holdfast route dead-letters list ROUTE` shows them");
     HttpProblem::new(ProblemKind::DeadLetterNotFound, detail)
 }
 

@@ -149,7 +149,10 @@ fn start_problem(error: &DrillStartError) -> HttpProblem {
             "use \"on\":\"own\" for a drill, or the command line",
         ),
         DrillStartError::NeedsOwnCluster => (ProblemKind::ClusterConflict, "use \"on\":\"own\""),
-        DrillStartError::LoadOutOfRange => (ProblemKind::InvalidBody, "use `holdfast sim run` for larger ones"),
+        DrillStartError::LoadOutOfRange => (
+            ProblemKind::InvalidBody,
+            "use `holdfast sim run SCENARIO` for larger ones",
+        ),
         DrillStartError::Busy(_) => (ProblemKind::DrillRunning, "wait for it to finish, or stop it"),
         DrillStartError::System(error) => return failed("start the drill", error),
     };

@@ -44,7 +44,7 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
         return Ok(HttpResponse::Ok().content_type("text/plain").body("ready\n"));
     }
     let advice = match app.backend.quarantine() {
-        Some(_) => "repair it with `holdfast cluster repair`",
+        Some(_) => "repair it with `holdfast cluster repair ID`",
         None => "send devices to other nodes and check again later",
     };
     let detail = format!("{}; {advice}", reasons.join("; "));

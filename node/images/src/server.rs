@@ -77,7 +77,7 @@ pub enum DownloadError {
     NotFetchedYet,
     #[error(
         "no connected node has this image: backups contain no firmware, so after a restore an operator must upload it \
-         again with `holdfast artifact create`"
+         again with `holdfast artifact create FILE`"
     )]
     Unavailable,
     #[error("this node has reached its limit of concurrent image downloads; retry shortly")]

@@ -61,7 +61,7 @@ impl CaDirectory {
                 let summary = format!("there is no CA in {}", dir.display());
                 return Err(CliError::new(Exit::Unavailable, summary)
                     .because(format!("it contains no {ROOT}"))
-                    .advise("pass its directory with --dir, or create one with `holdfast cert init`"));
+                    .advise("pass its directory with --dir, or create one with `holdfast cert init --cluster NAME`"));
             }
             Err(error) => return Err(CliError::disk(format!("cannot read {}", file.display()), &error)),
         };

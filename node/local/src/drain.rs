@@ -109,7 +109,9 @@ pub async fn drain_node(request: &DrainRequest<'_>) -> Result<(), CliError> {
             );
             return Err(CliError::new(Exit::Unavailable, summary)
                 .because("no other replica is caught up enough to take over")
-                .advise("the drain continues; check `holdfast status`, or cancel it with `holdfast cluster undrain`"));
+                .advise(
+                    "the drain continues; check `holdfast status`, or cancel it with `holdfast cluster undrain ID`",
+                ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

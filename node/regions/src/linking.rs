@@ -164,7 +164,7 @@ impl StampService {
         let is_invited = |it: &PendingInvitation| it.hash == token::hash(secret) && self.now() < it.expires;
         if !is_repeated && !stamps.invitations.get(&name).is_some_and(is_invited) {
             let reason =
-                "the invitation has expired, was used or was replaced; create another with `holdfast stamp invite`";
+                "the invitation has expired, was used or was replaced; create another with `holdfast stamp invite NAME`";
             return Err(StampError::Conflict(reason.to_owned()));
         }
         let by = AuditOrigin {

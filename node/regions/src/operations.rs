@@ -317,7 +317,7 @@ impl StampService {
         }
         if report.peer != Some((record.epoch, ReplicationPhase::Standby)) {
             return conflict(format!(
-                "stamp {} has no complete copy yet; wait with `holdfast tenant replicate --wait`",
+                "stamp {} has no complete copy yet; wait with `holdfast tenant replicate NAME --to STAMP --wait`",
                 record.peer
             ));
         }
@@ -415,7 +415,7 @@ impl StampService {
             }
             _ => wrong_phase(
                 &record,
-                "only the active stamp can resume; a standby takes over with `holdfast tenant failover`",
+                "only the active stamp can resume; a standby takes over with `holdfast tenant failover NAME`",
             ),
         }
     }
@@ -433,7 +433,9 @@ impl StampService {
         }
         self.current_report().await;
         if self.tenant_report(tenant, record.epoch).peer == Some((record.epoch, ReplicationPhase::Copying)) {
-            return conflict("the standby is still copying; wait with `holdfast tenant replicate --wait`".to_owned());
+            return conflict(
+                "the standby is still copying; wait with `holdfast tenant replicate NAME --to STAMP --wait`".to_owned(),
+            );
         }
         if self.shard_map_of(&record.peer) != Some(self.cluster.shard_map()) {
             return conflict("digests can only be compared between stamps with the same number of shards".to_owned());
@@ -446,8 +448,11 @@ impl StampService {
     async fn replicated(&self, tenant: TenantId) -> Result<TenantReplication> {
         self.sync_catalog().await?;
         let record = self.stamps().tenants.get(&tenant).cloned();
-        let missing =
-            || StampError::Conflict("the tenant is not replicated; see `holdfast tenant replicate`".to_owned());
+        let missing = || {
+            StampError::Conflict(
+                "the tenant is not replicated; see `holdfast tenant replicate NAME --to STAMP`".to_owned(),
+            )
+        };
         record
             .filter(|record| record.phase != ReplicationPhase::Unreplicated)
             .ok_or_else(missing)

@@ -34,7 +34,7 @@ pub(crate) fn is_standby_ahead(record: &TenantReplication, own: &TenantShards, t
 pub(crate) fn problem(peer: &str) -> String {
     format!(
         "stamp {peer} has writes that this stamp has lost, as after restoring its disks from a snapshot. To keep them, \
-         run `holdfast tenant failover` there; to discard them, run `holdfast tenant replicate --stop` here"
+         run `holdfast tenant failover NAME` there; to discard them, run `holdfast tenant replicate NAME --stop` here"
     )
 }
 

@@ -166,7 +166,7 @@ impl StampService {
         (is_occupied && self.now() > pair.record.since.plus_millis(ADOPTION_MS)).then(|| {
             format!(
                 "a device was created on stamp {} while its tenant became the standby; export the device there, \
-                 and then delete the copy with `holdfast tenant replicate --stop --force` on that stamp",
+                 and then delete the copy with `holdfast tenant replicate NAME --stop --force` on that stamp",
                 self.stamps().name().unwrap_or_default()
             )
         })

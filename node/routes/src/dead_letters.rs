@@ -107,7 +107,7 @@ pub async fn store(
     )
     .await?
     {
-        return Ok("`holdfast route dead-letters list` shows it");
+        return Ok("`holdfast route dead-letters list ROUTE` shows it");
     }
     route.metrics.unstored.increment(1);
     Ok("it is only in the feed, because its device is deleted")

@@ -86,7 +86,7 @@ fn show(id: &str, token: &str, expires: Timestamp) {
     let text = format!(
         "\nThe first operator token of this cluster has the owner role and is valid until {until}.\n\
          It is shown only once:\n\n    {token}\n\n\
-         Use it to create your own tokens (`holdfast token create`), then revoke it (`holdfast token revoke {id}`).\n\
+         Use it to create your own tokens (`holdfast token create --name NAME --role ROLE`), then revoke it (`holdfast token revoke {id}`).\n\
          \n"
     );
     let mut out = std::io::stdout().lock();

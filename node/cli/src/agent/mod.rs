@@ -92,7 +92,7 @@ impl AgentsArg {
 fn unreachable(reasons: String) -> CliError {
     CliError::new(Exit::Unavailable, "not all agents are reachable")
         .because(reasons)
-        .advise("start `holdfast agent run` on each host, and check its address, firewall and certificates")
+        .advise("start `holdfast agent run --config agent.toml` on each host, and check its address, firewall and certificates")
 }
 
 pub fn run(command: HostAgentCommand, output: OutputMode) -> Result<(), CliError> {
@@ -127,7 +127,7 @@ fn create(args: &AgentInitArgs, output: OutputMode) -> Result<(), CliError> {
         args.agents.iter().map(row).collect(),
     );
     output::line(&format!(
-        "Allow load or faults in each agent.toml, copy its directory to the host, and start `holdfast agent run`.\n\
+        "Allow load or faults in each agent.toml, copy its directory to the host, and start `holdfast agent run --config agent.toml`.\n\
          Then check: holdfast agent status --agents {}",
         controller.display()
     ));

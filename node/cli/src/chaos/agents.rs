@@ -27,7 +27,7 @@ pub fn check(
             "the agents cannot inject these faults; nothing was started",
         )
         .because(reason)
-        .advise("`holdfast agent status` shows each agent's node and permissions")
+        .advise("`holdfast agent status --agents FILE` shows each agent's node and permissions")
     };
     let agents = DrillAgents::new(option.reach_all()?, site).map_err(denied)?;
     let view = observe(&setup::http(site)?, &site.nodes)

@@ -65,7 +65,7 @@ fn outcome_text(new: Option<u64>, settled: bool) -> String {
         (Some(new), true) => format!("was replaced by node {new}; every replica is a full voter again"),
         (None, true) => {
             "was permanently removed; the other nodes hold its replicas. To restore the node count, run `holdfast \
-             cluster token create`, then `holdfast cluster rejoin` on the new node's host"
+             cluster token create`, then `holdfast cluster rejoin --config FILE` on the new node's host"
                 .to_owned()
         }
     }

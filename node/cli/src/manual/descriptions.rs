@@ -231,7 +231,7 @@ pub const PROSE: &[(&str, &str)] = &[
         "Creates a tenant: an organisation whose devices, keys, enrollment groups and tokens are \
          isolated from all other tenants. Devices select their tenant by one of its host names (TLS SNI, or the host \
          in an Azure user name), by DEVICE@NAME as the MQTT user name, or by its id scope when they register \
-         themselves. Create tokens for its users with `holdfast token create --tenant NAME`. A tenant can be disabled \
+         themselves. Create tokens for its users with `holdfast token create --tenant NAME --name TEXT --role ROLE`. A tenant can be disabled \
          but not deleted.",
     ),
     (

@@ -113,7 +113,7 @@ pub fn report(
         );
     }
     output::line(&match (coverage.devices, coverage.messages) {
-        (0, _) => "no selected device has this model; see `holdfast model assign`".to_owned(),
+        (0, _) => "no selected device has this model; see `holdfast model assign DTMI --where CONDITION`".to_owned(),
         (_, 0) => "its devices have no stored messages in this period".to_owned(),
         (devices, messages) => format!("{mismatched} of {messages} messages from {devices} devices contradict the model, and {undecodable} are undecodable"),
     });

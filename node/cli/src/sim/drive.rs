@@ -223,7 +223,7 @@ pub(super) fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
         SimRunError::Provision(error @ SimApiError::ForeignDevice(_)) => devices::foreign_device_error(error),
         SimRunError::Provision(SimApiError::Quota(_)) => CliError::new(Exit::BadInput, "failed to start the run")
             .because(&error)
-            .advise("use fewer devices, or raise the quota with `holdfast tenant update`"),
+            .advise("use fewer devices, or raise the quota with `holdfast tenant update NAME --max-devices N`"),
         SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "failed to start the run")
             .because(&error)
             .advise("check the HTTP endpoints and the token in [target]"),

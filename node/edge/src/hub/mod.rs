@@ -99,9 +99,9 @@ impl EdgeHub {
         let name = &edge.device;
         let identity = state.edge_identity().ok_or_else(|| not_found(edge))?;
         let reason = if let Some(at) = identity.revoked_at {
-            format!("the edge {name} was revoked at {at}; to upload its buffer, run `holdfast edge create {name}` upstream and `holdfast edge init` on its directory")
+            format!("the edge {name} was revoked at {at}; to upload its buffer, run `holdfast edge create {name}` upstream and `holdfast edge init --upstream URL --token-file FILE` on its directory")
         } else if identity.public_key.is_empty() || identity.public_key != public_key {
-            format!("the edge {name} is enrolled with another key; to use this machine, run `holdfast edge create {name} --replace` upstream and `holdfast edge init` on its directory")
+            format!("the edge {name} is enrolled with another key; to use this machine, run `holdfast edge create {name} --replace` upstream and `holdfast edge init --upstream URL --token-file FILE` on its directory")
         } else if state
             .registration
             .as_ref()

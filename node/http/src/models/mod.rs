@@ -184,7 +184,7 @@ pub async fn put(
         Value::Array(mut only) if only.len() == 1 => only.remove(0),
         Value::Array(_) => {
             return Err(invalid(
-                "send one interface per request, or use `holdfast model put`".to_owned(),
+                "send one interface per request, or use `holdfast model put PATH`".to_owned(),
             ))
         }
         document => document,

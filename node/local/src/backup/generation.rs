@@ -78,7 +78,7 @@ impl RestoreGeneration {
         }
         progress::warn(&format!(
             "warning: node {peer} is running; it accepts this node only if it was restored to the same time. A node \
-             of a running cluster is replaced with `holdfast cluster repair`, not restored"
+             of a running cluster is replaced with `holdfast cluster repair ID`, not restored"
         ));
         Ok(new)
     }
@@ -143,7 +143,7 @@ fn would_be_rejected(peer: NodeId, backup: &BackupHistory) -> CliError {
              this node was part of it before",
             backup.folder
         ))
-        .advise("use the same --to as on the other machines, or replace this node with `holdfast cluster repair`")
+        .advise("use the same --to as on the other machines, or replace this node with `holdfast cluster repair ID`")
 }
 
 #[cfg(test)]
