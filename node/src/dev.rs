@@ -2,6 +2,9 @@
 //!
 //! It is a one-node local cluster, which commands find through [`node_local::dev_nodes`].
 
+mod fixes;
+mod rejections;
+
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -10,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use node_base::observe::logs::FILTER_DEFAULT;
 use node_cli::failure::{CliError, Exit};
 use node_cli::output::{self, OutputMode};
+use node_cli::shell::quote;
 use node_cli::{console, DevArgs};
 use node_local::dev_nodes;
 use node_local::directory::{ClusterDirectory, LocalClusterPlan, ALLOW_DRILLS, DEFAULT_BASE_PORT};
@@ -74,8 +78,10 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
                 directory.path.display(),
                 directory.file.nodes.len()
             );
-            return Err(CliError::new(Exit::BadInput, message)
-                .advise("start it with `holdfast cluster up`, or specify another --data"));
+            return Err(CliError::new(Exit::BadInput, message).advise(format!(
+                "start it with `holdfast cluster up --dir {}`, or specify another --data",
+                quote(path.display())
+            )));
         }
         None => {
             let base_port = args.base_port.unwrap_or(DEFAULT_BASE_PORT);
@@ -112,6 +118,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     if config.log.filter == FILTER_DEFAULT {
         config.log.filter = "warn,openraft=error".to_owned();
     }
+    rejections::print_in_background(&directory);
     let snapshot = directory.clone();
     let record = Arc::new(OnceLock::new());
     let record_slot = record.clone();
@@ -207,10 +214,11 @@ fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>) {
          \x20            ws://{}/mqtt\n{devices}\x20 operators  http://{}\n\
          {operators}{kafka_line}{sql_line}\x20 console    {}   (single-use sign-in link)\n\
          \x20 data       {dir}\ntry\n\x20 mosquitto_pub -h {host} -p {port} -V 5 -q 1 -i lamp-1 -t \
-         devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {dir}",
+         devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {}",
         node.mqtt,
         node.ws,
         node.http,
         console.unwrap_or("holdfast console"),
+        quote(&dir),
     ));
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web::Bytes;
 use node_base::client_address::ClientAddress;
+use node_trace::rejections::{report, ClientRejection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::Sleep;
@@ -128,6 +129,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for HeaderTimeoutStream<T> {
         let this = self.get_mut();
         if this.replacement.is_none() && this.tracker.0.served.get() == 0 {
             this.replacement = parse_errors::with_problem_body(buf).map(|response| (response, buf.len()));
+            if this.replacement.is_some() {
+                report(|| ClientRejection::connection("not_http").over("http", this.peer.socket()));
+            }
         }
         if this.replacement.is_none() && this.tracker.0.has_challenge.get() {
             const NAME: &[u8] = b"\r\nWww-Authenticate:";

@@ -202,14 +202,17 @@ pub async fn batch(
         (results, reply.receipt)
     };
     let mut results = results.into_iter();
-    let outcomes = read.into_iter().map(|item| match item {
+    let outcomes = read.into_iter().enumerate().map(|(index, item)| match item {
         Ok(_) => outcome(results.next().unwrap_or((0, true)), at),
-        Err(reason) => BatchOutcome {
-            status: ProblemKind::TelemetryInvalid.status(),
-            seq: None,
-            receipt: None,
-            error: Some(reason),
-        },
+        Err(reason) => {
+            crate::rejected_ingest::report_batch_item(&context.request, index, &reason);
+            BatchOutcome {
+                status: ProblemKind::TelemetryInvalid.status(),
+                seq: None,
+                receipt: None,
+                error: Some(reason),
+            }
+        }
     });
     let items: Vec<BatchOutcome> = outcomes.collect();
     let count = |status| items.iter().filter(|item| item.status == status).count();

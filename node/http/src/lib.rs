@@ -78,6 +78,7 @@ mod probes;
 pub mod problem;
 mod query;
 mod rate_limit;
+mod rejected_ingest;
 mod rejections;
 mod reloadable;
 mod respond;

@@ -9,6 +9,7 @@ use std::num::NonZeroU16;
 use actors::device::{AuthProof, Command, Fence, OpenSession, Qos, Refusal, SessionSubscription};
 use actors::id::DeviceId;
 use actors::wire::topic::{self, PublishTopic, TopicError};
+use node_trace::rejections::RejectedOperation;
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -181,6 +182,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     pub(super) fn part_settled(&mut self, part: SubscriptionPart, outcome: &InFlightOutcome) {
         let refusal = refusal_of(outcome);
+        if let (Some(refusal), SubscriptionPartFilters::Subscribe(filters)) = (refusal, &part.filters) {
+            for rejected in filters {
+                self.report_refusal(RejectedOperation::Subscription, refusal, &rejected.filter);
+            }
+        }
         let current = match &part.device {
             None => Some(&mut self.subscriptions),
             Some(child) => self.children.as_mut().and_then(|c| c.subscriptions_mut(child)),

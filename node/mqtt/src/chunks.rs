@@ -11,6 +11,7 @@ use actors::ports::{CallError, CallReply};
 use actors::wire::topic;
 use bytes::Bytes;
 use node_images::{DownloadError, ImageChunkRequest};
+use node_trace::rejections::{report, RejectedOperation};
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
 use serde_json::{json, Value};
@@ -105,6 +106,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let (topic, payload) = match result {
             Ok(bytes) => (topic::artifact_piece(&to, id, &rid), Vec::from(bytes)),
             Err(error) => {
+                let rejected = || self.describe_rejection(RejectedOperation::Message, "artifact_request_failed");
+                report(|| rejected().detail(&error));
                 let body = json!({ "status": error.status(), "error": error.to_string() });
                 (topic::artifact_error(&to, id, &rid), body.to_string().into_bytes())
             }

@@ -85,6 +85,9 @@ where
         (Some(tracer), Err(ConnectReadError::WithConnack(_, reason))) => tracer.refused("CONNECT", reason.label()),
         _ => {}
     }
+    if let Err(error) = &result {
+        super::trace::rejections::unreadable_connect(error, socket, peer);
+    }
     result
 }
 

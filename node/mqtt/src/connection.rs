@@ -13,6 +13,7 @@ use actors::ports::{CallError, CallResult, Downlink, DownlinkBody, ReplyTo};
 use cluster::quota::ConnectionSlot;
 use node_auth::identity::Dialect;
 use node_base::client_address::ClientAddress;
+use node_trace::rejections::RejectedOperation;
 use node_trace::TraceEventKind;
 use rand::Rng;
 use rmqtt_codec::v5::PublishProperties;
@@ -494,6 +495,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     pub(super) fn protocol_violation(&self, violation: ProtocolViolation) -> DisconnectCause {
+        self.protocol_violation_on(violation, "")
+    }
+
+    /// `topic` is that of the offending packet.
+    pub(super) fn protocol_violation_on(&self, violation: ProtocolViolation, topic: &str) -> DisconnectCause {
+        self.report_rejection(RejectedOperation::Session, violation.label(), topic);
         metrics::violation(violation.label());
         tracing::debug!(device = %self.key, reason = violation.label(), "MQTT protocol violation by the client");
         DisconnectCause::ProtocolViolation(violation)
@@ -623,6 +630,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     async fn finish(mut self: Box<Self>, end: DisconnectCause) {
         metrics::ended(end.label());
         self.count_abandoned();
+        if trace::rejections::is_rejection(&end) {
+            self.report_rejection(RejectedOperation::Session, end.label(), "");
+        }
         tracing::debug!(device = %self.key, peer = %self.peer.ip(), generation = self.session.generation, reason = end.label(), "connection ended");
         let lifetime = self.connected_at.elapsed();
         if end == DisconnectCause::TakenOver && lifetime < DUPLICATE_ID_WINDOW {

@@ -13,6 +13,7 @@ use node_auth::tls::TlsStream;
 use node_auth::websockets::WebSocketAcceptor;
 use node_base::client_address::ClientAddress;
 use node_base::pipe::{Pipe, PipeAcceptor};
+use node_trace::rejections::{report, ClientRejection};
 use tokio::net::TcpStream;
 
 use super::listener::{serve_mqtt, ConnectionGuard, SOCKET_BUFFER_BYTES};
@@ -53,6 +54,7 @@ impl Handoff {
             return metrics::rejected("stopping");
         }
         if !shared.connections.try_acquire(1) {
+            report(|| ClientRejection::connection("too_many_connections"));
             return metrics::rejected("too_many_connections");
         }
         let guard = ConnectionGuard::new(shared.clone());

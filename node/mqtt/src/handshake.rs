@@ -22,6 +22,7 @@ use node_auth::identity::policy::{self, VerifiedPolicyKey, DEVICE_CONNECT};
 use node_auth::identity::{AuthFailure, Certificate, ClaimedIdentity, ConnectClaim, Dialect, IdentityRejection};
 use node_base::client_address::ClientAddress;
 use node_base::clock::now;
+use node_trace::rejections::{report, ClientRejection};
 use node_trace::DeviceTracer;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
@@ -122,6 +123,12 @@ async fn respond(
             Ok(reading) => Some(AdmittedClient::Application(Box::new(reading))),
             Err((mut protocol, rejection)) => {
                 metrics::connect(protocol.name(), rejection.label());
+                let reason = match rejection {
+                    ConnectRejection::NotAuthorised => "application_not_authorised",
+                    other => other.label(),
+                };
+                let rejected = || ClientRejection::connection(reason).client(&request.client_id);
+                report(|| rejected().over(socket.trace.protocol(), peer.socket()));
                 write_rejection(&mut protocol, rejection, &mut socket.output);
                 None
             }
@@ -136,6 +143,8 @@ async fn respond(
         }
         Err(ConnectDenial { entry, detail, server }) => {
             metrics::connect(protocol.name(), entry.label());
+            let reason = detail.map_or(entry.label(), AuthFailure::name);
+            trace::rejections::device_connect(shared, (socket, peer), &request, reason);
             match (tracer, detail) {
                 (None, _) => {}
                 // The exact reason is already recorded.
@@ -180,6 +189,12 @@ fn register(
         }
         Err((protocol, rejection)) => {
             metrics::connect(protocol.name(), rejection.label());
+            let reason = match *rejection {
+                ConnectRejection::NotAuthorised => "registration_failed",
+                other => other.label(),
+            };
+            let rejected = || ClientRejection::connection(reason).client(&request.client_id);
+            report(|| rejected().over("provisioning", from.0.socket()));
             if let Some(tracer) = tracer {
                 let reason = match *rejection {
                     ConnectRejection::NotAuthorised => "unknown id scope, or the client id is not the registration id",

@@ -37,7 +37,7 @@ pub enum CompletionAction {
     /// A publish that, if rejected, is recorded before the response is sent.
     Sampled(Box<(CompletionAction, RejectedMessage)>),
     /// The response to a rejected publish, due once its record is committed.
-    Recorded(Box<(CompletionAction, InFlightOutcome)>),
+    Recorded(Box<rejections::RecordedRejection>),
     /// A QoS 0 publish.
     Nothing,
     PubAck {
@@ -72,7 +72,7 @@ impl CompletionAction {
         match self {
             CompletionAction::PubAck { packet_id } => Some(*packet_id),
             CompletionAction::Sampled(sampled) => sampled.0.publish_id(),
-            CompletionAction::Recorded(recorded) => recorded.0.publish_id(),
+            CompletionAction::Recorded(recorded) => recorded.after.publish_id(),
             CompletionAction::TwinReported { packet_id, .. } | CompletionAction::TwinRead { packet_id, .. } => {
                 *packet_id
             }

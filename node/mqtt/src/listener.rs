@@ -22,6 +22,7 @@ use node_base::client_address::ClientAddress;
 use node_base::limiter::ShardLimiters;
 use node_base::pipe::PipeAcceptor;
 use node_images::ImageServer;
+use node_trace::rejections::{report, ClientRejection};
 use tokio::io::{Interest, Ready};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -444,6 +445,7 @@ impl MqttAcceptor {
     /// Rejects a connection over the limit, with a CONNACK if that is cheap.
     fn reject_over_limit(&self, mut stream: TcpStream, peer: SocketAddr) {
         metrics::rejected("too_many_connections");
+        report(|| ClientRejection::connection("too_many_connections").over(self.transport.listener(), peer));
         let shared = self.shared.clone();
         let is_bare = self.transport.tls.is_none() && !self.transport.websocket;
         actix_rt::spawn(async move {

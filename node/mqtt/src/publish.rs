@@ -12,6 +12,7 @@ use actors::wire::receipt::Receipt;
 use actors::wire::topic::{PublishTopic, TopicError};
 use bytestring::ByteString;
 use cluster::quota::{billable_messages, QuotaKind};
+use node_trace::rejections::RejectedOperation;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, UserProperties};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -86,10 +87,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// The publish violates the protocol, which closes the connection.
     fn check_publish(&self, publish: &Publish) -> Result<PublishNovelty, DisconnectCause> {
         if publish.qos == QoS::ExactlyOnce {
-            return Err(self.protocol_violation(ProtocolViolation::Qos2));
+            return Err(self.protocol_violation_on(ProtocolViolation::Qos2, &publish.topic));
         }
         if publish.topic.is_empty() || publish.topic.contains(['+', '#', '\0']) {
-            return Err(self.protocol_violation(ProtocolViolation::TopicName));
+            return Err(self.protocol_violation_on(ProtocolViolation::TopicName, &publish.topic));
         }
         let Some(packet_id) = publish.packet_id else {
             // DUP is invalid without a packet ID [MQTT-3.3.1-2].
@@ -262,7 +263,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             CompletionAction::Recorded(_) if is_unrecorded(&outcome) => {
                 Err(DisconnectCause::Broken("rejection_not_recorded"))
             }
-            CompletionAction::Recorded(recorded) => self.send_outcome(recorded.0, recorded.1),
+            CompletionAction::Recorded(recorded) => {
+                if let Some(refusal) = refusal_of(&recorded.outcome) {
+                    self.report_refusal(RejectedOperation::Message, refusal, &recorded.topic);
+                }
+                self.send_outcome(recorded.after, recorded.outcome)
+            }
             // Occurs only in children's channels.
             CompletionAction::ForChild { .. } => Ok(()),
             CompletionAction::PubAck { packet_id } => self.acknowledge(packet_id, &outcome),
@@ -278,6 +284,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 packet_id,
             } => {
                 self.session.release_response(reserved);
+                if let Some(refusal) = refusal_of(&outcome) {
+                    self.report_refusal(RejectedOperation::Message, refusal, "");
+                }
                 self.complete_twin_get(to, packet_id, outcome)
             }
             CompletionAction::TwinReported { to, packet_id } => self.complete_twin_reported(to, packet_id, outcome),

@@ -12,6 +12,7 @@ use actors::wire::azure::{self, RegistrationRequestKind};
 use bytes::Buf as _;
 use node_auth::provisioning::{Registrant, Registrar, RegistrationError, RegistrationOperation};
 use node_base::client_address::ClientAddress;
+use node_trace::rejections::{report, ClientRejection, RejectedOperation};
 use node_trace::{DeviceTracer, TraceEventKind};
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
@@ -113,6 +114,12 @@ impl DpsConnection {
         Some(DeviceTracer::of_registration(Some(*tenant), id)?.over("provisioning", peer))
     }
 
+    fn report_rejection(&self, operation: RejectedOperation, reason: &'static str, topic: &str) {
+        let (_, id, peer) = &self.claim;
+        let rejected = || ClientRejection::new(operation, reason).client(id).subject(topic);
+        report(|| rejected().over("provisioning", peer.socket()));
+    }
+
     /// Handles one packet. Returns `false` if the connection must close, for example because the response exceeds the
     /// client's maximum packet size.
     async fn handle_packet<S: AsyncRead + AsyncWrite + Unpin>(&mut self, socket: &mut Socket<S>) -> bool {
@@ -137,6 +144,7 @@ impl DpsConnection {
                     if granted(asked) {
                         SubscribeAckReason::GrantedQos1
                     } else {
+                        self.report_rejection(RejectedOperation::Subscription, "registration_topic", &asked.0);
                         SubscribeAckReason::NotAuthorized
                     }
                 });
@@ -167,9 +175,11 @@ impl DpsConnection {
         socket: &mut Socket<S>,
     ) -> bool {
         let Some((request, rid)) = azure::parse_registration(&publish.topic) else {
+            self.report_rejection(RejectedOperation::Session, "registration_topic", &publish.topic);
             return false;
         };
         if publish.qos == QoS::ExactlyOnce {
+            self.report_rejection(RejectedOperation::Session, "qos2", &publish.topic);
             return false;
         }
         if let Some(packet_id) = publish.packet_id {
@@ -179,6 +189,11 @@ impl DpsConnection {
             }
         }
         let (status, retry_after, body) = self.respond(request, &publish.payload).await;
+        if status >= 400 {
+            let (_, id, peer) = &self.claim;
+            let rejected = || ClientRejection::new(RejectedOperation::Message, "registration_failed").client(id);
+            report(|| rejected().over("provisioning", peer.socket()).detail(&body));
+        }
         if self.is_subscribed {
             let outgoing = OutgoingPublish {
                 topic: azure::registration_response(status, &rid, retry_after),

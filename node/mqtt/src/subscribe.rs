@@ -11,6 +11,7 @@ use actors::id::DeviceId;
 use actors::wire::topic::TopicError;
 use bytestring::ByteString;
 use cluster::quota::billable_messages;
+use node_trace::rejections::RejectedOperation;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason, UnsubscribeAckReason};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -22,6 +23,7 @@ use super::proto::{ClientPacket, SubscribePacket};
 use super::publish::{refusal_of, FOREIGN};
 use super::reasons::{self, DisconnectCause, ProtocolViolation};
 use super::session::{CommandAdmission, OVERHEAD_BYTES};
+use super::trace::rejections::filter_reason;
 use super::waiting::ReadThrottle;
 
 /// The permitted filters by device, each with its index in the packet, and a reason code for every filter.
@@ -94,6 +96,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             };
             status.push(match self.subscriber(filter) {
                 Ok(device) if !self.ensure_capacity_for(&device, of_children.len()) => {
+                    self.report_rejection(RejectedOperation::Subscription, "too_many_children", filter);
                     SubscribeAckReason::QuotaExceeded
                 }
                 Ok(Some(child)) => {
@@ -105,6 +108,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     code
                 }
                 Err(error) => {
+                    self.report_rejection(RejectedOperation::Subscription, filter_reason(error), filter);
                     if matches!(error, TopicError::Foreign | TopicError::Wildcard) {
                         if let Some(tracer) = self.tracer() {
                             tracer.refused("SUBSCRIBE", "a filter is outside the topics of this device");
@@ -255,6 +259,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         outcome: &InFlightOutcome,
     ) -> Result<(), DisconnectCause> {
         if let Some(refusal) = refusal_of(outcome) {
+            for rejected in &granted {
+                self.report_refusal(RejectedOperation::Subscription, refusal, &rejected.filter);
+            }
             let reason = reasons::suback(refusal);
             status
                 .iter_mut()

@@ -11,6 +11,7 @@ use std::task::{ready, Context, Poll};
 
 use bytes::{Buf, Bytes};
 use futures::{Sink, Stream};
+use node_trace::rejections::{report, ClientRejection, RejectedOperation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::error::{CapacityError, Error as WsError};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -95,6 +96,7 @@ impl WebSocketAdapter {
     /// Records the failure as the reason for the close frame.
     fn fail(&mut self, code: CloseCode, label: &'static str) {
         super::metrics::websocket_failed(label);
+        report(|| ClientRejection::new(RejectedOperation::Session, label).over("websocket", None));
         self.close_state = CloseState::Open(code, label);
     }
 

@@ -7,6 +7,7 @@
 mod buffers;
 mod collector;
 pub mod redact;
+pub mod rejections;
 #[cfg(test)]
 mod tests;
 mod tracer;

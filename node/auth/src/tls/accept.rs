@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use node_base::observe::metrics::names;
+use node_trace::rejections::{report, ClientRejection};
 use rustls::{HandshakeKind, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -82,6 +83,10 @@ impl TlsHandshakeLimiter {
             Err(_) => ("timeout", None),
             Ok(Err(TlsHandshakeFailure { error, stream })) => {
                 tracing::debug!(listener = listener.name(), %error, "TLS handshake failed");
+                if !is_disconnect(&error) {
+                    let peer = || stream.as_ref()?.peer_addr().ok();
+                    report(|| describe_failure(&error).over(listener.name(), peer()));
+                }
                 if let Some(stream) = stream {
                     let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_gracefully(stream)).await;
                 }
@@ -124,6 +129,15 @@ impl TlsHandshakeLimiter {
 struct TlsHandshakeFailure {
     error: io::Error,
     stream: Option<TcpStream>,
+}
+
+fn describe_failure(error: &io::Error) -> ClientRejection {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            ClientRejection::connection("plain_on_tls_port")
+        }
+        _ => ClientRejection::connection("tls_failed").detail(error),
+    }
 }
 
 fn is_disconnect(error: &io::Error) -> bool {

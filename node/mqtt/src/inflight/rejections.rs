@@ -9,6 +9,14 @@ use actors::ports::CallError;
 use super::{CompletionAction, InFlightOutcome, InFlightQueue, InFlightState};
 use crate::publish::{refusal_label, refusal_of, FOREIGN};
 
+/// A rejected publish whose record is being committed.
+#[derive(Debug)]
+pub struct RecordedRejection {
+    pub after: CompletionAction,
+    pub outcome: InFlightOutcome,
+    pub topic: String,
+}
+
 impl CompletionAction {
     /// Records `message` before the response if it already has a reason, or if the outcome is a rejection.
     pub fn or_rejected(self, message: RejectedMessage) -> Self {
@@ -52,6 +60,7 @@ impl InFlightQueue {
             (entry.after, entry.state) = (after, InFlightState::Done(outcome));
             return;
         }
+        let topic = message.topic.clone();
         let position = PublishPosition {
             generation: self.generation,
             number: self.first,
@@ -61,7 +70,7 @@ impl InFlightQueue {
             Box::new(message),
         )));
         entry.ordinal = 0;
-        entry.after = CompletionAction::Recorded(Box::new((after, outcome)));
+        entry.after = CompletionAction::Recorded(Box::new(RecordedRejection { after, outcome, topic }));
         self.cursor = 0;
     }
 }

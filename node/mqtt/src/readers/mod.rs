@@ -19,6 +19,7 @@ use bytes::BytesMut;
 use cluster::audit::CLUSTER;
 use node_auth::access::operation::Operation;
 use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerConnectionPermit, ConsumerRejection, FeedPrincipal};
+use node_trace::rejections::{report, ClientRejection, RejectedOperation};
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 use serde_json::json;
@@ -68,6 +69,11 @@ pub struct MqttFeedReader {
 }
 
 impl MqttFeedReader {
+    fn report_rejection(&self, operation: RejectedOperation, reason: &'static str, topic: &str) {
+        let rejected = || ClientRejection::new(operation, reason).client(&self.client_id);
+        report(|| rejected().over("mqtt", self.peer).subject(topic));
+    }
+
     fn is_persistent(&self) -> bool {
         self.expiry_secs > 0
     }

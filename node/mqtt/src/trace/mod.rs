@@ -3,10 +3,12 @@
 
 pub(crate) mod connect;
 pub(crate) mod packets;
+pub(crate) mod rejections;
 
 use actors::device::Refusal;
 use actors::id::DeviceId;
 use actors::wire::topic;
+use node_trace::rejections::{report, RejectedOperation};
 use node_trace::{DeviceTracer, TraceEventKind};
 use rmqtt_codec::types::Publish;
 
@@ -93,7 +95,13 @@ impl<S> MqttConnection<S> {
 
     /// Records why a publish is refused.
     #[inline]
-    pub(crate) fn trace_refused(&self, publish: &Publish, label: &str, reason: &str) {
+    pub(crate) fn trace_refused(&self, publish: &Publish, label: &'static str, reason: &str) {
+        if !topic::is_bridge_state(&publish.topic) {
+            report(|| {
+                let rejection = self.describe_rejection(RejectedOperation::Message, label);
+                rejection.subject(&publish.topic).detail(reason)
+            });
+        }
         if self.socket.trace.is_active {
             let describe = |id: &str| {
                 format!(
@@ -116,7 +124,10 @@ impl<S> MqttConnection<S> {
 
     /// Records that a publish has reached a limit, unless this is a retry.
     #[inline]
-    pub(crate) fn trace_throttled(&self, publish: &Publish, limit: &str, is_dropped: bool) {
+    pub(crate) fn trace_throttled(&self, publish: &Publish, limit: &'static str, is_dropped: bool) {
+        if is_dropped {
+            self.report_rejection(RejectedOperation::Message, limit, &publish.topic);
+        }
         if self.socket.trace.is_active && (is_dropped || self.input.blocked_since().is_none()) {
             let outcome = if is_dropped { "dropped" } else { "delayed" };
             let describe = |id: &str| format!("{}: {outcome}: {limit}", packets::publish(publish, id));

@@ -22,6 +22,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection};
 use node_backend::Backend;
+use node_trace::rejections::RejectedOperation;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -135,6 +136,14 @@ impl MqttFeedReader {
         };
         let end = session.run(socket).await;
         metrics::ended(end.label());
+        let reason = match &end {
+            DisconnectCause::NotAuthorised => Some("application_not_authorised"),
+            DisconnectCause::ProtocolViolation(violation) => Some(violation.label()),
+            other => crate::trace::rejections::is_rejection(other).then(|| other.label()),
+        };
+        if let Some(reason) = reason {
+            session.reading.report_rejection(RejectedOperation::Session, reason, "");
+        }
         let peer = session.reading.peer;
         tracing::debug!(%peer, client = session.reading.client_id, reason = end.label(), "application disconnected");
         if let Some(code) = end.code() {
@@ -284,6 +293,8 @@ impl SubscriberSession<'_> {
     /// Only devices publish. A PUBACK of MQTT 3.1.1 cannot report a failure, so that connection is closed instead.
     fn reject_publish<S>(&mut self, publish: &Publish, socket: &mut Socket<S>) -> Result<bool, DisconnectCause> {
         metrics::publish_dropped("back_end");
+        self.reading
+            .report_rejection(RejectedOperation::Message, "application_publish", &publish.topic);
         let closes = publish.packet_id.is_some() && !self.reading.protocol.is_v5();
         if !std::mem::replace(&mut self.has_logged_publish, true) || closes {
             tracing::warn!(

@@ -11,6 +11,7 @@ use futures::future::try_join_all;
 use node_auth::access::operation::Operation;
 use node_auth::consumer_auth::ConsumerRejection;
 use node_base::clock::now;
+use node_trace::rejections::RejectedOperation;
 use rmqtt_codec::types::QoS;
 use rmqtt_codec::v5::{SubscribeAckReason, UnsubscribeAckReason};
 
@@ -59,7 +60,16 @@ impl SubscriberSession<'_> {
             };
             status.push(match self.add(text, requested).await {
                 Ok(()) => granted,
-                Err(SubscribeError::Rejected(reason)) => reason,
+                Err(SubscribeError::Rejected(code)) => {
+                    let reason = match code {
+                        SubscribeAckReason::TopicFilterInvalid => "invalid_filter",
+                        SubscribeAckReason::NotAuthorized => "application_not_authorised",
+                        _ => "application_limit",
+                    };
+                    self.reading
+                        .report_rejection(RejectedOperation::Subscription, reason, text);
+                    code
+                }
                 // Clients reconnect after a disconnection, but few repeat a failed SUBSCRIBE.
                 Err(SubscribeError::Unavailable(error)) => {
                     tracing::info!(%error, "subscription failed because a shard is unavailable");
