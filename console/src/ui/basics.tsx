@@ -71,11 +71,14 @@ const CommandLine = ({ name, text }: { name: string; text: string }) => (
   </div>
 );
 
+/** Selects this cluster and tenant. As with curl, the token comes from HOLDFAST_TOKEN. */
+const withTarget = (command: string) => `HOLDFAST_URL=${shellQuote(location.origin)} ${tenant() ? `HOLDFAST_TENANT=${shellQuote(tenant())} ` : ''}${command}`;
+
 /** Shows the equivalent CLI and curl commands for a request. */
 export const RequestCommands = ({ apiRequest, command }: { apiRequest: ApiRequest; command?: string | undefined }) => (
   <details className="request">
     <summary>Show command</summary>
-    {command && <CommandLine name="holdfast" text={tenant() ? `HOLDFAST_TENANT=${shellQuote(tenant())} ${command}` : command} />}
+    {command && <CommandLine name="holdfast" text={withTarget(command)} />}
     <CommandLine name="curl" text={curl(apiRequest)} />
   </details>
 );

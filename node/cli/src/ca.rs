@@ -86,7 +86,7 @@ pub struct DeviceCaFileArgs {
 pub async fn run(command: DeviceCaCommand, output: OutputMode) -> Result<(), CliError> {
     let report = |text: &str, value| match output {
         OutputMode::Json => output::json(&value),
-        OutputMode::Table => output::line(text),
+        OutputMode::Table => output::advice(text),
     };
     let response = match command {
         DeviceCaCommand::Create(args) => client(&args.target)?.create_device_ca(&args.body()).await?,

@@ -113,7 +113,7 @@ fn show_change(output: OutputMode, response: &ApiResponse<ConfigurationPut>, sum
     match output {
         OutputMode::Json => output::json(&response.raw),
         OutputMode::Table if !response.body.changed => output::line(&format!("{summary}; nothing changed")),
-        OutputMode::Table => output::line(&format!(
+        OutputMode::Table => output::advice(&format!(
             "{summary}; job {job} updates the devices that already match: holdfast job watch {job}"
         )),
     }

@@ -94,7 +94,7 @@ pub async fn run(command: DecoderCommand, output: OutputMode) -> Result<(), CliE
                 )
                 .await?;
             output.print(&response.raw, || {
-                output::line(&format!(
+                output::advice(&format!(
                     "decoder {name} is saved; `holdfast decoder test {name}` applies it to stored messages"
                 ))
             });

@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use clap::ArgMatches;
 use node_command::shell::quote;
 use node_local::dev_nodes;
-use node_local::directory::{is_production, FILE};
+use node_local::directory::{is_production, ClusterDirectory, FILE};
 
 use crate::failure::{CliError, Exit};
 use crate::output;
@@ -37,11 +37,14 @@ const MANAGING_COMMANDS: [&str; 17] = [
 ];
 
 #[derive(Clone, Debug)]
+#[allow(dead_code)]
 pub enum DefaultTarget {
     Url(String),
     Dir(PathBuf),
 }
 
+/// The cluster that the environment selects, or else the default directory if it has one, or else the development node.
+///
 /// # Errors
 /// Several development nodes are running, or the only one cannot be trusted (64).
 #[allow(dead_code)]
@@ -86,6 +89,13 @@ pub fn dev_node_for(name: &str, arguments: &ArgMatches) -> Option<PathBuf> {
     find_dev_node().ok().flatten()
 }
 
+/// Every `--dir` of a cluster reads `HOLDFAST_DIR`. A token in the environment may be that of any cluster, so it is not
+/// sent to a node that the user did not name.
+pub fn select_in_environment(dev_node: &Path) {
+    std::env::set_var("HOLDFAST_DIR", dev_node);
+    std::env::remove_var("HOLDFAST_TOKEN");
+}
+
 fn configured() -> Option<DefaultTarget> {
     let variable = |name| Some(std::env::var(name).ok()?.trim().to_owned()).filter(|text| !text.is_empty());
     if let Some(url) = variable("HOLDFAST_URL") {
@@ -101,7 +111,14 @@ fn running_dev_node() -> Result<Option<PathBuf>, CliError> {
     match dev_nodes::running().as_slice() {
         [] => Ok(None),
         [dir] if dev_nodes::is_trusted(dir) => {
-            output::warn(&format!("using the development node in {}", quote(dir.display())));
+            let token = std::env::var("HOLDFAST_TOKEN").unwrap_or_default();
+            let is_other = |it: ClusterDirectory| !["", it.file.token.as_str()].contains(&token.trim());
+            let note = if ClusterDirectory::open(dir).is_ok_and(is_other) {
+                ", with its own token instead of HOLDFAST_TOKEN"
+            } else {
+                ""
+            };
+            output::warn(&format!("using the development node in {}{note}", quote(dir.display())));
             Ok(Some(dir.clone()))
         }
         dirs => Err(CliError::new(Exit::Usage, "no cluster was specified").advise(dev_nodes::advice(dirs))),

@@ -291,11 +291,12 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
                 time,
                 ..TelemetryParams::default()
             };
-            show_telemetry(
-                output,
-                by_device_time,
-                &client(&one.target)?.telemetry(&one.id, params, limit).await?,
-            );
+            let client = client(&one.target)?;
+            let page = client.telemetry(&one.id, params, limit).await?;
+            show_telemetry(output, by_device_time, &page);
+            if page.body.items.is_empty() {
+                rejected::explain_no_telemetry(&client, &one.id).await;
+            }
         }
         DeviceCommand::Rejected(rejected) => rejected.run(output).await?,
         DeviceCommand::Trace(trace) => trace.run(output).await?,

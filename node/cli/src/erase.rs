@@ -206,7 +206,7 @@ pub fn print_erasure(erasure: &ErasureView) {
     });
     print_tiers(&erasure.tiers, &erasure.out_of_reach);
     if let Some(id) = erasure.id.as_ref().filter(|_| erasure.state != ErasureState::Done) {
-        output::line(&format!("follow it with `holdfast erase show {id} --wait`"));
+        output::advice(&format!("follow it with `holdfast erase show {id} --wait`"));
     }
 }
 

@@ -45,7 +45,7 @@ pub const TOPICS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Usage, cost and objectives", &["usage", "cost", "slo"]),
-    ("Troubleshooting", &["log", "probe", "support-bundle"]),
+    ("Troubleshooting", &["log", "probe", "support-bundle", "version"]),
     ("Load and failure testing", &["sim", "chaos", "agent", "bench"]),
     ("Shell integration", &["completions", "man"]),
 ];

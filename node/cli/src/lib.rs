@@ -42,6 +42,7 @@ mod login;
 mod manual;
 mod messages;
 mod model;
+mod near_names;
 mod nodes;
 pub mod output;
 mod pages;
@@ -63,6 +64,7 @@ mod slo;
 mod sql;
 mod stamp;
 mod start;
+mod suggested_commands;
 mod support;
 mod table;
 mod tenant;
@@ -73,7 +75,6 @@ mod usage;
 mod value_parsers;
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
@@ -83,7 +84,7 @@ use node_bench::BenchOutput;
 use failure::{CliError, Exit};
 use output::{Format, OutputMode};
 
-pub use node_command::failure;
+pub use node_command::{failure, shell};
 pub use start::{DevArgs, NodeArgs, NodeEntryPoints};
 
 const EXAMPLES: &str = "Examples:\n  holdfast demo                                   three nodes, a kill -9, a \
@@ -343,6 +344,9 @@ enum CliCommand {
     Completions(pages::CompletionsArgs),
     /// Write man pages, one per command
     Man(pages::ManArgs),
+    /// Print the version; the same as --version
+    #[command(after_help = "Example:\n  holdfast version")]
+    Version,
 }
 
 /// Runs the CLI and returns its exit code (see [`Exit`]).
@@ -351,23 +355,29 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoin
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let cli = match parse(&arguments) {
         Ok(cli) => cli,
-        Err(error) => return usage(error),
+        Err(error) => {
+            let replaced = near_names::unknown_command(&Cli::command(), &arguments, &error);
+            return replaced.map_or_else(|| usage(error), |failure| fail(&failure));
+        }
     };
     match dispatch(cli, program) {
         Ok(exit_code) => ExitCode::from(exit_code),
-        Err(failure) => {
-            let _ = writeln!(std::io::stderr(), "{failure}");
-            code(failure.exit)
-        }
+        Err(failure) => fail(&failure),
     }
+}
+
+fn fail(failure: &CliError) -> ExitCode {
+    output::warn(&failure.to_string());
+    code(failure.exit)
 }
 
 fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut matches = command().try_get_matches_from(arguments)?;
     let (name, leaf) = leaf_command(&matches);
-    if let Some(dir) = default_target::dev_node_for(&name, leaf) {
-        // Every `--dir` of a cluster reads this variable.
-        std::env::set_var("HOLDFAST_DIR", dir);
+    let dev_node = default_target::dev_node_for(&name, leaf);
+    suggested_commands::remember(name, leaf);
+    if let Some(dir) = dev_node {
+        default_target::select_in_environment(&dir);
         matches = command().try_get_matches_from(arguments)?;
     }
     Cli::from_arg_matches(&matches)
@@ -468,6 +478,11 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
             Ok(())
         }
         CliCommand::Man(args) => pages::man(&args, command(), output),
+        CliCommand::Version => {
+            let version = serde_json::json!({ "version": VERSION, "commit": node_base::version::commit() });
+            output.print(&version, || output::text(&command().render_version()));
+            Ok(())
+        }
     }?;
     Ok(Exit::Success as u8)
 }

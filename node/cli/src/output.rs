@@ -10,6 +10,7 @@ pub use node_command::progress::ProgressLine;
 use node_command::progress::{ProgressOutput, StatusDisplay};
 
 use super::failure::{CliError, Exit};
+use super::suggested_commands::complete;
 
 /// Values of `--output`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -51,6 +52,11 @@ pub fn line(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
+/// Like [`line`], for a message that may suggest commands.
+pub fn advice(text: &str) {
+    line(&complete(text));
+}
+
 /// Prints text to stdout unchanged.
 pub fn text(text: &str) {
     let _ = write!(std::io::stdout(), "{text}");
@@ -75,9 +81,9 @@ pub fn next_page(cursor: Option<&str>) {
     }
 }
 
-/// Prints one line to stderr.
+/// Prints one message to stderr, and completes the commands that it suggests.
 pub fn warn(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", complete(text));
 }
 
 /// Maximum table width when the output is not a terminal.
@@ -169,7 +175,7 @@ impl StatusDisplay for Spinner {
 
     fn note(&self, text: &str) {
         match &self.bar {
-            Some(bar) => bar.println(text),
+            Some(bar) => bar.println(complete(text)),
             None => warn(text),
         }
     }
@@ -194,7 +200,7 @@ impl OutputMode {
 
     /// Prints `value`, or `text` as one line.
     pub fn print_line(self, value: &serde_json::Value, text: &str) {
-        self.print(value, || line(text));
+        self.print(value, || advice(text));
     }
 }
 

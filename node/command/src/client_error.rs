@@ -186,6 +186,15 @@ fn from_response(response: &ErrorResponse) -> CliError {
     };
     let summary = format!("{method} {path} failed with status {}", response.status);
     let error = CliError::new(exit, summary);
+    // An id that needs quoting or decoding keeps its placeholder.
+    let id = path
+        .strip_prefix("/api/v1/devices/")
+        .and_then(|rest| rest.split(['/', '?']).next());
+    let id = id.filter(|id| !id.contains('%') && crate::shell::quote(id) == *id);
+    let advice = match id.filter(|_| advice.contains("holdfast device ")) {
+        Some(id) => advice.replace(" ID`", &format!(" {id}`")),
+        None => advice.to_owned(),
+    };
     if response.is_token_quoted {
         error
             .because(format!(

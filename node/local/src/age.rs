@@ -206,5 +206,5 @@ fn cli_error(error: AgingError) -> CliError {
     };
     CliError::new(exit, "failed to age the cluster")
         .because(error)
-        .advise("create a new one with `holdfast cluster up --aged SIZE`")
+        .advise("create a new one with `holdfast cluster up --aged SIZE --dir DIR`")
 }

@@ -40,7 +40,7 @@ pub fn verify_cluster(dir: &Path) -> Result<(), CliError> {
     let refused = |node: &NodeEntry| mismatch_reason(node, directory.previous_location.is_some());
     let reasons: Option<Vec<String>> = directory.file.nodes.iter().map(refused).collect();
     if let Some(reasons) = reasons {
-        let path = directory.path.display();
+        let path = node_command::shell::quote(directory.path.display());
         return Err(CliError::new(
             Exit::Unavailable,
             format!("no node of the cluster in {path} is running"),

@@ -125,7 +125,7 @@ async fn ensure_started(request: &RepairRequest<'_>, node: &NodeEntry) -> Result
         failure.advise(format!(
             "fix the reported problem, or replace the node anyway: `holdfast cluster repair {} --replace --dir {}`",
             node.id,
-            request.target.dir.display()
+            node_command::shell::quote(request.target.dir.display())
         ))
     })
 }

@@ -97,7 +97,7 @@ fn exited_error(directory: &ClusterDirectory, id: u64) -> CliError {
         let last = log.lines().rev().find_map(|line| line.split_once(FATAL_MARK));
         last.map(|(_, reason)| reason.trim().to_owned())
     });
-    let dir = directory.path.display();
+    let dir = node_command::shell::quote(directory.path.display());
     CliError::new(Exit::Disk, format!("node {id} exited during the scrub"))
         .because(reason.unwrap_or_else(|| "it no longer responds".to_owned()))
         .advise(format!(
@@ -110,6 +110,6 @@ fn corruption_error(directory: &ClusterDirectory, id: u64) -> CliError {
         .because("previously persisted data is no longer readable")
         .advise(format!(
             "`holdfast status --dir {}` shows what is repaired automatically and what needs action",
-            directory.path.display()
+            node_command::shell::quote(directory.path.display())
         ))
 }

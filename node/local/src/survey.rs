@@ -51,7 +51,7 @@ impl ClusterSurvey {
     fn by_address(url: &str, ca: Option<&Path>, view: ClusterView) -> Self {
         let urls = crate::access::split_urls(url);
         let (roots, url) = (ca.filter(|_| urls.iter().any(|url| is_https(url))), urls.join(","));
-        let roots = roots.map(|file| format!(" --ca {}", file.display()));
+        let roots = roots.map(|file| format!(" --ca {}", node_command::shell::quote(file.display())));
         // Do not print the token itself.
         let target_args = format!("--url {url} --token \"$HOLDFAST_TOKEN\"{}", roots.unwrap_or_default());
         Self {
@@ -68,7 +68,7 @@ impl ClusterSurvey {
     /// `views` are the responses of the directory's nodes in the order of `cluster.json`; `others` are those of invited
     /// nodes.
     pub fn of(directory: ClusterDirectory, views: Vec<Option<ClusterView>>, others: Vec<ClusterView>) -> Self {
-        let target_args = format!("--dir {}", directory.path.display());
+        let target_args = format!("--dir {}", node_command::shell::quote(directory.path.display()));
         let token = directory.path.join("token");
         let file = directory.file;
         let answering = file.nodes.iter().zip(&views).find(|(_, view)| view.is_some());

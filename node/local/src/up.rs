@@ -149,7 +149,7 @@ impl StartupState {
     }
 
     pub fn text(&self, id: u64, dir: &Path) -> String {
-        let dir = dir.display();
+        let dir = node_command::shell::quote(dir.display());
         match self {
             Self::Ready => format!("node {id} is ready"),
             Self::Drained => format!(
@@ -331,7 +331,7 @@ fn not_ready(directory: &ClusterDirectory, unresponsive: &[&NodeEntry], led: usi
         });
         logs.collect::<Vec<_>>().join("\n")
     };
-    let dir = directory.path.display();
+    let dir = node_command::shell::quote(directory.path.display());
     CliError::new(Exit::Unavailable, message)
         .because(reason)
         .advise(format!(
@@ -368,7 +368,7 @@ pub fn fail_if_exited(directory: &ClusterDirectory, started: &mut [StartedNode])
             _ => Exit::Unavailable,
         };
         let log = &directory.node(node.id)?.log;
-        let dir = directory.path.display();
+        let dir = node_command::shell::quote(directory.path.display());
         let tail = process::log_tail(log);
         let advice = if tail.contains(REMOVED_MARKER) {
             format!(
@@ -420,7 +420,11 @@ pub async fn foreground(
 fn reap_exited(path: &Path, started: &mut Vec<StartedNode>, progress: &ProgressLine) {
     started.retain_mut(|node| match node.child.try_wait() {
         Ok(Some(status)) => {
-            let restart_command = format!("holdfast cluster start {} --dir {}", node.id, path.display());
+            let restart_command = format!(
+                "holdfast cluster start {} --dir {}",
+                node.id,
+                node_command::shell::quote(path.display())
+            );
             progress.note(&format!(
                 "node {} exited ({status}); restart it with `{restart_command}`",
                 node.id

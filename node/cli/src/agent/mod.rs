@@ -129,7 +129,7 @@ fn create(args: &AgentInitArgs, output: OutputMode) -> Result<(), CliError> {
     output::line(&format!(
         "Allow load or faults in each agent.toml, copy its directory to the host, and start `holdfast agent run --config agent.toml`.\n\
          Then check: holdfast agent status --agents {}",
-        controller.display()
+        crate::shell::quote(controller.display())
     ));
     Ok(())
 }

@@ -40,7 +40,8 @@ fn print_result(location: &str, name: &str, restorable: &str, output: OutputMode
         OutputMode::Json => output::json(&json!({ "depot": location, "name": name, "restorable": restorable })),
         OutputMode::Table => output::line(&format!(
             "{location} contains a backup of all data up to {restorable}\n\
-             restore it with `holdfast backup restore --from {location}`"
+             restore it with `holdfast backup restore --from {}`",
+            crate::shell::quote(location)
         )),
     }
 }

@@ -71,7 +71,7 @@ pub async fn run(args: BackupListArgs, output: OutputMode) -> Result<(), CliErro
                 output::line(&format!("{name} descends from {parent}"));
             }
             for (name, _) in found.iter().filter(|(_, survey)| is_corrupt(survey)) {
-                output::line(&format!(
+                output::advice(&format!(
                     "{name}: objects are missing or corrupt; run `holdfast backup verify` to list them"
                 ));
             }

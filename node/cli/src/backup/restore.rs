@@ -88,7 +88,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
         print_summary(&summary, &next, output);
     } else {
         let summary = restore_cluster(&source, &options).await?;
-        let dir = summary.dir.display();
+        let dir = crate::shell::quote(summary.dir.display());
         let next = format!("start the new cluster with `holdfast cluster up --dir {dir}`");
         print_summary(&summary, &next, output);
         output::warn(DEVELOPMENT_DEFAULTS);
@@ -105,7 +105,7 @@ fn print_summary(summary: &RestoreSummary, next: &str, output: OutputMode) {
             "seconds": secs, "paused": true,
             "access": pause::access_json(&summary.access), "warnings": summary.warnings,
         })),
-        OutputMode::Table => output::line(&format!(
+        OutputMode::Table => output::advice(&format!(
             "{} devices restored as of {at}, {} of data in {secs:.0} s\n{}\n{next}",
             summary.devices,
             mib(summary.rows),

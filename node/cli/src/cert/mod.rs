@@ -140,7 +140,7 @@ fn init(args: &CertInitArgs, output: OutputMode) -> Result<(), CliError> {
          \x20 holdfast cert issue --dir {} --node 1 --name DNS --ip IP",
         authority.bundle().display(),
         authority.root_file().display(),
-        args.ca.dir.display(),
+        crate::shell::quote(args.ca.dir.display()),
     );
     print_result(output, &text, authority.root().facts(), |document| {
         document["ca"] = json!(authority.bundle());
@@ -309,7 +309,7 @@ fn rotate(args: &CertRotateArgs, output: OutputMode) -> Result<(), CliError> {
 /// Prints `text`, or for JSON output the certificate's details extended by `extend`.
 fn print_result(output: OutputMode, text: &str, facts: &CertificateInfo, extend: impl FnOnce(&mut Value)) {
     match output {
-        OutputMode::Table => output::line(text),
+        OutputMode::Table => output::advice(text),
         OutputMode::Json => {
             let mut document = facts.json(SystemTime::now());
             extend(&mut document);

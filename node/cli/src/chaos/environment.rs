@@ -21,7 +21,7 @@ pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError>
             return Err(
                 CliError::new(Exit::Unavailable, "no node of the cluster is reachable").advise(format!(
                     "start it: holdfast cluster up --dir {} --detach",
-                    dir.display()
+                    crate::shell::quote(dir.display())
                 )),
             );
         }

@@ -9,6 +9,7 @@ use node_api::drills::ShippedDrill;
 use serde_json::json;
 
 use crate::failure::{CliError, Exit};
+use crate::near_names;
 use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
@@ -105,6 +106,11 @@ fn allowed_values(sort: ParamType) -> String {
     }
 }
 
+pub fn drill_names<'a>() -> impl Iterator<Item = &'a str> {
+    let from_files = builtin::ALL.iter().map(|(name, _)| *name);
+    from_files.chain(chaos::scripted::ALL.iter().map(|drill| drill.name))
+}
+
 fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
     if let Some(drill) = chaos::scripted::find(name) {
         describe(drill, output);
@@ -115,10 +121,10 @@ fn print_details(name: &str, output: OutputMode) -> Result<u8, CliError> {
         return Ok(Exit::Success as u8);
     }
     let Some(entry) = catalogue::find(name) else {
-        let near = catalogue::nearest(name).unwrap_or("process.kill");
+        let near = near_names::question(name, drill_names().chain(catalogue::all().map(|entry| entry.id)));
         return Err(
             CliError::new(Exit::BadInput, format!("there is no fault or drill named {name:?}"))
-                .advise(format!("did you mean {near}? `holdfast chaos list` shows all of them")),
+                .advise(format!("{near}`holdfast chaos list` shows all of them")),
         );
     };
     if output == OutputMode::Json {

@@ -141,6 +141,7 @@ impl DrillTargetArgs {
     fn default_to_dev_node(&mut self) -> Result<(), CliError> {
         if self.dir.is_none() && self.url.is_none() && self.kubernetes.is_none() && self.agents.file.is_none() {
             self.dev_node = crate::default_target::find_dev_node()?;
+            self.token.take_if(|_| self.dev_node.is_some());
         }
         Ok(())
     }

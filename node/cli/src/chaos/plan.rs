@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::verdict;
 use crate::failure::{CliError, Exit};
+use crate::near_names;
 use crate::output::{self, OutputMode};
 
 #[derive(Args, Clone, Debug)]
@@ -38,9 +39,12 @@ pub struct ChaosInitArgs {
 pub fn load(path: &Path) -> Result<LoadedDrill, CliError> {
     drill::load(path).map_err(|error| {
         let advice = match error {
-            drill::DrillLoadError::Unreadable { .. } => "pass a file, or a drill from `holdfast chaos list`",
+            drill::DrillLoadError::Unreadable { .. } => {
+                let near = near_names::question(&path.to_string_lossy(), super::list::drill_names());
+                format!("{near}pass a file, or a drill from `holdfast chaos list`")
+            }
             drill::DrillLoadError::Invalid { .. } => {
-                "fix these lines; `holdfast chaos list` describes every fault and its parameters"
+                "fix these lines; `holdfast chaos list` describes every fault and its parameters".to_owned()
             }
         };
         CliError::new(Exit::BadInput, "the drill is invalid")
@@ -79,16 +83,17 @@ pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
     }
     let Some(text) = builtin::source(&args.drill) else {
         let known: Vec<&str> = builtin::ALL.iter().map(|(name, _)| *name).collect();
+        let near = near_names::question(&args.drill, known.iter().copied());
         return Err(
             CliError::new(Exit::BadInput, format!("there is no drill {:?}", args.drill))
-                .advise(format!("available drills: {}", known.join(", "))),
+                .advise(format!("{near}available drills: {}", known.join(", "))),
         );
     };
     if args.file.as_os_str() == "-" {
         output::text(text);
         return Ok(Exit::Success as u8);
     }
-    let path_text = args.file.display();
+    let path_text = crate::shell::quote(args.file.display());
     output::new_file(&args.file, text)?;
     match output {
         OutputMode::Json => output::json(&json!({ "file": args.file })),

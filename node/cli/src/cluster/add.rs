@@ -44,7 +44,7 @@ fn print_result(added: &AddedNodes, rebalanced: bool, output: OutputMode) {
             node.id, node.mqtt, node.http
         ));
     }
-    output::line(&match (rebalanced, added.settled) {
+    output::advice(&match (rebalanced, added.settled) {
         (false, _) => "no replica was moved; run `holdfast cluster rebalance` to distribute them".to_owned(),
         (true, false) => CONTINUES_HINT.to_owned(),
         (true, true) => format!("replicas are balanced; each shard has {}", added.replication),

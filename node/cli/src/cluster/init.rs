@@ -100,11 +100,11 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
          \x20             once this node is running: writes the files for the next one\n\
          \x20 production  three machines and TLS: holdfast cluster init --production, docs/production.md",
         file.cluster_id,
-        node.config.display(),
+        crate::shell::quote(node.config.display()),
         node.http,
         file.token,
         file.shards,
-        directory.path.display()
+        crate::shell::quote(directory.path.display())
     ));
     Ok(())
 }
@@ -129,7 +129,7 @@ fn init_production(plan: &production::ProductionPlan<'_>, output: OutputMode) ->
     ));
     output::line(&format!(
         "  install it  holdfast cluster install --dir {} --package FILE.deb{}\n\x20 or, without SSH:",
-        dir.display(),
+        crate::shell::quote(dir.display()),
         if plan.for_restore { " --no-start" } else { "" }
     ));
     for node in &generated.nodes {
@@ -142,7 +142,7 @@ fn init_production(plan: &production::ProductionPlan<'_>, output: OutputMode) ->
          the CA directory\n\x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and \
          backups do not include them\n\x20 step-by-step guide, including a trial on one machine: docs/production.md",
         generated.nodes[0].https,
-        dir = dir.display(),
+        dir = crate::shell::quote(dir.display()),
         restore = if plan.for_restore {
             "  restore it  on each machine, as docs/backup.md describes\n"
         } else {

@@ -58,8 +58,8 @@ fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, out
          \x20 rebalance   holdfast cluster rebalance --dir {}",
         node.id,
         node.dir.display(),
-        node.config.display(),
-        directory.path.display()
+        crate::shell::quote(node.config.display()),
+        crate::shell::quote(directory.path.display())
     ));
     if !directory.archive_toml().is_empty() {
         output::line("  archive     on another host, archive.url must name the same bucket or shared directory");

@@ -58,7 +58,7 @@ fn print_outcome(output: OutputMode, outcome: &RebalanceOutcome, started: &Rebal
             "{moved} replicas moved; every shard has {} replicas on its target nodes",
             view.replication
         )),
-        (OutputMode::Table, RebalanceOutcome::Interrupted) => output::line(CONTINUES_HINT),
+        (OutputMode::Table, RebalanceOutcome::Interrupted) => output::advice(CONTINUES_HINT),
     }
 }
 

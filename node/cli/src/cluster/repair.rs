@@ -55,7 +55,7 @@ pub async fn repair(args: RepairArgs, output: OutputMode) -> Result<(), CliError
         }
     };
     let document = json!({ "node": id, "replaced_by": new, "healthy": true });
-    output.print(&document, || output::line(&format!("node {id} {text}")));
+    output.print(&document, || output::advice(&format!("node {id} {text}")));
     Ok(())
 }
 

@@ -150,13 +150,13 @@ fn print_table(
         output::line(&rollback_note);
     }
     if let Some(backup) = backup {
-        output::line(&backup::line(backup));
+        output::advice(&backup::line(backup));
     }
     if issues.is_empty() {
         return output::line("no health issues");
     }
     for issue in issues {
-        output::line(&format!(
+        output::advice(&format!(
             "{} {}\n    → {}",
             if issue.serious { "✗" } else { "!" },
             issue.what,

@@ -199,7 +199,7 @@ async fn report(directory: &ClusterDirectory, started: usize, output: OutputMode
         .ok()
         .map(|config| (config.edge, config.security.mode))
     {
-        Some((Some(edge), _)) => output::line(&format!(
+        Some((Some(edge), _)) => output::advice(&format!(
             "this is the edge {}; `holdfast edge status` shows its uplink",
             edge.name
         )),

@@ -128,7 +128,7 @@ impl DeviceTokenArgs {
             return Err(
                 CliError::new(Exit::BadInput, format!("device {} has no keys", self.one.id)).advise(format!(
                     "generate keys: holdfast device keys {} --generate",
-                    self.one.id
+                    crate::shell::quote(&self.one.id)
                 )),
             );
         };

@@ -1,6 +1,7 @@
 //! `holdfast device rejected`: the messages of a device that were permanently rejected.
 
 use clap::Args;
+use node_api::client::ApiClient;
 use node_api::rejections::RejectedMessageItem;
 
 use super::{client, DeviceArgs};
@@ -40,6 +41,28 @@ impl RejectedArgs {
         }
         Ok(())
     }
+}
+
+/// Points to the device's rejected messages, on standard error.
+pub async fn explain_no_telemetry(client: &ApiClient, id: &str) {
+    let command = format!("`holdfast device rejected {}`", crate::shell::quote(id));
+    // The node may be older, or the token may lack the permission.
+    let Ok(response) = client.rejected_messages(id).await else {
+        return output::warn(&format!("no telemetry found; {command} lists rejected messages"));
+    };
+    let total = response.body.total;
+    output::warn(&match response.body.items.last() {
+        Some(last) => format!(
+            "no telemetry found, but this device has rejected messages ({total}); the last one was on {:?}: {}\n\
+             list them with {command}",
+            last.topic,
+            last.detail.replace(char::is_control, " ")
+        ),
+        None => format!(
+            "no telemetry found, and no rejected messages; the device must publish to devices/{id}/telemetry with \
+             its id as the client id"
+        ),
+    });
 }
 
 fn row(item: RejectedMessageItem) -> Vec<String> {

@@ -175,7 +175,10 @@ impl<'a> NewEdge<'a> {
             self.cluster.save()?;
             // Opening reads the addresses from the configuration.
             ClusterDirectory::open(&self.cluster.path)?.save()?;
-            format!("holdfast cluster up --detach --dir {}", self.cluster.path.display())
+            format!(
+                "holdfast cluster up --detach --dir {}",
+                crate::shell::quote(self.cluster.path.display())
+            )
         };
         self.is_finished = true;
         // A power cut must not lose the key for which the token was used.

@@ -14,7 +14,7 @@ pub fn token(created: &EdgeTokenView) {
 
 pub fn list(edges: &EdgeList) {
     if edges.items.is_empty() {
-        return output::line("no edges; create one with `holdfast edge create NAME`");
+        return output::advice("no edges; create one with `holdfast edge create NAME`");
     }
     let rows = edges.items.iter().map(|edge| {
         let (backlog, healthy) = (
@@ -88,7 +88,7 @@ pub fn status(edge: &EdgeView) {
     if let Some(count @ 1..) = edge.conflicts {
         field(
             "conflicts",
-            format!("{count}; see `holdfast edge conflicts {}`", edge.name),
+            crate::suggested_commands::complete(&format!("{count}; see `holdfast edge conflicts {}`", edge.name)),
         );
     }
     edge.problems
@@ -140,7 +140,7 @@ pub fn conflicts(list: &EdgeConflictList) {
 }
 
 pub fn revocation(revoked: &EdgeRevocationView) {
-    output::line(&match revoked.keys_to_rotate.len() {
+    output::advice(&match revoked.keys_to_rotate.len() {
         0 => format!("edge {} is revoked; it has no device keys to rotate", revoked.name),
         count => format!(
             "edge {} is revoked; rotate the keys of these {count} devices with `holdfast device keys ID --generate`:",

@@ -68,7 +68,7 @@ pub fn job(output: OutputMode, response: &ApiResponse<JobView>) {
     output::table(&["state", "devices", "why"], rows.collect());
     waves(&job.waves);
     for line in advice(job) {
-        output::line(&line);
+        output::advice(&line);
     }
 }
 
@@ -121,7 +121,7 @@ pub fn created(output: OutputMode, response: &ApiResponse<JobView>) {
         return output::json(&response.raw);
     }
     output::line(&headline(&response.body));
-    output::line(&format!("follow it with: holdfast job watch {}", response.body.id));
+    output::advice(&format!("follow it with: holdfast job watch {}", response.body.id));
 }
 
 pub fn jobs(output: OutputMode, page: &ApiResponse<JobList>) {

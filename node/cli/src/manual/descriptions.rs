@@ -177,7 +177,8 @@ pub const PROSE: &[(&str, &str)] = &[
         "dev",
         "Runs a single node in this process with all features enabled: no replication, no device credentials, \
          automatic registration on first connect, local connections only. Prints the addresses, the token and a first \
-         command to try. Ctrl-C stops it.",
+         command to try, and then each rejected connection, subscription and message with its fix, on standard \
+         error. Other commands of the same user find the node without --dir or --url. Ctrl-C stops it.",
     ),
     (
         "node",

@@ -112,7 +112,7 @@ pub fn report(
             fields.into_iter().map(row).collect(),
         );
     }
-    output::line(&match (coverage.devices, coverage.messages) {
+    output::advice(&match (coverage.devices, coverage.messages) {
         (0, _) => "no selected device has this model; see `holdfast model assign DTMI --where CONDITION`".to_owned(),
         (_, 0) => "its devices have no stored messages in this period".to_owned(),
         (devices, messages) => format!("{mismatched} of {messages} messages from {devices} devices contradict the model, and {undecodable} are undecodable"),

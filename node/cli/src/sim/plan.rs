@@ -251,8 +251,9 @@ pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
 pub fn profiles(args: &ProfilesArgs, output: OutputMode) -> Result<u8, CliError> {
     if let Some(name) = &args.name {
         let Some(source) = profiles::source(name) else {
+            let near = crate::near_names::question(name, profiles::NAMES.iter().copied());
             return Err(CliError::new(Exit::BadInput, format!("there is no profile {name:?}"))
-                .advise(format!("available profiles: {}", profiles::NAMES.join(", "))));
+                .advise(format!("{near}available profiles: {}", profiles::NAMES.join(", "))));
         };
         match output {
             OutputMode::Json => output::json(&json!({ "name": name, "profile": profiles::builtin_profiles()[name] })),

@@ -15,7 +15,7 @@ fn seconds(millis: u64) -> String {
 
 /// Another stamp or a device may have supplied the text.
 fn line(text: &str) {
-    output::line(&text.replace(char::is_control, " "));
+    output::advice(&text.replace(char::is_control, " "));
 }
 
 pub fn print_stamps(stamps: &StampsView) {

@@ -1,4 +1,5 @@
-//! Parses every `holdfast …` command line in the README, the manual, the deployment files and the console.
+//! Parses every `holdfast …` command line in the README, the manual, the deployment files, the console, the
+//! starter files, the help and the messages in the source code.
 //!
 //! Nothing is executed. A line in a code block must be complete; elsewhere it may name only a command or an option.
 //! Words in capitals, shell variables, template expressions and `…` are placeholders for any value.
@@ -50,6 +51,90 @@ fn documented_command_lines_parse() {
 }
 
 #[test]
+fn suggested_command_lines_parse() {
+    let root = repository();
+    let mut files = Vec::new();
+    for directory in ["actors", "chaos", "cluster", "node", "simulator"] {
+        collect_files(&root.join(directory), &mut files);
+    }
+    let (mut count, mut failures) = (0, Vec::new());
+    let mut cli = crate::command();
+    for file in files {
+        let name = file.strip_prefix(&root).unwrap().display().to_string();
+        let is_source = [".rs", ".toml", ".toml.in"].iter().any(|it| name.ends_with(it));
+        if !is_source || name.contains("tests") || name.ends_with("Cargo.toml") {
+            continue;
+        }
+        let source = fs::read_to_string(&file).unwrap();
+        let text = if name.ends_with(".rs") {
+            messages(&source)
+        } else {
+            source
+        };
+        for (words, complete) in suggestions(&cli, &text) {
+            count += 1;
+            let shown = words.join(" ");
+            let error = parse(&mut cli, words, complete).err();
+            failures.extend(error.map(|cause| format!("{name}: {PROGRAM}{shown}: {cause}")));
+        }
+    }
+    assert!(failures.is_empty(), "invalid suggestions:\n{}", failures.join("\n"));
+    assert!(count > 600, "found only {count} suggestions");
+}
+
+#[test]
+fn a_suggestion_must_be_complete_unless_it_only_names_a_command() {
+    let source = r#"f("run `holdfast job \
+        show`, `holdfast job show {id}` or: holdfast job lst"); // run `holdfast x`
+        g("the output of `holdfast job show`\n  holdfast job list --where");"#;
+    let mut cli = crate::command();
+    let found = suggestions(&cli, &messages(source)).into_iter();
+    let valid: Vec<bool> = found
+        .map(|(words, complete)| parse(&mut cli, words, complete).is_ok())
+        .collect();
+    assert_eq!(valid, [false, true, false, true, false]);
+}
+
+/// Rust source without its comments and tests, with string literals unescaped, and each on its own lines.
+fn messages(source: &str) -> String {
+    let code = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let lines = code.lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
+    let lines: Vec<&str> = lines.filter_map(|line| line.split("; // ").next()).collect();
+    let mut text = lines.join("\n").replace("\\\n", "");
+    let replacements = [
+        ("\\\\", "\u{1}"),
+        ("\\\"", "\u{2}"),
+        ("\"", "\n"),
+        ("\\n", "\n"),
+        ("\\x20", " "),
+    ];
+    for (from, to) in replacements.into_iter().chain([("\u{1}", "\\"), ("\u{2}", "\"")]) {
+        text = text.replace(from, to);
+    }
+    text
+}
+
+/// The commands in backticks, after a colon or after an indentation, and whether each must be complete.
+fn suggestions(cli: &Command, text: &str) -> Vec<(Vec<String>, bool)> {
+    let suggestion = |(at, _): (usize, &str)| {
+        let before = text[..at].rsplit('\n').next()?;
+        let mut words = split_words(&text[at + PROGRAM.len()..], true);
+        let is_known = cli.find_subcommand(words.first()?).is_some();
+        let is_set_off = before.ends_with(": ") || before.ends_with("  ");
+        if !(before.ends_with('`') || is_known && is_set_off) {
+            return None;
+        }
+        // A format argument is one value, which must not excuse a missing argument.
+        if !text[at..].split(['`', '\n']).next()?.contains(ELLIPSIS) {
+            let arguments = words.iter_mut().filter(|word| word.contains(ELLIPSIS));
+            arguments.for_each(|word| *word = word.replace(ELLIPSIS, "VALUE"));
+        }
+        Some((words, !crate::suggested_commands::is_mention(before)))
+    };
+    text.match_indices(PROGRAM).filter_map(suggestion).collect()
+}
+
+#[test]
 fn invalid_lines_are_reported_with_line_and_cause() {
     let page = r#"Run `holdfast job show` or `holdfast cluster drain ID --wait TIME`, not `holdfast stauts`.
 ```sh
@@ -80,7 +165,7 @@ fn collect_files(directory: &Path, files: &mut Vec<PathBuf>) {
     for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         if !path.is_dir() {
             files.push(path);
-        } else if !path.ends_with("adr") {
+        } else if !path.ends_with("adr") && !path.ends_with("target") {
             collect_files(&path, files);
         }
     }

@@ -112,9 +112,8 @@ fn print(report: &ChattyReport) {
         },
     );
     for job in report.jobs.iter().take(TABLE_ROWS_MAX).flat_map(toml::to_string) {
-        output::text(&format!(
-            "\n# Save this as job.toml, check the property name, then run `holdfast job run job.toml`.\n{job}"
-        ));
+        output::advice("\n# Save this as job.toml, check the property name, then run `holdfast job run job.toml`.");
+        output::text(&job);
     }
 }
 

@@ -101,7 +101,7 @@ async fn serve(
     println!("{}", client.create_sign_in_link().await?.body.url);
     eprintln!(
         "Open the link above. It works once; for another one, run: holdfast console --dir {}",
-        dir.display()
+        crate::shell::quote(dir.display())
     );
     eprintln!("Ctrl-C stops the demo.");
     let (end, mut ticks) = (Instant::now() + duration, tokio::time::interval(REPORT_INTERVAL));
