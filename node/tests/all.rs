@@ -5,3 +5,4 @@ mod common;
 mod cli_directory;
 mod cli_exit_codes;
 mod cli_lifecycle;
+mod first_use;
