@@ -240,7 +240,10 @@ impl HistoryStats {
     }
 
     fn add_telemetry(&mut self, op: &HistoryOp) {
-        let Some(shard) = self.shard_of.get(&op.subject).copied() else {
+        // QoS 0, or dropped during a planned offline period: the device did not wait for the cluster.
+        let is_unanswered = matches!(op.outcome, SimOpOutcome::Unknown | SimOpOutcome::Dropped);
+        let has_waited = !(is_unanswered && (op.unconfirmed || op.latency_us() == 0));
+        let Some(shard) = self.shard_of.get(&op.subject).copied().filter(|_| has_waited) else {
             return;
         };
         let buckets = self.buckets.entry(shard).or_default();
@@ -329,6 +332,13 @@ impl HistoryStats {
             }
         }
         (intended > 0).then(|| served as f64 / intended as f64)
+    }
+
+    /// The number of seconds in which a message for this shard was due and was not served.
+    pub fn unserved_seconds(&self, shard: u16, seconds: std::ops::Range<u64>) -> u64 {
+        let buckets = self.buckets.get(&shard).map_or(&[][..], Vec::as_slice);
+        let due = seconds.filter_map(|second| buckets.get(second as usize));
+        due.filter(|bucket| bucket.intended > bucket.served).count() as u64
     }
 
     /// The first acknowledgement of a shard at or after a time.

@@ -131,10 +131,8 @@ fn ack_gaps(shard: ShardName, interval: Range<u64>, facts: &HistoryStats) -> Vec
 /// Whether messages were due and not served in at least half of the seconds of the gap. Otherwise the shard may be idle.
 fn has_waiting_messages(shard: ShardName, gap: &Range<u64>, facts: &HistoryStats) -> bool {
     let ShardName::Data(id) = shard else { return false };
-    let seconds = gap.start.div_ceil(BUCKET_US) as usize..(gap.end / BUCKET_US) as usize;
-    let buckets = facts.buckets.get(&id).map_or(&[][..], Vec::as_slice);
-    let unserved = seconds.clone().filter_map(|second| buckets.get(second));
-    !seconds.is_empty() && 2 * unserved.filter(|it| it.intended > it.served).count() >= seconds.len()
+    let seconds = gap.start.div_ceil(BUCKET_US)..gap.end / BUCKET_US;
+    !seconds.is_empty() && 2 * facts.unserved_seconds(id, seconds.clone()) >= seconds.end - seconds.start
 }
 
 #[cfg(test)]

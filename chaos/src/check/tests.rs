@@ -471,6 +471,9 @@ fn detects_stall_of_unaffected_shard() {
         BTreeMap::new(),
         "the faulty node led this shard"
     );
+    let mut asleep = with_stalled_shard(2);
+    asleep.facts.buckets.remove(&2);
+    assert_eq!(violated(&asleep), BTreeMap::new(), "no message was waiting");
     let availability = with_stalled_shard(2).facts.availability(9_000_000, 13_000_000).unwrap();
     assert!((0.7..0.8).contains(&availability), "{availability}");
     // A partial second at the start of the outage is not counted.

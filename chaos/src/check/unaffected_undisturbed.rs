@@ -1,7 +1,7 @@
 //! Fault isolation invariant: during a fault in one node's process, the shards that it did not lead stay available. The
 //! gap between their acknowledgements never exceeds the limit.
 
-use super::{DrillEvidence, InvariantResult, InvariantViolation, REPORTED_VIOLATIONS_MAX};
+use super::{DrillEvidence, InvariantResult, InvariantViolation, BUCKET_US, REPORTED_VIOLATIONS_MAX};
 
 pub const NAME: &str = "unaffected_undisturbed";
 const DESCRIPTION: &str = "shards that a fault does not affect stay available";
@@ -25,7 +25,13 @@ pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult
             }
             checked += 1;
             let end = fault.to_us.min(evidence.limits.sending_ended_us);
-            let gap = longest_gap(acks, fault.from_us, end);
+            // Devices may sleep, so a gap starts with the first second in which a message had to wait.
+            let waited = |from_us: u64, to_us: u64| {
+                let mut seconds = from_us / BUCKET_US..to_us.div_ceil(BUCKET_US);
+                let first = seconds.find(|second| evidence.facts.unserved_seconds(*shard, *second..second + 1) > 0);
+                first.map_or(0, |second| to_us.saturating_sub(from_us.max(second * BUCKET_US)))
+            };
+            let gap = longest_gap(acks, fault.from_us, end, waited);
             longest = longest.max(gap);
             if gap > limit {
                 violations.push(InvariantViolation {
@@ -55,12 +61,12 @@ pub fn check_unaffected_undisturbed(evidence: &DrillEvidence) -> InvariantResult
     InvariantResult::of(NAME, DESCRIPTION, text, count, violations)
 }
 
-/// The longest interval within `from..to` that contains none of the sorted `acks`.
-fn longest_gap(acks: &[u64], from: u64, to: u64) -> u64 {
+/// The longest interval within `from..to` that contains none of the sorted `acks`, as measured by `length`.
+fn longest_gap(acks: &[u64], from: u64, to: u64, length: impl Fn(u64, u64) -> u64) -> u64 {
     let inside = &acks[acks.partition_point(|at| *at < from)..acks.partition_point(|at| *at <= to)];
     let (mut last, mut longest) = (from, 0);
     for at in inside.iter().copied().chain([to]) {
-        longest = longest.max(at.saturating_sub(last));
+        longest = longest.max(length(last, at));
         last = at;
     }
     longest
