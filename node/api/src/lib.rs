@@ -61,6 +61,7 @@ pub mod stamps;
 pub mod tables;
 pub mod telemetry;
 pub mod tenants;
+pub mod test_runs;
 pub mod tokens;
 pub mod twins;
 pub mod unevaluated;

@@ -41,6 +41,7 @@ mod stamps;
 mod tables;
 mod telemetry;
 mod tenants;
+mod test_runs;
 mod tokens;
 mod usage;
 
