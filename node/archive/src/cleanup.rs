@@ -55,6 +55,16 @@ impl TenantArchive {
         }
         Ok(())
     }
+
+    /// The checkpoints are deleted last, so that a repetition still finds that this cluster owns the folder.
+    pub(crate) async fn delete_folder(&self) -> Result<()> {
+        let (folder, checkpoints) = (self.folder().await?, self.checkpoints().await?);
+        let stored = folder.list("").await?;
+        folder
+            .delete(stored.iter().filter(|path| !checkpoints.contains(path)))
+            .await?;
+        folder.delete(checkpoints.iter()).await
+    }
 }
 
 fn orphans<'a>(stored: &'a [String], manifest: &'a Manifest, cutoff_ms: u64) -> impl Iterator<Item = &'a String> {

@@ -19,8 +19,8 @@ const ALL_TIME: Range<i64> = 0..253_402_300_800_000;
 
 #[derive(Clone)]
 pub struct ErasureScope {
-    pub device: String,
-    /// Selects the device's raw rows, including by time.
+    pub devices: BTreeSet<String>,
+    /// Selects the devices' raw rows, including by time.
     pub matches: Arc<dyn Fn(&MessageRow) -> bool + Send + Sync>,
     /// Rollup buckets that overlap this range of milliseconds are dropped, and rebuilt from the raw rows that remain.
     pub time: Range<i64>,
@@ -39,8 +39,7 @@ pub struct ErasedRows {
 
 impl ErasureScope {
     fn range(&self, time: Range<i64>) -> DeviceRange {
-        let device = self.device.clone();
-        DeviceRange { device, time }
+        DeviceRange::new(self.devices.clone(), time)
     }
 
     fn bounded_time(&self) -> Range<i64> {
@@ -50,7 +49,9 @@ impl ErasureScope {
 
 fn may_contain(file: &DataFile, range: &DeviceRange) -> bool {
     let stats = &file.stats;
-    (&stats.device_min..=&stats.device_max).contains(&&range.device)
+    let later = range.later_devices.range::<String, _>(&stats.device_min..).next();
+    let is_covered = |device: &String| (&stats.device_min..=&stats.device_max).contains(&device);
+    (is_covered(&range.device) || later.is_some_and(is_covered))
         && stats.time_min < range.time.end
         && stats.time_max >= range.time.start
 }
@@ -76,15 +77,38 @@ impl TenantArchive {
     }
 
     pub(crate) async fn erase(&self, scope: &ErasureScope) -> Result<ErasedRows> {
-        let mut erased = ErasedRows::default();
-        if self.context.settings.store.is_none() && self.manifest().await?.header.is_none() {
-            return Ok(erased);
+        if self.is_unused().await? {
+            return Ok(ErasedRows::default());
         }
         let _maintenance = self.maintenance_lock.lock().await;
-        self.claim().await?;
-        self.update_header(|header| header.epoch += 1).await?;
+        self.refuse_running_flushes().await?;
         let scope = &self.with_whole_messages(&*self.manifest().await?, scope).await?;
-        let mut finished = BTreeSet::new();
+        let erased = self.rewrite_files(scope).await?;
+        self.clean_up(0).await?;
+        Ok(erased)
+    }
+
+    pub(crate) async fn remove_messages(&self, scope: &ErasureScope) -> Result<()> {
+        if self.is_unused().await? {
+            return Ok(());
+        }
+        let _maintenance = self.maintenance_lock.lock().await;
+        self.refuse_running_flushes().await?;
+        self.rewrite_files(scope).await?;
+        self.publish().await.map(drop)
+    }
+
+    async fn is_unused(&self) -> Result<bool> {
+        Ok(self.context.settings.store.is_none() && self.manifest().await?.header.is_none())
+    }
+
+    async fn refuse_running_flushes(&self) -> Result<()> {
+        self.claim().await?;
+        self.update_header(|header| header.epoch += 1).await.map(drop)
+    }
+
+    async fn rewrite_files(&self, scope: &ErasureScope) -> Result<ErasedRows> {
+        let (mut erased, mut finished) = (ErasedRows::default(), BTreeSet::new());
         // One commit per day suffices: a concurrent merge or rollup then commits only if its inputs were clean.
         retry_conflicts(async || {
             let manifest = self.manifest().await?;
@@ -101,7 +125,6 @@ impl TenantArchive {
             Ok(())
         })
         .await?;
-        self.clean_up(0).await?;
         Ok(erased)
     }
 
@@ -136,6 +159,7 @@ impl TenantArchive {
         scope: &ErasureScope,
         mut erased: ErasedRows,
     ) -> Result<ErasedRows> {
+        let all_time = scope.range(ALL_TIME);
         let (mut commit, mut raw) = (FileCommit::replace(manifest, Vec::new(), Vec::new()), Vec::new());
         let mut affected = (!scope.has_condition).then(|| scope.bounded_time());
         let mut matches = |row: &MessageRow| {
@@ -147,7 +171,7 @@ impl TenantArchive {
             is_match
         };
         for file in files.iter().filter(|file| file.every_ms.is_none()) {
-            let Some(output) = self.remove_from(file, &scope.range(ALL_TIME), &mut matches).await? else {
+            let Some(output) = self.remove_from(file, &all_time, &mut matches).await? else {
                 raw.push(file.clone());
                 continue;
             };

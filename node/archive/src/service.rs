@@ -98,7 +98,9 @@ impl Archive {
 
     /// One line for each tenant that this node cannot archive.
     pub fn problems(&self) -> Vec<String> {
-        let tenants = self.tenants.lock().expect("lock is not poisoned");
+        let known = self.context.cluster.tenants().borrow().clone();
+        let mut tenants = self.tenants.lock().expect("lock is not poisoned");
+        tenants.retain(|id, _| known.get(*id).is_some());
         tenants.values().filter_map(|tenant| tenant.problem()).collect()
     }
 
@@ -173,6 +175,32 @@ impl Archive {
         let scope = scope.clone();
         self.run(tenant, |archive| async move { archive.erase(&scope).await })
             .await
+    }
+
+    /// Like [`Self::erase`], for a scope that selects whole messages. The replaced files expire as after a compaction,
+    /// so running queries are not affected.
+    pub async fn remove_messages(&self, tenant: TenantId, scope: ErasureScope) -> Result<()> {
+        self.run(tenant, |archive| async move { archive.remove_messages(&scope).await })
+            .await
+    }
+
+    /// Deletes the folder of a tenant that the catalog no longer has, unless another cluster may be its writer.
+    /// `delete_rows` deletes the tenant from the shards, and with it the manifest that proves the ownership.
+    pub async fn delete_tenant(
+        &self,
+        id: TenantId,
+        name: String,
+        delete_rows: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let archive = TenantArchive::new(self.context.clone(), id, name);
+        match archive.check_ownership().await {
+            Err(ArchiveError::Disabled | ArchiveError::Paused(_)) => return delete_rows.await,
+            checked => checked?,
+        };
+        archive.delete_folder().await?;
+        delete_rows.await?;
+        // A flush may have been running until the manifest was deleted.
+        archive.delete_folder().await
     }
 
     /// Searches the files for the rows of an erasure.

@@ -100,7 +100,7 @@ pub(crate) fn archive_scope(subject: &ErasureSubject, ahead_ms: u64) -> Result<E
     let end = subject.until.plus_millis(ahead_ms + 1);
     let millis = |time: Timestamp| time.min(end).0 as i64;
     Ok(ErasureScope {
-        device: subject.device.device.to_string(),
+        devices: [subject.device.device.to_string()].into(),
         time: selection.from.map_or(0, millis)..millis(selection.to.unwrap_or(end)),
         has_condition: selection.condition.is_some(),
         matches: Arc::new(move |row| {

@@ -20,7 +20,7 @@ use crate::TaskResult;
 pub fn count(node: NodeConnection<'_>, input: &DataFile, range: &DeviceRange) -> TaskResult<u64> {
     let devices = DeviceBounds {
         first: &range.device,
-        last: Some(&range.device),
+        last: Some(range.last_device()),
     };
     let mut count = 0;
     for batch in FileReader::open(node, input)?.fixed_columns(devices) {
@@ -55,7 +55,7 @@ fn matching_rows(
     let devices: StringArray = column(batch, "device")?;
     let times: TimestampMicrosecondArray = column(batch, if is_rollup { "bucket" } else { "time" })?;
     let is_in_range =
-        |row: &usize| devices.value(*row) == range.device && range.time.contains(&(times.value(*row) / 1000));
+        |row: &usize| range.has_device(devices.value(*row)) && range.time.contains(&(times.value(*row) / 1000));
     let rows: Vec<_> = (0..batch.num_rows()).filter(is_in_range).collect();
     if is_rollup || rows.is_empty() {
         return Ok(rows);

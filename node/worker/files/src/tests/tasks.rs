@@ -30,8 +30,7 @@ fn readings() -> Vec<MessageRow> {
 }
 
 fn device_range(device: &str, time: Range<i64>) -> DeviceRange {
-    let device = device.to_owned();
-    DeviceRange { device, time }
+    DeviceRange::new([device.to_owned()].into(), time)
 }
 
 fn roll_up(node: &mut MemoryNode, inputs: &[DataFile], only: Option<DeviceRange>) -> DataFile {
