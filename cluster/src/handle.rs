@@ -118,7 +118,7 @@ impl Cluster {
         let end = Instant::now() + deadline;
         if matches!(
             command.without_audit(),
-            Command::PutDevice { .. } | Command::CreateDevice(_)
+            Command::PutDevice { .. } | Command::CreateDevice(_) | Command::CreateTestDevice(..)
         ) {
             match device.parent() {
                 Some(parent) => futures::FutureExt::boxed(self.check_new_module(device, parent, end)).await?,

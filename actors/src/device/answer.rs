@@ -204,6 +204,8 @@ pub fn answer(
     match command {
         Command::PutDevice { .. }
         | Command::CreateDevice(_)
+        | Command::CreateTestDevice(..)
+        | Command::RetireTestDevice(_)
         | Command::PutEnrollment(..)
         | Command::PatchDevice { .. }
         | Command::ReadDevice => {

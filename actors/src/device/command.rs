@@ -173,6 +173,11 @@ pub enum Command {
     PutEnrollment(Box<NewDevice>, Precondition),
     /// Sets or removes the model ID, unless the device has announced one. Requires [`crate::level::Level::INSIGHT`].
     AssignModel(Option<String>),
+    /// Like `CreateDevice`, for the test run with this id. Succeeds if the device already belongs to the run. Requires
+    /// [`crate::level::Level::TEST_RUNS`], as does the next command.
+    CreateTestDevice(Box<NewDevice>, String),
+    /// Disables a device of the test run with this id, and deletes its telemetry. Other devices count as not registered.
+    RetireTestDevice(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

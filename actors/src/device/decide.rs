@@ -13,6 +13,7 @@ mod sections;
 mod session;
 mod settings;
 mod telemetry;
+mod test_devices;
 mod withdrawal;
 mod working_state;
 
@@ -26,6 +27,7 @@ use crate::time::Timestamp;
 
 pub(super) use telemetry::check_properties;
 pub use telemetry::check_telemetry;
+pub use test_devices::{test_run_mark, TEST_RUN_MARK_PREFIX};
 
 /// Returns the events that `command` causes on `state`; none for a read or a retry.
 ///
@@ -71,6 +73,8 @@ impl DecisionContext<'_> {
                 credentials,
             } => self.patch_device(*status, gateway.as_ref(), credentials, *condition),
             Command::CreateDevice(new) => self.put_with_twin(new, super::Precondition::Absent),
+            Command::CreateTestDevice(new, run) => self.create_test_device(new, run),
+            Command::RetireTestDevice(run) => self.retire_test_device(run),
             Command::PutEnrollment(new, condition) => self.put_with_twin(new, *condition),
             Command::AssignModel(model) => self.assign_model(model.as_deref()),
             Command::Recover(command) => self.recover(command),

@@ -38,7 +38,7 @@ pub use credentials::{
     KEY_BYTES_MIN, SIGNED_BYTES_MAX,
 };
 use decide::check_properties;
-pub use decide::{check_telemetry, decide};
+pub use decide::{check_telemetry, decide, test_run_mark, TEST_RUN_MARK_PREFIX};
 pub use dedup::DedupWindows;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
 pub use extensions::{CommandExtension, ResponseExtension};

@@ -71,6 +71,7 @@ pub(crate) fn check_local_change(state: &DeviceState, command: &Command, events:
         Command::PutDevice { .. }
         | Command::PatchDevice { .. }
         | Command::CreateDevice(_)
+        | Command::CreateTestDevice(..)
         | Command::DeleteDevice { .. } => true,
         Command::UpdateTwin { origin, .. } => !matches!(origin, WriteOrigin::Session { .. }),
         Command::SetCredentials { credentials, .. } => {

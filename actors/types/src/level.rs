@@ -138,6 +138,8 @@ impl Level {
     pub const REJOIN: Self = Self(3);
     /// The catalog stores the settings of the cluster, of its tenants and of each node's file.
     pub const SETTINGS: Self = Self(3);
+    /// The catalog stores test runs, and devices can belong to one.
+    pub const TEST_RUNS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

@@ -28,7 +28,7 @@ pub(super) fn assigned_gateway(command: &Command) -> Option<&DeviceId> {
         | Command::PatchDevice {
             gateway: Some(gateway), ..
         } => gateway.as_ref(),
-        Command::CreateDevice(new) => new.gateway.as_ref(),
+        Command::CreateDevice(new) | Command::CreateTestDevice(new, _) => new.gateway.as_ref(),
         _ => None,
     }
 }

@@ -16,7 +16,9 @@ pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Comm
         Command::SetCredentials { credentials, .. }
         | Command::PutDevice { credentials, .. }
         | Command::PatchDevice { credentials, .. } => credentials.as_mut(),
-        Command::CreateDevice(new) | Command::PutEnrollment(new, _) => new.credentials.as_mut(),
+        Command::CreateDevice(new) | Command::CreateTestDevice(new, _) | Command::PutEnrollment(new, _) => {
+            new.credentials.as_mut()
+        }
         _ => None,
     };
     if let Some(credentials) = credentials {

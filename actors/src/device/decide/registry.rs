@@ -141,8 +141,11 @@ impl DecisionContext<'_> {
         if is_unchanged {
             return Ok(Vec::new());
         }
-        if !DeviceCredentials::are_same_keys(known.map(Box::as_ref), credentials.as_deref()) {
-            self.check_not_an_edge("to replace its key, run `holdfast edge create --replace` and enroll it again")?;
+        let has_other_keys = !DeviceCredentials::are_same_keys(known.map(Box::as_ref), credentials.as_deref());
+        if has_other_keys {
+            self.check_not_an_edge(
+                "to replace its key, run `holdfast edge create NAME --replace` and enroll it again",
+            )?;
         }
         let is_still_valid = |proven: &VerifiedCredential| match credentials {
             Some(credentials) => credentials.covers(proven),
@@ -158,6 +161,7 @@ impl DecisionContext<'_> {
         events.push(Event::CredentialsChanged {
             credentials: credentials.clone(),
         });
+        events.extend(self.leave_test_run().filter(|_| has_other_keys));
         Ok(events)
     }
 
@@ -165,7 +169,7 @@ impl DecisionContext<'_> {
         self.registered()?;
         self.check_precondition(condition)?;
         if self.state.edge_identity().is_some_and(|edge| edge.revoked_at.is_none()) {
-            self.check_not_an_edge("run `holdfast edge revoke`, then `holdfast edge delete`")?;
+            self.check_not_an_edge("run `holdfast edge revoke NAME`, then `holdfast edge delete NAME`")?;
         }
         let mut events = self.end_executions(ExecutionReason::Deleted);
         events.push(Event::DeviceDeleted);
