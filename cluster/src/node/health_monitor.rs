@@ -173,7 +173,8 @@ impl HealthMonitor {
         // A restore reuses ids, so a node from before it could report one that is a member again.
         let replaced = replaced.filter(|_| !self.peers.service.freshness.is_current());
         let is_removed = self.peers.is_confirmed() && self.is_rejected_by_peers();
-        let other_id = || "node ids cannot be reused; join again with `holdfast cluster rejoin`".to_owned();
+        let other_id =
+            || "node ids cannot be reused; join again with `holdfast cluster rejoin --config FILE`".to_owned();
         health.report(UnhealthyReason::Removed, replaced.or_else(|| is_removed.then(other_id)));
         health.report(UnhealthyReason::Rejoining, rejoin::progress(&catalog, me));
         let level = self.disk.level();

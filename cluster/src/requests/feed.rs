@@ -183,7 +183,7 @@ pub(super) async fn propose(replica: &RaftGroup, change: &ShardCommand) -> Resul
 
 pub(super) fn group_limit_reached() -> RequestRejection {
     RequestRejection(format!(
-        "the limit of {FEED_GROUPS_MAX} consumer groups is reached; delete one with `holdfast group delete`"
+        "the limit of {FEED_GROUPS_MAX} consumer groups is reached; delete one with `holdfast group delete GROUP`"
     ))
 }
 

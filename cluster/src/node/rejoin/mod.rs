@@ -25,7 +25,7 @@ pub(crate) fn level_blocker(level: Level) -> Option<String> {
     (level < Level::REJOIN).then(|| {
         format!(
             "rejoining needs feature level {}, and the cluster uses {level}; run `holdfast cluster upgrade --finish`, or \
-             `holdfast cluster repair`",
+             `holdfast cluster repair ID`",
             Level::REJOIN
         )
     })
