@@ -13,6 +13,7 @@ mod jobs;
 mod nodes;
 mod policies;
 mod tenants;
+mod test_runs;
 mod tokens;
 
 use std::future::Future;
@@ -39,6 +40,7 @@ pub use nodes::{
     lacks_majority, NodeAdmitted, NodeJoinRequest, NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode,
 };
 pub use policies::{ReadPolicy, StoredPolicy};
+pub use test_runs::{test_run_detail, TestLeaseAges, TestLeaseRequest};
 pub use tokens::{
     AddApiToken, AddFirstApiToken, ApiTokenAdded, CreateToken, RevokeApiToken, RevokeToken, TokenCreated, TokenRevoked,
     JOIN_TOKEN_LIFETIME_MS,
@@ -106,6 +108,7 @@ requests! {
     ChangeDefinition(Box<DefinitionChange>),
     ChangeErasures(ErasureChange),
     Replace(ReplaceNode),
+    TestLease(TestLeaseRequest),
 }
 
 one_of! {
@@ -126,6 +129,7 @@ one_of! {
         Image(ImageChanged),
         Definition(Box<DefinitionChanged>),
         Erasures(ErasuresChanged),
+        TestLeases(TestLeaseAges),
     }
 }
 
@@ -212,6 +216,7 @@ pub struct CatalogAdmin {
     pub freshness: Arc<crate::freshness::Freshness>,
     /// Held from the check of a tenant's share until the change is applied, so that concurrent requests cannot exceed it.
     pub share_lock: Arc<tokio::sync::Mutex<()>>,
+    pub test_leases: Arc<crate::test_leases::TestLeases>,
     /// The caller. Changes without a caller are not audited.
     pub by: Option<AuditOrigin>,
 }

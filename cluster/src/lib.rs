@@ -40,6 +40,7 @@ mod skip_index;
 pub mod slo;
 mod startup;
 pub mod state_kinds;
+pub mod test_leases;
 #[cfg(test)]
 mod testing;
 pub mod write_gate;

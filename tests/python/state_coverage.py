@@ -64,6 +64,7 @@ NO_PUBLIC_VIEW = {
     "properties of a cluster": ["Stamps", "RootKey", "RootKeyUse", "FeatureLevel", "FeedsEnabled", "node settings"],
     "copies of other settings": ["NodeSettings", "StampRetention"],
     "properties of a store": ["StoreMarker"],
+    "leases of test tools": ["TestRun", "TestDrain"],
     "only on an edge": ["OutboxRecords", "OutboxHeads"],
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::definitions::{DefinitionRefusal, LEVEL_1_BYTES_MAX};
+use crate::catalog::test_runs::run_of_author;
 use crate::catalog::{CatalogCommand, Definition, DefinitionChange};
 
 /// The result of a [`DefinitionChange`].
@@ -32,17 +33,23 @@ impl AdminRequest for Box<DefinitionChange> {
                  upgrade --finish` first";
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
+        let key = self.key().clone();
+        let definitions = admin.definitions.borrow().clone();
+        let mut changes_owner = false;
         if let DefinitionChange::Put {
-            changed, changed_by, ..
+            changed,
+            changed_by,
+            if_revision,
+            ..
         } = &mut *self
         {
             *changed = admin.clock.now();
-            *changed_by = admin.by.as_ref().map_or_else(String::new, |by| by.who.clone());
+            let existing = definitions.get(&key).map(|it| &**it);
+            *changed_by = admin.definition_author(key.1, existing, if_revision)?;
+            changes_owner = existing.is_some_and(|it| run_of_author(&it.changed_by) != run_of_author(changed_by));
         }
-        let key = self.key().clone();
-        let definitions = admin.definitions.borrow().clone();
         definitions.validate(&self).map_err(to_admin_error)?;
-        if let Some(existing) = definitions.unchanged_by(&self) {
+        if let Some(existing) = definitions.unchanged_by(&self).filter(|_| !changes_owner) {
             return Ok(Box::new(DefinitionChanged {
                 definition: Definition::clone(existing),
                 existed: true,

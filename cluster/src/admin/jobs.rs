@@ -64,7 +64,7 @@ impl AdminRequest for Box<CreateJob> {
                  `holdfast cluster upgrade --finish`";
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
-        let by = admin.by.as_ref().map(|by| by.who.clone()).unwrap_or_default();
+        let by = admin.author()?;
         let now = admin.clock.now();
         for _ in 0..ATTEMPTS_MAX {
             let jobs = admin.jobs.borrow().clone();

@@ -15,6 +15,9 @@ impl AdminRequest for TenantChange {
         let (TenantChange::Create { name, at, .. } | TenantChange::Set { name, at, .. }) = &mut change;
         *at = admin.clock.now();
         let name = name.clone();
+        if matches!(change, TenantChange::Create { .. }) {
+            admin.check_tenant_name_is_free(&name)?;
+        }
         // Validate first, because a rejection by the state machine carries no reason.
         let tenants = admin.tenants.borrow().clone();
         tenants.with_change(&change).map_err(to_admin_error)?;

@@ -12,6 +12,7 @@ use serde_json::{json, Value};
 use super::definitions::LEVEL_1_BYTES_MAX;
 use super::enrollment::EnrollmentGroup;
 use super::hosts::HostStep;
+use super::test_runs::{self, TestRunEffect};
 use super::{
     AccessChange, AccessControl, AccessPolicy, Catalog, CatalogApply, CatalogCommand, DefinitionKey, DefinitionKind,
     JobChange, JobKey, NodeRecord, TenantChange,
@@ -78,6 +79,11 @@ impl AuditSubject {
                 Self::Image(tenant, id)
             }
             CatalogCommand::Definitions(change) => Self::Definition(change.key().clone()),
+            CatalogCommand::TestRun(change) => match &change.effect {
+                Some(TestRunEffect::Drain(node) | TestRunEffect::Undrain(node)) => Self::Node(*node),
+                Some(TestRunEffect::RemoveTenant(name)) => Self::Tenant(name.clone()),
+                Some(TestRunEffect::CreateTenant(_)) | None => Self::Definition(test_runs::record_key(&change.id)),
+            },
             CatalogCommand::RaiseLevel(_) => Self::Level,
             CatalogCommand::Stamps(change) => match &**change {
                 StampChange::Invite(name, _) | StampChange::Unlink(name) => Self::Stamp(name.clone()),

@@ -127,6 +127,8 @@ pub enum CatalogCommand {
     Stamps(Box<super::stamps::StampChange>),
     /// Requires [`Level::REJOIN`].
     Host(Box<super::hosts::HostChange>),
+    /// Requires [`Level::TEST_RUNS`].
+    TestRun(Box<super::test_runs::TestRunChange>),
 }
 
 impl Catalog {
@@ -226,6 +228,7 @@ impl Catalog {
             | CatalogCommand::UseRoot(_)
             | CatalogCommand::Erasures(_)
             | CatalogCommand::Stamps(_)
+            | CatalogCommand::TestRun(_)
             | CatalogCommand::GroupWindows(_)
             | CatalogCommand::Audited { .. }
             | CatalogCommand::AuditNotes { .. }

@@ -335,6 +335,8 @@ mod tests {
             (NodeSettings, 3, 1_024, 1_024),
             (StampRetention, 3, 64, 4),
             (StoreMarker, 3, 1_000, 1),
+            (TestRun, 3, 1_000, 256),
+            (TestDrain, 3, 1_000, 1),
         ];
         let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
         assert_eq!(decode(kinds.len()), None, "add the new kind to the table");
@@ -358,7 +360,10 @@ mod tests {
             }
             all.apply(put(2, 0, 1)).unwrap();
             assert_eq!(all.all(kind).count(), count_max + 1);
-            let owned = if matches!(kind, Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker) {
+            let owned = if matches!(
+                kind,
+                Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
+            ) {
                 0
             } else {
                 count_max

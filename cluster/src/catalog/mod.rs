@@ -31,6 +31,7 @@ pub(crate) mod stamp_changes;
 pub mod stamps;
 pub mod tenant_documents;
 pub mod tenants;
+pub mod test_runs;
 pub mod token;
 pub mod token_origin;
 mod token_table;
@@ -404,6 +405,11 @@ impl CatalogApply {
             }
             CatalogCommand::Jobs(change) => self.change_jobs(&change, rows),
             CatalogCommand::Stamps(change) => self.change_stamps(*change, rows)?,
+            CatalogCommand::TestRun(change) => self.change_test_run(*change, rows),
+            command @ CatalogCommand::SetDraining { node, .. } => {
+                self.disown_drain(node, rows);
+                self.catalog.apply(command)
+            }
             CatalogCommand::Definitions(change) => match self.definitions.apply(*change) {
                 Some(touched) => {
                     self.definitions.write(&touched, rows);

@@ -73,6 +73,7 @@ impl CatalogCommand {
             | Self::RaiseLevel(_)
             | Self::GroupWindows(_)
             | Self::Erasures(_)
+            | Self::TestRun(_)
             | Self::Stamps(_) => None,
         }
     }
@@ -162,18 +163,7 @@ impl CatalogApply {
                 if revision(&stamps, tenant) != if_revision || stamps.tenants.remove(&tenant).is_none() {
                     return Ok(false);
                 }
-                let keys = self.snapshot().documents(tenant, 0).into_keys();
-                let kind = DefinitionKind::StampRetention;
-                let local = self.definitions.for_tenant(tenant, kind);
-                let keys = keys.chain(local.map(|(name, _)| DocumentKey::Definition(kind, name.to_owned())));
-                let deletions = keys.filter(|key| *key != DocumentKey::Tenant).map(|key| (key, None));
-                let deletions = deletions.collect();
-                self.store_documents(tenant, deletions, rows);
-                self.chains.remove(tenant, rows);
-                for range in rows.space.tenant_ranges(tenant, InReplication::PerStamp) {
-                    rows.delete_range(range);
-                }
-                self.tenants.remove(tenant);
+                self.remove_tenant(tenant, rows);
             }
             StampChange::CopyDocuments { tenant, epoch, changes } => {
                 return Ok(is_standby_in(&stamps, tenant, epoch) && self.store_documents(tenant, changes, rows));
@@ -201,6 +191,22 @@ impl CatalogApply {
         self.tenants.set_stamps(stamps);
         self.tenants.version += 1;
         Ok(true)
+    }
+
+    /// Removes a tenant with its part of the catalog. The caller increments the version of the tenants.
+    pub(super) fn remove_tenant(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
+        let keys = self.snapshot().documents(tenant, 0).into_keys();
+        let kind = DefinitionKind::StampRetention;
+        let local = self.definitions.for_tenant(tenant, kind);
+        let keys = keys.chain(local.map(|(name, _)| DocumentKey::Definition(kind, name.to_owned())));
+        let deletions = keys.filter(|key| *key != DocumentKey::Tenant).map(|key| (key, None));
+        let deletions = deletions.collect();
+        self.store_documents(tenant, deletions, rows);
+        self.chains.remove(tenant, rows);
+        for range in rows.space.tenant_ranges(tenant, InReplication::PerStamp) {
+            rows.delete_range(range);
+        }
+        self.tenants.remove(tenant);
     }
 
     /// A local tenant with the same number or name must be empty. One with another name gets a new number.

@@ -275,11 +275,16 @@ impl Tenants {
     /// Like [`Self::apply`]. A cluster that is not a stamp yet has no range of ids, and derives a new tenant's id from its
     /// name, so that it can later be linked to a cluster with other tenants.
     pub(super) fn apply_with_unique_id(&mut self, change: &TenantChange) -> bool {
+        self.apply_with_seeded_id(change, 0)
+    }
+
+    /// With another `seed`, a name that is used again gets another id.
+    pub(super) fn apply_with_seeded_id(&mut self, change: &TenantChange, seed: u64) -> bool {
         /// Above the ranges of stamps.
         const FIRST: u32 = 1 << 28;
         let next = self.next;
         if let (TenantChange::Create { name, .. }, 0) = (change, self.stamps.version) {
-            self.next = FIRST + (xxhash_rust::xxh3::xxh3_64(name.as_bytes()) >> 34) as u32;
+            self.next = FIRST + (xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), seed) >> 34) as u32;
         }
         let is_accepted = self.apply(change);
         if !is_accepted {

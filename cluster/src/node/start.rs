@@ -314,6 +314,7 @@ pub fn enable_admin(env: &StartupEnv, peers: &Arc<PeerRegistry>, watches: &Catal
         policy: env.config.policy.clone(),
         freshness: service.freshness.clone(),
         share_lock: Arc::default(),
+        test_leases: Arc::default(),
         by: None,
     };
     let _ = service.admin.set(admin);

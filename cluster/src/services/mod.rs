@@ -13,6 +13,7 @@ pub mod restore;
 mod rules;
 mod store_marker;
 mod supervisor;
+mod test_runs;
 
 use crate::handle::Cluster;
 

@@ -88,9 +88,8 @@ pub fn not_found(kind: DefinitionKind, name: &str) -> HttpProblem {
         Dashboard => ProblemKind::DashboardNotFound,
         Edge => ProblemKind::EdgeNotFound,
         RetentionPolicy => return missing(ProblemKind::RetentionPolicyNotFound),
-        Restore | RootKeyUse | Conflict | Allocation | Settings | NodeSettings | StampRetention | StoreMarker => {
-            return missing(ProblemKind::NotFound)
-        }
+        Restore | RootKeyUse | Conflict | Allocation | Settings | NodeSettings | StampRetention | StoreMarker
+        | TestRun | TestDrain => return missing(ProblemKind::NotFound),
         DeviceCa => return crate::ca::missing(),
     });
     problem.detail += &format!("; `holdfast {noun} list` shows them");

@@ -22,6 +22,7 @@ mod linking;
 mod operations;
 mod protocol;
 mod recovery;
+mod removal;
 mod report;
 mod retention;
 mod roles;

@@ -47,6 +47,10 @@ pub enum DefinitionKind {
     StampRetention,
     /// The marker of an object store in a directory, named by the directory's path.
     StoreMarker,
+    /// The leased record of a load test or drill, named by its id.
+    TestRun,
+    /// The test run that has drained a node, named by the node's id.
+    TestDrain,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -84,6 +88,8 @@ impl DefinitionKind {
             Self::NodeSettings => ("node settings", Level::SETTINGS, 1_024, 1 << 20),
             Self::StampRetention => ("stamp retention", Level::SETTINGS, 64, 4 << 10),
             Self::StoreMarker => ("store marker", Level::PROBES, 1_000, 1 << 10),
+            Self::TestRun => ("test run", Level::TEST_RUNS, 1_000, 256 << 10),
+            Self::TestDrain => ("test drain", Level::TEST_RUNS, 1_000, 1 << 10),
         };
         KindProperties {
             name,
@@ -101,7 +107,7 @@ impl DefinitionKind {
     pub fn belongs_to_tenant(self) -> bool {
         use DefinitionKind::*;
         match self {
-            Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker => false,
+            Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
             | Slo | Dashboard | Settings => true,
         }
@@ -113,7 +119,9 @@ impl DefinitionKind {
         match self {
             Route | Rule | Slo => true,
             Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model
-            | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker => false,
+            | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => {
+                false
+            }
         }
     }
 
@@ -123,7 +131,7 @@ impl DefinitionKind {
         match self {
             Rule | Table | Model | Decoder | Slo | Dashboard => true,
             Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Settings
-            | NodeSettings | StampRetention | StoreMarker => false,
+            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => false,
         }
     }
 
@@ -133,7 +141,8 @@ impl DefinitionKind {
         match self {
             DeviceCa => true,
             Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | Model
-            | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker => false,
+            | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun
+            | TestDrain => false,
         }
     }
 
@@ -145,7 +154,7 @@ impl DefinitionKind {
             Rule | Table | Decoder | Slo | Dashboard => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings
-            | NodeSettings | StampRetention | StoreMarker => return Ok(()),
+            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => return Ok(()),
         };
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) {

@@ -116,6 +116,10 @@ impl ShardApply {
                 };
                 self.role_changes.fetch_add(1, Ordering::Release);
             }
+            ReplicationCommand::Forget if state.role == ShardRole::Local => {
+                self.tables.logs.remove(tenant, rows);
+                self.role_changes.fetch_add(1, Ordering::Release);
+            }
             _ => return Ok(false),
         }
         Ok(true)

@@ -77,6 +77,8 @@ pub enum ReplicationCommand {
     },
     /// Ends replication in a restored shard.
     Detach,
+    /// Drops the state of a tenant whose rows have been deleted. Requires [`actors::level::Level::TEST_RUNS`].
+    Forget,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -170,6 +170,12 @@ impl TenantLogs {
         log
     }
 
+    /// The tenant's log must be empty.
+    pub fn remove(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
+        self.logs.remove(&tenant);
+        rows.delete(state_row(rows.space, tenant));
+    }
+
     pub fn accepts_writes(&self, tenant: TenantId) -> bool {
         self.get(tenant).is_none_or(|log| log.state.role.accepts_writes())
     }
