@@ -419,6 +419,14 @@ groups:
           summary: "An erasure on {{ $labels.job }} has been unfinished for more than a day"
           runbook: docs/operations.md#holdfasterasurestalled
 
+      - alert: HoldfastTestCleanupStalled
+        expr: max by (job) (holdfast_test_cleanup_oldest_seconds) > 3600
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The cleanup of a test run on {{ $labels.job }} has been unfinished for more than an hour"
+          runbook: docs/operations.md#holdfasttestcleanupstalled
+
       - alert: HoldfastDeviceCertificatesExpiring
         expr: max by (job, tenant) (holdfast_device_certificates_expiring) > 0
         for: 15m

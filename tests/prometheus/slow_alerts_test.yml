@@ -286,6 +286,26 @@ tests:
         alertname: HoldfastErasureStalled
         exp_alerts: []
 
+  - name: the cleanup of a test run takes more than an hour
+    interval: 1m
+    input_series:
+      - series: 'holdfast_test_cleanup_oldest_seconds{job="holdfast", instance="a"}'
+        values: '3000+60x20 0x10'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastTestCleanupStalled
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: HoldfastTestCleanupStalled
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: The cleanup of a test run on holdfast has been unfinished for more than an hour
+              runbook: docs/operations.md#holdfasttestcleanupstalled
+      - eval_time: 25m
+        alertname: HoldfastTestCleanupStalled
+        exp_alerts: []
+
   - name: a stamp loses its link and fails over
     interval: 1m
     input_series:

@@ -46,6 +46,8 @@ pub enum AuthRequirement {
     AnyTokenIfRemote,
     /// Remote clients need a token with this permission; loopback clients need none.
     TokenIfRemote(Permission),
+    /// Any token except a device's is required. The handler checks the permissions, which depend on the object.
+    AnyToken,
     /// A token with this permission is required.
     Token(Permission),
 }
@@ -177,6 +179,10 @@ fn permit(requirement: AuthRequirement, request: &ServiceRequest) -> Result<(), 
             return Ok(())
         }
         AuthRequirement::AnyTokenIfRemote => return principal(request).map(drop),
+        AuthRequirement::AnyToken => match request.extensions().get::<Principal>().map(|known| &known.caller) {
+            Some(Caller::Config | Caller::Token { .. } | Caller::Policy { .. }) => return Ok(()),
+            Some(Caller::Device { .. } | Caller::Join) | None => Permission::DevicesWrite,
+        },
         AuthRequirement::TokenIfRemote(permission) | AuthRequirement::Token(permission) => permission,
     };
     match request.extensions().get::<Principal>() {
@@ -192,7 +198,7 @@ pub(super) fn require_permission(principal: &Principal, permission: Permission) 
     Err(forbidden(principal, permission))
 }
 
-fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
+pub(super) fn forbidden(principal: &Principal, permission: Permission) -> HttpProblem {
     let roles = AccessRole::ALL
         .into_iter()
         .filter(|role| role.permissions().has(permission));

@@ -246,6 +246,9 @@ pub(super) async fn complete_view(app: &HttpAppState, status: ClusterStatus, lim
     view.healthy = Some(!view.health_issues.iter().any(|issue| issue.serious));
     app.since.set_start_times(&mut view.health_issues, now());
     view.health_issues.extend(super::restore::warnings(app));
+    let services = app.config.data_services.iter();
+    view.health_issues
+        .extend(services.flat_map(|services| services.test_runs.health_issues()));
     super::settings::add_health_issues(app, &mut view);
     view.worries.clone_from(&view.health_issues);
     view
@@ -422,7 +425,7 @@ fn check_stop(
     Err(HttpProblem::new(ProblemKind::ClusterConflict, detail).with("nodes", Vec::from_iter(impaired)))
 }
 
-async fn known_node(context: &HttpRequestContext, text: &str) -> Result<NodeId, HttpProblem> {
+pub(super) async fn known_node(context: &HttpRequestContext, text: &str) -> Result<NodeId, HttpProblem> {
     find_node(&status(context).await?, text)
 }
 

@@ -125,6 +125,7 @@ pub struct DataServices {
     pub archive: Archive,
     pub sql: SqlService,
     pub erasures: ErasureService,
+    pub test_runs: node_test_runs::TestRunService,
     pub stamps: Arc<node_regions::StampService>,
     pub link: node_link::LinkServer,
     pub edges: crate::EdgeServices,

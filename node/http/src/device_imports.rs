@@ -29,7 +29,7 @@ use super::{large_body, twin};
 /// Per request.
 const CONCURRENT_DEVICES: usize = 256;
 /// Exceeds the devices in the concurrent requests of `holdfast device import`.
-const QUOTA_MARGIN: u64 = 8 * IMPORT_DEVICES_MAX as u64;
+pub(super) const QUOTA_MARGIN: u64 = 8 * IMPORT_DEVICES_MAX as u64;
 
 #[utoipa::path(post, path = "/api/v1/device-imports", tag = "devices", operation_id = "importDevices",
     request_body(content = DeviceImportBody, description = "At most 2 MiB. Credentials also require the permission `credentials:manage`; tags and desired properties require `twins:write`"),
@@ -276,7 +276,7 @@ fn credentials(
     Ok(Some(Box::new(credentials)))
 }
 
-fn device_id(field: &str, text: &str) -> Result<DeviceId, HttpProblem> {
+pub(super) fn device_id(field: &str, text: &str) -> Result<DeviceId, HttpProblem> {
     DeviceId::parse(text).map_err(|error| HttpProblem::new(ProblemKind::BadDeviceId, format!("{field}: {error}")))
 }
 

@@ -84,7 +84,8 @@ pub async fn put(
             RouteStartPosition::Oldest => RouteStartOffset::Oldest,
         },
     };
-    let stored = lifecycle::put(&writer(&context)?, &context.app.live.destinations(), &name, &requested).await?;
+    let writer = crate::test_runs::writer(&context, DefinitionKind::Route, &name).await?;
+    let stored = lifecycle::put(&writer, &context.app.live.destinations(), &name, &requested).await?;
     show(&context, &stored).await
 }
 

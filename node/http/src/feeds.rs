@@ -334,7 +334,7 @@ async fn require_inactive(context: &HttpRequestContext, key: &FeedGroupKey) -> R
     checked.map_err(|refused| HttpProblem::new(ProblemKind::ClusterConflict, refused.0))
 }
 
-fn key(context: &HttpRequestContext, name: String) -> Result<FeedGroupKey, HttpProblem> {
+pub(super) fn key(context: &HttpRequestContext, name: String) -> Result<FeedGroupKey, HttpProblem> {
     if !(1..=GROUP_NAME_BYTES_MAX).contains(&name.len()) {
         let detail = format!("a group name must have 1 to {GROUP_NAME_BYTES_MAX} bytes");
         return Err(HttpProblem::new(ProblemKind::BadParameter, detail));

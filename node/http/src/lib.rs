@@ -103,6 +103,7 @@ mod stale_catalog;
 mod stamps;
 mod telemetry;
 mod tenants;
+mod test_runs;
 mod time_range;
 mod tokens;
 mod twin;

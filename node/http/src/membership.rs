@@ -141,6 +141,14 @@ pub(super) async fn admin<R: AdminRequest>(
     context: &HttpRequestContext,
     request: R,
 ) -> Result<R::Response, HttpProblem> {
+    admin_as(context, context.actor(), request).await
+}
+
+pub(super) async fn admin_as<R: AdminRequest>(
+    context: &HttpRequestContext,
+    by: actors::audit::AuditOrigin,
+    request: R,
+) -> Result<R::Response, HttpProblem> {
     let admin_request = request.into();
     let not_found_kind = match admin_request {
         AnyAdminRequest::Remove(_) | AnyAdminRequest::Replace(_) => ProblemKind::NodeNotFound,
@@ -154,10 +162,7 @@ pub(super) async fn admin<R: AdminRequest>(
         AnyAdminRequest::ChangeImage(_) => ProblemKind::ArtifactNotFound,
         _ => ProblemKind::TokenNotFound,
     };
-    let call = context
-        .app
-        .backend
-        .admin(Some(context.actor()), admin_request, context.remaining());
+    let call = context.app.backend.admin(Some(by), admin_request, context.remaining());
     let response = context.finish(call, AccessKind::Write).await?;
     let response = response.map_err(|denied| problem(denied, not_found_kind))?;
     response.try_into().map_err(|other| unexpected_response(&other))

@@ -106,6 +106,7 @@ kinds! {
     EdgeGone = 410 "edge-gone" "The cluster does not know this edge";
     StampNotFound = 404 "stamp-not-found" "The stamp is not linked";
     RunNotFound = 404 "run-not-found" "The node has no such drill run";
+    TestRunNotFound = 404 "test-run-not-found" "The cluster has no such test run";
     ShardNotFound = 404 "shard-not-found" "The cluster has no such shard";
     NotConnected = 404 "not-connected" "The device is not connected";
     NotSubscribed = 404 "not-subscribed" "The device is not subscribed to method calls";

@@ -21,7 +21,7 @@ use super::{
     device_imports, devices, dps, drills, edges, enrollments, erasures, est, events, fault_leases, feed_routes, feeds,
     iceberg, individual_enrollments, ingest, jobs, membership, messages, methods, metrics_history, models, node,
     node_control, oidc, policies, probes, query, rejections, restore, retention, rewrap, rules, security, series,
-    session, settings, slos, sql, stamps, telemetry, tenants, tokens, twin, uploads, usage,
+    session, settings, slos, sql, stamps, telemetry, tenants, test_runs, tokens, twin, uploads, usage,
 };
 
 macro_rules! resources {
@@ -293,6 +293,19 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/chaos/load-tests" { post Token(ChaosWrite) => drills::start_load_test }
     "/v1/chaos/runs/{id}/report" { get Token(ClusterRead) => drills::report }
     "/v1/chaos/runs/{id}/stop" { post Token(ChaosWrite) => drills::stop }
+    "/v1/test-runs" { get AnyToken => test_runs::list }
+    "/v1/test-runs/{id}" { get AnyToken => test_runs::get, put AnyToken => test_runs::start }
+    "/v1/test-runs/{id}/renew" { post AnyToken => test_runs::renew }
+    "/v1/test-runs/{id}/end" { post AnyToken => test_runs::end }
+    "/v1/test-runs/{id}/devices" { post Token(DevicesWrite) => test_runs::create_devices }
+    "/v1/test-runs/{id}/groups/{name}" {
+        put Token(Operation::DeleteGroup.permission()) => test_runs::reserve_group,
+        delete Token(Operation::DeleteGroup.permission()) => test_runs::release_group
+    }
+    "/v1/test-runs/{id}/drains/{node}" {
+        put Token(ClusterWrite) => test_runs::drain,
+        delete Token(ClusterWrite) => test_runs::undrain
+    }
     "/v1/node" { get Token(NodeRead) => node::get }
     "/v1/node/config" { get Token(NodeRead) => node::config }
     "/v1/node/reload" { post Token(NodeWrite) => node::reload }

@@ -112,7 +112,8 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     let (draft, rule) = DefinitionDraft::<Option<Rule>>::parse(&name, rule_json(&body)?)?;
     let warnings = check(&context, rule.as_ref())?;
-    let stored = writer(&context)?.put(draft).await?;
+    let writer = crate::test_runs::writer(&context, cluster::catalog::DefinitionKind::Rule, &name).await?;
+    let stored = writer.put(draft).await?;
     Ok(tagged(&stored).json(RuleView {
         warnings: (!warnings.is_empty()).then_some(warnings),
         ..rule_view(&stored)

@@ -1,4 +1,5 @@
-//! Starts the archive, the SQL service with its PostgreSQL listeners, the erasure service and the links to stamps and edges.
+//! Starts the archive, the SQL service with its PostgreSQL listeners, the erasure and test run services, and the links
+//! to stamps and edges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use node_config::NodeConfig;
 use node_erasure::ErasureService;
 use node_http::DataServices;
 use node_sql::{PostgresSettings, SqlService, SqlSettings};
+use node_test_runs::TestRunService;
 
 use super::ServeError;
 
@@ -73,11 +75,13 @@ pub fn start(
     let (stamps, link) = super::stamps::start(control, cluster, thread);
     let uploads = node_uploads::UploadStore::new(config, cluster.definitions());
     let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, uploads, stamps.clone());
+    let test_runs = TestRunService::start(cluster.clone(), archive.clone(), stamps.clone());
     Ok(Some(DataServices {
         cluster: cluster.clone(),
         archive,
         sql,
         erasures,
+        test_runs,
         stamps,
         link,
         edges,
@@ -90,6 +94,7 @@ pub fn stop(services: &DataServices) {
     services.edges.server.stop();
     services.sql.stop();
     services.erasures.stop();
+    services.test_runs.stop();
     services.archive.stop();
 }
 

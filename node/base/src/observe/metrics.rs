@@ -187,6 +187,14 @@ metrics_table! {
         "Archive bytes read by SQL queries.";
     POSTGRES_CONNECTIONS Gauge "holdfast_postgres_connections" [] "connections"
         "Open PostgreSQL protocol connections.";
+    TEST_RUNS Gauge "holdfast_test_runs" ["state"] "runs"
+        "Test runs by state: running, cleaning or kept; reported by the catalog leader.";
+    TEST_RUNS_EXPIRED Counter "holdfast_test_runs_expired_total" [] "runs"
+        "Test runs that ended because their controller did not renew the lease.";
+    TEST_CLEANUP_OLDEST Gauge "holdfast_test_cleanup_oldest_seconds" [] "seconds"
+        "Age of the oldest unfinished cleanup of a test run; reported by the catalog leader.";
+    TEST_CLEANUP_FAILURES Counter "holdfast_test_cleanup_failures_total" [] "failures"
+        "Failed attempts at the cleanup of a test run.";
     ERASURES_PENDING Gauge "holdfast_erasures_pending" [] "erasures"
         "Unfinished erasures; reported by the catalog leader.";
     ERASURE_OLDEST_PENDING Gauge "holdfast_erasure_oldest_pending_seconds" [] "seconds"
@@ -687,6 +695,7 @@ mod tests {
                         names::REPLICATION_LAG,
                         names::EDGE_OLDEST_UNSENT,
                         names::ERASURE_OLDEST_PENDING,
+                        names::TEST_CLEANUP_OLDEST,
                         names::LOG_UNSYNCED_AGE,
                         names::PEER_ROUND_TRIP
                     ]

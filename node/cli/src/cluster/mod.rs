@@ -22,6 +22,7 @@ mod scrub;
 mod status;
 mod status_args;
 mod stop;
+mod test_runs;
 mod token;
 mod up;
 mod upgrade;

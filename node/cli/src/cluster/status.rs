@@ -19,16 +19,18 @@ pub async fn status(args: &StatusArgs, output: OutputMode) -> Result<(), CliErro
     let survey = ClusterSurvey::collect(&args.target).await?;
     let shards = survey.shard_rows();
     let nodes = survey.node_rows(&shards);
-    let (dependencies, backup, restore, destinations) = tokio::join!(
+    let (dependencies, backup, restore, destinations, test_runs) = tokio::join!(
         super::dependencies::health_issues(&args.target, &nodes),
         backup::fetch_status(&args.target),
         super::restore::warnings(&args.target),
-        crate::destination::warnings(&args.target)
+        crate::destination::warnings(&args.target),
+        super::test_runs::warnings(&args.target)
     );
     let mut issues = survey.health_issues(&nodes, &shards);
     issues.extend(restore);
     issues.extend(survey.settings_issues());
     issues.extend(destinations);
+    issues.extend(test_runs);
     issues.extend(backup.iter().flat_map(backup::health_issues));
     issues.extend(dependencies);
     match output {

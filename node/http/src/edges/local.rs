@@ -10,7 +10,8 @@ use crate::context::{HttpAppState, HttpRequestContext};
 use crate::problem::{HttpProblem, ProblemKind};
 
 /// Routes that change what upstream owns, or that need more than one node or tenant. Device actors reject the others.
-const UPSTREAM_ROUTES: [&str; 24] = [
+const UPSTREAM_ROUTES: [&str; 25] = [
+    "/api/v1/test-runs/{id}",
     "/api/v1/models/{id}",
     "/api/v1/models/{id}/assign",
     "/api/v1/decoders/{name}",

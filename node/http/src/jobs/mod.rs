@@ -113,7 +113,12 @@ async fn check_models(context: &HttpRequestContext, job: &CreateJob) -> Result<(
 /// Creates the job and returns its initial state.
 pub(super) async fn create_job(context: &HttpRequestContext, job: CreateJob) -> Result<JobView, HttpProblem> {
     check_models(context, &job).await?;
-    let JobCreated(id) = admin(context, Box::new(job)).await?;
+    // A configuration outlives its job, so a test run cannot own it.
+    let by = match job.configuration {
+        Some(_) => context.actor(),
+        None => crate::test_runs::author(context, node_test_runs::TestResource::RuleOrJob).await?,
+    };
+    let JobCreated(id) = crate::membership::admin_as(context, by, Box::new(job)).await?;
     job_view(context, id).await
 }
 

@@ -97,7 +97,8 @@ async fn routes_enforce_role_permissions() {
         let (id, token) = edge.token(role.name(), &[]).await;
         for (method, path, needs) in API {
             let AuthRequirement::Token(permission) = needs else {
-                panic!("{method} {path} does not require a token");
+                assert_eq!(*needs, AuthRequirement::AnyToken, "{method} {path} needs no token");
+                continue;
             };
             let path = path
                 .replace("{id}", "1")
@@ -243,7 +244,7 @@ fn every_permission_is_needed_somewhere() {
         .chain(crate::router::OPEN)
         .filter_map(|(_, _, needs)| match needs {
             AuthRequirement::Token(permission) | AuthRequirement::TokenIfRemote(permission) => Some(*permission),
-            AuthRequirement::Nothing | AuthRequirement::AnyTokenIfRemote => None,
+            AuthRequirement::Nothing | AuthRequirement::AnyTokenIfRemote | AuthRequirement::AnyToken => None,
         })
         .collect();
     let all = Permissions::of(Permission::ALL);

@@ -1,0 +1,110 @@
+//! Counts lease time while this node leads the catalog, and ends the runs and drains whose leases have expired.
+
+use std::time::Duration;
+
+use actors::id::NodeId;
+use cluster::catalog::test_runs::{record_key, TestRunEffect};
+use cluster::test_leases::{LeaseCondition, TestLeases};
+use cluster::Cluster;
+use node_api::test_runs::{TestRunState, DRAIN_LEASE_SECS};
+use node_base::observe::metrics::names::TEST_RUNS_EXPIRED;
+use tokio::time::Instant;
+
+use crate::error::Result;
+use crate::record::TestRunRecord;
+use crate::store::RecordWatch;
+use crate::TestRunService;
+
+const TICK: Duration = Duration::from_millis(500);
+/// The timeout of the quorum check. A tick counts for at most this long, because the process may have been suspended.
+const STEP_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) async fn run(service: TestRunService) {
+    let cluster = &service.cluster;
+    let mut watch = RecordWatch::new(cluster.definitions());
+    // The term and the time of the last successful quorum check.
+    let mut confirmed: Option<(u64, Instant)> = None;
+    let is_running = |record: &TestRunRecord| record.state == TestRunState::Running;
+    loop {
+        if let Some((leases, term)) = cluster.led_test_leases() {
+            let has_leases = watch.records.values().any(is_running);
+            let has_quorum = has_leases && cluster.confirms_catalog_leadership(STEP_MAX).await;
+            let previous = std::mem::replace(&mut confirmed, has_quorum.then(|| (term, Instant::now())));
+            let interval = match previous.filter(|(before, _)| has_quorum && *before == term) {
+                Some((_, at)) => (at.elapsed().min(STEP_MAX), observe(cluster)),
+                None => (Duration::ZERO, LeaseCondition::Interrupted),
+            };
+            let running = watch.records.iter().filter(|(_, record)| is_running(record));
+            let running = running.map(|(id, _)| id.as_str()).collect();
+            // A run may have started during the quorum check.
+            let current = cluster.definitions().borrow().clone();
+            leases.advance(&running, |id| current.get(&record_key(id)).is_some(), interval);
+            if let Err(error) = service.expire(&watch, &leases).await {
+                tracing::warn!(%error, "failed to expire the lease of a test run; retrying");
+            }
+        }
+        watch.wait(watch.records.values().any(is_running).then_some(TICK)).await;
+    }
+}
+
+fn observe(cluster: &Cluster) -> LeaseCondition {
+    let catalog = cluster.catalog();
+    let is_online = |node: &NodeId| cluster.is_node_online(*node);
+    let has_quorum = |shard| {
+        let voters = catalog.placement(shard).map_or(&[][..], |it| &it.voters[..]);
+        let online = voters.iter().filter(|node| is_online(node)).count();
+        2 * online > voters.len() && cluster.leader(shard).as_ref().is_some_and(is_online)
+    };
+    let is_paused = cluster.definitions().borrow().restore().is_paused();
+    if is_paused || !cluster.shard_map().shards().all(has_quorum) {
+        LeaseCondition::Suspended
+    } else if catalog.present().all(|(node, _)| is_online(&node)) {
+        LeaseCondition::Healthy
+    } else {
+        LeaseCondition::NodeUnreachable
+    }
+}
+
+impl TestRunService {
+    async fn expire(&self, watch: &RecordWatch, leases: &TestLeases) -> Result<()> {
+        for (node, id) in watch.definitions.test_drains() {
+            let is_lapsed = || leases.timer(id).idle.as_secs() >= u64::from(DRAIN_LEASE_SECS);
+            let has_ended = |record: &TestRunRecord| record.state != TestRunState::Running;
+            // The cleanup also ends drains, but it may have to wait for those of other runs.
+            if is_lapsed() || watch.records.get(id).is_some_and(has_ended) {
+                tracing::info!(
+                    run = id,
+                    node,
+                    "ending the drain of a test run that has ended or is not renewed"
+                );
+                let undrain = |record: &mut TestRunRecord| {
+                    (is_lapsed() || has_ended(record)).then_some(TestRunEffect::Undrain(node))
+                };
+                self.advance(id, Some("drain expired"), &undrain).await?;
+            }
+        }
+        for (id, record) in &watch.records {
+            let is_due = |record: &TestRunRecord| {
+                record.state == TestRunState::Running
+                    && leases.timer(id).charged.as_secs() >= u64::from(record.lease_secs)
+            };
+            let expire = |record: &mut TestRunRecord| {
+                if is_due(record) {
+                    record.end(None, self.cluster.clock().now());
+                    record.expired = true;
+                }
+                None
+            };
+            if is_due(record) && self.advance(id, Some("lease expired"), &expire).await?.expired {
+                tracing::warn!(
+                    run = id,
+                    name = record.name,
+                    host = record.host,
+                    "the lease of a test run has expired"
+                );
+                metrics::counter!(TEST_RUNS_EXPIRED).increment(1);
+            }
+        }
+        Ok(())
+    }
+}
