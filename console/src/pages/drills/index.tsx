@@ -12,6 +12,7 @@ import { Faults } from './faults';
 import { NewLoadTest } from './load-test';
 import { ReportFileViewer } from './report';
 import { commandOf, isRunning, RUNS, State, TARGETS } from './run';
+import { TestRuns } from './test-runs';
 
 const LENGTHS = [
   ['brief', 'short: 12 s of faults'],
@@ -54,6 +55,7 @@ export function Drills() {
           />
         </Panel>
       )}
+      <TestRuns />
       {drills?.allowed && <Faults />}
       <ReportFileViewer />
     </View>
@@ -77,7 +79,7 @@ function Start({ drills: { items, this_cluster }, other }: { drills: DrillCatalo
   };
   const confirmText =
     runSpec.on === 'this'
-      ? `${drill.name} injects faults into this cluster, possibly including the node that serves this page, and then removes them. Your devices will be affected. The simulated devices remain registered afterwards.`
+      ? `${drill.name} injects faults into this cluster, possibly including the node that serves this page, and then removes them. Your devices will be affected. The cluster deletes the simulated devices afterwards.`
       : `${drill.name} starts a temporary cluster on this node's host, injects faults into it and then deletes it. It competes with this cluster only for CPU and memory.`;
   return (
     <Panel title="Start a drill">
