@@ -107,6 +107,7 @@ mod stamps;
 mod state_operations;
 mod stored_data;
 mod sustained_ingest;
+mod test_runs;
 mod tidy;
 mod uploads;
 mod witness_broker;
