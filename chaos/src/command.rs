@@ -129,7 +129,12 @@ impl UserCommand {
             return Ok(output);
         }
         let last_line = output.trim().lines().last();
-        let detail = last_line.map_or(String::new(), |line| format!(": {}", excerpt(&redact_tokens(line))));
+        let detail = last_line.map_or(String::new(), |line| {
+            format!(
+                ": {}",
+                excerpt(&redact_tokens(&simulator::scenario::secrets::scrub(line)))
+            )
+        });
         Err(UserCommandError::Failed(format!("failed ({status}){detail}")))
     }
 

@@ -70,6 +70,9 @@ pub struct TargetNode {
     pub http: String,
     /// `host:port`.
     pub mqtt: String,
+    /// `host:port` of MQTT over WebSocket, if the node has that listener.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ws: Option<String>,
     pub zone: String,
 }
 
@@ -258,6 +261,7 @@ impl From<&NodeEntry> for TargetNode {
             id: entry.id,
             http: entry.http.to_string(),
             mqtt: entry.mqtt.to_string(),
+            ws: Some(entry.ws.to_string()),
             zone: entry.zone.clone(),
         }
     }

@@ -22,6 +22,7 @@ fn address(node: u64) -> Ipv4Addr {
 
 fn site() -> TargetCluster {
     let node = |id| TargetNode {
+        ws: None,
         id,
         http: format!("{}:80", address(id)),
         mqtt: format!("{}:{PORT}", address(id)),

@@ -92,7 +92,7 @@ fn phases(drill: &Drill, errors: &mut DrillProblems) {
         "phases.faults",
         drill.phases.faults,
         second,
-        HumanDuration::secs(86_400),
+        super::FAULT_PHASE_MAX,
         errors,
     );
     check_range("phases.settle", drill.phases.settle, second, hour, errors);
@@ -139,7 +139,7 @@ fn faults(drill: &Drill, errors: &mut DrillProblems) {
                 errors,
             );
         }
-        let last = fault.at.0 + fault.spread.0 + fault.every.0.saturating_mul(fault.repeat.saturating_sub(1));
+        let last = fault.last_start();
         if last >= drill.phases.faults.0 {
             let (last, phase) = (HumanDuration(last), drill.phases.faults);
             errors.push((
@@ -155,13 +155,10 @@ fn faults(drill: &Drill, errors: &mut DrillProblems) {
 
 /// Rejects faults that target an undefined fleet, because they would have no effect.
 fn fleets(drill: &Drill, errors: &mut DrillProblems) {
-    let fleets = match drill.workload.get("fleet") {
-        Some(toml::Value::Array(fleets)) => fleets.as_slice(),
-        Some(one) => std::slice::from_ref(one),
-        None => &[],
+    let Ok(workload) = scenario::workload(drill) else {
+        return;
     };
-    let names = fleets.iter().filter_map(|fleet| fleet.get("name")?.as_str());
-    let names: Vec<&str> = names.collect();
+    let names: Vec<&str> = workload.fleet.iter().map(|fleet| fleet.name.as_str()).collect();
     let mut check_target = |key: String, on: &str| {
         if let Some(name) = on.strip_prefix("fleet:").filter(|name| !names.contains(name)) {
             let known = names.join(", ");

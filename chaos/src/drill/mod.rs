@@ -12,6 +12,7 @@ mod redundancy;
 mod scenario;
 mod targeting;
 mod view;
+mod warnings;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use simulator::scenario::locate::{line_of, TomlLocator};
-use simulator::scenario::{shape, text, FileValidationError};
+use simulator::scenario::{document, secrets, shape, text, FileValidationError, HumanDuration};
 
 pub(crate) use check::check_range;
 pub use disruption::{Disruption, Loss};
@@ -27,12 +28,14 @@ pub use feasibility::SkipPredictor;
 pub use model::Drill;
 pub use plan::{plan, single, PlannedFault};
 pub use predict::{predict, FaultImpact};
-pub use scenario::{scenario, temporary_device_count, LoadTarget};
+pub use scenario::{scenario, temporary_device_count, workload, LoadTarget};
 pub use targeting::{candidate_steps, resolve_targets, selected_nodes, TargetedFault};
 pub use view::{ObservedCluster, ObservedNode, ObservedShard, ShardName};
 
 /// Maximum size of a drill file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The longest fault phase that a file can ask for.
+const FAULT_PHASE_MAX: HumanDuration = HumanDuration::secs(86_400);
 /// Length of the fault phase in a brief run.
 const BRIEF_FAULT_PHASE: Duration = Duration::from_secs(12);
 
@@ -46,16 +49,29 @@ pub struct LoadedDrill {
 }
 
 impl LoadedDrill {
-    /// Removes the webhook consumers of a built-in drill, which have no destination on a remote cluster. Returns
-    /// whether there were any.
-    pub fn remove_builtin_webhooks(&mut self) -> bool {
+    /// Adapts the drill to a cluster that it did not start. `is_remote` means that only its address is known.
+    pub fn use_existing_cluster(&mut self, is_remote: bool) {
         let is_builtin = builtin::source(&self.drill.name) == Some(&self.text);
-        let (true, Some(toml::Value::Array(consumers))) = (is_builtin, self.drill.workload.get_mut("consumer")) else {
-            return false;
+        if !is_builtin && self.drill.cluster != Default::default() {
+            let text = "[cluster] has no effect: it describes only a temporary cluster";
+            self.drill.warnings.push(text.into());
+        }
+        if is_remote && self.drill.checks.written_mb_max.is_some() {
+            let text = "checks.written_mb_max has no effect: only local nodes are measured";
+            self.drill.warnings.push(text.into());
+        }
+        // A webhook consumer has no destination on a remote cluster.
+        let (true, Some(toml::Value::Array(consumers))) =
+            (is_builtin && is_remote, self.drill.workload.get_mut("consumer"))
+        else {
+            return;
         };
         let count = consumers.len();
         consumers.retain(|consumer| consumer["protocol"].as_str() != Some("webhook"));
-        consumers.len() < count
+        if consumers.len() < count {
+            let text = "the webhook consumer is omitted: copy the drill and set its `destination` and `listen`";
+            self.drill.warnings.push(text.into());
+        }
     }
 }
 
@@ -127,8 +143,9 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
         problems,
     };
     let locator = TomlLocator::new(&text);
-    let schema_problems = toml::from_str(&text).map(|document| shape::problems(&document, &SCHEMA));
-    if let Some(found) = schema_problems.ok().filter(|found| !found.is_empty()) {
+    let file = toml::from_str::<toml::Table>(&text).ok();
+    let schema_problems = file.as_ref().map(|file| shape::problems(file, &SCHEMA));
+    if let Some(found) = schema_problems.filter(|found| !found.is_empty()) {
         return Err(invalid(locator.problems(found)));
     }
     let mut drill: Drill = toml::from_str(&text).map_err(|error| {
@@ -146,9 +163,23 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
     drill.dir = std::env::current_dir()
         .unwrap_or_default()
         .join(parent.unwrap_or(Path::new("")));
-    let found = check::problems(&drill);
+    let file = file.unwrap_or_default();
+    let has_fault_phase = file.get("phases").is_some_and(|phases| phases.get("faults").is_some());
+    if !has_fault_phase {
+        drill.phases.faults = drill.required_fault_phase().min(FAULT_PHASE_MAX);
+    }
+    let mut found = check::problems(&drill);
+    let implausible = locator.implausible_numbers().into_iter();
+    found.extend(implausible.filter(|(key, _)| key.starts_with("workload.")));
     if !found.is_empty() {
         return Err(invalid(locator.problems(found)));
+    }
+    drill.warnings = warnings::of_file(&drill, &file);
+    let (given, required) = (drill.phases.faults, drill.required_fault_phase());
+    if required > given {
+        drill.phases.faults = required;
+        let text = format!("phases.faults is extended from {given} to {required}, so that no fault is cut short");
+        drill.warnings.push(text);
     }
     Ok(LoadedDrill {
         path: path.to_owned(),
@@ -160,6 +191,19 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
 static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(|| schemars::schema_for!(Drill).to_value());
 
 impl Drill {
+    /// The length of the fault phase, extended until the last scheduled fault has ended.
+    fn required_fault_phase(&self) -> HumanDuration {
+        let ends = self.fault.iter().map(|fault| fault.last_start() + fault.length.0);
+        HumanDuration(ends.fold(self.phases.faults.0, Duration::max))
+    }
+
+    /// The drill as TOML without its secrets, for the results.
+    pub fn to_public_toml(&self) -> String {
+        let mut public = serde_json::to_value(self).unwrap_or_else(|_| serde_json::json!({}));
+        secrets::scrub_value(&mut public);
+        document::to_toml(public)
+    }
+
     /// Shortens the drill by scaling down its phases and fault times proportionally.
     pub fn shorten(&mut self) {
         self.shorten_to(BRIEF_FAULT_PHASE);
@@ -168,9 +212,7 @@ impl Drill {
     /// Like [`Drill::shorten`], for a fault phase of at most `length`.
     pub fn shorten_to(&mut self, length: Duration) {
         let scale = (length.as_secs_f64() / self.phases.faults.as_secs_f64()).min(1.0);
-        let shrink = |span: &mut simulator::scenario::HumanDuration| {
-            span.0 = span.0.mul_f64(scale).max(Duration::from_millis(500))
-        };
+        let shrink = |span: &mut HumanDuration| span.0 = span.0.mul_f64(scale).max(Duration::from_millis(500));
         shrink(&mut self.phases.faults);
         self.phases.steady.0 = self.phases.steady.0.min(Duration::from_secs(4));
         for fault in &mut self.fault {
@@ -183,6 +225,7 @@ impl Drill {
             shrink(&mut nemesis.mean_between);
             shrink(&mut nemesis.mean_length);
         }
+        self.phases.faults = self.required_fault_phase();
     }
 }
 

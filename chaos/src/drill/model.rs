@@ -57,6 +57,9 @@ pub struct Drill {
     /// The absolute directory of the drill file, in which commands run and relative paths start.
     #[serde(skip)]
     pub dir: std::path::PathBuf,
+    /// Keys and options that were changed, or found to have no effect, while the drill was loaded.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
 
 /// The cluster that `chaos run` starts if no existing cluster is given.
@@ -111,7 +114,7 @@ pub struct DrillPhases {
     pub ramp: HumanDuration,
     /// Time to verify the steady-state hypothesis before any fault is injected. 1s..=1h.
     pub steady: HumanDuration,
-    /// Duration of the fault phase. 1s..=24h.
+    /// Minimum duration of the fault phase, which lasts until the last scheduled fault has ended. 1s..=24h.
     pub faults: HumanDuration,
     /// Time within which the cluster must fully recover after the last fault is healed. 1s..=1h.
     pub settle: HumanDuration,
@@ -156,6 +159,13 @@ pub struct ScheduledFault {
     #[serde(default)]
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
     pub with: toml::Table,
+}
+
+impl ScheduledFault {
+    /// The latest time at which the last occurrence starts, relative to the start of the fault phase.
+    pub(super) fn last_start(&self) -> std::time::Duration {
+        self.at.0 + self.spread.0 + self.every.0.saturating_mul(self.repeat.saturating_sub(1))
+    }
 }
 
 /// Randomly chosen faults, derived from the seed.

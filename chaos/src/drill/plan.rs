@@ -34,6 +34,13 @@ pub struct PlannedFault {
 }
 
 impl PlannedFault {
+    /// The parameters without the secrets in commands, for results and logs.
+    pub fn public_parameters(&self) -> serde_json::Value {
+        let mut parameters = serde_json::to_value(&self.with).unwrap_or_default();
+        simulator::scenario::secrets::scrub_value(&mut parameters);
+        parameters
+    }
+
     /// Whether the fault takes a node out of service for a time that depends on the amount of data.
     pub fn is_maintenance(&self) -> bool {
         matches!(self.kind, "operator.upgrade" | "operator.replace")
@@ -98,6 +105,7 @@ fn draw(nemesis: &Nemesis, phase: Duration, seed: u64, schedule: &mut Vec<Planne
             .mean_length
             .0
             .mul_f64(rng.exponential().clamp(0.2, 3.0))
+            .min(phase - at)
             .max(Duration::from_secs(1));
         ends.retain(|end| *end > at);
         if ends.len() >= nemesis.at_once as usize {

@@ -1,11 +1,14 @@
 //! Translates a drill into a simulator scenario: its workload plus the drill's phases. Reconnect storms become phases;
 //! other load faults become additional fleets.
 
-use std::path::Path;
 use std::time::Duration;
 
-use simulator::scenario::{self, HumanDuration, ScenarioLoadError};
-use toml::{Table, Value};
+use simulator::scenario::check::KeyedError;
+use simulator::scenario::{
+    self, document, shape, DeviceProtocol, HumanDuration, IgnoredKey, LoadPhase, LoadPhaseKind, LoadScenario,
+    LoadedScenario, ScenarioFleet, ScenarioLoadError, ScenarioTls,
+};
+use toml::Value;
 
 use super::model::Drill;
 use super::plan::PlannedFault;
@@ -14,6 +17,7 @@ use super::plan::PlannedFault;
 #[derive(Clone, Debug, Default)]
 pub struct LoadTarget {
     pub mqtt: Vec<String>,
+    pub ws: Vec<String>,
     pub http: Vec<String>,
     /// The node ID of each `http` endpoint.
     pub node_ids: Vec<u64>,
@@ -30,9 +34,27 @@ pub struct LoadTarget {
 /// Extra load time while faults heal, because replacing a node can be slow.
 const RECOVERY_ALLOWANCE: Duration = Duration::from_secs(300);
 
+/// The keys of `[workload.target]` that do not say where the cluster is.
+const TARGET_KEYS: [&str; 3] = ["tenant", "temporary_tenant", "topic"];
+
+/// The drill's workload, without a target and phases.
+///
+/// # Errors
+/// Fails only for a drill that has not been validated. The keys are relative to the workload.
+pub fn workload(drill: &Drill) -> Result<LoadScenario, Vec<KeyedError>> {
+    let mut table = drill.workload.clone();
+    table.insert("name".into(), drill.name.clone().into());
+    let found = shape::problems(&table, &scenario::SCHEMA);
+    if !found.is_empty() {
+        return Err(found);
+    }
+    let unreadable = |error: toml::de::Error| vec![(String::new(), error.message().to_owned())];
+    table.try_into().map_err(unreadable)
+}
+
 /// Validates the workload. Reported keys are relative to the drill file.
-pub fn problems(drill: &Drill) -> Vec<(String, String)> {
-    for key in ["name", "seed", "target", "phase", "compression"] {
+pub fn problems(drill: &Drill) -> Vec<KeyedError> {
+    for key in ["name", "seed", "phase", "compression"] {
         if drill.workload.contains_key(key) {
             return vec![(
                 format!("workload.{key}"),
@@ -40,149 +62,221 @@ pub fn problems(drill: &Drill) -> Vec<(String, String)> {
             )];
         }
     }
-    let thresholds = drill.workload.get("thresholds");
-    if thresholds.is_some_and(|thresholds| thresholds.get("abort_on").is_some()) {
+    let target = drill.workload.get("target").and_then(Value::as_table);
+    if target.is_some_and(|target| target.keys().any(|key| !TARGET_KEYS.contains(&key.as_str()))) {
+        let allowed = TARGET_KEYS.join(", ");
+        let reason = format!("may contain only {allowed}: the drill sets the other keys itself");
+        return vec![("workload.target".into(), reason)];
+    }
+    if is_set(drill, "thresholds", "abort_on") {
         return vec![(
             "workload.thresholds.abort_on".into(),
             "not allowed in a drill; use [abort]".into(),
         )];
     }
-    let websockets = websocket_problems(drill);
-    if !websockets.is_empty() {
-        return websockets;
-    }
+    let found = preview(drill).err().unwrap_or_default().into_iter();
+    let in_drill = |key: String| format!("workload.{key}").trim_end_matches('.').to_owned();
+    found.map(|(key, reason)| (in_drill(key), reason)).collect()
+}
+
+/// The scenario for a cluster that is not known yet.
+pub(super) fn preview(drill: &Drill) -> Result<LoadedScenario, Vec<KeyedError>> {
     let load_target = LoadTarget {
-        mqtt: vec!["127.0.0.1:1".into()],
-        http: vec!["127.0.0.1:1".into()],
-        node_ids: Vec::new(),
-        ca: None,
-        token_env: "TOKEN".into(),
         prefix: "x".into(),
-        dir: None,
+        token_env: "TOKEN".into(),
+        ..Default::default()
     };
-    let plan = super::plan::plan(drill, drill.seed);
-    match scenario::parse(Path::new("workload"), scenario(drill, drill.seed, &plan, &load_target)) {
-        Ok(_) => Vec::new(),
-        Err(ScenarioLoadError::Invalid { problems, .. }) => {
-            let renamed = problems
-                .into_iter()
-                .map(|problem| (format!("workload.{}", problem.key), problem.reason));
-            renamed.collect()
-        }
-        Err(error) => vec![("workload".into(), error.to_string())],
-    }
+    scenario(drill, drill.seed, &super::plan::plan(drill, drill.seed), &load_target)
 }
 
-/// Rejects fleets that use MQTT over WebSocket, because the cluster API does not expose WebSocket addresses.
-fn websocket_problems(drill: &Drill) -> Vec<(String, String)> {
-    let fleets = drill.workload.get("fleet").and_then(Value::as_array);
-    let mut found = Vec::new();
-    for (at, fleet) in fleets.into_iter().flatten().enumerate() {
-        let protocols = fleet.get("protocols").and_then(Value::as_table);
-        for name in protocols.into_iter().flat_map(Table::keys) {
-            if name.ends_with("-ws") {
-                let key = format!("workload.fleet[{at}].protocols.{name}");
-                let reason = "drills support only MQTT over TCP and HTTP; use mqtt5, mqtt311 or http";
-                found.push((key, reason.to_owned()));
-            }
-        }
-    }
-    found
-}
-
-/// Renders the scenario as TOML.
-pub fn scenario(drill: &Drill, seed: u64, plan: &[PlannedFault], load_target: &LoadTarget) -> String {
-    let mut document = drill.workload.clone();
-    document.insert("name".into(), drill.name.clone().into());
-    document.insert("description".into(), drill.title.clone().into());
-    document.insert(
-        "seed".into(),
-        Value::Integer(i64::try_from(seed & (i64::MAX as u64)).unwrap_or(1)),
-    );
-    let list = |list: &[String]| Value::Array(list.iter().cloned().map(Value::String).collect());
-    let mut target = Table::new();
-    if let Some(dir) = load_target.dir.as_ref().filter(|_| document.contains_key("consumer")) {
-        target.insert("cluster".into(), dir.display().to_string().into());
-    }
-    target.insert("mqtt".into(), list(&load_target.mqtt));
-    target.insert("http".into(), list(&load_target.http));
-    let node_ids = load_target.node_ids.iter().map(|id| Value::Integer(*id as i64));
-    target.insert("node_ids".into(), Value::Array(node_ids.collect()));
-    target.insert("token_env".into(), load_target.token_env.clone().into());
-    if let Some(ca) = &load_target.ca {
-        let roots = ("roots_file".to_owned(), ca.display().to_string().into());
-        target.insert("tls".into(), Value::Table(Table::from_iter([roots])));
-    }
-    document.insert("target".into(), Value::Table(target));
+/// Builds the scenario and reads its files, which are relative to the drill.
+///
+/// # Errors
+/// Returns the problems, with keys that are relative to the workload.
+pub fn scenario(
+    drill: &Drill,
+    seed: u64,
+    plan: &[PlannedFault],
+    load_target: &LoadTarget,
+) -> Result<LoadedScenario, Vec<KeyedError>> {
+    let mut load = workload(drill)?;
     let faults_start = drill.phases.ramp.0 + drill.phases.steady.0;
-    set_run_defaults(&mut document, faults_start + drill.phases.faults.0);
-    fleets(&mut document, plan, faults_start, &load_target.prefix);
-    document.insert("phase".into(), Value::Array(phases(drill, plan)));
-    // Faults delay desired-property changes; `desired_arrives` checks them after recovery instead.
-    let mut audit = take_table(&mut document, "audit");
-    audit.entry("desired_deadline").or_insert_with(|| "1h".into());
-    document.insert("audit".into(), Value::Table(audit));
-    toml::to_string(&document).unwrap_or_default()
+    let faults_end = HumanDuration(faults_start + drill.phases.faults.0);
+    let ignored = adapt(&mut load, plan, faults_end);
+    load.description.clone_from(&drill.title);
+    load.seed = seed & (i64::MAX as u64);
+    load.phase = phases(drill, plan);
+    set_target(&mut load, load_target);
+    set_defaults(&mut load, drill, faults_end);
+    add_cohorts(
+        &mut load,
+        plan,
+        faults_start,
+        is_set(drill, "operator", "firmware_share"),
+    );
+    for fleet in &mut load.fleet {
+        let id = format!("{}-{}-${{n}}", load_target.prefix, fleet.name);
+        fleet.id.get_or_insert(id);
+    }
+    match scenario::from_typed(&load, &drill.dir) {
+        Ok(mut loaded) => {
+            loaded.ignored.extend(ignored);
+            Ok(loaded)
+        }
+        Err(ScenarioLoadError::Invalid { problems, .. }) => {
+            Err(problems.into_iter().map(|found| (found.key, found.reason)).collect())
+        }
+        Err(error) => Err(vec![(String::new(), error.to_string())]),
+    }
 }
 
-/// Removes a table from the scenario for editing; returns an empty table if it is absent.
-fn take_table(document: &mut Table, name: &str) -> Table {
-    let found = document.remove(name).and_then(|table| table.try_into().ok());
-    found.unwrap_or_default()
-}
-
-/// Sets run defaults. Short timeouts and backoffs make faults and recovery visible. Sleeping devices stay online once
-/// the faults end, so that presence and liveness can be checked exactly.
-fn set_run_defaults(document: &mut Table, faults_end: Duration) {
-    let mut settings = take_table(document, "run");
-    settings
-        .entry("outages_until")
-        .or_insert_with(|| HumanDuration(faults_end).to_string().into());
-    for (key, value) in [
-        ("ack_timeout", "5s"),
-        ("backoff_max", "2s"),
-        ("drain", "30s"),
-        ("scrape_interval", "2s"),
-    ] {
-        settings.entry(key).or_insert_with(|| value.into());
-    }
-    document.insert("run".into(), Value::Table(settings));
-}
-
-/// `faults_start` is the start time of the fault phase.
-fn fleets(document: &mut Table, plan: &[PlannedFault], faults_start: Duration, prefix: &str) {
-    let mut all = match document.remove("fleet") {
-        Some(Value::Array(all)) => all,
-        Some(other) => vec![other],
-        None => Vec::new(),
-    };
-    for planned in plan {
-        all.extend(cohort(planned, faults_start));
-    }
-    for fleet in &mut all {
-        let Value::Table(fleet) = fleet else { continue };
-        let name = fleet.get("name").and_then(Value::as_str).unwrap_or("device").to_owned();
-        fleet
-            .entry("id")
-            .or_insert_with(|| format!("{prefix}-{name}-${{n}}").into());
-    }
-    document.insert("fleet".into(), Value::Array(all));
-    if plan.iter().any(|planned| planned.kind == "load.firmware_wave") {
-        let mut operator = take_table(document, "operator");
-        operator.entry("firmware_share").or_insert(Value::Float(1.0));
-        document.insert("operator".into(), Value::Table(operator));
-    }
-    let misbehaving: Vec<&str> = plan.iter().map(|planned| planned.kind).collect();
-    let mut profiles = take_table(document, "profile");
-    for (kind, name, text) in PROFILES {
-        if misbehaving.contains(kind) {
-            if let Ok(profile) = toml::from_str::<Table>(text) {
-                profiles.insert((*name).to_owned(), Value::Table(profile));
+impl Drill {
+    /// Scales the fleets to `devices` in total. A fleet's `rate` and a device's `interval` stay as they are, unless
+    /// `devices` exceeds `slower_beyond`.
+    pub fn scale(&mut self, devices: u32) {
+        let Ok(mut load) = workload(self) else { return };
+        load.set_devices(devices);
+        if load.devices() != devices {
+            let text = format!("--devices was raised to {}: each fleet needs a device", load.devices());
+            self.warnings.push(text);
+        }
+        if let Some(threshold) = self.slower_beyond.filter(|threshold| (1..devices).contains(threshold)) {
+            stretch(&mut load, f64::from(devices) / f64::from(threshold));
+        }
+        let scaled = document::of(&load);
+        for key in ["fleet", "profile"] {
+            if let Some(Ok(value)) = scaled.get(key).map(Value::try_from) {
+                self.workload.insert(key.into(), value);
             }
         }
     }
-    if !profiles.is_empty() {
-        document.insert("profile".into(), Value::Table(profiles));
+
+    /// Sets the tenant of the fleets that name none, and validates the workload again.
+    pub fn set_tenant(&mut self, tenant: &str) -> Result<(), Vec<KeyedError>> {
+        let target = self.workload.entry("target").or_insert(toml::Table::new().into());
+        if let Value::Table(target) = target {
+            target.insert("tenant".into(), tenant.into());
+        }
+        preview(self).map(drop)
+    }
+}
+
+/// Multiplies the time between the messages of every fleet that has no `rate`.
+fn stretch(load: &mut LoadScenario, factor: f64) {
+    let builtin = simulator::profiles::builtin_profiles();
+    for fleet in load
+        .fleet
+        .iter_mut()
+        .filter(|fleet| fleet.rate.is_none() && fleet.replay.is_none())
+    {
+        let profile = load.profile.get(&fleet.profile).or(builtin.get(&fleet.profile));
+        let of_profile = profile.and_then(|profile| profile.stream.first());
+        let interval = fleet.interval.or(of_profile.map(|stream| stream.interval));
+        fleet.interval = interval.map(|interval| HumanDuration::from_secs_f64(interval.as_secs_f64() * factor));
+    }
+}
+
+fn is_set(drill: &Drill, table: &str, key: &str) -> bool {
+    drill.workload.get(table).is_some_and(|table| table.get(key).is_some())
+}
+
+/// Changes and returns the keys that a drill cannot honour as written.
+fn adapt(load: &mut LoadScenario, plan: &[PlannedFault], faults_end: HumanDuration) -> Vec<IgnoredKey> {
+    let mut ignored = Vec::new();
+    if !load.description.is_empty() {
+        ignored.push(IgnoredKey::new("description", "the drill's title describes the load"));
+    }
+    let run = &mut load.run;
+    if run.metrics.take().is_some() {
+        ignored.push(IgnoredKey::new(
+            "run.metrics",
+            "a drill does not serve the generator's metrics",
+        ));
+    }
+    if (2..=scenario::limits::WORKERS_MAX).contains(&run.workers) {
+        let threads = run.workers.saturating_mul(run.threads);
+        (run.workers, run.threads) = (1, threads.min(scenario::limits::THREADS_MAX));
+        let text = format!(
+            "is replaced by {} threads: a drill uses one process per host",
+            run.threads
+        );
+        ignored.push(IgnoredKey::adjusted("run.workers", text));
+    }
+    let has_client_faults = plan.iter().any(|planned| planned.entry.family == "clients");
+    for (at, fleet) in load.fleet.iter().enumerate() {
+        for (key, time) in [("joins", fleet.joins), ("leaves", fleet.leaves)] {
+            if time > Some(faults_end) {
+                let text = format!("is after the end of the faults at {faults_end}, so the drill may end earlier");
+                ignored.push(IgnoredKey::adjusted(format!("fleet[{at}].{key}"), text));
+            }
+        }
+        let mut used = fleet.protocols.iter().filter(|(_, weight)| **weight > 0);
+        if has_client_faults && used.any(|(protocol, _)| protocol.is_ws() || *protocol == DeviceProtocol::Http) {
+            let text = "includes WebSocket or HTTP devices, which client faults do not affect".to_owned();
+            ignored.push(IgnoredKey::adjusted(format!("fleet[{at}].protocols"), text));
+        }
+    }
+    ignored
+}
+
+fn set_target(load: &mut LoadScenario, load_target: &LoadTarget) {
+    let target = &mut load.target;
+    let dir = load_target.dir.as_ref().filter(|_| !load.consumer.is_empty());
+    target.cluster = dir.map(|dir| dir.display().to_string());
+    target.mqtt.clone_from(&load_target.mqtt);
+    let mut protocols = load.fleet.iter().flat_map(|fleet| fleet.protocols.keys());
+    if protocols.any(|protocol| protocol.is_ws()) {
+        target.ws.clone_from(&load_target.ws);
+    }
+    target.http.clone_from(&load_target.http);
+    target.node_ids.clone_from(&load_target.node_ids);
+    target.token_env = Some(load_target.token_env.clone());
+    target.tls = load_target.ca.as_ref().map(|ca| ScenarioTls {
+        roots_file: Some(ca.display().to_string()),
+        ..Default::default()
+    });
+}
+
+/// Short timeouts and backoffs make faults and recovery visible.
+fn set_defaults(load: &mut LoadScenario, drill: &Drill, faults_end: HumanDuration) {
+    let run = &mut load.run;
+    for (key, value, secs) in [
+        ("ack_timeout", &mut run.ack_timeout, 5),
+        ("backoff_max", &mut run.backoff_max, 2),
+        ("drain", &mut run.drain, 30),
+        ("scrape_interval", &mut run.scrape_interval, 2),
+    ] {
+        if !is_set(drill, "run", key) {
+            *value = HumanDuration::secs(secs);
+        }
+    }
+    // Sleeping devices stay online once the faults end, so that presence and liveness can be checked exactly.
+    let builtin = simulator::profiles::builtin_profiles();
+    let sleeps = |fleet: &ScenarioFleet| {
+        let profile = load.profile.get(&fleet.profile).or(builtin.get(&fleet.profile));
+        profile.is_some_and(|profile| profile.connectivity.is_some())
+    };
+    if load.fleet.iter().any(sleeps) {
+        run.outages_until.get_or_insert(faults_end);
+    }
+    // Faults delay desired-property changes; `desired_arrives` checks them after recovery instead.
+    if load.audit.enabled && !is_set(drill, "audit", "desired_deadline") {
+        load.audit.desired_deadline = HumanDuration::secs(3_600);
+    }
+}
+
+/// Adds the fleets of the load faults. `faults_start` is the start time of the fault phase, and `has_share` says
+/// whether the workload sets `operator.firmware_share`.
+fn add_cohorts(load: &mut LoadScenario, plan: &[PlannedFault], faults_start: Duration, has_share: bool) {
+    load.fleet
+        .extend(plan.iter().filter_map(|planned| cohort(planned, faults_start)));
+    let is_planned = |kind: &str| plan.iter().any(|planned| planned.kind == kind);
+    if is_planned("load.firmware_wave") && !has_share {
+        load.operator.firmware_share = 1.0;
+    }
+    for (_, name, text) in PROFILES.iter().filter(|(kind, ..)| is_planned(kind)) {
+        let profile = toml::from_str(text).expect("the profiles of load faults are valid");
+        load.profile.insert((*name).to_owned(), profile);
     }
 }
 
@@ -214,53 +308,31 @@ const PROFILES: &[(&str, &str, &str)] = &[
 
 /// Number of devices that exist only while one of these faults is active.
 pub fn temporary_device_count<'a>(plan: impl IntoIterator<Item = &'a PlannedFault>) -> u32 {
-    let count = |planned: &PlannedFault| cohort(planned, Duration::ZERO)?.get("count")?.as_integer();
-    plan.into_iter()
-        .filter_map(count)
-        .sum::<i64>()
-        .try_into()
-        .unwrap_or(u32::MAX)
+    let cohorts = plan.into_iter().filter_map(|planned| cohort(planned, Duration::ZERO));
+    cohorts.fold(0, |sum, fleet| sum.saturating_add(fleet.count))
 }
 
 /// The fleet that a load fault adds for its duration.
-fn cohort(planned: &PlannedFault, faults_start: Duration) -> Option<Value> {
-    let (profile, extra) = match planned.kind {
+fn cohort(planned: &PlannedFault, faults_start: Duration) -> Option<ScenarioFleet> {
+    let (profile, interval) = match planned.kind {
         "load.poison" => ("chaos-poison", None),
         "load.duplicate_ids" => ("chaos-duplicates", None),
         "load.firmware_wave" => ("chaos-firmware", None),
-        "load.chatty" => ("constant", Some(("interval", Value::from("20ms")))),
+        "load.chatty" => ("constant", Some(HumanDuration::millis(20))),
         _ => return None,
     };
-    let mut fleet = Table::new();
-    let name = planned.id.replace(['.', '_'], "-");
-    fleet.insert("name".into(), name.into());
-    fleet.insert("profile".into(), profile.into());
-    fleet.insert(
-        "count".into(),
-        planned.with.get("devices").cloned().unwrap_or(Value::Integer(20)),
-    );
-    if let Some((key, value)) = extra {
-        fleet.insert(key.to_owned(), value);
-    }
+    let count = planned.with.get("devices").and_then(Value::as_integer).unwrap_or(20);
     let joins = faults_start + planned.at;
-    fleet.insert("joins".into(), HumanDuration(joins).to_string().into());
-    fleet.insert(
-        "leaves".into(),
-        HumanDuration(joins + planned.length).to_string().into(),
-    );
-    Some(Value::Table(fleet))
+    Some(ScenarioFleet {
+        interval,
+        joins: Some(HumanDuration(joins)),
+        leaves: Some(HumanDuration(joins + planned.length)),
+        ..ScenarioFleet::new(&planned.id.replace(['.', '_'], "-"), profile, count as u32)
+    })
 }
 
-fn phase(kind: &str, name: &str, length: Duration, extra: &[(&str, Value)]) -> Value {
-    let mut phase = Table::new();
-    phase.insert("kind".into(), kind.into());
-    phase.insert("name".into(), name.into());
-    phase.insert(
-        "duration".into(),
-        HumanDuration(length.max(Duration::from_millis(1))).to_string().into(),
-    );
-    phase.extend(extra.iter().map(|(key, value)| ((*key).to_owned(), value.clone())));
-    Value::Table(phase)
+fn phase(kind: LoadPhaseKind, name: &str, length: Duration) -> LoadPhase {
+    LoadPhase::new(kind, name, HumanDuration(length.max(Duration::from_millis(1))))
 }
 
 /// The time that the faults, or healing them, can spend on copying a node's data.
@@ -288,34 +360,37 @@ fn probe_allowance(drill: &Drill) -> Duration {
 }
 
 /// Builds the phases: set-up, steady state, faults (including reconnect storms), and time to heal and settle.
-fn phases(drill: &Drill, plan: &[PlannedFault]) -> Vec<Value> {
+fn phases(drill: &Drill, plan: &[PlannedFault]) -> Vec<LoadPhase> {
+    use LoadPhaseKind::{Ramp, ReconnectStorm, Steady};
     let phases = &drill.phases;
     let mut all = vec![
-        phase("ramp", "set-up", phases.ramp.0, &[]),
-        phase("steady", "steady", phases.steady.0, &[]),
+        phase(Ramp, "set-up", phases.ramp.0),
+        phase(Steady, "steady", phases.steady.0),
     ];
     let mut at = Duration::ZERO;
-    for storm in plan.iter().filter(|planned| planned.kind == "load.reconnect_storm") {
-        if storm.at < at || storm.at >= phases.faults.0 {
-            continue; // storms must not overlap
-        }
+    let mut storms = plan
+        .iter()
+        .filter(|planned| planned.kind == "load.reconnect_storm")
+        .peekable();
+    while let Some(storm) = storms.next() {
         if storm.at > at {
-            all.push(phase("steady", "faults", storm.at - at, &[]));
+            all.push(phase(Steady, "faults", storm.at - at));
         }
-        let length = storm.length.min(phases.faults.0 - storm.at);
-        let share = storm.with.get("share").cloned().unwrap_or(Value::Float(1.0));
-        let share = Value::Float(share.as_float().or(share.as_integer().map(|n| n as f64)).unwrap_or(1.0));
-        all.push(phase("reconnect-storm", "storm", length, &[("share", share)]));
+        // With `spread`, the next storm can start earlier. The disconnects are at the start, so each one still happens.
+        let until_next = storms.peek().map_or(Duration::MAX, |next| next.at - storm.at);
+        let length = storm.length.min(until_next);
+        let share = storm.with.get("share");
+        let share = share.and_then(|share| share.as_float().or(share.as_integer().map(|n| n as f64)));
+        all.push(LoadPhase {
+            share: share.or(Some(1.0)),
+            ..phase(ReconnectStorm, "storm", length)
+        });
         at = storm.at + length;
     }
     if phases.faults.0 > at {
-        all.push(phase("steady", "faults", phases.faults.0 - at, &[]));
+        all.push(phase(Steady, "faults", phases.faults.0 - at));
     }
-    all.push(phase(
-        "steady",
-        "heal and settle",
-        phases.settle.0 + RECOVERY_ALLOWANCE + copy_allowance(plan) + probe_allowance(drill),
-        &[],
-    ));
+    let allowance = phases.settle.0 + RECOVERY_ALLOWANCE + copy_allowance(plan) + probe_allowance(drill);
+    all.push(phase(Steady, "heal and settle", allowance));
     all
 }

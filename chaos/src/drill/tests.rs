@@ -59,7 +59,7 @@ fn problems_have_line_and_key() {
         ),
         ("percent = 10", "percent = 0", 15, "fault[1].with.percent", "1 to 100"),
         ("percent = 10", "precent = 10", 15, "fault[1].with.precent", "percent"),
-        ("at = \"1s\"", "at = \"1h\"", 11, "fault[0].at", "has ended"),
+        ("at = \"1s\"", "at = \"25h\"", 11, "fault[0].at", "has ended"),
         ("at = \"1s\"", "at = 1", 11, "fault[0].at", "invalid type"),
         ("count = 10", "count = 0", 7, "workload.fleet[0].count", "1 to "),
         ("name = \"t\"", "name = \"t\"\nnodes = 3", 2, "nodes", "unknown field"),
@@ -79,11 +79,11 @@ fn problems_have_line_and_key() {
             "1 to 9",
         ),
         (
-            "count = 10",
-            "count = 10\nprotocols = { mqtt5 = 1, mqtt5-ws = 1 }",
-            8,
-            "workload.fleet[0].protocols.mqtt5-ws",
-            "over TCP",
+            "[workload]",
+            "[workload]\ntarget.mqtt = []",
+            4,
+            "workload.target",
+            "itself",
         ),
         (
             "\"process.kill\"",
@@ -99,6 +99,79 @@ fn problems_have_line_and_key() {
         assert_eq!((found.line, found.key.as_str()), (line, key), "{to}: {problems:?}");
         assert!(found.reason.contains(reason), "{to}: {}", found.reason);
     }
+}
+
+/// Each row has a `[phases]` table, the timing of a fault, the resulting fault phase, and whether that is reported.
+#[test]
+fn the_fault_phase_covers_every_fault() {
+    for (phases, timing, expected, is_reported) in [
+        ("", "at = '1s'", "30s", false),
+        ("", "at = '1m'\nfor = '5m'", "6m", false),
+        ("[phases]\nfaults = '1m'", "at = '1s'", "1m", false),
+        (
+            "[phases]\nfaults = '1m'",
+            "for = '20s'\nrepeat = 3\nevery = '25s'\nspread = '5s'",
+            "75s",
+            true,
+        ),
+    ] {
+        let text = VALID_DRILL.replace("at = \"1s\"", timing) + phases;
+        let drill = parse(Path::new("x.toml"), text).unwrap().drill;
+        assert_eq!(drill.phases.faults.to_string(), expected);
+        assert_eq!(drill.all_warnings().len(), usize::from(is_reported), "{timing}");
+    }
+}
+
+#[test]
+fn built_in_drills_have_no_key_without_effect() {
+    for (name, text) in builtin::ALL {
+        let drill = parse(Path::new(name), text.to_string()).unwrap().drill;
+        assert_eq!(drill.all_warnings(), [""; 0], "{name}");
+    }
+}
+
+#[test]
+fn workload_keys_are_honoured_or_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let keys = "count = 10\nrate = 5\nprotocols.mqtt5-ws = 1\nreplay.file = 't.csv'\n\
+         [workload.run]\nworkers = 2\nack_timeout = '10s'";
+    std::fs::write(dir.path().join("t.csv"), "device,time,payload\na,0,x\na,4,y\n").unwrap();
+    std::fs::write(dir.path().join("d.toml"), VALID_DRILL.replace("count = 10", keys)).unwrap();
+    let mut drill = load(&dir.path().join("d.toml")).unwrap().drill;
+    drill.scale(7);
+    let target = LoadTarget {
+        ws: vec!["h:1".into()],
+        prefix: "x".into(),
+        ..Default::default()
+    };
+    let loaded = scenario(&drill, 1, &[], &target).unwrap();
+    let (load, run) = (&loaded.scenario, &loaded.scenario.run);
+    assert_eq!(
+        (loaded.traces.len(), load.devices(), &load.target.ws),
+        (1, 7, &target.ws)
+    );
+    assert_eq!((run.threads, run.ack_timeout), (2, HumanDuration::secs(10)));
+    let warnings = drill.all_warnings();
+    let keys = Vec::from_iter(warnings.iter().filter_map(|warning| warning.split(' ').next()));
+    assert_eq!(keys, ["workload.run.workers", "workload.fleet[0].rate"]);
+}
+
+#[test]
+fn the_copy_in_the_results_has_no_secrets() {
+    let tables = r#"
+        [cluster.env]
+        HOLDFAST_SECURITY_OPERATOR_TOKEN = "hidden"
+        [[fault]]
+        kind = "command"
+        with = { inject = "PGPASSWORD=hidden psql", heal = ["tool", "--token", "hidden"] }
+        [[probe]]
+        name = "p"
+        http = { url = "http://h/?api_key=hidden", headers = { X-Id = "hidden" }, body = '{"password":"hidden"}' }
+    "#;
+    let text = VALID_DRILL.replace("count = 10", "count = 10\npassword = 'hidden'") + tables;
+    let public = parse(Path::new("x.toml"), text).unwrap().drill.to_public_toml();
+    assert!(!public.contains("hidden") && public.contains("psql"), "{public}");
+    assert!(parse(Path::new("x.toml"), public).is_ok());
 }
 
 #[test]
@@ -185,15 +258,20 @@ fn misbehaving_cohort_exists_only_during_its_fault() {
         .unwrap()
         .drill;
     let plan = plan(&drill, 1);
-    let text = scenario(&drill, 1, &plan, &LoadTarget::default());
-    let scenario: toml::Table = toml::from_str(&text).unwrap();
-    let fleets = scenario["fleet"].as_array().unwrap();
-    let cohorts: Vec<&toml::Value> = fleets.iter().filter(|fleet| fleet.get("joins").is_some()).collect();
-    assert_eq!(cohorts.len(), 1, "{text}");
-    assert_eq!(
-        (cohorts[0]["joins"].as_str(), cohorts[0]["leaves"].as_str()),
-        (Some("14s"), Some("42s"))
-    );
+    let fleets = scenario(
+        &drill,
+        1,
+        &plan,
+        &LoadTarget {
+            prefix: "x".into(),
+            ..Default::default()
+        },
+    )
+    .unwrap()
+    .scenario
+    .fleet;
+    let periods = Vec::from_iter(fleets.iter().filter_map(|fleet| fleet.joins.zip(fleet.leaves)));
+    assert_eq!(periods, [(HumanDuration::secs(14), HumanDuration::secs(42))]);
     assert_eq!(super::temporary_device_count(&plan), 20);
 }
 

@@ -40,6 +40,7 @@ fn fatal_leases_require_a_restartable_node() {
     let dir = tempfile::tempdir().unwrap();
     let local = site(dir.path());
     let node = TargetNode {
+        ws: None,
         id: 1,
         http: "127.0.0.1:1".into(),
         mqtt: "127.0.0.1:1".into(),

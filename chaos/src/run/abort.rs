@@ -1,7 +1,5 @@
 //! Evaluates the `[abort]` conditions on every load snapshot, including those taken while the runner was busy.
 
-use std::collections::VecDeque;
-
 use super::due::describe_p99;
 use super::load_monitor::LoadSnapshot;
 use crate::drill::model::AbortConditions;
@@ -14,7 +12,7 @@ const LATENCY_WINDOW_US: u64 = 750_000;
 pub struct AbortTracker {
     conditions: AbortConditions,
     steady_rate: f64,
-    window: VecDeque<LoadSnapshot>,
+    window: Vec<LoadSnapshot>,
     /// Keeps its value while no message is due, because no data is no evidence of recovery.
     p99_us: u64,
     violated_since_us: Option<u64>,
@@ -27,22 +25,22 @@ impl AbortTracker {
         Self {
             conditions,
             steady_rate,
-            window: VecDeque::new(),
+            window: Vec::new(),
             p99_us: 0,
             violated_since_us: None,
             observed_us: from_us,
         }
     }
 
-    /// Returns the reason to abort if a condition has been violated for too long. `devices` should be connected.
-    pub fn observe(&mut self, snapshot: LoadSnapshot, devices: u32) -> Option<String> {
+    /// Returns the reason to abort if a condition has been violated for too long.
+    pub fn observe(&mut self, snapshot: LoadSnapshot) -> Option<String> {
         let now = snapshot.at_us;
         self.observed_us = now;
-        self.window.push_back(snapshot);
+        self.window.push(snapshot);
         self.window.retain(|old| old.at_us + RATE_WINDOW_US > now);
         let latest = self.window.iter().filter(|old| old.at_us + LATENCY_WINDOW_US > now);
         self.p99_us = latest.filter_map(|old| old.due_p99_us).max().unwrap_or(self.p99_us);
-        let Some(reason) = self.violation(snapshot.connected, devices) else {
+        let Some(reason) = self.violation(snapshot.connected, snapshot.expected) else {
             self.violated_since_us = None;
             return None;
         };
@@ -55,7 +53,7 @@ impl AbortTracker {
         if self
             .conditions
             .throughput_share_min
-            .is_some_and(|min| rate < self.steady_rate * min)
+            .is_some_and(|min| LoadSnapshot::is_starved(&self.window, self.steady_rate, min))
         {
             return Some(format!("{rate:.0} acknowledgements per second"));
         }
@@ -92,14 +90,11 @@ mod tests {
             let mut tracker = AbortTracker::new(conditions, 1.0, 0);
             let reason = (1..).zip(samples.chars()).find_map(|(step, sample)| {
                 let due_p99_us = (sample != '_').then_some(if sample == 'S' { 3_000_000 } else { 1 });
-                tracker.observe(
-                    LoadSnapshot {
-                        at_us: step * 250_000,
-                        due_p99_us,
-                        ..Default::default()
-                    },
-                    1,
-                )
+                tracker.observe(LoadSnapshot {
+                    at_us: step * 250_000,
+                    due_p99_us,
+                    ..Default::default()
+                })
             });
             assert_eq!(reason.is_some(), is_aborted, "{samples}");
         }

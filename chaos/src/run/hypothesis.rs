@@ -41,7 +41,7 @@ pub(super) fn evaluate_all(
         Some(PhaseMeasurement {
             from_us,
             due: read_due(&history, from_us..to_us),
-            connected_share: runner.connected_share(f64::from(report?.run.connected_at_end)),
+            connected_share: report.map(|_| runner.final_connected_share)?,
         })
     };
     let thresholds = &runner.drill.thresholds;

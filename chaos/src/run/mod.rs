@@ -24,10 +24,7 @@ mod workload;
 
 use std::path::PathBuf;
 
-use simulator::scenario::HumanDuration;
-
 use crate::agent::{AgentError, AgentHandle};
-use crate::drill::Drill;
 use crate::host_agent::controller::DrillAgents;
 use crate::target_cluster::{TargetCluster, TargetClusterError};
 
@@ -101,41 +98,4 @@ pub enum DrillError {
     Devices(#[from] simulator::target::devices::TestDevicesError),
     #[error("failed to run the workload: {0}")]
     Load(String),
-}
-
-/// Scales the drill's fleets to `devices` in total. The per-device send rate is unchanged unless `devices` exceeds
-/// `slower_beyond`.
-pub fn scale(drill: &mut Drill, devices: u32) {
-    if let Some(threshold) = drill.slower_beyond.filter(|threshold| (1..devices).contains(threshold)) {
-        stretch(&mut drill.workload, f64::from(devices) / f64::from(threshold));
-    }
-    let Some(toml::Value::Array(fleets)) = drill.workload.get_mut("fleet") else {
-        return;
-    };
-    let count = |fleet: &toml::Value| fleet.get("count").and_then(toml::Value::as_integer).unwrap_or(1);
-    let total: i64 = fleets.iter().map(count).sum();
-    for fleet in fleets.iter_mut() {
-        let part = (count(fleet) * i64::from(devices) / total.max(1)).max(1);
-        if let toml::Value::Table(fleet) = fleet {
-            fleet.insert("count".into(), toml::Value::Integer(part));
-        }
-    }
-}
-
-/// Multiplies the `interval` of every fleet, and of every stream in the workload's own profiles.
-fn stretch(workload: &mut toml::Table, factor: f64) {
-    let fleets = workload.get_mut("fleet").and_then(toml::Value::as_array_mut);
-    stretch_intervals(fleets.into_iter().flatten(), factor);
-    let profiles = workload.get_mut("profile").and_then(toml::Value::as_table_mut);
-    let streams = profiles.into_iter().flat_map(|profiles| profiles.iter_mut());
-    let streams = streams.filter_map(|(_, profile)| profile.get_mut("stream")?.as_array_mut());
-    stretch_intervals(streams.flatten(), factor);
-}
-
-fn stretch_intervals<'a>(tables: impl Iterator<Item = &'a mut toml::Value>, factor: f64) {
-    for interval in tables.filter_map(|table| table.get_mut("interval")) {
-        if let Some(Ok(HumanDuration(previous))) = interval.as_str().map(str::parse) {
-            *interval = format!("{}ms", previous.mul_f64(factor).as_millis()).into();
-        }
-    }
 }

@@ -1,13 +1,66 @@
-//! Carries the workload's own results into the drill's verdict: its thresholds, jobs, twin operations and method calls.
+//! Describes what the workload's plan leads a drill to expect, and carries the workload's own results into the
+//! verdict: its thresholds, jobs, twin operations and method calls.
 
+use std::ops::Range;
+
+use simulator::plan::curve::LoadCurve;
+use simulator::plan::roster::FleetRoster;
 use simulator::report::{JobResults, RequestResults, SimulatorReport, ThresholdCheck};
 use simulator::run::directory::RunFile;
+use simulator::scenario::{DeviceProtocol, LoadedScenario};
 
 use super::{Attribution, VerdictCause};
 use crate::check::{InvariantResult, InvariantViolation};
+use crate::drill::{temporary_device_count, PlannedFault};
 
 /// A load agent that is silent for this long looks like an outage of the cluster, in µs.
 const AGENT_STALL_US: u64 = 2_000_000;
+
+/// What the plan says about the fleets that are not faults.
+pub struct FleetExpectations {
+    /// The number of these fleets. Those of the load faults follow them.
+    pub workload_fleets: usize,
+    /// The devices that load faults add.
+    pub fault_devices: u32,
+    /// Messages per second of the fleets that send at a fixed rate throughout the drill.
+    pub constant_rate: f64,
+    /// Whether some devices disturb their own connections, so that their latency and presence prove nothing.
+    pub is_erratic: bool,
+    /// The period in which each HTTP device is active, in µs.
+    http_periods: Vec<Range<u64>>,
+}
+
+impl FleetExpectations {
+    pub fn new(loaded: &LoadedScenario, faults: &[PlannedFault]) -> Self {
+        let cohorts = faults.iter().filter(|planned| temporary_device_count([*planned]) > 0);
+        let fleets = loaded.scenario.fleet.len() - cohorts.count();
+        let constant = (0..fleets).filter(|at| loaded.has_constant_rate(*at));
+        let (roster, curve) = (FleetRoster::new(loaded), LoadCurve::new(&loaded.scenario.phase));
+        let devices = (0..roster.devices()).map(|number| roster.device(loaded, &curve, number));
+        let (mut is_erratic, mut http_periods) = (false, Vec::new());
+        for device in devices.take_while(|device| device.fleet < fleets) {
+            let habits = &device.habits;
+            is_erratic |= habits.has_rival || habits.flap_us.or(habits.slow_us).or(habits.malformed_us).is_some();
+            if device.protocol == DeviceProtocol::Http {
+                let leaves = loaded.scenario.fleet[device.fleet].leaves;
+                http_periods.push(device.connect_us..leaves.map_or(u64::MAX, |leaves| leaves.micros()));
+            }
+        }
+        Self {
+            workload_fleets: fleets,
+            fault_devices: temporary_device_count(faults),
+            constant_rate: constant.map(|at| loaded.rate(at)).sum(),
+            is_erratic,
+            http_periods,
+        }
+    }
+
+    /// How many of the generator's connected devices the cluster should list. HTTP devices have no session.
+    pub fn sessions(&self, connected: u32, now_us: u64) -> u32 {
+        let active = self.http_periods.iter().filter(|period| period.contains(&now_us));
+        connected.saturating_sub(active.count() as u32)
+    }
+}
 
 /// The load agents whose own stall can explain a violated threshold or an abort.
 pub fn stalled_agents(run: &RunFile) -> impl Iterator<Item = VerdictCause> + '_ {

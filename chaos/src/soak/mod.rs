@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use simulator::report::SimulatorReport;
 use simulator::run::directory::RunDir;
-use simulator::scenario::HumanDuration;
 
 use crate::drill::Drill;
 use crate::run::{DrillEnvironment, DrillError, DrillReporter, DrillRunOptions, DrillVerdict};
@@ -108,10 +107,8 @@ pub fn run(
 
 /// Alerts need faults of the planned length, and every job must still start.
 fn can_shorten(drill: &Drill, length: Duration) -> bool {
-    let jobs = drill.workload.get("job").and_then(toml::Value::as_array);
-    let start = |job: &toml::Value| job.get("at")?.as_str()?.parse::<HumanDuration>().ok();
-    let mut starts = jobs.into_iter().flatten().map(start);
-    drill.expect_alert.is_empty() && starts.all(|at| at.is_some_and(|at| at.0 <= length / 2))
+    let jobs = crate::drill::workload(drill).map(|load| load.job).unwrap_or_default();
+    drill.expect_alert.is_empty() && jobs.iter().all(|job| job.at.0 <= length / 2)
 }
 
 fn round_options(first: &DrillRunOptions, number: u64, elapsed: Duration) -> DrillRunOptions {

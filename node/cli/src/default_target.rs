@@ -37,7 +37,6 @@ const MANAGING_COMMANDS: [&str; 17] = [
 ];
 
 #[derive(Clone, Debug)]
-#[allow(dead_code)]
 pub enum DefaultTarget {
     Url(String),
     Dir(PathBuf),

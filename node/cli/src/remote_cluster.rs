@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use node_local::environment::bad_config;
 use serde::Deserialize;
+use simulator::scenario::secrets::scrub;
 use simulator::target::discovery::{discover, DiscoveredCluster, DiscoveryError};
 
 use crate::failure::{CliError, Exit};
@@ -47,10 +48,11 @@ impl RemoteCluster {
             (true, ca) => Some(ca_file(ca)?),
             (false, None) => None,
             (false, Some(_)) => {
-                return Err(
-                    CliError::new(Exit::Usage, format!("a CA was specified, but {url} does not use TLS"))
-                        .advise("use the https:// address of a node"),
+                return Err(CliError::new(
+                    Exit::Usage,
+                    format!("a CA was specified, but {} does not use TLS", scrub(&url)),
                 )
+                .advise("use the https:// address of a node"))
             }
         };
         let cluster = discover(&url, token, ca.as_deref()).map_err(|error| discovery_error(&url, &error))?;
@@ -103,10 +105,10 @@ fn discovery_error(url: &str, error: &DiscoveryError) -> CliError {
         }
         DiscoveryError::NoListener(_) | DiscoveryError::Unreachable(_) => CliError::new(
             Exit::Unavailable,
-            format!("failed to read the cluster status from {url}"),
+            format!("failed to read the cluster status from {}", scrub(url)),
         ),
     };
-    summary.because(error)
+    summary.because(scrub(&error.to_string()))
 }
 
 /// The keys of a generated `node.toml` that locate the node. The full configuration loader is not used, because it

@@ -17,7 +17,18 @@ pub use step_scenario::{CapacityScenarioError, StepScenario};
 /// If no load holds, the search ends at this fraction of the first load.
 const LOWEST_FRACTION: f64 = 1.0 / 32.0;
 
-/// The bounds of a search. Factors multiply the scenario's message rate.
+/// What the factor of a step multiplies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CapacityDimension {
+    /// The message rate of each device.
+    #[default]
+    Rate,
+    /// The number of devices, each of which keeps its rate.
+    Devices,
+}
+
+/// The bounds of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct CapacityBounds {
     pub start_factor: f64,
@@ -29,12 +40,20 @@ pub struct CapacityBounds {
 
 pub struct CapacitySearch {
     bounds: CapacityBounds,
+    pub name: String,
+    pub grow: CapacityDimension,
+    pub warnings: Vec<String>,
     pub steps: Vec<CapacityStep>,
 }
 
 /// The contents of `capacity.json`.
 #[derive(Debug, Serialize)]
 pub struct CapacityReport {
+    /// The name of the scenario.
+    pub name: String,
+    pub grow: CapacityDimension,
+    /// Warnings about the scenario, such as keys that the search does not use.
+    pub warnings: Vec<String>,
     pub verdict: SimulatorVerdict,
     pub reason: String,
     /// The step with the highest load that held.
@@ -51,6 +70,9 @@ impl CapacitySearch {
     pub fn new(bounds: CapacityBounds) -> Self {
         Self {
             bounds,
+            name: String::new(),
+            grow: CapacityDimension::default(),
+            warnings: Vec::new(),
             steps: Vec::new(),
         }
     }
@@ -113,6 +135,9 @@ impl CapacitySearch {
             }
         };
         CapacityReport {
+            name: self.name.clone(),
+            grow: self.grow,
+            warnings: self.warnings.clone(),
             verdict,
             reason,
             capacity: low.cloned(),
@@ -130,7 +155,11 @@ impl CapacitySearch {
     }
 
     fn is_converged(&self) -> bool {
-        matches!(self.bracket(), (Some(low), Some(high)) if high.factor <= low.factor * (1.0 + self.bounds.precision))
+        let (Some(low), Some(high)) = self.bracket() else {
+            return false;
+        };
+        let is_adjacent = self.grow == CapacityDimension::Devices && high.devices <= low.devices + 1;
+        is_adjacent || high.factor <= low.factor * (1.0 + self.bounds.precision)
     }
 
     fn fatal_step(&self) -> Option<&CapacityStep> {

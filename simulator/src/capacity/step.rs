@@ -40,6 +40,9 @@ impl CapacityStepOutcome {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CapacityStep {
     pub factor: f64,
+    pub devices: u32,
+    /// Number of devices that were connected when sending ended.
+    pub connected: u32,
     pub outcome: CapacityStepOutcome,
     /// Messages that became due, per second.
     pub offered_per_second: f64,
@@ -53,6 +56,19 @@ pub struct CapacityStep {
 }
 
 impl CapacityStep {
+    /// A step that could not start, because its devices exceed a limit.
+    pub fn over_limit(factor: f64, devices: u32, limit: Bottleneck, directory: &Path) -> Self {
+        Self {
+            factor,
+            devices,
+            outcome: CapacityStepOutcome::Failed,
+            reasons: vec![limit.evidence.clone()],
+            bottlenecks: vec![limit],
+            directory: directory.to_owned(),
+            ..Default::default()
+        }
+    }
+
     pub fn evaluate(factor: f64, report: &SimulatorReport, directory: &Path) -> Self {
         let (run, counts) = (&report.run, &report.counts);
         let from_us = run.phases.last().map_or(0, |span| span.start_us);
@@ -62,10 +78,14 @@ impl CapacityStep {
         // If a threshold limits refusals, it alone decides how many are acceptable.
         let limits_refusals = report.checks.iter().any(|check| check.name == "share refused");
         let required = if limits_refusals { due - counts.refused } else { due };
-        let (outcome, reasons) = outcome(
-            report,
-            (required > 0).then(|| report.acked_per_second * seconds / required as f64),
-        );
+        // Without any acknowledgement, the cause is an outage or a wrong setting rather than the load. Idle devices
+        // only have to connect.
+        let served_share = if due == 0 && run.connected_at_end > 0 {
+            Some(1.0)
+        } else {
+            (counts.acked > 0 && required > 0).then(|| report.acked_per_second * seconds / required as f64)
+        };
+        let (outcome, reasons) = outcome(report, served_share);
         let bottlenecks = match outcome {
             CapacityStepOutcome::Failed => {
                 let samples = read_lines(&directory.join("nodes.jsonl")).unwrap_or_default();
@@ -76,6 +96,8 @@ impl CapacityStep {
         };
         Self {
             factor,
+            devices: run.devices,
+            connected: run.connected_at_end,
             outcome,
             offered_per_second: (due + counts.unconfirmed) as f64 / seconds,
             acked_per_second: report.acked_per_second,
@@ -114,8 +136,7 @@ fn outcome(report: &SimulatorReport, served_share: Option<f64>) -> (CapacityStep
     if let Some(reason) = &report.audit_failure {
         return (Inconclusive, vec![reason.clone()]);
     }
-    // Without any acknowledgement, the cause is an outage or a wrong setting rather than the load.
-    let Some(share) = served_share.filter(|_| report.counts.acked > 0) else {
+    let Some(share) = served_share else {
         return (Inconclusive, vec!["no message was acknowledged".into()]);
     };
     if report

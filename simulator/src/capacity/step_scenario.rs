@@ -2,46 +2,40 @@
 
 use std::time::Duration;
 
-use toml::{Table, Value};
-
-use crate::scenario::limits::{FACTOR_MAX, RATE_MAX};
-use crate::scenario::{self, LoadPhaseKind, LoadedScenario, LoopMode, ScenarioLoadError};
+use super::CapacityDimension;
+use crate::scenario::limits::{DEVICES_MAX, FACTOR_MAX, RATE_MAX};
+use crate::scenario::{
+    AbortOn, GeneratorSettings, HumanDuration, IgnoredKey, LoadPhase, LoadPhaseKind, LoadedScenario, LoopMode,
+    RunThresholds, ScenarioLoadError, ScopedThresholds,
+};
 
 /// Range of the default step duration, in seconds.
 const STEP_SECS: (f64, f64) = (5.0, 60.0);
 /// Time between the last planned connect and the load, in seconds. The server also recovers from the previous step.
 const SETTLE_SECS: f64 = 2.0;
-/// Thresholds that depend on the scenario's own load, length or jobs.
-const IGNORED_THRESHOLDS: [&str; 4] = [
-    "throughput_min",
-    "memory_growth_max",
-    "job_failed_share_max",
-    "job_duration_max",
-];
+/// The fraction of devices that must be connected when the devices grow, unless the scenario sets one.
+const CONNECTED_SHARE_MIN: f64 = 0.99;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CapacityScenarioError {
     #[error("a closed loop has no rate to raise; remove --closed-loop or run.loop")]
     ClosedLoop,
     #[error(
-        "no fleet has a rate to raise: idle devices, replayed traces and streams aligned to the clock do not scale"
+        "no fleet has a rate to raise: idle devices, replayed traces and streams aligned to the clock do not scale; use --grow devices"
     )]
     FixedLoad,
     #[error("the fleet {0:?} uses QoS 0, so its throughput cannot be verified; set qos = 1")]
     Unacknowledged(String),
     #[error("no threshold limits the load; add one to [thresholds], such as latency_p99 = \"500ms\"")]
     NoThreshold,
-    #[error(transparent)]
-    Syntax(#[from] toml::de::Error),
 }
 
 pub struct StepScenario {
-    loaded: LoadedScenario,
-    document: Table,
+    /// The scenario without the keys that steps do not use.
+    pub loaded: LoadedScenario,
+    grow: CapacityDimension,
     /// Real duration of each step's load.
     pub duration: Duration,
-    /// The keys of the scenario that steps do not use.
-    pub ignored: Vec<String>,
 }
 
 impl StepScenario {
@@ -49,7 +43,11 @@ impl StepScenario {
     ///
     /// # Errors
     /// Fails if the scenario has no capacity to search for.
-    pub fn new(loaded: LoadedScenario, duration: Option<Duration>) -> Result<Self, CapacityScenarioError> {
+    pub fn new(
+        mut loaded: LoadedScenario,
+        grow: CapacityDimension,
+        duration: Option<Duration>,
+    ) -> Result<Self, CapacityScenarioError> {
         let scenario = &loaded.scenario;
         if scenario.run.mode == LoopMode::Closed {
             return Err(CapacityScenarioError::ClosedLoop);
@@ -59,36 +57,8 @@ impl StepScenario {
                 return Err(CapacityScenarioError::Unacknowledged(fleet.name.clone()));
             }
         }
-        let scales = |at: usize| {
-            scenario.fleet[at].replay.is_none() && loaded.profile(at).stream.iter().any(|stream| !stream.align)
-        };
-        if !(0..scenario.fleet.len()).any(scales) {
+        if grow == CapacityDimension::Rate && !loaded.follows_phases() {
             return Err(CapacityScenarioError::FixedLoad);
-        }
-        let (mut document, mut ignored) = (loaded.text.parse::<Table>()?, Vec::new());
-        remove(&mut document, "", &["job"], &mut ignored);
-        let mut has_threshold = reduce_thresholds(&mut document, "", &mut ignored);
-        let fleets = document
-            .get_mut("fleet")
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten();
-        for (at, fleet) in fleets.filter_map(Value::as_table_mut).enumerate() {
-            let prefix = format!("fleet[{at}].");
-            remove(fleet, &prefix, &["joins", "leaves"], &mut ignored);
-            has_threshold |= reduce_thresholds(fleet, &prefix, &mut ignored);
-        }
-        if !has_threshold {
-            return Err(CapacityScenarioError::NoThreshold);
-        }
-        let limited = scenario
-            .phase
-            .iter()
-            .enumerate()
-            .filter(|(_, phase)| phase.thresholds.is_some());
-        ignored.extend(limited.map(|(at, _)| format!("phase[{at}].thresholds")));
-        if let Value::Table(run) = document.entry("run").or_insert(Table::new().into()) {
-            run.insert("scrape_interval".into(), "1s".into());
         }
         let steady = scenario
             .phase
@@ -96,69 +66,135 @@ impl StepScenario {
             .filter(|phase| phase.kind == LoadPhaseKind::Steady);
         let longest_us = steady.map(|phase| loaded.real_us(phase.duration.micros())).max();
         let seconds = longest_us.map_or(STEP_SECS.1, |us| (us as f64 / 1e6).clamp(STEP_SECS.0, STEP_SECS.1));
-        Ok(Self {
+        remove_unused_keys(&mut loaded);
+        let mut profiles = loaded.profiles.values();
+        let stays_connected = profiles.all(|profile| profile.connectivity.is_none() && profile.misbehave.is_none());
+        let scenario = &mut loaded.scenario;
+        if grow == CapacityDimension::Devices && stays_connected {
+            scenario
+                .thresholds
+                .connected_share_min
+                .get_or_insert(CONNECTED_SHARE_MIN);
+        }
+        let mut of_fleets = scenario.fleet.iter().filter_map(|fleet| fleet.thresholds.as_ref());
+        if !has_limit(&scenario.thresholds) && of_fleets.all(|limits| *limits == ScopedThresholds::default()) {
+            return Err(CapacityScenarioError::NoThreshold);
+        }
+        let mut steps = Self {
             loaded,
-            document,
+            grow,
             duration: duration.unwrap_or(Duration::from_secs_f64(seconds)),
-            ignored,
-        })
+        };
+        steps.loaded = steps.unvalidated(1.0);
+        Ok(steps)
     }
 
     /// The highest factor within the limits of a scenario.
     pub fn factor_max(&self) -> f64 {
-        let rate: f64 = (0..self.loaded.scenario.fleet.len())
-            .map(|at| self.loaded.rate(at))
-            .sum();
-        (RATE_MAX / rate).min(FACTOR_MAX)
+        let fleets = 0..self.loaded.scenario.fleet.len();
+        let rate: f64 = fleets.map(|at| self.loaded.rate(at)).sum();
+        let by_rate = (RATE_MAX / rate).min(FACTOR_MAX);
+        let subjects = crate::plan::roster::FleetRoster::new(&self.loaded).subjects();
+        match self.grow {
+            CapacityDimension::Rate => by_rate,
+            CapacityDimension::Devices => by_rate.min(DEVICES_MAX as f64 / f64::from(subjects)),
+        }
     }
 
-    /// The scenario of one step: the devices connect, and then send at `factor` times their rate.
+    /// The number of devices of the step with this factor.
+    pub fn devices(&self, factor: f64) -> u32 {
+        let scenario = &self.loaded.scenario;
+        match self.grow {
+            CapacityDimension::Rate => scenario.devices(),
+            CapacityDimension::Devices => {
+                ((f64::from(scenario.devices()) * factor).round() as u32).max(scenario.fleet.len() as u32)
+            }
+        }
+    }
+
+    /// The scenario of one step: the devices connect, and then send a constant load.
     ///
     /// # Errors
     /// Fails if the result exceeds the limits of a scenario.
     pub fn at(&self, factor: f64) -> Result<LoadedScenario, ScenarioLoadError> {
-        let scenario = &self.loaded.scenario;
-        let phase = |name: &str, kind: LoadPhaseKind, seconds: f64| {
-            let duration = format!("{:.0}ms", seconds * scenario.compression * 1e3);
-            let keys = [("name", name), ("kind", kind.name()), ("duration", &duration)];
-            Table::from_iter(keys.map(|(key, value)| (key.to_owned(), Value::from(value))))
-        };
-        let devices: f64 = scenario.fleet.iter().map(|fleet| f64::from(fleet.count)).sum();
-        let connect = phase(
-            "connect",
-            LoadPhaseKind::Drain,
-            devices / scenario.run.connect_rate + SETTLE_SECS,
-        );
-        let mut load = phase("steady", LoadPhaseKind::Steady, self.duration.as_secs_f64());
-        load.insert("factor".into(), factor.into());
-        let mut document = self.document.clone();
-        document.insert("phase".into(), vec![connect, load].into());
-        scenario::reload_with_text(self.loaded.clone(), document.to_string())
+        self.unvalidated(factor).validated()
+    }
+
+    fn unvalidated(&self, factor: f64) -> LoadedScenario {
+        let mut loaded = self.loaded.clone();
+        let scenario = &mut loaded.scenario;
+        let duration = HumanDuration::from_secs_f64(self.duration.as_secs_f64() * scenario.compression);
+        let mut load = LoadPhase::new(LoadPhaseKind::Steady, "steady", duration);
+        match self.grow {
+            CapacityDimension::Rate => load.factor = Some(factor),
+            CapacityDimension::Devices => {
+                scenario.set_devices(self.devices(factor));
+                // Each device keeps its rate.
+                for (fleet, original) in scenario.fleet.iter_mut().zip(&self.loaded.scenario.fleet) {
+                    let growth = f64::from(fleet.count) / f64::from(original.count);
+                    fleet.rate = fleet.rate.map(|rate| rate * growth);
+                }
+            }
+        }
+        scenario.phase = vec![scenario.connect_phase(SETTLE_SECS), load];
+        loaded
     }
 }
 
-fn remove(table: &mut Table, prefix: &str, keys: &[&str], ignored: &mut Vec<String>) {
-    ignored.extend(
-        keys.iter()
-            .filter_map(|key| table.remove(*key).map(|_| format!("{prefix}{key}"))),
-    );
-}
-
-/// Removes the thresholds that do not apply to a step, and returns whether any remain.
-fn reduce_thresholds(parent: &mut Table, prefix: &str, ignored: &mut Vec<String>) -> bool {
-    let Some(Value::Table(thresholds)) = parent.get_mut("thresholds") else {
-        return false;
+/// Removes and reports the keys that depend on the scenario's own load, length or jobs.
+fn remove_unused_keys(loaded: &mut LoadedScenario) {
+    let (scenario, ignored) = (&mut loaded.scenario, &mut loaded.ignored);
+    let mut report = |key: &str, was_set: bool| {
+        ignored.extend(was_set.then(|| IgnoredKey::new(key, "each step of a capacity search is a constant load")));
     };
-    remove(
-        thresholds,
-        &format!("{prefix}thresholds."),
-        &IGNORED_THRESHOLDS,
-        ignored,
+    report("job", !std::mem::take(&mut scenario.job).is_empty());
+    let limits = &mut scenario.thresholds;
+    report("thresholds.throughput_min", limits.throughput_min.take().is_some());
+    report(
+        "thresholds.memory_growth_max",
+        limits.memory_growth_max.take().is_some(),
     );
-    if let Some(Value::Array(keys)) = thresholds.get_mut("abort_on") {
-        keys.retain(|key| !IGNORED_THRESHOLDS.contains(&key.as_str().unwrap_or_default()));
+    report(
+        "thresholds.job_failed_share_max",
+        limits.job_failed_share_max.take().is_some(),
+    );
+    report("thresholds.job_duration_max", limits.job_duration_max.take().is_some());
+    let is_for_jobs = |on: &AbortOn| matches!(on, AbortOn::JobFailedShareMax | AbortOn::JobDurationMax);
+    limits.abort_on.retain(|on| !is_for_jobs(on));
+    for (at, fleet) in scenario.fleet.iter_mut().enumerate() {
+        let throughput = fleet
+            .thresholds
+            .as_mut()
+            .and_then(|limits| limits.throughput_min.take());
+        report(&format!("fleet[{at}].joins"), fleet.joins.take().is_some());
+        report(&format!("fleet[{at}].leaves"), fleet.leaves.take().is_some());
+        report(&format!("fleet[{at}].thresholds.throughput_min"), throughput.is_some());
     }
-    thresholds.keys().any(|key| !key.starts_with("abort_"))
+    for (at, phase) in scenario.phase.iter().enumerate() {
+        let is_constant = matches!(phase.kind, LoadPhaseKind::Steady | LoadPhaseKind::Drain);
+        report(&format!("phase[{at}]"), !is_constant);
+        report(&format!("phase[{at}].factor"), is_constant && phase.factor.is_some());
+        report(&format!("phase[{at}].thresholds"), phase.thresholds.is_some());
+    }
+    // The search for the bottleneck needs frequent samples.
+    let target = &scenario.target;
+    let has_api =
+        target.kind == crate::scenario::TargetKind::Holdfast && (target.cluster.is_some() || !target.http.is_empty());
+    if has_api {
+        let second = HumanDuration::secs(1);
+        let given = std::mem::replace(&mut scenario.run.scrape_interval, second);
+        if given != second && given != GeneratorSettings::default().scrape_interval {
+            ignored.push(IgnoredKey::new(
+                "run.scrape_interval",
+                "a capacity search scrapes every second",
+            ));
+        }
+    }
+}
+
+fn has_limit(thresholds: &RunThresholds) -> bool {
+    let keys = toml::Table::try_from(thresholds).unwrap_or_default();
+    keys.keys().any(|key| !key.starts_with("abort_"))
 }
 
 #[cfg(test)]
@@ -166,18 +202,23 @@ mod tests {
     use super::*;
 
     fn steps(profile: &str, more: &str) -> Result<StepScenario, CapacityScenarioError> {
+        growing(CapacityDimension::Rate, profile, more)
+    }
+
+    fn growing(grow: CapacityDimension, profile: &str, more: &str) -> Result<StepScenario, CapacityScenarioError> {
         let text = format!(
             "name = 't'\ncompression = 10\n[target]\nmqtt = ['h:1']\n[[fleet]]\nname = 'a'\nprofile = '{profile}'\n\
-             count = 500\nleaves = '1m'\n[[phase]]\nkind = 'steady'\nduration = '100s'\n[thresholds]\n\
+             count = 500\nrate = 50\nleaves = '1m'\n[[phase]]\nkind = 'steady'\nduration = '100s'\n[thresholds]\n\
              throughput_min = 5\n{more}"
         );
-        StepScenario::new(scenario::parse("t.toml".as_ref(), text).unwrap(), None)
+        StepScenario::new(crate::scenario::parse("t.toml".as_ref(), text).unwrap(), grow, None)
     }
 
     #[test]
     fn step_connects_and_then_holds_its_load() {
         let steps = steps("constant", "latency_p99 = '1s'").unwrap();
-        assert_eq!(steps.ignored, ["thresholds.throughput_min", "fleet[0].leaves"]);
+        let ignored = Vec::from_iter(steps.loaded.ignored_keys().into_iter().map(|ignored| ignored.key));
+        assert_eq!(ignored, ["thresholds.throughput_min", "fleet[0].leaves"]);
         let step = steps.at(2.5).unwrap();
         let phases = step
             .scenario
@@ -187,6 +228,17 @@ mod tests {
         assert_eq!(phases.collect::<Vec<_>>(), [(3_000_000, None), (10_000_000, Some(2.5))]);
         assert!(step.scenario.thresholds.latency_p99.is_some());
         steps.at(steps.factor_max()).unwrap();
+    }
+
+    #[test]
+    fn growing_devices_keep_their_rate_and_must_connect() {
+        let steps = growing(CapacityDimension::Devices, "constant", "").unwrap();
+        let step = steps.at(2.5).unwrap();
+        assert_eq!((step.scenario.devices(), step.rate(0)), (1_250, 1_250.0));
+        assert_eq!(step.scenario.phase[1].factor, None);
+        assert_eq!(step.scenario.thresholds.connected_share_min, Some(0.99));
+        assert_eq!(steps.at(steps.factor_max()).unwrap().scenario.devices(), 1_000_000);
+        assert!(growing(CapacityDimension::Devices, "idle", "").is_ok());
     }
 
     #[test]

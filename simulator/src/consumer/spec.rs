@@ -48,8 +48,10 @@ pub struct ScenarioConsumer {
     pub listen: Option<String>,
     /// PEM certificate chain, relative to the scenario. mqtt, kafka: the client certificate. webhook: the server
     /// certificate for HTTPS.
+    #[schemars(extend("x-path" = true))]
     pub cert_file: Option<String>,
     /// PEM private key of `cert_file`.
+    #[schemars(extend("x-path" = true))]
     pub key_file: Option<String>,
 }
 

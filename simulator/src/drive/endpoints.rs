@@ -139,6 +139,9 @@ pub fn parse_endpoint<'a>(list: &str, text: &'a str) -> Result<ParsedEndpoint<'a
         .find(|(name, _)| *name == list)
         .map(|(_, schemes)| schemes);
     let schemes = schemes.ok_or_else(|| format!("{list:?} is not an endpoint list"))?;
+    if text.contains('@') {
+        return Err("must not contain credentials; use the keys for the user name, password or token".into());
+    }
     let (tls, rest) = match text.split_once("://") {
         None => (None, text),
         Some((scheme, rest)) => match schemes.iter().position(|known| *known == scheme) {

@@ -19,7 +19,7 @@ pub fn for_run(
     conditions: &RunConditions,
     growth: &[GrowthFinding],
 ) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = run.scenario_warnings.clone();
     if run.loop_mode == "closed" {
         found.push(
             "closed loop: devices wait for responses before they send, so a stalled server receives less load \

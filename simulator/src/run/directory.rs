@@ -1,7 +1,7 @@
 //! The layout of a run directory.
 //!
 //! ```text
-//! DIR/scenario.toml   the scenario as it was run
+//! DIR/scenario.toml   the scenario as it was run, without its secrets
 //!     run.json        run metadata and events; rewritten during the run
 //!     windows.jsonl   counts and latencies per time window
 //!     nodes.jsonl     samples of each node's /metrics
@@ -27,6 +27,7 @@ use super::window::StatsWindow;
 use crate::audit::AuditFindings;
 use crate::drive::Endpoints;
 use crate::plan::curve::PhaseSpan;
+use crate::scenario::LoadedScenario;
 
 #[derive(Clone, Debug)]
 pub struct RunDir(pub PathBuf);
@@ -61,6 +62,9 @@ pub struct RunFile {
     pub connected_at_end: u32,
     /// Events during the run: stops, failures and reported faults.
     pub notes: Vec<RunNote>,
+    /// Warnings about the scenario, such as keys that had no effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scenario_warnings: Vec<String>,
     /// The reason why the run is incomplete, if so.
     pub incomplete: Option<String>,
     /// `None` unless the run was resumed.
@@ -155,7 +159,7 @@ impl RunDir {
     ///
     /// # Errors
     /// Fails if it already contains a run or cannot be created.
-    pub fn create(&self, scenario: &str) -> io::Result<()> {
+    pub fn create(&self, scenario: &LoadedScenario) -> io::Result<()> {
         if self.file("run.json").exists() {
             let message = format!(
                 "{} already contains a run; use another --out, or resume it",
@@ -164,7 +168,7 @@ impl RunDir {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
         }
         fs::create_dir_all(&self.0)?;
-        fs::write(self.file("scenario.toml"), scenario)
+        scenario.store(&self.file("scenario.toml"))
     }
 
     /// Replaces a file atomically.

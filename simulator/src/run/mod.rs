@@ -161,7 +161,7 @@ pub fn run(
     let mut previous = if options.resume {
         Some(dir.read_json::<RunFile>("run.json").map_err(SimRunError::Disk)?)
     } else {
-        dir.create(&plan.loaded.text).map_err(SimRunError::Disk)?;
+        dir.create(&plan.loaded).map_err(SimRunError::Disk)?;
         None
     };
     if previous.as_ref().is_some_and(RunFile::is_complete) {
@@ -243,6 +243,7 @@ fn describe(plan: &LoadPlan, endpoints: &Endpoints, options: &SimRunOptions, pre
             } else {
                 200_000
             },
+        scenario_warnings: plan.loaded.notes(),
         ..Default::default()
     });
     file.name.clone_from(&scenario.name);

@@ -76,6 +76,9 @@ impl OperatorSchedule {
             }
         }
         let end_us = plan.curve.end_us();
+        // The last phase of a drill is only an allowance for the recovery, which normally ends much earlier.
+        let allowance = plan.curve.spans().last().filter(|_| plan.fleet_faults.is_some());
+        let planned_end_us = allowance.map_or(end_us, |span| span.start_us);
         let (mut firmware, mut fault_firmware) = (Vec::new(), Vec::new());
         for subject in subjects_where(&|profile| profile.firmware.is_some())
             .into_iter()
@@ -84,7 +87,7 @@ impl OperatorSchedule {
             let index = plan.roster.fleet_of_subject(subject);
             let fleet = &scenario.fleet[index];
             let joins_us = fleet.joins.map_or(0, |at| at.micros());
-            let leaves_us = fleet.leaves.map_or(end_us, |at| at.micros().min(end_us));
+            let leaves_us = fleet.leaves.map_or(planned_end_us, |at| at.micros().min(end_us));
             let (hit, position) = (rng.hit(operator.firmware_share), rng.unit());
             // Late enough for the device to connect, and early enough for the update to finish.
             let at_us = joins_us + (leaves_us.saturating_sub(joins_us) as f64 * (0.15 + 0.4 * position)) as u64;

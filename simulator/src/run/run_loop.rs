@@ -459,7 +459,8 @@ fn workers(
             .map(WorkerSet::InProcess)
             .map_err(SimRunError::Start);
     }
-    let start = |index| WorkerProcess::start(&options.worker, &plan.loaded.text, &plan.loaded.path, &spec(index));
+    let text = plan.loaded.to_toml();
+    let start = |index| WorkerProcess::start(&options.worker, &text, &plan.loaded.path, &spec(index));
     let workers = (0..worker_count).map(start).collect::<io::Result<Vec<_>>>();
     workers.map(WorkerSet::Processes).map_err(SimRunError::Start)
 }

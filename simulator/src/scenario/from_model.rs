@@ -62,9 +62,7 @@ pub fn scenario_from_model(model: &dtdl::DeviceModel) -> Result<String, String> 
 name = "{id}"
 seed = 42
 
-[target]               # or pass --dir on the command line
-mqtt = ["127.0.0.1:18830", "127.0.0.1:18840", "127.0.0.1:18850"]
-http = ["127.0.0.1:18831", "127.0.0.1:18841", "127.0.0.1:18851"]
+[target]               # default: --dir or --url, or else the cluster or `holdfast dev` on this machine
 
 [[fleet]]
 name = "{fleet}"

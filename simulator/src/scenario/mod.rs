@@ -1,12 +1,19 @@
 //! Loads and validates scenario files, and reports each error with its line and key.
+//!
+//! [`LoadedScenario`] is the one description of a load. Command-line options, drills and capacity searches change its
+//! typed form and validate it again. The text that is stored or sent to workers is generated from it.
 
 pub mod check;
+pub mod document;
 pub mod from_model;
 pub mod limits;
 pub mod locate;
 pub mod messages;
 mod model;
 mod overrides;
+mod resize;
+mod scrub;
+pub mod secrets;
 pub mod shape;
 mod span;
 mod starter;
@@ -17,6 +24,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+pub use check::IgnoredKey;
 pub use from_model::scenario_from_model;
 pub use model::{
     AbortOn, CredentialsSpec, DeviceProtocol, GeneratorSettings, HistoryRetention, KeyPresentation, LoadPhase,
@@ -25,7 +33,7 @@ pub use model::{
 };
 pub use overrides::ScenarioOverrides;
 pub use span::{HumanDuration, ParseDurationError};
-pub use starter::{STARTER, STARTERS};
+pub use starter::{without_file, STARTER, STARTERS};
 
 use crate::credentials::{FleetCredentials, SimDeviceKey};
 use crate::profiles::{self, DeviceProfile};
@@ -36,8 +44,12 @@ use locate::TomlLocator;
 #[derive(Clone, Debug)]
 pub struct LoadedScenario {
     pub path: PathBuf,
-    pub text: String,
+    /// The text of the file, for the line numbers of errors.
+    source: String,
+    /// All its paths are absolute.
     pub scenario: LoadScenario,
+    /// The keys that were removed or changed after the file was read.
+    pub ignored: Vec<IgnoredKey>,
     /// Every profile that a fleet uses, built-in or custom.
     pub profiles: BTreeMap<String, DeviceProfile>,
     /// Replayed traces, by fleet index.
@@ -108,35 +120,19 @@ pub fn load(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
     parse(path, contents(path)?)
 }
 
-/// Reloads a scenario from new text, reusing the traces and credentials already read.
-pub fn reload_with_text(loaded: LoadedScenario, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
-    let reloaded = read(
-        &loaded.path,
-        text,
-        ReferencedFiles::Known(loaded.traces, loaded.credentials),
-    )?;
-    Ok(LoadedScenario {
-        descriptors: loaded.descriptors,
-        ..reloaded
-    })
-}
-
 /// Loads the scenario of a past run without its credentials and traces, which may no longer exist.
 pub fn load_without_files(path: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
-    read(
-        path,
-        contents(path)?,
-        ReferencedFiles::Known(BTreeMap::new(), BTreeMap::new()),
-    )
+    read(path, contents(path)?, ReferencedFiles::SecretsOnly)
 }
 
 /// Parses a scenario from another host. Reads no file or environment variable that it names.
 pub(crate) fn parse_without_files(text: String) -> Result<LoadedScenario, ScenarioLoadError> {
-    read(
-        Path::new("scenario"),
-        text,
-        ReferencedFiles::Known(BTreeMap::new(), BTreeMap::new()),
-    )
+    read(Path::new("scenario"), text, ReferencedFiles::None)
+}
+
+/// Loads a scenario that a program has built. Its paths are relative to `base`.
+pub fn from_typed(scenario: &LoadScenario, base: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
+    assemble(&base.join("scenario"), String::new(), scenario, ReferencedFiles::All)
 }
 
 fn contents(path: &Path) -> Result<String, ScenarioLoadError> {
@@ -152,15 +148,18 @@ fn contents(path: &Path) -> Result<String, ScenarioLoadError> {
     })
 }
 
-/// Whether the referenced files must be read or are already loaded.
+/// Which of the files that a scenario references are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum ReferencedFiles {
-    Read,
-    Known(BTreeMap<usize, ReplayTrace>, BTreeMap<usize, FleetCredentials>),
+    All,
+    /// The file from which a stored scenario takes its secrets, if it still exists.
+    SecretsOnly,
+    None,
 }
 
 /// Like [`load`], but from text. `path` is used in messages and to locate traces.
 pub fn parse(path: &Path, text: String) -> Result<LoadedScenario, ScenarioLoadError> {
-    read(path, text, ReferencedFiles::Read)
+    read(path, text, ReferencedFiles::All)
 }
 
 fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScenario, ScenarioLoadError> {
@@ -175,35 +174,52 @@ fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScena
     }
     let scenario: LoadScenario =
         toml::from_str(&text).map_err(|error| invalid(vec![syntax_error(&text, &locator, &error)]))?;
+    assemble(path, text, &scenario, files)
+}
+
+/// Resolves the paths and secrets of a scenario, validates it, and reads its files.
+fn assemble(
+    path: &Path,
+    source: String,
+    scenario: &LoadScenario,
+    files: ReferencedFiles,
+) -> Result<LoadedScenario, ScenarioLoadError> {
     // Range errors come first because they are more specific than the check for implausible values.
-    let mut found = check::problems(&scenario);
-    found.extend(locator.implausible_numbers());
-    let reads_files = matches!(files, ReferencedFiles::Read);
-    let (traces, credentials) = match files {
-        ReferencedFiles::Known(traces, credentials) => (traces, credentials),
-        ReferencedFiles::Read => read_referenced_files(path, &scenario, &mut found),
-    };
-    if !found.is_empty() {
-        return Err(invalid(locator.problems(found)));
-    }
-    let mut profiles = profiles::builtin_profiles();
-    profiles.extend(scenario.profile.clone());
-    profiles.retain(|name, _| scenario.fleet.iter().any(|fleet| fleet.profile == *name));
+    let mut found = check::problems(scenario);
+    found.extend(TomlLocator::new(&source).implausible_numbers());
     let mut loaded = LoadedScenario {
         path: path.to_owned(),
-        text: text.clone(),
-        scenario,
-        profiles,
-        traces,
-        credentials,
+        source,
+        scenario: scenario.clone(),
+        ignored: Vec::new(),
+        profiles: BTreeMap::new(),
+        traces: BTreeMap::new(),
+        credentials: BTreeMap::new(),
         descriptors: BTreeMap::new(),
         generated_key: None,
     };
-    if reads_files {
-        found = messages::load_descriptors(&mut loaded);
+    if found.is_empty() && files != ReferencedFiles::None {
+        let mut resolved = document::of(scenario);
+        // A scenario that is read from a pipe has no directory of its own.
+        let is_pipe = path == Path::new("/dev/stdin") || path.starts_with("/dev/fd");
+        let base = path.parent().filter(|_| !is_pipe);
+        document::resolve_paths(&mut resolved, base.unwrap_or(Path::new("")));
+        let missing = secrets::restore(&mut resolved, path, &loaded.source);
+        if files == ReferencedFiles::All {
+            found.extend(missing);
+        }
+        match serde_json::from_value(resolved) {
+            Ok(resolved) => loaded.scenario = resolved,
+            Err(error) => found.push((String::new(), error.to_string())),
+        }
     }
-    if !found.is_empty() {
-        return Err(invalid(locator.problems(found)));
+    if files == ReferencedFiles::All {
+        (loaded.traces, loaded.credentials) = read_referenced_files(path, &loaded.scenario, &mut found);
+    }
+    let mut loaded = loaded.finish(found)?;
+    if files == ReferencedFiles::All {
+        let found = messages::load_descriptors(&mut loaded);
+        return loaded.finish(found);
     }
     Ok(loaded)
 }
@@ -298,9 +314,96 @@ pub fn schema() -> serde_json::Value {
     schemars::schema_for!(LoadScenario).to_value()
 }
 
-static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(schema);
+pub static SCHEMA: LazyLock<serde_json::Value> = LazyLock::new(schema);
 
 impl LoadedScenario {
+    /// Validates the scenario after a change. Fleets must keep their indexes, traces and credentials.
+    pub fn validated(mut self) -> Result<Self, ScenarioLoadError> {
+        let mut found = check::problems(&self.scenario);
+        // A file of passwords must have a row for each device, whose number may have changed.
+        for (at, credentials) in &mut self.credentials {
+            let fleet = &self.scenario.fleet[*at];
+            if found.is_empty()
+                && fleet
+                    .credentials
+                    .as_ref()
+                    .is_some_and(|with| with.passwords_file.is_some())
+            {
+                match FleetCredentials::of_fleet(fleet, Path::new("")) {
+                    Ok(Some(current)) => *credentials = current,
+                    Ok(None) => {}
+                    Err((key, reason)) => found.push((format!("fleet[{at}]{key}"), reason)),
+                }
+            }
+        }
+        self.finish(found)
+    }
+
+    fn finish(mut self, found: Vec<check::KeyedError>) -> Result<Self, ScenarioLoadError> {
+        if !found.is_empty() {
+            return Err(self.invalid(found));
+        }
+        let scenario = &mut self.scenario;
+        // TOML has no larger integers.
+        if scenario.seed > i64::MAX as u64 {
+            scenario.seed = i64::MAX as u64;
+            let text = format!("was lowered to its maximum, {}", scenario.seed);
+            self.ignored.push(IgnoredKey::adjusted("seed", text));
+        }
+        self.profiles = profiles::builtin_profiles();
+        self.profiles.extend(scenario.profile.clone());
+        self.profiles
+            .retain(|name, _| scenario.fleet.iter().any(|fleet| fleet.profile == *name));
+        Ok(self)
+    }
+
+    fn invalid(&self, found: Vec<check::KeyedError>) -> ScenarioLoadError {
+        ScenarioLoadError::Invalid {
+            path: self.path.clone(),
+            problems: TomlLocator::new(&self.source).problems(found),
+        }
+    }
+
+    /// The scenario as TOML, including its secrets.
+    pub fn to_toml(&self) -> String {
+        document::to_toml(document::of(&self.scenario))
+    }
+
+    /// Writes the scenario to `file`, without its secrets.
+    pub fn store(&self, file: &Path) -> std::io::Result<()> {
+        std::fs::write(file, secrets::stored_text(&self.scenario, &self.path, file))
+    }
+
+    /// Whether the factors of the phases change the rate of any fleet.
+    pub fn follows_phases(&self) -> bool {
+        let mut fleets = self.scenario.fleet.iter().enumerate();
+        fleets.any(|(at, fleet)| fleet.replay.is_none() && self.profile(at).stream.iter().any(|stream| !stream.align))
+    }
+
+    /// Whether a fleet sends at its [`Self::rate`] for the whole run, apart from the factors of the phases.
+    pub fn has_constant_rate(&self, fleet: usize) -> bool {
+        let (spec, profile) = (&self.scenario.fleet[fleet], self.profile(fleet));
+        let is_fixed = |stream: &profiles::StreamProfile| {
+            stream.spread == profiles::IntervalSpread::Fixed
+                && !stream.align
+                && stream.by.is_none()
+                && stream.intervals.is_empty()
+        };
+        let is_steered = profile.twin.as_ref().is_some_and(|twin| !twin.obey.is_empty());
+        let pauses = profile.connectivity.is_some() || profile.firmware.is_some() || profile.misbehave.is_some();
+        let is_scheduled = self.scenario.run.mode == LoopMode::Open && spec.replay.is_none();
+        is_scheduled
+            && spec.joins.or(spec.leaves).is_none()
+            && !is_steered
+            && !pauses
+            && profile.stream.iter().all(is_fixed)
+    }
+
+    /// The keys that are not honoured as written.
+    pub fn ignored_keys(&self) -> Vec<IgnoredKey> {
+        [self.ignored.clone(), check::ineffective_keys(self)].concat()
+    }
+
     pub fn profile(&self, fleet: usize) -> &DeviceProfile {
         &self.profiles[&self.scenario.fleet[fleet].profile]
     }
@@ -320,9 +423,10 @@ impl LoadedScenario {
         trace.rows_of(spec.count) as f64 / seconds * replay.speed * self.scenario.compression
     }
 
-    /// Notes about the traces to show before they are replayed.
+    /// Warnings about keys and traces, which `check`, the start of a run and its results show.
     pub fn notes(&self) -> Vec<String> {
-        let mut notes = check::ineffective_thresholds(&self.scenario);
+        let mut notes = Vec::from_iter(self.ignored_keys().iter().map(IgnoredKey::to_string));
+        notes.extend(check::ineffective_thresholds(&self.scenario));
         notes.extend(check::message_notes(self));
         for (at, trace) in &self.traces {
             let fleet = &self.scenario.fleet[*at];

@@ -1,12 +1,20 @@
-//! Applies command-line overrides to a scenario. The modified text is run, stored and sent to workers, so a run can be
-//! repeated from its directory alone.
+//! Applies command-line overrides to a scenario. A key that an override makes void is reported, and no override
+//! downgrades a connection from TLS unless an address has an explicit plaintext scheme.
 
-use std::path::{Path, PathBuf};
+use std::mem::take;
+use std::path::PathBuf;
 
-use toml_edit::{value, Array, DocumentMut, Item, Table};
+use super::document::absolute;
+use super::{
+    DeviceProtocol, HumanDuration, IgnoredKey, LoadScenario, LoadedScenario, LoopMode, ScenarioLoadError,
+    ScenarioTarget, ScenarioTls, TargetKind,
+};
+
+/// Time between the last planned connect and the load of a run without a file, in seconds.
+const SETTLE_SECS: f64 = 1.0;
 
 /// Command-line overrides. `None` or empty keeps the file's value.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScenarioOverrides {
     pub cluster: Option<PathBuf>,
     pub mqtt: Vec<String>,
@@ -33,360 +41,301 @@ pub struct ScenarioOverrides {
     pub closed: bool,
     pub metrics: Option<String>,
     pub no_audit: bool,
+    /// Total number of devices.
+    pub devices: Option<u32>,
+    /// Total messages per second of real time.
+    pub rate: Option<f64>,
+    /// Real time for which the phases last.
+    pub duration: Option<HumanDuration>,
 }
 
 impl ScenarioOverrides {
-    /// Returns the scenario text with the overrides applied and its paths made absolute.
-    pub fn apply(&self, text: &str, path: &Path) -> Result<String, toml_edit::TomlError> {
-        let mut document: DocumentMut = text.parse()?;
-        let base = path.parent().unwrap_or(Path::new("."));
-        let absolute = |file: &str| {
-            let joined = base.join(file);
-            std::path::absolute(&joined).unwrap_or(joined).display().to_string()
-        };
-        // The code below edits `[[fleet]]` tables, so convert the form `fleet = [{ … }]`.
-        for key in ["fleet", "consumer"] {
-            let inline = document.get(key).filter(|item| item.is_array()).cloned();
-            if let Some(Ok(tables)) = inline.map(Item::into_array_of_tables) {
-                document.insert(key, Item::ArrayOfTables(tables));
-            }
-        }
-        if let Some(seed) = self.seed {
-            document["seed"] = value(i64::try_from(seed).unwrap_or(i64::MAX));
-        }
-        if let Some(compression) = self.compression {
-            document["compression"] = value(compression);
-        }
-        self.target(table(&mut document, "target"), &absolute);
-        let run = table(&mut document, "run");
-        for (key, number) in [("workers", self.workers), ("threads", self.threads)] {
-            if let Some(number) = number {
-                run[key] = value(i64::from(number));
-            }
-        }
+    /// # Errors
+    /// Fails if the result is invalid, or if an override cannot apply to this scenario.
+    pub fn apply(&self, mut loaded: LoadedScenario) -> Result<LoadedScenario, ScenarioLoadError> {
+        let (scenario, ignored) = (&mut loaded.scenario, &mut loaded.ignored);
+        scenario.seed = self.seed.unwrap_or(scenario.seed);
+        scenario.compression = self.compression.unwrap_or(scenario.compression);
+        scenario.audit.enabled &= !self.no_audit;
+        let run = &mut scenario.run;
+        run.workers = self.workers.unwrap_or(run.workers);
+        run.threads = self.threads.unwrap_or(run.threads);
+        run.metrics = self.metrics.clone().or(run.metrics.take());
         if self.closed {
-            run["loop"] = value("closed");
+            run.mode = LoopMode::Closed;
         }
-        if let Some(address) = &self.metrics {
-            run["metrics"] = value(address.as_str());
+        self.target(scenario, ignored);
+        if let Some(devices) = self.devices {
+            scenario.set_devices(devices);
+            if scenario.devices() != devices {
+                let text = format!("was raised to {}: each fleet needs a device", scenario.devices());
+                ignored.push(IgnoredKey::adjusted("--devices", text));
+            }
         }
-        if self.no_audit {
-            table(&mut document, "audit")["enabled"] = value(false);
+        if let Some(duration) = self.duration {
+            scenario.set_duration(duration);
+        }
+        if loaded.path.as_os_str() == super::starter::NO_FILE {
+            scenario.phase.insert(0, scenario.connect_phase(SETTLE_SECS));
+        }
+        if let Some(rate) = self.rate {
+            loaded.set_rate(rate).map_err(|problem| loaded.invalid(vec![problem]))?;
+        }
+        loaded.validated()
+    }
+
+    fn target(&self, scenario: &mut LoadScenario, ignored: &mut Vec<IgnoredKey>) {
+        let original = scenario.target.clone();
+        let target = &mut scenario.target;
+        if self.replaces_target || self.cluster.is_some() {
+            self.replace_cluster(target, ignored);
         }
         if self.broker {
-            self.telemetry_only(&mut document);
+            self.remove_holdfast_target(target, ignored);
+        } else if self.token_env.is_some() || self.token_file.is_some() {
+            (target.token, target.token_env) = (None, self.token_env.clone());
+            target.token_file = self.token_file.as_deref().map(absolute);
         }
-        if let Some(fleets) = document.get_mut("fleet").and_then(Item::as_array_of_tables_mut) {
-            for fleet in fleets.iter_mut() {
-                let replay = fleet.get_mut("replay").and_then(Item::as_table_like_mut);
-                let file = replay.and_then(|replay| replay.get_mut("file"));
-                if let Some(file) = file {
-                    if let Some(name) = file.as_str().map(&absolute) {
-                        *file = value(name);
-                    }
-                }
-                let credentials = fleet.get_mut("credentials").and_then(Item::as_table_like_mut);
-                if let Some(credentials) = credentials {
-                    for key in ["group_key_file", "keys_file", "certificates"] {
-                        if let Some(resolved) = credentials.get(key).and_then(Item::as_str).map(&absolute) {
-                            credentials.insert(key, value(resolved));
-                        }
-                    }
-                }
-            }
+        target.tenant = self.tenant.clone().or(target.tenant.take());
+        if self.tls || self.roots.is_some() {
+            let tls = target.tls.get_or_insert_default();
+            tls.roots_file = self.roots.as_deref().map(absolute).or(tls.roots_file.take());
         }
-        let consumers = document.get_mut("consumer").and_then(Item::as_array_of_tables_mut);
-        for consumer in consumers.into_iter().flat_map(|all| all.iter_mut()) {
-            for key in ["cert_file", "key_file"] {
-                if let Some(resolved) = consumer.get(key).and_then(Item::as_str).map(&absolute) {
-                    consumer.insert(key, value(resolved));
+        if !self.node_ids.is_empty() || !self.http.is_empty() {
+            target.node_ids.clone_from(&self.node_ids);
+        }
+        for (scheme, given, list, replaced) in [
+            ("mqtts", &self.mqtt, &mut target.mqtt, &original.mqtt),
+            ("wss", &self.ws, &mut target.ws, &original.ws),
+            ("https", &self.http, &mut target.http, &original.http),
+        ] {
+            if !given.is_empty() {
+                list.clone_from(given);
+                if ScenarioTarget::has_tls_scheme(replaced) || replaced.is_empty() && original.uses_tls() {
+                    add_scheme(list, scheme);
                 }
             }
-        }
-        Ok(document.to_string())
-    }
-
-    fn target(&self, target: &mut Table, absolute: &dyn Fn(&str) -> String) {
-        if self.replaces_target {
-            for key in ["kind", "cluster", "mqtt", "ws", "http"] {
-                target.remove(key);
-            }
-            let resume = target.remove("tls").and_then(|tls| tls.get("resume")?.as_bool());
-            if let (Some(resume), Some(_)) = (resume, &self.roots) {
-                table(target, "tls")["resume"] = value(resume);
-            }
-        }
-        self.token(target, absolute);
-        if let Some(cluster) = &self.cluster {
-            let absolute_path = std::path::absolute(cluster).unwrap_or_else(|_| cluster.clone());
-            target["cluster"] = value(absolute_path.display().to_string());
-            // Drop the file's settings for the previous cluster.
-            for key in ["mqtt", "ws", "http"] {
-                target.remove(key);
-            }
-            if let Some(tls) = target.get_mut("tls").and_then(Item::as_table_like_mut) {
-                tls.remove("roots_file");
-                tls.remove("server_name");
-            }
-        } else if let Some(cluster) = target.get("cluster").and_then(Item::as_str).map(absolute) {
-            target["cluster"] = value(cluster);
         }
         if self.broker {
-            target["kind"] = value("mqtt");
-            for key in ["cluster", "token", "token_env", "token_file", "http", "tenant"] {
-                target.remove(key);
-            }
-            // The Holdfast addresses do not apply if broker addresses are given.
-            if !self.mqtt.is_empty() {
-                target.remove("ws");
-                target.remove("tls");
-            }
-        }
-        if let Some(tenant) = &self.tenant {
-            target["tenant"] = value(tenant.as_str());
-        }
-        self.trust(target, absolute);
-        if !self.node_ids.is_empty() {
-            target["node_ids"] = value(self.node_ids.iter().map(|id| *id as i64).collect::<Array>());
-        } else if !self.http.is_empty() || self.cluster.is_some() || self.broker {
-            target.remove("node_ids");
-        }
-        for (key, list) in [("mqtt", &self.mqtt), ("ws", &self.ws), ("http", &self.http)] {
-            if !list.is_empty() {
-                target[key] = value(list.iter().collect::<Array>());
-            }
+            telemetry_only(scenario, &original, ignored);
         }
     }
 
-    fn token(&self, target: &mut Table, absolute: &dyn Fn(&str) -> String) {
-        let (key, source) = match (
-            &self.token_env,
-            &self.token_file,
-            target.get("token_file").and_then(Item::as_str),
-        ) {
-            (Some(name), ..) => ("token_env", name.clone()),
-            (_, Some(file), _) => {
-                let file = std::path::absolute(file).unwrap_or_else(|_| file.clone());
-                ("token_file", file.display().to_string())
-            }
-            (.., Some(file)) => ("token_file", absolute(file)),
-            _ => return,
-        };
-        for key in ["token", "token_env", "token_file"] {
-            target.remove(key);
-        }
-        target[key] = value(source);
-    }
-
-    fn trust(&self, target: &mut Table, absolute: &dyn Fn(&str) -> String) {
-        if let Some(tls) = target.get_mut("tls").and_then(Item::as_table_like_mut) {
-            if let Some(file) = tls.get("roots_file").and_then(Item::as_str).map(absolute) {
-                tls.insert("roots_file", value(file));
-            }
-        }
-        if !self.tls && self.roots.is_none() {
-            return;
-        }
-        let tls = table(target, "tls");
-        if let Some(roots) = &self.roots {
-            let absolute_path = std::path::absolute(roots).unwrap_or_else(|_| roots.clone());
-            tls["roots_file"] = value(absolute_path.display().to_string());
-        }
-    }
-
-    /// Reduces the scenario to what a plain broker supports: no operator, registration or tenants. HTTP devices use
-    /// MQTT 5, and WebSocket devices use TCP if there is no WebSocket endpoint.
-    fn telemetry_only(&self, document: &mut DocumentMut) {
-        document.remove("operator");
-        let target = document.get("target").and_then(Item::as_table_like);
-        let has_ws = target
-            .and_then(|target| target.get("ws")?.as_array())
-            .is_some_and(|list| !list.is_empty());
-        let mut replacements = vec![("http", "mqtt5")];
-        if !has_ws {
-            replacements.extend([("mqtt5-ws", "mqtt5"), ("mqtt311-ws", "mqtt311")]);
-        }
-        let Some(fleets) = document.get_mut("fleet").and_then(Item::as_array_of_tables_mut) else {
-            return;
-        };
-        for fleet in fleets.iter_mut() {
-            // Tenants and endpoint indexes do not apply to a plain broker.
-            fleet.remove("tenant");
-            fleet.remove("endpoints");
-            if let Some(credentials) = fleet.get_mut("credentials").and_then(Item::as_table_like_mut) {
-                credentials.remove("register");
-            }
-            let Some(protocols) = fleet.get_mut("protocols").and_then(Item::as_table_like_mut) else {
-                continue;
+    /// Drops the file's settings for the previous cluster.
+    fn replace_cluster(&self, target: &mut ScenarioTarget, ignored: &mut Vec<IgnoredKey>) {
+        if target.uses_tls() {
+            let tls = target.tls.get_or_insert_default();
+            let previous = tls.clone();
+            *tls = ScenarioTls {
+                resume: previous.resume,
+                insecure_accept_any_certificate: previous.insecure_accept_any_certificate && !self.replaces_target,
+                ..ScenarioTls::default()
             };
-            for (from, to) in &replacements {
-                let weight = |item: Option<&Item>| item.and_then(Item::as_integer).unwrap_or(0);
-                let Some(moved) = protocols.remove(from) else { continue };
-                let sum = weight(Some(&moved)) + weight(protocols.get(to));
-                protocols.insert(to, value(sum));
+            let has_other_roots = previous.roots_file != self.roots.as_deref().map(absolute);
+            let verifies = previous.insecure_accept_any_certificate && self.replaces_target;
+            for (key, is_dropped) in [
+                ("roots_file", previous.roots_file.is_some() && has_other_roots),
+                ("server_name", previous.server_name.is_some()),
+                ("insecure_accept_any_certificate", verifies),
+            ] {
+                let reason = "the selected cluster is verified with its own CA and names";
+                ignored.extend(is_dropped.then(|| IgnoredKey::new(format!("target.tls.{key}"), reason)));
             }
+        }
+        if self.replaces_target && take(&mut target.kind) == TargetKind::Mqtt {
+            ignored.push(IgnoredKey::new("target.kind", "a Holdfast cluster was selected"));
+        }
+        target.cluster = self.cluster.as_deref().map(absolute);
+        (target.mqtt, target.ws, target.http, target.node_ids) = Default::default();
+    }
+
+    fn remove_holdfast_target(&self, target: &mut ScenarioTarget, ignored: &mut Vec<IgnoredKey>) {
+        target.kind = TargetKind::Mqtt;
+        target.node_ids.clear();
+        target.temporary_tenant = false;
+        // The file's WebSocket addresses belong to another server than those given for the broker.
+        let drops_ws = !self.mqtt.is_empty() && !take(&mut target.ws).is_empty() && self.ws.is_empty();
+        for (key, was_set) in [
+            ("cluster", target.cluster.take().is_some()),
+            ("token", target.token.take().is_some()),
+            ("token_env", target.token_env.take().is_some()),
+            ("token_file", target.token_file.take().is_some()),
+            ("tenant", target.tenant.take().is_some()),
+            ("http", !take(&mut target.http).is_empty()),
+            ("ws", drops_ws),
+        ] {
+            ignored.extend(was_set.then(|| IgnoredKey::new(format!("target.{key}"), "--broker replaces the cluster")));
         }
     }
 }
 
-/// Returns a table of the document, creating it if needed.
-fn table<'a>(document: &'a mut Table, name: &str) -> &'a mut Table {
-    let entry = document.entry(name).or_insert_with(toml_edit::table);
-    if entry.as_table().is_none() {
-        // Convert an inline table to a regular one so that keys can be added.
-        let inline = std::mem::take(entry).into_table().unwrap_or_default();
-        *entry = Item::Table(inline);
+fn add_scheme(addresses: &mut [String], scheme: &str) {
+    for address in addresses.iter_mut().filter(|address| !address.contains("://")) {
+        *address = format!("{scheme}://{address}");
     }
-    entry.as_table_mut().expect("the entry was just converted to a table")
+}
+
+/// Reduces the scenario to what a plain broker supports: no operator, registration or tenants. HTTP devices use MQTT 5,
+/// and WebSocket devices use TCP if there is no WebSocket endpoint.
+fn telemetry_only(scenario: &mut LoadScenario, original: &ScenarioTarget, ignored: &mut Vec<IgnoredKey>) {
+    use DeviceProtocol::{Http, Mqtt311, Mqtt311Ws, Mqtt5, Mqtt5Ws};
+    if take(&mut scenario.operator).is_active() {
+        ignored.push(IgnoredKey::new("operator", "a plain broker has no twins or methods"));
+    }
+    let mut replacements = vec![(Http, Mqtt5, &original.http)];
+    if scenario.target.ws.is_empty() {
+        replacements.extend([(Mqtt5Ws, Mqtt5, &original.ws), (Mqtt311Ws, Mqtt311, &original.ws)]);
+    }
+    for (at, fleet) in scenario.fleet.iter_mut().enumerate() {
+        let registers = fleet.credentials.as_mut().is_some_and(|with| take(&mut with.register));
+        for (key, was_set) in [
+            ("tenant", fleet.tenant.take().is_some()),
+            ("endpoints", !take(&mut fleet.endpoints).is_empty()),
+            ("credentials.register", registers),
+        ] {
+            let reason = "it does not apply to a plain broker";
+            ignored.extend(was_set.then(|| IgnoredKey::new(format!("fleet[{at}].{key}"), reason)));
+        }
+        for (from, to, endpoints) in &replacements {
+            let Some(moved) = fleet.protocols.remove(from).filter(|weight| *weight > 0) else {
+                continue;
+            };
+            let weight = fleet.protocols.entry(*to).or_default();
+            *weight = weight.saturating_add(moved);
+            if ScenarioTarget::has_tls_scheme(endpoints) {
+                add_scheme(&mut scenario.target.mqtt, "mqtts");
+            }
+            ignored.push(IgnoredKey::adjusted(
+                format!("fleet[{at}].protocols.{}", from.name()),
+                format!(
+                    "is replaced by {}: the broker has no {} endpoint",
+                    to.name(),
+                    from.list()
+                ),
+            ));
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scenario::{parse, STARTER};
+
+    fn apply(overrides: &ScenarioOverrides, tables: &str, fleet: &str) -> LoadedScenario {
+        let text = format!(
+            "name = 'x'\n{tables}\nphase = [{{ kind = 'steady', for = '1s' }}]\n\
+             [[fleet]]\nname = 'a'\nprofile = 'constant'\ncount = 2\n{fleet}"
+        );
+        overrides.apply(parse("/data/s.toml".as_ref(), text).unwrap()).unwrap()
+    }
+
+    fn with_mqtt(address: &str, broker: bool) -> ScenarioOverrides {
+        ScenarioOverrides {
+            mqtt: vec![address.into()],
+            broker,
+            ..Default::default()
+        }
+    }
 
     #[test]
-    fn overrides_are_written_to_the_text() {
+    fn overrides_change_the_scenario() {
         let overrides = ScenarioOverrides {
-            mqtt: vec!["h:1".into()],
-            broker: true,
             seed: Some(9),
             workers: Some(2),
             closed: true,
             no_audit: true,
-            ..Default::default()
+            ..with_mqtt("h:1", true)
         };
-        let text = overrides
-            .apply(super::super::STARTER, Path::new("/tmp/x.toml"))
-            .unwrap();
-        let scenario: super::super::LoadScenario = toml::from_str(&text).unwrap();
+        let loaded = overrides.apply(parse("x.toml".as_ref(), STARTER.into()).unwrap());
+        let scenario = loaded.unwrap().scenario;
         assert_eq!((scenario.seed, scenario.run.workers), (9, 2));
         assert_eq!(scenario.target.mqtt, ["h:1"]);
-        assert_eq!(scenario.run.mode, super::super::LoopMode::Closed);
-        assert!(!scenario.audit.enabled);
-        assert!(scenario.target.ws.is_empty() && scenario.operator.desired_rate == 0.0);
-        // Comments in the file are preserved.
-        assert!(text.contains("# devices connect"));
-    }
-
-    /// A scenario for Holdfast also runs against a plain broker, without the Holdfast-only features.
-    #[test]
-    fn any_scenario_runs_against_a_plain_broker() {
-        let text = "name = \"x\"\noperator = { read_rate = 1 }\n[target]\nws = [\"h:2\"]\nhttp = [\"h:3\"]\n\
-             token_env = \"T\"\n[[fleet]]\nname = \"a\"\nprofile = \"constant\"\ncount = 2\n\
-             protocols = { mqtt5 = 1, http = 2, mqtt311-ws = 3 }\n[[fleet]]\nname = \"b\"\nprofile = \"gateway\"\n\
-             count = 1\n[[phase]]\nkind = \"steady\"\nduration = \"1s\"\n";
-        let protocols = |overrides: ScenarioOverrides| {
-            let changed = overrides.apply(text, Path::new("/x.toml")).unwrap();
-            let loaded = super::super::parse(Path::new("/x.toml"), changed).unwrap();
-            assert!(loaded.scenario.target.http.is_empty());
-            let weights = loaded.scenario.fleet[0].protocols.iter();
-            weights
-                .map(|(p, w)| format!("{}={w}", p.name()))
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
-        let broker = |ws: Vec<String>| ScenarioOverrides {
-            broker: true,
-            mqtt: vec!["b:1".into()],
-            ws,
-            ..Default::default()
-        };
-        assert_eq!(protocols(broker(vec![])), "mqtt5=3 mqtt311=3");
-        assert_eq!(protocols(broker(vec!["b:2".into()])), "mqtt5=3 mqtt311-ws=3");
+        assert_eq!(scenario.run.mode, LoopMode::Closed);
+        assert!(!scenario.audit.enabled && !scenario.operator.is_active());
     }
 
     #[test]
-    fn paths_become_absolute() {
-        let text =
-            "name = \"x\"\ntarget = { cluster = \"hf\" }\n[[fleet]]\nname = \"a\"\nreplay = { file = \"t.csv\" }\n";
-        let changed = ScenarioOverrides::default()
-            .apply(text, Path::new("/data/s.toml"))
-            .unwrap();
-        assert!(
-            changed.contains("\"/data/hf\"") && changed.contains("\"/data/t.csv\""),
-            "{changed}"
-        );
-    }
-
-    /// TLS settings follow the addresses on the command line, and credential paths keep pointing to the same files.
-    #[test]
-    fn tls_follows_the_addresses() {
-        let text = "name = \"x\"\n[target]\ncluster = \"hf\"\ntls = { roots_file = \"r.pem\", resume = false }\n\
-                    [[fleet]]\nname = \"a\"\ncredentials = { group_key_file = \"g.key\" }\n";
-        let changed = |overrides: ScenarioOverrides| {
-            let text = overrides.apply(text, Path::new("/data/s.toml")).unwrap();
-            let parsed: toml::Value = toml::from_str(&text).unwrap();
-            let target = parsed["target"].clone();
-            assert_eq!(
-                parsed["fleet"][0]["credentials"]["group_key_file"].as_str(),
-                Some("/data/g.key")
-            );
-            target
-                .get("tls")
-                .map(|tls| (tls.get("roots_file").cloned(), tls.get("resume").cloned()))
-        };
-        let (path, no) = (
-            |text: &str| Some(toml::Value::from(text)),
-            Some(toml::Value::from(false)),
-        );
+    fn a_plain_broker_reports_what_it_cannot_honour() {
+        let tables = "operator.read_rate = 1\ntarget = { ws = ['h:2'], http = ['h:3'], token_env = 'T' }";
+        let fleet = "tenant = 'acme'\nprotocols = { mqtt5 = 1, http = 2, mqtt311-ws = 3 }";
+        let mut overrides = with_mqtt("b:1", true);
+        let loaded = apply(&overrides, tables, fleet);
+        let protocols = |loaded: &LoadedScenario| format!("{:?}", loaded.scenario.fleet[0].protocols);
+        assert_eq!(protocols(&loaded), "{Mqtt5: 3, Mqtt311: 3}");
         assert_eq!(
-            changed(ScenarioOverrides::default()),
-            Some((path("/data/r.pem"), no.clone()))
+            Vec::from_iter(loaded.ignored.iter().map(|ignored| ignored.key.as_str())).join(" "),
+            "target.token_env target.http target.ws operator fleet[0].tenant fleet[0].protocols.http \
+             fleet[0].protocols.mqtt311-ws"
         );
-        let to_cluster = ScenarioOverrides {
+        overrides.ws = vec!["b:2".into()];
+        assert_eq!(protocols(&apply(&overrides, tables, fleet)), "{Mqtt5: 3, Mqtt311Ws: 3}");
+    }
+
+    #[test]
+    fn no_override_drops_tls() {
+        let cluster = ScenarioOverrides {
             cluster: Some("/other".into()),
             ..Default::default()
         };
-        assert_eq!(changed(to_cluster), Some((None, no.clone())));
-        let by_roots = ScenarioOverrides {
-            mqtt: vec!["mqtts://h:1".into()],
-            roots: Some("/mine.pem".into()),
-            ..Default::default()
+        let discovered = ScenarioOverrides {
+            replaces_target: true,
+            ..with_mqtt("h:1", false)
         };
-        assert_eq!(changed(by_roots.clone()), Some((path("/mine.pem"), no)));
-        let to_broker = ScenarioOverrides {
-            broker: true,
-            ..by_roots
-        };
-        assert_eq!(changed(to_broker), Some((path("/mine.pem"), None)));
-        let plain = ScenarioOverrides {
-            broker: true,
-            mqtt: vec!["h:1".into()],
-            ..Default::default()
-        };
-        assert_eq!(changed(plain), None);
+        for overrides in [with_mqtt("h:1", false), with_mqtt("h:1", true), cluster, discovered] {
+            for (tables, expected) in [
+                ("target.tls = {}", true),
+                ("target.tls.roots_file = 'r.pem'", true),
+                ("target.mqtt = ['mqtts://a:1']", true),
+                ("target.ws = ['wss://a:1']", true),
+                ("target.mqtt = ['a:1']", false),
+            ] {
+                let target = apply(&overrides, tables, "").scenario.target;
+                let is_tls = target.tls.is_some() || ScenarioTarget::has_tls_scheme(&target.mqtt);
+                assert_eq!(is_tls, expected, "{tables} with {overrides:?}");
+            }
+        }
+        let mixed = "target = { mqtt = ['a:1'], ws = ['wss://a:2'] }";
+        let moved = apply(&with_mqtt("h:1", true), mixed, "protocols.mqtt5-ws = 1");
+        assert_eq!(moved.scenario.target.mqtt, ["mqtts://h:1"]);
     }
 
     #[test]
-    fn paths_in_inline_arrays_become_absolute() {
-        let text = "fleet = [{ replay = { file = 't.csv' } }]\nconsumer = [{ key_file = 'k' }]\nname = 'x'";
-        let changed = ScenarioOverrides::default()
-            .apply(text, Path::new("/data/s.toml"))
-            .unwrap();
-        let parsed: toml::Value = toml::from_str(&changed).unwrap();
-        assert_eq!(parsed["fleet"][0]["replay"]["file"].as_str(), Some("/data/t.csv"));
-        assert_eq!(parsed["consumer"][0]["key_file"].as_str(), Some("/data/k"));
+    fn paths_are_absolute_and_the_ca_follows_the_cluster() {
+        let tables = "target = { cluster = 'hf', tls = { roots_file = 'r.pem', resume = false } }";
+        for (cluster, roots, expected) in [
+            (None, None, ("/data/hf", Some("/data/r.pem"))),
+            (Some("/other"), None, ("/other", None)),
+            (None, Some("/mine.pem"), ("/data/hf", Some("/mine.pem"))),
+        ] {
+            let overrides = ScenarioOverrides {
+                cluster: cluster.map(PathBuf::from),
+                roots: roots.map(PathBuf::from),
+                ..Default::default()
+            };
+            let target = apply(&overrides, tables, "").scenario.target;
+            let tls = target.tls.unwrap();
+            assert_eq!(
+                (target.cluster.as_deref().unwrap(), tls.roots_file.as_deref()),
+                expected
+            );
+            assert!(!tls.resume);
+        }
     }
 
     #[test]
     fn node_ids_follow_the_http_endpoints() {
-        let (path, mut text) = (Path::new("/x.toml"), super::super::STARTER.to_owned());
         let addresses = vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
         for node_ids in [vec![2, 7], Vec::new()] {
             let overrides = ScenarioOverrides {
                 mqtt: addresses.clone(),
-                ws: addresses.clone(),
                 http: addresses.clone(),
                 node_ids,
-                replaces_target: true,
                 ..Default::default()
             };
-            text = overrides.apply(&text, path).unwrap();
-            let loaded = super::super::parse(path, text.clone()).unwrap();
-            assert_eq!(
-                crate::drive::Endpoints::resolve(&loaded).unwrap().nodes,
-                overrides.node_ids
-            );
+            let loaded = apply(&overrides, "target = { http = ['h:1'], node_ids = [4] }", "");
+            let endpoints = crate::drive::Endpoints::resolve(&loaded).unwrap();
+            assert_eq!(endpoints.nodes, overrides.node_ids);
         }
     }
 }

@@ -146,6 +146,10 @@ impl<'a> SchemaValidator<'a> {
                     .or_else(|| known.iter().find(alias_match).map(|(_, found)| found))
             });
             match (property, &schema["additionalProperties"]) {
+                // The usual message would quote the secret.
+                (Some(property), _) if property[super::document::SECRET] == true && !value.is_str() => {
+                    self.reject(&join(key), "invalid type: must be text in quotes");
+                }
                 (Some(property), _) => self.value(value, property, &join(key)),
                 (None, Schema::Bool(false)) => {
                     suggested.extend(nearest(key, &names));

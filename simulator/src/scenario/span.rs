@@ -30,6 +30,11 @@ impl HumanDuration {
         Self(Duration::from_millis(millis))
     }
 
+    /// Rounds to microseconds and limits the result to the supported range.
+    pub fn from_secs_f64(secs: f64) -> Self {
+        Self(Duration::from_micros((secs * 1e6).round() as u64).min(SPAN_MAX))
+    }
+
     pub fn micros(self) -> u64 {
         u64::try_from(self.0.as_micros()).unwrap_or(u64::MAX)
     }

@@ -1,4 +1,15 @@
-//! The annotated example scenarios that `sim init` writes.
+//! The built-in scenarios: the annotated examples that `sim init` writes, and the scenario of a run without a file.
+
+use super::LoadedScenario;
+
+/// The path of the scenario of a run without a file, as shown in messages.
+pub(super) const NO_FILE: &str = "(options)";
+
+const WITHOUT_FILE: &str = r#"name = "load"
+target = { temporary_tenant = true }
+fleet = [{ name = "sim", profile = "constant", count = 100 }]
+phase = [{ kind = "steady", duration = "1m" }]
+"#;
 
 /// The default example; runs without changes.
 pub const STARTER: &str = include_str!("../../profiles/starter/scenario.toml");
@@ -8,3 +19,8 @@ pub const STARTERS: [(&str, &str); 2] = [
     ("fleet", STARTER),
     ("firmware", include_str!("../../profiles/starter/firmware.toml")),
 ];
+
+/// The scenario to which the options of a run without a file apply.
+pub fn without_file() -> LoadedScenario {
+    super::parse(NO_FILE.as_ref(), WITHOUT_FILE.into()).expect("the built-in scenario is valid")
+}

@@ -33,6 +33,8 @@ pub enum TokenError {
         "the cluster requires device credentials; to create its devices, the run needs an HTTP endpoint and a token"
     )]
     Absent,
+    #[error("the run has no token, but needs one to {0}")]
+    Needed(&'static str),
     #[error("failed to verify the token: {0}")]
     Unverified(SimApiError),
 }
@@ -69,11 +71,10 @@ pub(super) async fn check(loaded: &LoadedScenario, endpoints: &Endpoints) -> Res
     });
     let is_refused = || anonymous.is_some_and(|fleet| is_refused(loaded, fleet, endpoints) == Some(true));
     let (Ok(api), Some(_)) = (SimApiClient::new(endpoints), &endpoints.token) else {
-        return if is_refused() {
-            Err(TokenError::Absent)
-        } else {
-            Ok(false)
-        };
+        if is_refused() {
+            return Err(TokenError::Absent);
+        }
+        return check_without_token(loaded, endpoints).await.map(|()| false);
     };
     let cluster = api.for_tenant(None);
     let granted = match cluster.get::<GrantedPermissions>("/api/v1/session", DEADLINE).await {
@@ -92,6 +93,27 @@ pub(super) async fn check(loaded: &LoadedScenario, endpoints: &Endpoints) -> Res
         granted.require(&required(loaded, generates))?;
     }
     Ok(generates)
+}
+
+/// Fails if the run uses the API, and the API rejects requests without a token.
+async fn check_without_token(loaded: &LoadedScenario, endpoints: &Endpoints) -> Result<(), TokenError> {
+    let scenario = &loaded.scenario;
+    let purposes = [
+        required(loaded, false).into_values().next(),
+        scenario.operator.is_active().then_some("send the operator's requests"),
+        scenario
+            .audit
+            .enabled
+            .then_some("audit the stored data; --no-audit skips the audit"),
+    ];
+    let (Some(purpose), Ok(api)) = (purposes.into_iter().flatten().next(), SimApiClient::new(endpoints)) else {
+        return Ok(());
+    };
+    let cluster = api.for_tenant(None);
+    match cluster.get::<GrantedPermissions>("/api/v1/session", DEADLINE).await {
+        Err(SimApiError::Forbidden { .. }) => Err(TokenError::Needed(purpose)),
+        _ => Ok(()),
+    }
 }
 
 /// Whether the cluster is in production mode; `None` if the token cannot read the configuration.

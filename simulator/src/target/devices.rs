@@ -122,7 +122,7 @@ impl TestDevices {
             {
                 return Err(TestDevicesError::UnscopedJob(at));
             }
-            files.create(&loaded.text)?;
+            files.create(loaded)?;
             files.write_json(STATE_FILE, &TestDevicesState::default())?;
             SimDeviceKey::random().write(&files.file(KEY_FILE))?;
         }

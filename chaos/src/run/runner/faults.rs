@@ -18,6 +18,8 @@ use crate::target_cluster::{cluster_file, NodeHttpClient, TargetCluster};
 
 /// A fault's lease outlasts its duration by this much, so that it normally ends by an explicit heal and not by expiry.
 const GRACE_MS: u64 = 15_000;
+/// A fault that started late extends the fault phase by at most this long.
+const OVERTIME_US_MAX: u64 = 60_000_000;
 /// Maintenance extends the fault phase by at most this long, which the workload's recovery allowance covers.
 const EXTENSION_US_MAX: u64 = crate::launcher::DATA_COMMAND_DEADLINE.as_micros() as u64;
 /// Waiting for in-sync replicas extends the fault phase by at most this long, which the same allowance covers.
@@ -56,7 +58,9 @@ impl DrillRunner<'_> {
             let mut started = self.plan.iter().zip(&self.records);
             let is_busy = started.any(|(planned, record)| planned.is_maintenance() && record.outcome.is_empty());
             let extension_us = if is_busy { EXTENSION_US_MAX } else { late_us };
-            let is_over = elapsed_us >= phases.faults.micros() + extension_us + held_us.min(HOLD_EXTENSION_US_MAX);
+            let end_us = phases.faults.micros() + extension_us + held_us.min(HOLD_EXTENSION_US_MAX);
+            let is_over = elapsed_us >= end_us;
+            let is_overtime = elapsed_us < end_us + OVERTIME_US_MAX && self.has_unfinished_fault();
             match overdue_us.and(ordering::next_ready(&self.plan, &self.records)).cloned() {
                 Some(planned) => {
                     if !self.inject(&planned)? {
@@ -67,18 +71,24 @@ impl DrillRunner<'_> {
                         held_us += self.now().saturating_sub(now);
                     }
                 }
-                None if is_over => break,
+                None if is_over && !is_overtime => break,
                 None => self.tick()?,
             }
             self.poll_faults()?;
         }
-        let (load, connected) = (self.stage.phase_load(), f64::from(self.stage.counts().1));
+        let load = self.stage.phase_load();
         self.fault_phase = Some(PhaseMeasurement {
             from_us,
-            connected_share: self.connected_share(load.connected_mean().map_or(connected, |mean| mean.min(connected))),
+            connected_share: load.connected_share().min(self.stage.connected_share()),
             due: load.due,
         });
         Ok(())
+    }
+
+    /// Whether a fault is installed and has not had its duration yet.
+    fn has_unfinished_fault(&self) -> bool {
+        let mut installed = self.records.iter().filter(|record| record.outcome == "installed");
+        installed.any(|record| record.healed_by.is_none() && record.to_us == record.from_us)
     }
 
     /// Requests the fault and adds its record. Returns false if the fault must wait, or the drill has ended.
@@ -96,7 +106,7 @@ impl DrillRunner<'_> {
             kind: planned.kind.to_owned(),
             mechanism: planned.entry.mechanism.name().to_owned(),
             on: planned.on.clone(),
-            with: serde_json::to_value(&planned.with).unwrap_or_default(),
+            with: planned.public_parameters(),
             from_us: now,
             to_us: now,
             ..Default::default()
@@ -292,13 +302,8 @@ impl DrillRunner<'_> {
 
     fn violated_abort_condition(&mut self) -> Option<String> {
         let tracker = self.abort.as_mut()?;
-        // Misbehaving cohorts count only while their fault is active.
-        let is_inactive = |planned: &&PlannedFault| !self.records.iter().any(|record| record.is_active(&planned.id));
-        let cohorts = self.plan.iter().filter(|planned| planned.entry.family == "load");
-        let absent = crate::drill::temporary_device_count(cohorts.filter(is_inactive));
-        let devices = self.stage.counts().2.saturating_sub(absent);
         let mut snapshots = self.stage.snapshots_since(tracker.observed_us).into_iter();
-        snapshots.find_map(|snapshot| tracker.observe(snapshot, devices))
+        snapshots.find_map(|snapshot| tracker.observe(snapshot))
     }
 
     pub(super) fn heal_all(&mut self) -> Result<(), VerdictCause> {

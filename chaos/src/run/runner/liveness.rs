@@ -3,12 +3,14 @@
 use std::time::{Duration, Instant};
 
 use super::super::conclusion;
+use super::super::load_monitor::LoadSnapshot;
 use super::{Attribution, DrillRunner, VerdictCause, PRESENCE_TIMEOUT};
 use crate::check::PresenceCounts;
 use crate::drill::ObservedCluster;
 use crate::probe::ProbeStage;
 
-/// Service counts as resumed at this fraction of the steady phase's acknowledgement rate.
+/// Service counts as resumed at this fraction of the steady phase's acknowledgement rate or of the messages that are
+/// due, and of the devices that should be connected.
 const RECOVERED_RATE_FRACTION: f64 = 0.7;
 /// The period over which rate and latency are measured.
 const WINDOW: Duration = Duration::from_secs(2);
@@ -39,6 +41,8 @@ enum NotServing {
     Shard { shard: u16, node: u64, reason: String },
     #[error("{rate:.0} acknowledgements per second, compared with {before:.0} before the faults")]
     Rate { rate: f64, before: f64 },
+    #[error("only {0} of {1} devices are connected")]
+    Disconnected(u32, u32),
     #[error("p99 latency is {secs:.1} s")]
     Latency { secs: f64 },
 }
@@ -147,19 +151,27 @@ impl DrillRunner<'_> {
         }
         let since = self.now().saturating_sub(WINDOW.as_micros() as u64);
         let (rate, p99_us) = (self.stage.rate_since(since), self.stage.p99_since(since));
-        if rate < self.steady_rate * RECOVERED_RATE_FRACTION {
+        if LoadSnapshot::is_starved(
+            &self.stage.snapshots_since(since),
+            self.steady_rate,
+            RECOVERED_RATE_FRACTION,
+        ) {
             let before = self.steady_rate;
             return Some(NotServing::Rate { rate, before });
         }
-        // The backlog that devices buffered during the faults must also drain.
+        if self.stage.connected_share() < RECOVERED_RATE_FRACTION {
+            let latest = self.stage.latest();
+            return Some(NotServing::Disconnected(latest.connected, latest.expected));
+        }
+        // The backlog that devices buffered during the faults must also drain. Misbehaving devices delay their own.
         let secs = p99_us as f64 / 1e6;
-        (p99_us > crate::check::SERVED_US).then_some(NotServing::Latency { secs })
+        (p99_us > crate::check::SERVED_US && !self.fleet.is_erratic).then_some(NotServing::Latency { secs })
     }
 
     /// Polls presence until the simulator and the cluster agree or the time limit expires.
     fn await_presence(&mut self, started: Instant, limit: Duration) -> Result<Option<PresenceCounts>, VerdictCause> {
         let misbehaves = |kind: &str| matches!(kind, "load.poison" | "load.duplicate_ids" | "load.firmware_wave");
-        if self.plan.iter().any(|planned| misbehaves(planned.kind)) {
+        if self.fleet.is_erratic || self.plan.iter().any(|planned| misbehaves(planned.kind)) {
             self.notes.push(
                 "presence is not checked, because misbehaving devices connect and disconnect during this drill".into(),
             );
@@ -167,10 +179,11 @@ impl DrillRunner<'_> {
         }
         loop {
             self.tick()?;
-            let connected = self.stage.counts().1;
+            let sessions = |runner: &Self| runner.fleet.sessions(runner.stage.counts().1, runner.now());
+            let connected = sessions(self);
             let listed =
                 conclusion::connected(&self.http, &self.environment.site.current_nodes(), &self.options.prefix);
-            let is_stable = self.stage.counts().1 == connected;
+            let is_stable = sessions(self) == connected;
             if let (Some(listed), true) = (listed, is_stable) {
                 if listed == connected || started.elapsed() > limit + PRESENCE_TIMEOUT {
                     return Ok(Some(PresenceCounts {

@@ -19,7 +19,6 @@ use simulator::drive::clock::unix_us;
 use simulator::run::directory::{JsonLinesWriter, RunFile};
 use simulator::run::distributed::LoadAgent;
 use simulator::run::RunControl;
-use simulator::scenario;
 
 use super::abort::AbortTracker;
 use super::cost::DiskWriteMeter;
@@ -30,6 +29,7 @@ use super::observe::observe;
 use super::observer::LeaderObserver;
 use super::result::{DrillResult, FaultRecord, PhaseRecord, RecoveryTimes};
 use super::rule::DrillRuleMonitor;
+use super::workload::FleetExpectations;
 use super::{conclusion, DrillEnvironment, DrillError, DrillReporter, DrillRunOptions};
 use crate::check::{AlarmEvidence, PresenceCounts};
 use crate::drill::{self, Drill, LoadTarget, ObservedCluster, PlannedFault};
@@ -63,8 +63,7 @@ pub fn run(
         source,
     };
     fs::create_dir_all(&options.out).map_err(failed)?;
-    let text = toml::to_string(drill).unwrap_or_default();
-    fs::write(options.out.join("drill.toml"), text).map_err(failed)?;
+    fs::write(options.out.join("drill.toml"), drill.to_public_toml()).map_err(failed)?;
     let mut runner = DrillRunner::start(drill, options, environment, reporter)?;
     let ended = runner.phases();
     // Always heal all faults and stop the load, even after an error.
@@ -83,6 +82,9 @@ pub(super) struct DrillRunner<'a> {
     pub environment: &'a mut DrillEnvironment,
     pub reporter: &'a dyn DrillReporter,
     stage: LoadMonitor,
+    fleet: FleetExpectations,
+    /// The fraction of the expected devices that were connected when the load was told to finish.
+    pub final_connected_share: f64,
     load: Option<LoadThread>,
     _devices: Option<DrillDevices>,
     _rule_lock: Option<fs::File>,
@@ -139,9 +141,10 @@ impl<'a> DrillRunner<'a> {
         let view = observe(&http, &environment.site.current_nodes())
             .ok_or_else(|| DrillError::Load("no node is responding".into()))?;
         let target = load_target(&plan, environment, options)?;
-        let text = drill::scenario(drill, options.seed, &plan, &target);
-        let loaded = scenario::parse(&options.out.join("scenario.toml"), text);
-        let mut loaded = loaded.map_err(|error| DrillError::Load(error.to_string()))?;
+        let mut loaded = drill::scenario(drill, options.seed, &plan, &target).map_err(|problems| {
+            let lines = problems.iter().map(|(key, reason)| format!("workload.{key}: {reason}"));
+            DrillError::Load(Vec::from_iter(lines).join("; "))
+        })?;
         // The rounds of a soak test share one fault agent, whose journal must not accumulate their entries.
         environment.agent.run_cleanups()?;
         let devices = DrillDevices::create(&mut loaded, &options.out.join("run"), &mut environment.agent)?;
@@ -155,11 +158,8 @@ impl<'a> DrillRunner<'a> {
             DrillRuleMonitor::install((&http, &nodes), rule, &options.prefix, environment.receiver.as_ref())
         });
         let rule_monitor = rule_monitor.transpose().map_err(DrillError::Load)?;
-        let fault_fleets = plan
-            .iter()
-            .filter(|planned| drill::temporary_device_count([*planned]) > 0)
-            .count();
-        let stage = LoadMonitor::new(loaded.scenario.fleet.len() - fault_fleets);
+        let fleet = FleetExpectations::new(&loaded, &plan);
+        let stage = LoadMonitor::new(&fleet);
         let failed = |source| DrillError::OutputDir {
             path: options.out.clone(),
             source,
@@ -180,7 +180,7 @@ impl<'a> DrillRunner<'a> {
             .spawn(move || simulator::run::run(loaded, &spec, &mut watcher).map_err(|error| error.to_string()))
             .map_err(failed)?;
         Ok(Self {
-            notes: environment.notes.clone(),
+            notes: [drill.all_warnings(), environment.notes.clone()].concat(),
             guard: QuorumGuard::new(view.clone(), drill.phases.settle.0),
             guard_stop: None,
             majority_loss: None,
@@ -189,6 +189,8 @@ impl<'a> DrillRunner<'a> {
             environment,
             reporter,
             stage,
+            fleet,
+            final_connected_share: 0.0,
             load: Some(load),
             _devices: devices,
             _rule_lock: rule_lock,
@@ -223,16 +225,6 @@ impl<'a> DrillRunner<'a> {
 
     fn now(&self) -> u64 {
         self.stage.now_us().unwrap_or(0)
-    }
-
-    /// The fraction of the workload's devices that `connected` represents. Devices that a fault adds are not expected.
-    pub fn connected_share(&self, connected: f64) -> f64 {
-        let devices = self
-            .stage
-            .counts()
-            .2
-            .saturating_sub(drill::temporary_device_count(&self.plan));
-        (connected / f64::from(devices.max(1))).min(1.0)
     }
 
     fn phase(&mut self, name: &str) {
@@ -305,6 +297,7 @@ impl<'a> DrillRunner<'a> {
     fn conclude(mut self) -> Result<DrillResult, DrillError> {
         self.phase("audit");
         self.probes.enter(ProbeStage::Stopped);
+        self.final_connected_share = self.stage.connected_share();
         self.stage.control(RunControl::Finish);
         let load_result = match self.load.take().map(std::thread::JoinHandle::join) {
             Some(Ok(load_result)) => load_result,
@@ -373,6 +366,7 @@ fn load_target(
     };
     Ok(LoadTarget {
         mqtt,
+        ws: nodes.iter().filter_map(|node| node.ws.clone()).collect(),
         http: nodes.iter().map(|node| node.http.clone()).collect(),
         node_ids: nodes.iter().map(|node| node.id).collect(),
         ca: environment.site.ca.clone(),

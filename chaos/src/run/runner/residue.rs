@@ -13,6 +13,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Observation period. Under load, every replica syncs many times within it.
 const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
+/// Fewer messages than this may all belong to shards without a replica on a node.
+const MESSAGES_MIN: u64 = 20;
+
 /// A snapshot of the nodes' activity counters.
 #[derive(Default)]
 pub(super) struct ActivityCounters {
@@ -72,7 +75,7 @@ impl DrillRunner<'_> {
     /// Checks that ended leases no longer trigger, then waits until every disk syncs again or the time limit expires.
     pub(super) fn check_residual_effects(&mut self, started: Instant, limit: Duration) -> Result<(), VerdictCause> {
         self.wait(SETTLE_TIME)?;
-        let before = self.activity_counters();
+        let (before, from_us) = (self.activity_counters(), self.now());
         self.wait(OBSERVATION_TIME)?;
         let mut now = self.activity_counters();
         for ((node, lease), hits) in &now.hits {
@@ -86,6 +89,15 @@ impl DrillRunner<'_> {
             let mut idle = now.idle(&before);
             idle.retain(|node| self.writers.contains(node));
             let Some(node) = idle.first() else { return Ok(()) };
+            // A fleet that sends little or nothing may give a node nothing to sync.
+            let snapshots = self.stage.snapshots_since(from_us);
+            let messages = snapshots.iter().map(|snapshot| snapshot.acked + snapshot.failed);
+            let messages = messages.sum::<u64>().saturating_add(self.stage.latest().waiting);
+            if messages == 0 || messages < MESSAGES_MIN && started.elapsed() >= limit {
+                let note = "the nodes' disks were not checked after the faults, because too few messages were due";
+                self.notes.push(note.into());
+                return Ok(());
+            }
             if started.elapsed() >= limit {
                 let reason = format!("node {node} has stopped syncing its log since the faults");
                 self.reporter

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use super::{cause, Attribution, DrillRunner, VerdictCause};
 use crate::check::SERVED_US;
-use crate::drill;
 
 /// Time allowed for devices to connect, in addition to the ramp.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,14 +28,14 @@ impl ConnectionProgress {
 }
 
 impl DrillRunner<'_> {
-    /// Waits until the ramp has ended, at least 80% of the devices are connected, and no more are connecting.
+    /// Waits until the ramp has ended, at least 80% of the devices that are awake are connected, and no more are connecting.
     pub(super) fn await_connections(&mut self, ramp_us: u64) -> Result<(), VerdictCause> {
         let deadline = Instant::now() + CONNECT_TIMEOUT + Duration::from_micros(ramp_us);
         let mut progress = ConnectionProgress::default();
         loop {
             self.tick()?;
-            let (_, connected, devices) = self.stage.counts();
-            let devices = devices.saturating_sub(drill::temporary_device_count(&self.plan));
+            let latest = self.stage.latest();
+            let (connected, devices) = (latest.connected, latest.expected);
             let has_settled = progress.update(self.now(), connected, devices);
             let is_enough = self.now() >= ramp_us && u64::from(connected) * 10 >= u64::from(devices) * 8;
             let is_overdue = Instant::now() >= deadline;
@@ -53,7 +52,11 @@ impl DrillRunner<'_> {
     /// Devices that connected late send their backlog at once, which would inflate the baseline rate.
     fn await_late_messages(&mut self, ramp_us: u64) -> Result<(), VerdictCause> {
         let (deadline, mut late_us) = (Instant::now() + CONNECT_TIMEOUT, self.now());
-        while late_us > ramp_us + SERVED_US && self.now() < late_us + SERVED_US && Instant::now() < deadline {
+        while !self.fleet.is_erratic
+            && late_us > ramp_us + SERVED_US
+            && self.now() < late_us + SERVED_US
+            && Instant::now() < deadline
+        {
             self.tick()?;
             if self.stage.p99_since(self.now().saturating_sub(SERVED_US)) > SERVED_US {
                 late_us = self.now();

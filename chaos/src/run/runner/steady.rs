@@ -30,13 +30,13 @@ impl DrillRunner<'_> {
         self.await_backlog()?;
         let mut failures = self.health_failures()?;
         self.steady_rate = self.stage.rate_since(from_us);
-        if self.steady_rate <= 0.0 {
+        if self.steady_rate <= 0.0 && self.stage.phase_load().due.availability().is_some() {
             failures.push("no message was acknowledged".into());
         }
         self.steady_phase = Some(PhaseMeasurement {
             from_us,
             due: self.stage.phase_load().due,
-            connected_share: self.connected_share(f64::from(self.stage.counts().1)),
+            connected_share: self.stage.connected_share(),
         });
         let result = hypothesis::evaluate(hypothesis::BEFORE, &self.drill.thresholds.before, || {
             self.steady_phase.clone()

@@ -41,6 +41,7 @@ pub fn site(target: &DrillTargetArgs) -> Result<Option<TargetCluster>, CliError>
         id: actors::id::host_of(node.id),
         http: format!("{scheme}{}", node.http),
         mqtt: node.mqtt,
+        ws: node.ws,
         zone: node.zone,
     });
     Ok(Some(TargetCluster {

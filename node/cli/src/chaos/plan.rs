@@ -53,6 +53,13 @@ pub fn load(path: &Path) -> Result<LoadedDrill, CliError> {
     })
 }
 
+/// Prints the warnings about a drill to stderr.
+pub fn warn_about(drill: &drill::Drill) {
+    for text in drill.all_warnings() {
+        output::warn(&format!("warning: {text}"));
+    }
+}
+
 pub fn check(args: &ChaosCheckArgs, output: OutputMode) -> Result<u8, CliError> {
     if args.drill.is_dir() {
         return verdict::check_history(&args.drill, output);
@@ -60,9 +67,11 @@ pub fn check(args: &ChaosCheckArgs, output: OutputMode) -> Result<u8, CliError> 
     let loaded = load(&args.drill)?;
     let drill = &loaded.drill;
     let planned = plan(drill, drill.seed);
+    warn_about(drill);
     match output {
         OutputMode::Json => output::json(&json!({
             "drill": drill.name, "title": drill.title, "seed": drill.seed, "faults": planned.len(),
+            "warnings": drill.all_warnings(),
         })),
         OutputMode::Table => output::line(&format!(
             "{} is valid: {:?}, {} faults with seed {}",
@@ -107,7 +116,7 @@ pub fn init(args: &ChaosInitArgs, output: OutputMode) -> Result<u8, CliError> {
 /// Lists the commands, probes and alerts of a drill, none of which a dry run starts or queries.
 fn print_user_checks(drill: &drill::Drill, planned: &[PlannedFault]) {
     for fault in planned.iter().filter(|fault| fault.kind == "command") {
-        let commands = toml::Value::Table(fault.with.clone());
+        let commands = fault.public_parameters();
         output::line(&format!("{} has an unpredictable impact: {commands}", fault.id));
     }
     for probe in &drill.probe {
@@ -171,7 +180,7 @@ pub fn dry_run(
             "faults": targeted.iter().map(|(planned, nodes, impact)| json!({
                 "id": planned.id, "kind": planned.kind, "on": planned.on, "nodes": nodes, "at_ms": planned.at.as_millis() as u64,
                 "for_ms": planned.length.as_millis() as u64, "mechanism": planned.entry.mechanism.name(),
-                "with": planned.with, "predicted": impact, "skipped": skipped.get(&planned.id),
+                "with": planned.public_parameters(), "predicted": impact, "skipped": skipped.get(&planned.id),
             })).collect::<Vec<_>>(),
         })),
         OutputMode::Table => {

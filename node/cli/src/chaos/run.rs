@@ -6,9 +6,7 @@ use std::time::Duration;
 use chaos::agent::FaultOwner;
 use chaos::command::TOKEN_ENV;
 use chaos::drill::{LoadedDrill, ObservedCluster, SkipPredictor};
-use chaos::run::{
-    notifies_drill, observe_each, scale, DrillEnvironment, DrillReporter, DrillRunOptions, WebhookReceiver,
-};
+use chaos::run::{notifies_drill, observe_each, DrillEnvironment, DrillReporter, DrillRunOptions, WebhookReceiver};
 use chaos::setup::{
     ensure_no_local_drill, existing, heal_leftovers, http, register, tear_down, temporary, wait_until_healthy,
     DrillClusterOptions,
@@ -21,10 +19,11 @@ use node_base::program::current_binary;
 use node_command::progress::StatusDisplay as _;
 use node_runs::DrillRunStore;
 use simulator::drive::clock::unix_us;
+use simulator::scenario::secrets::{scrub, REDACTED};
 
 use super::{agents, environment, plan, verdict, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
-use crate::output::{self, OutputMode, Spinner};
+use crate::output::{OutputMode, Spinner};
 use crate::value_parsers;
 
 #[derive(Args, Clone, Debug, Default)]
@@ -43,6 +42,9 @@ pub struct ChaosRunArgs {
     /// Total number of devices, divided among the drill's fleets proportionally (1..100000)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     devices: Option<u32>,
+    /// Existing tenant for fleets that specify none; overrides the drill
+    #[arg(long, value_name = "NAME")]
+    tenant: Option<String>,
     /// Shorten the drill: the fault phase lasts 12 s
     #[arg(long)]
     brief: bool,
@@ -89,7 +91,14 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         loaded.drill.shorten();
     }
     if let Some(devices) = args.devices {
-        scale(&mut loaded.drill, devices);
+        loaded.drill.scale(devices);
+    }
+    if let Some(tenant) = &args.tenant {
+        loaded.drill.set_tenant(tenant).map_err(|problems| {
+            let lines = problems.iter().map(|(key, reason)| format!("workload.{key}: {reason}"));
+            CliError::new(Exit::BadInput, "--tenant is invalid for this drill")
+                .because(Vec::from_iter(lines).join("\n"))
+        })?;
     }
     if let Some(former) = args.former.as_ref().filter(|former| !former.is_file()) {
         let summary = format!("binary not found: {}", former.display());
@@ -97,19 +106,13 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
             CliError::new(Exit::BadInput, summary).advise("pass the binary of the older version with --old-binary")
         );
     }
-    if loaded
-        .drill
-        .abort
-        .is_some_and(|abort| abort.within.0 >= loaded.drill.phases.faults.0)
-    {
-        output::warn("warning: [abort] cannot trigger, because `within` is not shorter than the fault phase");
-    }
     let seed = args.seed.unwrap_or(loaded.drill.seed);
     let mut site = environment::site(&args.reach)?;
     super::kubernetes::attach(&args.reach, site.as_mut(), &chaos::drill::plan(&loaded.drill, seed))?;
-    if site.as_ref().is_some_and(|site| site.dir.is_none()) && loaded.remove_builtin_webhooks() {
-        output::warn("the webhook consumer is omitted: copy the drill and set its `destination` and `listen`");
+    if let Some(site) = &site {
+        loaded.use_existing_cluster(site.dir.is_none());
     }
+    plan::warn_about(&loaded.drill);
 
     let mut hosts = agents::check(
         &args.reach.agents,
@@ -205,6 +208,7 @@ fn run_scripted_drill(
         || reach.url.is_some()
         || reach.kubernetes.is_some()
         || args.former.is_some()
+        || args.tenant.is_some()
         || args.soak.options(true)?.is_some()
     {
         let summary = format!("{} runs only once, on temporary clusters", drill.name);
@@ -297,9 +301,15 @@ fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
             .map(|file| format!("--old-binary {}", file.display())),
     );
     words.extend(args.aged.map(|bytes| format!("--aged {}MB", bytes as f64 / 1e6)));
+    words.extend(args.tenant.as_ref().map(|tenant| format!("--tenant {tenant}")));
     words.extend(args.brief.then(|| "--brief".to_owned()));
     words.extend(args.reach.dir.as_ref().map(|dir| format!("--dir {}", dir.display())));
-    words.extend(args.reach.url.as_ref().map(|url| format!("--url {url}")));
+    words.extend(
+        args.reach
+            .url
+            .as_ref()
+            .map(|url| format!("--url {}", without_credentials(url))),
+    );
     words.extend(args.reach.ca.as_ref().map(|ca| format!("--ca {}", ca.display())));
     words.extend(args.reach.kubernetes.as_ref().map(|set| format!("--kubernetes {set}")));
     words.extend(
@@ -312,10 +322,13 @@ fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
     words.join(" ")
 }
 
+/// The token is not part of a URL, so the command still works without the URL's user information.
+fn without_credentials(url: &str) -> String {
+    scrub(url).replace(&format!("{REDACTED}@"), "")
+}
+
 fn devices(loaded: &LoadedDrill) -> u32 {
-    let fleets = loaded.drill.workload.get("fleet").and_then(toml::Value::as_array);
-    let count = |fleet: &toml::Value| fleet.get("count").and_then(toml::Value::as_integer).unwrap_or(0);
-    fleets.map_or(0, |fleets| fleets.iter().map(count).sum::<i64>() as u32)
+    chaos::drill::workload(&loaded.drill).map_or(0, |load| load.devices())
 }
 
 /// Creates the output directory.

@@ -7,7 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use node_formats::numbers::{millis, rate};
 use serde_json::json;
-use simulator::capacity::{CapacityBounds, CapacityReport, CapacitySearch, CapacityStep, StepScenario};
+use simulator::capacity::{
+    Bottleneck, CapacityBounds, CapacityDimension, CapacityReport, CapacitySearch, CapacityStep, ExhaustedResource,
+    StepScenario,
+};
 use simulator::run::directory::RunDir;
 use simulator::scenario::limits::FACTOR_MAX;
 use simulator::scenario::HumanDuration;
@@ -19,22 +22,30 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
 const FILE: &str = "capacity.json";
+/// The threshold of a search without a file.
+const LATENCY_P99: HumanDuration = HumanDuration::secs(1);
 
 #[derive(Args, Clone, Debug)]
 pub struct SimCapacityArgs {
-    /// Scenario file; its thresholds decide whether a load holds
-    #[arg(value_name = "SCENARIO")]
-    scenario: PathBuf,
+    /// Scenario file; its thresholds decide whether a load holds. Optional with --grow, --devices or --rate
+    #[arg(value_name = "SCENARIO", required_unless_present_any = ["grow", "devices", "rate", "duration"])]
+    scenario: Option<PathBuf>,
+    /// What grows from step to step: the rate of each device, or the number of devices [default: rate]
+    #[arg(long, value_name = "WHAT", value_parser = ["rate", "devices"])]
+    grow: Option<String>,
+    /// Highest p99 latency at which a load holds; overrides the scenario [default without a file: 1s]
+    #[arg(long, value_name = "DURATION")]
+    latency_p99: Option<HumanDuration>,
     /// Directory for capacity.json and the run of each step [default: ./sim-NAME-N]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Duration of each step's load (2s..1h) [default: the longest steady phase, from 5s to 1m]
-    #[arg(long, value_name = "DURATION", value_parser = step_duration)]
+    /// Duration of each step's load (2s..1h) [default: --duration, or the longest steady phase, from 5s to 1m]
+    #[arg(long, value_name = "DURATION", value_parser = step_duration, conflicts_with = "duration")]
     step_duration: Option<Duration>,
-    /// Load of the first step, as a multiple of the scenario's message rate (0.001..10000)
+    /// Load of the first step, as a multiple of the scenario's message rate or devices (0.001..10000)
     #[arg(long, value_name = "FACTOR", default_value = "1", value_parser = factor)]
     start_factor: f64,
-    /// Highest load to try, as a multiple of the scenario's message rate (0.001..10000)
+    /// Highest load to try, as a multiple of the scenario's message rate or devices (0.001..10000)
     #[arg(long, value_name = "FACTOR", default_value = "1024", value_parser = factor)]
     max_factor: f64,
     /// Maximum number of steps (1..64)
@@ -72,9 +83,20 @@ fn step_duration(text: &str) -> Result<Duration, String> {
 }
 
 pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
-    drive::verify_target(&args.changes)?;
-    let loaded = plan::load(&args.scenario, &args.changes)?;
-    let scenario = StepScenario::new(loaded.clone(), args.step_duration).map_err(unsuitable)?;
+    let mut changes = args.changes.clone();
+    let step_duration = args.step_duration.or(changes.duration.take().map(|given| given.0));
+    let mut loaded = plan::load(args.scenario.as_deref(), &changes)?;
+    let limit = &mut loaded.scenario.thresholds.latency_p99;
+    *limit = args
+        .latency_p99
+        .or(*limit)
+        .or(args.scenario.is_none().then_some(LATENCY_P99));
+    let grow = match args.grow.as_deref() {
+        Some("devices") => CapacityDimension::Devices,
+        _ => CapacityDimension::Rate,
+    };
+    let scenario = StepScenario::new(loaded, grow, step_duration).map_err(unsuitable)?;
+    let loaded = &scenario.loaded;
     let out = RunDir(
         args.out
             .clone()
@@ -84,16 +106,14 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
         let message = format!("{} already contains a capacity search", out.0.display());
         return Err(CliError::new(Exit::BadInput, message).advise("specify another --out"));
     }
-    if !scenario.ignored.is_empty() {
-        plan::note(&format!("a capacity search ignores {}", scenario.ignored.join(", ")));
-    }
-    let mut runner = ScenarioRunner::new(&loaded, &args.agents, output);
+    let mut runner = ScenarioRunner::new(loaded, &args.agents, output);
     let mut search = CapacitySearch::new(CapacityBounds {
         start_factor: args.start_factor,
         factor_max: args.max_factor.min(scenario.factor_max()),
         steps_max: usize::from(args.max_steps),
         precision: args.precision,
     });
+    (search.name, search.grow, search.warnings) = (loaded.scenario.name.clone(), grow, loaded.notes());
     let save = |report: &CapacityReport| {
         out.write_json(FILE, report)
             .map_err(|error| CliError::disk(format!("failed to write {}", out.file(FILE).display()), &error))
@@ -105,17 +125,31 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
             interruption = Some("the search was stopped".to_owned());
             break;
         }
-        output::warn(&format!(
-            "step {number}: {factor} × the scenario's rate for {:?}",
-            scenario.duration
-        ));
+        let (step, devices) = match scenario.at(factor) {
+            Ok(step) => (step, scenario.devices(factor)),
+            Err(error) if number == 1 => return Err(unsuitable(error)),
+            Err(error) => {
+                interruption = Some(format!("step {number}: {error}"));
+                break;
+            }
+        };
+        let load = match grow {
+            CapacityDimension::Rate => format!("{factor} × the scenario's rate"),
+            CapacityDimension::Devices => plan::describe_size(&step),
+        };
+        output::warn(&format!("step {number}: {load} for {:?}", scenario.duration));
         let dir = out.file(&format!("step-{number:02}"));
-        match runner.run(scenario.at(factor).map_err(unsuitable)?, &dir) {
+        match runner.run(step, &dir) {
             Ok(report) => search.steps.push(CapacityStep::evaluate(factor, &report, &dir)),
             Err(error) if number == 1 => return Err(error),
             Err(error) => {
-                interruption = Some(format!("step {number}: {}: {}", error.message, error.cause));
-                break;
+                let Some(limit) = exceeded_limit(&error).filter(|_| grow == CapacityDimension::Devices) else {
+                    interruption = Some(format!("step {number}: {}: {}", error.message, error.cause));
+                    break;
+                };
+                search
+                    .steps
+                    .push(CapacityStep::over_limit(factor, devices, limit, &dir));
             }
         }
         save(&search.report(Some("the search was killed or is still running".into())))?;
@@ -124,6 +158,17 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
     save(&report)?;
     output.print(&json!(report), || print(&report, &out.file(FILE)));
     Ok(report.verdict.exit_code())
+}
+
+/// The limit that prevented a step from starting, if it was one.
+fn exceeded_limit(error: &CliError) -> Option<Bottleneck> {
+    let resource = match error.message.as_str() {
+        drive::OVER_QUOTA => ExhaustedResource::Quota,
+        drive::OVER_MACHINE_LIMITS => ExhaustedResource::Generator,
+        _ => return None,
+    };
+    let evidence = error.cause.clone();
+    Some(Bottleneck { resource, evidence })
 }
 
 fn unsuitable(error: impl std::fmt::Display) -> CliError {
@@ -135,6 +180,7 @@ fn print(report: &CapacityReport, file: &Path) {
         vec![
             (at + 1).to_string(),
             step.factor.to_string(),
+            step.devices.to_string(),
             format!("{}/s", rate(step.offered_per_second)),
             format!("{}/s", rate(step.acked_per_second)),
             if step.latency_ms.count == 0 {
@@ -146,21 +192,26 @@ fn print(report: &CapacityReport, file: &Path) {
         ]
     });
     output::table(
-        &["step", "factor", "offered", "acknowledged", "p99", ""],
+        &["step", "factor", "devices", "offered", "acknowledged", "p99", ""],
         rows.collect(),
     );
+    let load = |step: &CapacityStep, per_second: f64| match report.grow {
+        CapacityDimension::Rate => format!("{} messages/s", rate(per_second)),
+        CapacityDimension::Devices if per_second == 0.0 => format!("{} devices", step.devices),
+        CapacityDimension::Devices => format!("{} devices with {} messages/s", step.devices, rate(per_second)),
+    };
     if let Some(step) = &report.capacity {
         let bound = if report.is_lower_bound { "at least " } else { "" };
         output::line(&format!(
-            "capacity: {bound}{} messages/s (factor {})",
-            rate(step.acked_per_second),
+            "capacity: {bound}{} (factor {})",
+            load(step, step.acked_per_second),
             step.factor
         ));
     }
     if let Some(step) = &report.breaking_point {
         output::line(&format!(
-            "failed at {} messages/s: {}",
-            rate(step.offered_per_second),
+            "failed at {}: {}",
+            load(step, step.offered_per_second),
             step.reasons.join("; ")
         ));
         output::line(&match &report.bottleneck {

@@ -22,18 +22,21 @@ use super::{plan, verdict, ScenarioOverrideArgs};
 use crate::agent::AgentsArg;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
-use crate::remote_cluster::is_production_dir;
+
+/// The summaries of the errors for a fleet that is too large, which a capacity search treats as its limit.
+pub const OVER_QUOTA: &str = "failed to start the run within the tenant's quota";
+pub const OVER_MACHINE_LIMITS: &str = "this machine has insufficient resources for the fleet";
 
 #[derive(Args, Clone, Debug)]
 pub struct SimRunArgs {
-    /// Scenario file; with --resume, the directory of an interrupted run
-    #[arg(value_name = "SCENARIO")]
-    scenario: PathBuf,
+    /// Scenario file; optional with --devices, --rate or --duration; with --resume, the directory of an interrupted run
+    #[arg(value_name = "SCENARIO", required_unless_present_any = ["devices", "rate", "duration"])]
+    scenario: Option<PathBuf>,
     /// Directory for the history and reports; created if missing, and must not contain a run [default: ./sim-NAME-N]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Resume an interrupted run for its remaining time, in the same directory
-    #[arg(long)]
+    #[arg(long, requires = "scenario")]
     resume: bool,
     /// Keep the devices that the run creates on a production cluster, until `sim clean`; implied by --no-audit
     #[arg(long)]
@@ -48,7 +51,6 @@ pub struct SimRunArgs {
 }
 
 pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
-    verify_target(&args.changes)?;
     let (loaded, out) = prepare(args)?;
     let mut runner = ScenarioRunner::new(&loaded, &args.agents, output);
     runner.run_id = args.run_id;
@@ -71,13 +73,6 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     })
 }
 
-pub fn verify_target(changes: &ScenarioOverrideArgs) -> Result<(), CliError> {
-    if let Some(dir) = changes.dir.as_ref().filter(|dir| !is_production_dir(dir)) {
-        node_local::listener_check::verify_cluster(dir)?;
-    }
-    Ok(())
-}
-
 /// Executes the run of `sim run`, or each step of `sim capacity`.
 pub struct ScenarioRunner {
     agents: AgentsArg,
@@ -90,7 +85,7 @@ pub struct ScenarioRunner {
 
 impl ScenarioRunner {
     pub fn new(loaded: &LoadedScenario, agents: &AgentsArg, output: OutputMode) -> Self {
-        loaded.notes().iter().for_each(|text| plan::note(text));
+        plan::warn_about(loaded);
         if let Some(warning) = node_base::version::build_warning() {
             plan::note(warning);
         }
@@ -159,14 +154,29 @@ impl ScenarioRunner {
 }
 
 fn prepare(args: &SimRunArgs) -> Result<(LoadedScenario, PathBuf), CliError> {
-    if args.resume {
-        let out = args.scenario.clone();
+    if let Some(out) = args.scenario.clone().filter(|_| args.resume) {
+        let mut overrides = args.changes.overrides();
+        overrides.no_audit = false;
+        if overrides != Default::default() || args.changes.url.is_some() || args.out.is_some() {
+            output::warn("warning: --out and options that change the scenario have no effect with --resume");
+        }
         args.changes.token.apply_to_run(&out)?;
         let loaded = scenario::load(&out.join("scenario.toml"));
-        let loaded = loaded.map_err(|error| CliError::new(Exit::BadInput, "no run to resume").because(error))?;
+        let loaded = loaded.map_err(|error| {
+            let has_run = matches!(error, scenario::ScenarioLoadError::Invalid { .. });
+            let summary = if has_run {
+                "the run cannot be resumed"
+            } else {
+                "no run to resume"
+            };
+            CliError::new(Exit::BadInput, summary).because(error)
+        })?;
         return Ok((loaded, out));
     }
-    let loaded = plan::load(&args.scenario, &args.changes)?;
+    let loaded = plan::load(args.scenario.as_deref(), &args.changes)?;
+    if args.scenario.is_none() || args.changes.devices.is_some() || args.changes.rate.is_some() {
+        output::warn(&plan::describe_size(&loaded));
+    }
     let out = args
         .out
         .clone()
@@ -221,16 +231,14 @@ pub(super) fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
                 ))
         }
         SimRunError::Provision(error @ SimApiError::ForeignDevice(_)) => devices::foreign_device_error(error),
-        SimRunError::Provision(SimApiError::Quota(_)) => CliError::new(Exit::BadInput, "failed to start the run")
+        SimRunError::Provision(SimApiError::Quota(_)) => CliError::new(Exit::BadInput, OVER_QUOTA)
             .because(&error)
             .advise("use fewer devices, or raise the quota with `holdfast tenant update NAME --max-devices N`"),
         SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "failed to start the run")
             .because(&error)
             .advise("check the HTTP endpoints and the token in [target]"),
         SimRunError::Consumer(_) => CliError::new(Exit::Unavailable, "failed to start the run").because(&error),
-        SimRunError::Preflight(_) => {
-            CliError::new(Exit::Harness, "this machine has insufficient resources for the fleet").because(&error)
-        }
+        SimRunError::Preflight(_) => CliError::new(Exit::Harness, OVER_MACHINE_LIMITS).because(&error),
         SimRunError::Disk(source) if source.kind() == std::io::ErrorKind::AlreadyExists => {
             CliError::new(Exit::BadInput, source.to_string())
                 .advise("specify another --out, or resume the run: holdfast sim run DIR --resume")

@@ -24,13 +24,17 @@ use super::output::OutputMode;
 pub enum SimCommand {
     /// Run a scenario, audit the stored data, and write a report
     #[command(
-        after_help = "Examples:\n  holdfast sim init fleet.toml && holdfast sim run fleet.toml --dir /tmp/hf\n  \
+        after_help = "Examples:\n  holdfast sim run --devices 1000 --rate 500 --duration 1m     500 messages/s in total\n  \
+             holdfast sim init fleet.toml && holdfast sim run fleet.toml --dir /tmp/hf\n  \
              holdfast sim run fleet.toml --broker --mqtt 127.0.0.1:1883     any MQTT broker\n  holdfast sim run \
              fleet.toml --url https://node-1.example:8443 --ca ca.pem --token \"$TOKEN\""
     )]
     Run(Box<drive::SimRunArgs>),
     /// Find the highest load at which a scenario's thresholds hold, and the bottleneck
-    #[command(after_help = "Example:\n  holdfast sim capacity fleet.toml --dir /tmp/hf --step-duration 30s")]
+    #[command(
+        after_help = "Examples:\n  holdfast sim capacity fleet.toml --dir /tmp/hf --step-duration 30s\n  \
+             holdfast sim capacity --grow devices --devices 1000 --rate 100"
+    )]
     Capacity(Box<capacity::SimCapacityArgs>),
     /// Validate a scenario and show what it would do
     #[command(after_help = "Example:\n  holdfast sim check fleet.toml --digest")]
@@ -98,6 +102,15 @@ pub fn run(command: SimCommand, output: OutputMode) -> Result<u8, CliError> {
 /// Scenario overrides for `run` and `check`.
 #[derive(Args, Clone, Debug)]
 pub struct ScenarioOverrideArgs {
+    /// Total number of devices, divided among the fleets proportionally (1..1000000) [default without a file: 100]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    devices: Option<u32>,
+    /// Messages per second of all devices together, not per device [default without a file: 1 per device]
+    #[arg(long, value_name = "RATE", value_parser = plan::total_rate)]
+    rate: Option<f64>,
+    /// Duration of the load, such as 30s; the phases of a file are scaled to it [default without a file: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = plan::run_duration)]
+    duration: Option<simulator::scenario::HumanDuration>,
     /// Directory of a local cluster or of `cluster init --production`; overrides the scenario's target
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -168,6 +181,9 @@ impl ScenarioOverrideArgs {
             closed: self.closed,
             metrics: self.metrics.clone(),
             no_audit: self.no_audit,
+            devices: self.devices,
+            rate: self.rate,
+            duration: self.duration,
             ..Default::default()
         }
     }

@@ -8,7 +8,8 @@ use node_formats::numbers::{format_duration, grouped, rate};
 use serde_json::json;
 use simulator::plan::LoadPlan;
 use simulator::profiles;
-use simulator::scenario::{self, FileValidationError, LoadedScenario, ScenarioLoadError};
+use simulator::scenario::limits::RATE_MAX;
+use simulator::scenario::{self, HumanDuration, LoadedScenario, ScenarioLoadError};
 use simulator::trace::{self, TraceSummary};
 
 use super::ScenarioOverrideArgs;
@@ -60,20 +61,50 @@ pub struct ProfilesArgs {
     name: Option<String>,
 }
 
-/// Loads a scenario and applies the command-line overrides.
-pub fn load(file: &Path, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, CliError> {
-    read(file, &super::target::resolve(changes)?).map_err(|error| load_error(&error))
+/// Parses `500`, `2k`, `500/s`, `600/min` or `60/h` as messages per second.
+pub fn total_rate(text: &str) -> Result<f64, String> {
+    let (number, unit) = text.split_once('/').unwrap_or((text, "s"));
+    let number = scenario::shape::number(number).filter(|_| !number.contains(['%', 'B']));
+    let number = number.and_then(|number| number.parse::<f64>().ok());
+    let unit = format!("1{unit}").parse::<HumanDuration>().ok();
+    let rate = number.zip(unit).map(|(number, unit)| number / unit.as_secs_f64());
+    rate.filter(|rate| *rate > 0.0 && *rate <= RATE_MAX)
+        .ok_or_else(|| format!("must be messages per second, above 0 and at most {RATE_MAX}, such as 500 or 600/min"))
 }
 
-fn read(file: &Path, overrides: &scenario::ScenarioOverrides) -> Result<LoadedScenario, ScenarioLoadError> {
-    // Validate the unmodified file first, so that line numbers are correct.
-    let loaded = scenario::load(file)?;
-    let changed = overrides.apply(&loaded.text, file);
-    let text = changed.map_err(|error| ScenarioLoadError::Invalid {
-        path: file.to_owned(),
-        problems: vec![FileValidationError::for_file(error.to_string())],
-    })?;
-    scenario::reload_with_text(loaded, text)
+pub fn run_duration(text: &str) -> Result<HumanDuration, String> {
+    match text.parse::<HumanDuration>() {
+        Ok(duration) if duration < HumanDuration::secs(1) => Err("must be at least 1s".into()),
+        parsed => parsed.map_err(|error| error.to_string()),
+    }
+}
+
+/// Loads a scenario, or the built-in one if there is no file, and applies the command-line overrides.
+pub fn load(file: Option<&Path>, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, CliError> {
+    let loaded = file.map_or_else(|| Ok(scenario::without_file()), scenario::load);
+    let loaded = loaded.map_err(|error| load_error(&error))?;
+    let overrides = super::target::resolve(changes, &loaded.scenario.target)?;
+    overrides.apply(loaded).map_err(|error| match error {
+        ScenarioLoadError::Invalid { problems, .. } if file.is_none() => {
+            let lines = problems.iter().map(|found| format!("{}: {}", found.key, found.reason));
+            CliError::new(Exit::BadInput, "the options are invalid").because(Vec::from_iter(lines).join("\n"))
+        }
+        error => load_error(&error),
+    })
+}
+
+/// Describes the size of the load, so that the meaning of --rate is visible.
+pub fn describe_size(loaded: &LoadedScenario) -> String {
+    let scenario = &loaded.scenario;
+    let total: f64 = (0..scenario.fleet.len()).map(|at| loaded.rate(at)).sum();
+    let per_device = total / f64::from(scenario.devices());
+    let each = if per_device < 1.0 && per_device > 0.0 {
+        format!("one every {} per device", format_duration((1e6 / per_device) as u64))
+    } else {
+        format!("{}/s per device", rate(per_device))
+    };
+    let devices = grouped(u64::from(scenario.devices()));
+    format!("{devices} devices, {} messages/s in total ({each})", rate(total))
 }
 
 pub fn load_error(error: &ScenarioLoadError) -> CliError {
@@ -94,7 +125,8 @@ pub fn check(args: &SimCheckArgs, output: OutputMode) -> Result<u8, CliError> {
     if kind == "csv" || kind == "tsv" {
         return check_trace(&args.file, output);
     }
-    let loaded = read(&args.file, &args.changes.overrides()).map_err(|error| {
+    let loaded = scenario::load(&args.file).and_then(|loaded| args.changes.overrides().apply(loaded));
+    let loaded = loaded.map_err(|error| {
         if output == OutputMode::Json {
             let problems = match &error {
                 ScenarioLoadError::Invalid { problems, .. } => json!(problems),
@@ -143,7 +175,7 @@ pub fn check(args: &SimCheckArgs, output: OutputMode) -> Result<u8, CliError> {
                 let replay = plan.loaded.scenario.fleet[*at].replay.as_ref();
                 print_trace(replay.map_or("", |replay| replay.file.as_str()), &trace.summary);
             }
-            plan.loaded.notes().iter().for_each(|text| note(text));
+            warn_about(&plan.loaded);
             let spans = plan.curve.spans().iter().map(|span| {
                 let middle = (span.start_us + span.end_us) / 2;
                 vec![
@@ -205,6 +237,13 @@ fn print_trace(file: &str, about: &TraceSummary) {
     output::table(&["first sent at", "by", "payload"], rows.collect());
 }
 
+/// Prints the warnings about a scenario to stderr.
+pub fn warn_about(loaded: &LoadedScenario) {
+    for text in loaded.notes() {
+        output::warn(&format!("warning: {text}"));
+    }
+}
+
 /// Prints a note about the input to stderr.
 pub fn note(text: &str) {
     output::warn(&format!("note: {text}"));
@@ -239,10 +278,18 @@ pub fn init(args: &SimInitArgs, output: OutputMode) -> Result<u8, CliError> {
     }
     let shown = args.file.display();
     output::new_file(&args.file, &text)?;
+    let found = crate::default_target::find();
+    let next = match &found {
+        Ok(None) => "start `holdfast dev`",
+        _ => "review it",
+    };
+    let option = found.ok().flatten().as_ref().and_then(super::target::required_option);
+    let option = option.map_or(String::new(), |option| format!(" {option}"));
     match output {
         OutputMode::Json => output::json(&json!({ "file": args.file })),
         OutputMode::Table => output::line(&format!(
-            "created {shown}; review it, then run: holdfast sim run {shown}"
+            "created {shown}; {next}, then run: holdfast sim run {}{option}",
+            node_command::shell::quote(&shown)
         )),
     }
     Ok(Exit::Success as u8)

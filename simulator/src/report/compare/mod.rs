@@ -175,7 +175,7 @@ impl ComparedRun {
         series.windows.iter().for_each(|window| requests.add(&window.requests));
         let seconds = sending::sending_us(&report.run, &series.windows).max(1) as f64 / 1e6;
         Ok(Self {
-            scenario: std::fs::read_to_string(files.file("scenario.toml"))?,
+            scenario: comparable_text(&scenario_of(&files)?),
             intervals: RunIntervals::of(
                 &report.run,
                 &series.windows,
@@ -186,6 +186,13 @@ impl ComparedRun {
             report,
         })
     }
+}
+
+/// The scenario without defaults and secrets. Runs of earlier versions stored the user's own text.
+fn comparable_text(scenario: &crate::scenario::LoadScenario) -> String {
+    let mut document = crate::scenario::document::of(scenario);
+    crate::scenario::secrets::redact(&mut document);
+    crate::scenario::document::to_toml(document)
 }
 
 fn unreliable_reason(name: &str, report: &SimulatorReport) -> Option<String> {

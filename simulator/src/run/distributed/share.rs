@@ -49,6 +49,10 @@ pub struct DecodedShare {
 /// Makes each agent one worker, with as many threads as a local run has in total.
 pub fn assign_workers(loaded: &mut LoadedScenario, agents: usize) {
     let run = &mut loaded.scenario.run;
+    if agents > 0 && run.workers * run.threads > THREADS_MAX {
+        let text = format!("and run.workers are limited to {THREADS_MAX} threads per agent");
+        loaded.ignored.push(scenario::IgnoredKey::adjusted("run.threads", text));
+    }
     if agents > 0 {
         (run.workers, run.threads) = (agents as u16, (run.workers * run.threads).min(THREADS_MAX));
     }
@@ -85,7 +89,7 @@ pub fn encode(plan: &LoadPlan, endpoints: &Endpoints, index: u16) -> Result<Vec<
     endpoints.token = endpoints.token.filter(|_| uses_token);
     let ca_file = endpoints.tls.roots_file.take().filter(|file| file.exists());
     let share = EncodedShare {
-        scenario: without_secrets(&loaded.text)?,
+        scenario: without_token(loaded),
         index,
         agents: loaded.scenario.run.workers,
         threads: loaded.scenario.run.threads,
@@ -131,12 +135,11 @@ pub fn decode(bytes: &[u8], ca_file: &Path) -> Result<DecodedShare, String> {
     })
 }
 
-fn without_secrets(scenario: &str) -> Result<String, String> {
-    let mut document: toml::Table = toml::from_str(scenario).map_err(|error| error.message().to_owned())?;
-    if let Some(token) = document.get_mut("target").and_then(|target| target.get_mut("token")) {
-        *token = "redacted".into();
-    }
-    Ok(document.to_string())
+/// The devices of an agent need their passwords, but not the operator's token.
+fn without_token(loaded: &LoadedScenario) -> String {
+    let mut scenario = loaded.scenario.clone();
+    scenario.target.token = None;
+    scenario::document::to_toml(scenario::document::of(&scenario))
 }
 
 /// Returns only the certificates of a PEM file, which may also contain a private key.

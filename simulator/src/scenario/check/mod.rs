@@ -3,6 +3,7 @@
 //! The submodules validate fleets, jobs, messages, phases, profiles and thresholds.
 
 mod fleets;
+mod ineffective;
 mod jobs;
 mod messages;
 mod phases;
@@ -16,6 +17,7 @@ use super::model::{LoadScenario, TargetKind};
 use crate::drive::{endpoints, sources, tls};
 
 pub use fleets::fleet_rate;
+pub use ineffective::{ineffective_keys, IgnoredKey};
 pub use messages::message_notes;
 pub use profiles::profile_problems;
 pub use thresholds::ineffective_thresholds;
@@ -130,8 +132,7 @@ impl ScenarioValidator {
                     "must contain ${device} so that devices can be distinguished",
                 );
             }
-            let operator = &scenario.operator;
-            if operator.desired_rate + operator.read_rate + operator.method_rate + operator.firmware_share > 0.0 {
+            if scenario.operator.is_active() {
                 self.reject(
                     "operator",
                     "needs a Holdfast target; a plain broker has no twins or methods",

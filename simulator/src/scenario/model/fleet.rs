@@ -43,6 +43,7 @@ pub struct ScenarioFleet {
     #[serde(default)]
     pub username: Option<String>,
     #[serde(default)]
+    #[schemars(extend("writeOnly" = true))]
     pub password: Option<String>,
     /// Name of the environment variable that contains the password. `${device}` in its value is substituted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -139,6 +140,12 @@ pub struct ScenarioFleet {
 }
 
 impl ScenarioFleet {
+    /// A fleet whose other keys have their defaults.
+    pub fn new(name: &str, profile: &str, count: u32) -> Self {
+        let keys = serde_json::json!({ "name": name, "profile": profile, "count": count });
+        serde_json::from_value(keys).expect("the other keys of a fleet have defaults")
+    }
+
     /// Whether the scenario gives the devices no means of authentication.
     pub fn is_anonymous(&self) -> bool {
         self.credentials.is_none() && self.password.is_none() && self.password_env.is_none()
@@ -153,10 +160,12 @@ impl ScenarioFleet {
 pub struct CredentialsSpec {
     /// File with a base64 group key. Each device's key is the base64 HMAC-SHA256 of its ID under the group key, as in
     /// enrollment groups.
+    #[schemars(extend("x-path" = true))]
     pub group_key_file: Option<String>,
     /// Environment variable with a base64 group key.
     pub group_key_env: Option<String>,
     /// CSV file with the columns `device` and `key`. Keys are base64.
+    #[schemars(extend("x-path" = true))]
     pub keys_file: Option<String>,
     /// CSV file with the column `password` and at least one of `username`, `client_id` and `device`. Without `device`,
     /// the rows are assigned in order.
@@ -164,6 +173,7 @@ pub struct CredentialsSpec {
     #[schemars(extend("x-path" = true))]
     pub passwords_file: Option<String>,
     /// Directory with `device-ID.pem` and `device-ID.key`, as created by `holdfast cert issue --device`. Requires TLS.
+    #[schemars(extend("x-path" = true))]
     pub certificates: Option<String>,
     /// How a device authenticates with its key.
     #[serde(rename = "as")]
@@ -219,6 +229,7 @@ pub enum WindowOverflow {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Replay")]
 pub struct ReplaySpec {
+    #[schemars(extend("x-path" = true))]
     pub file: String,
     /// Unit or format of the timestamps, if the trace is ambiguous.
     #[serde(default)]

@@ -91,6 +91,13 @@ pub struct OperatorSettings {
     pub firmware_share: f64,
 }
 
+impl OperatorSettings {
+    /// Whether the operator sends any request.
+    pub fn is_active(&self) -> bool {
+        self.desired_rate + self.read_rate + self.method_rate + self.firmware_share > 0.0
+    }
+}
+
 /// A job that the operator starts. In addition to these keys, it takes those of a file for `holdfast job run`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Job")]

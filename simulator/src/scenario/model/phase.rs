@@ -89,6 +89,27 @@ impl LoadPhaseKind {
 }
 
 impl LoadPhase {
+    /// A phase without optional keys.
+    pub fn new(kind: LoadPhaseKind, name: &str, duration: HumanDuration) -> Self {
+        Self {
+            kind,
+            duration,
+            name: Some(name.to_owned()),
+            from: None,
+            to: None,
+            factor: None,
+            length: None,
+            every: None,
+            low: None,
+            high: None,
+            period: None,
+            peak: None,
+            share: None,
+            over: None,
+            thresholds: None,
+        }
+    }
+
     pub fn title(&self) -> &str {
         self.name.as_deref().unwrap_or(self.kind.name())
     }

@@ -13,6 +13,7 @@ pub struct ScenarioTarget {
     pub kind: TargetKind,
     /// Path of a `cluster.json`. It supplies the endpoint lists and the token where they are not set.
     #[serde(default)]
+    #[schemars(extend("x-path" = true))]
     pub cluster: Option<String>,
     /// TLS settings. If this table is present, even empty, the TLS listeners and CA of the `cluster.json` are used, and
     /// endpoints without a scheme use TLS.
@@ -33,12 +34,14 @@ pub struct ScenarioTarget {
     pub node_ids: Vec<u64>,
     /// The operator's bearer token. Prefer `token_env`.
     #[serde(default)]
+    #[schemars(extend("writeOnly" = true))]
     pub token: Option<String>,
     /// Name of the environment variable that contains the token.
     #[serde(default)]
     pub token_env: Option<String>,
     /// File that contains the token, relative to the scenario.
     #[serde(default)]
+    #[schemars(extend("x-path" = true))]
     pub token_file: Option<String>,
     /// Tenant of fleets that do not set their own. Default: the cluster's `default` tenant.
     #[serde(default)]
@@ -53,6 +56,32 @@ pub struct ScenarioTarget {
     pub topic: Option<String>,
 }
 
+impl ScenarioTarget {
+    /// Whether the scenario says where the server is.
+    pub fn is_named(&self) -> bool {
+        self.cluster.is_some() || self.lists().iter().any(|list| !list.is_empty())
+    }
+
+    /// Whether the scenario says where the operator's token is.
+    pub fn has_token(&self) -> bool {
+        self.token.is_some() || self.token_env.is_some() || self.token_file.is_some() || self.cluster.is_some()
+    }
+
+    /// Whether the scenario asks for TLS on any connection.
+    pub fn uses_tls(&self) -> bool {
+        self.tls.is_some() || self.lists().into_iter().any(Self::has_tls_scheme)
+    }
+
+    pub(crate) fn has_tls_scheme(addresses: &[String]) -> bool {
+        let mut schemes = addresses.iter().filter_map(|address| address.split_once("://"));
+        schemes.any(|(scheme, _)| ["mqtts", "wss", "https"].contains(&scheme))
+    }
+
+    fn lists(&self) -> [&[String]; 3] {
+        [&self.mqtt, &self.ws, &self.http]
+    }
+}
+
 /// Certificate verification and session resumption of TLS clients.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -60,6 +89,7 @@ pub struct ScenarioTarget {
 pub struct ScenarioTls {
     /// PEM file with the trusted CA certificates, relative to the scenario. Default: the `ca` of the `cluster.json`.
     /// Required if there is none.
+    #[schemars(extend("x-path" = true))]
     pub roots_file: Option<String>,
     /// The server name that is requested and that certificates must match. Default: the host of each endpoint.
     pub server_name: Option<String>,

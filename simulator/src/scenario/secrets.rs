@@ -1,0 +1,165 @@
+//! Keeps secrets out of results.
+//!
+//! A stored scenario has a placeholder for each secret, and names the original file in its first line. The audit and a
+//! resumed run take the values from the memory of the process that stored it, or else from that file.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use serde_json::Value;
+
+use super::check::KeyedError;
+use super::document::{self, SECRET};
+pub use super::scrub::{scrub, scrub_value, REDACTED};
+use super::{limits, text, LoadScenario};
+
+/// The variable that supplies the token of a stored scenario if the original file no longer does.
+pub const TOKEN_ENV: &str = "HOLDFAST_TOKEN";
+pub(super) const TOKEN_KEY: &str = "target.token";
+const HEADER: &str = "# Secrets are omitted. They are read from: ";
+/// Number of stored scenarios whose secrets this process retains.
+const RETAINED_MAX: usize = 256;
+/// The original file can itself be the stored scenario of an earlier run.
+const ORIGINS_MAX: usize = 4;
+
+type ValuesByKey = BTreeMap<String, String>;
+
+/// The secrets of stored scenarios by absolute path, oldest first.
+static RETAINED: Mutex<VecDeque<(String, ValuesByKey)>> = Mutex::new(VecDeque::new());
+
+/// Supplies the token of the stored scenario `file` for the rest of this process.
+pub fn supply_token(file: &Path, token: &str) {
+    retain(file, BTreeMap::from([(TOKEN_KEY.to_owned(), token.to_owned())]));
+}
+
+/// Replaces the secrets of a scenario's document with placeholders, and returns them.
+pub(crate) fn redact(scenario: &mut Value) -> ValuesByKey {
+    let mut secrets = BTreeMap::new();
+    document::visit_strings(scenario, &mut |key, property, text| {
+        let public = if property[SECRET] == true {
+            REDACTED.to_owned()
+        } else if key.starts_with("job[") && text.contains("://") {
+            scrub(text)
+        } else {
+            return;
+        };
+        if public != *text {
+            secrets.insert(key.to_owned(), std::mem::replace(text, public));
+        }
+    });
+    secrets
+}
+
+/// Returns the text to store in `file` for a scenario that was read from `origin`.
+pub(super) fn stored_text(scenario: &LoadScenario, origin: &Path, file: &Path) -> String {
+    let mut public = document::of(scenario);
+    let secrets = redact(&mut public);
+    let text = document::to_toml(public);
+    if secrets.is_empty() {
+        return text;
+    }
+    retain(file, secrets);
+    format!("{HEADER}{}\n{text}", Value::from(document::absolute(origin)))
+}
+
+/// Fills in the placeholders of the scenario that was read from `file` as `text`. Returns those that remain.
+pub(super) fn restore(scenario: &mut Value, file: &Path, text: &str) -> Vec<KeyedError> {
+    let Some(origin) = origin_of(text) else {
+        return Vec::new();
+    };
+    let (mut known, mut missing) = (retained(file), Vec::new());
+    let mut next = Some(origin.clone());
+    for _ in 0..ORIGINS_MAX {
+        // Standard input and pipes cannot be read again.
+        let Some(path) = next.filter(|path| path.is_file()) else {
+            break;
+        };
+        let text = text::read(&path, limits::FILE_BYTES_MAX).unwrap_or_default();
+        if let Ok(original) = toml::from_str(&text) {
+            let values = redact(&mut document::of(&original));
+            known = values.into_iter().chain(known).collect();
+        }
+        next = origin_of(&text);
+    }
+    document::visit_strings(scenario, &mut |key, _, text| match known.remove(key) {
+        _ if !text.contains(REDACTED) => {}
+        Some(secret) => *text = secret,
+        None => missing.push(key.to_owned()),
+    });
+    if let Some(at) = missing.iter().position(|key| key == TOKEN_KEY) {
+        missing.remove(at);
+        scenario["target"]["token"] = Value::Null;
+        scenario["target"]["token_env"] = TOKEN_ENV.into();
+    }
+    let reason = format!(
+        "is a secret that is not stored with the run, and {} no longer has it; restore that file, or replace \
+         {REDACTED} in this one",
+        origin.display()
+    );
+    missing.into_iter().map(|key| (key, reason.clone())).collect()
+}
+
+fn origin_of(text: &str) -> Option<PathBuf> {
+    serde_json::from_str(text.lines().next()?.strip_prefix(HEADER)?).ok()
+}
+
+fn retain(file: &Path, secrets: ValuesByKey) {
+    let mut all = RETAINED.lock().unwrap_or_else(PoisonError::into_inner);
+    if all.len() == RETAINED_MAX {
+        all.pop_front();
+    }
+    all.push_back((document::absolute(file), secrets));
+}
+
+fn retained(file: &Path) -> ValuesByKey {
+    let (all, file) = (
+        RETAINED.lock().unwrap_or_else(PoisonError::into_inner),
+        document::absolute(file),
+    );
+    let entries = all.iter().filter(|(path, _)| *path == file);
+    entries.flat_map(|(_, secrets)| secrets.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::run::directory::RunDir;
+    use crate::scenario::{load, load_without_files, parse_without_files};
+
+    const SCENARIO: &str = "name = 't'\ntarget.token = 'hidden-1'\nphase = [{ kind = 'steady', for = '9s' }]\n\
+         fleet = [{ name = 'a', profile = 'constant', count = 1, password = 'hidden-2' }]\n\
+         job = [{ at = '1s', do = { desired = { url = 'https://h/f?sig=hidden-3' } } }]";
+
+    #[test]
+    fn secrets_are_not_stored_but_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        let (origin, run) = (dir.path().join("s.toml"), RunDir(dir.path().join("run")));
+        fs::write(&origin, SCENARIO).unwrap();
+        let loaded = load(&origin).unwrap();
+        run.create(&loaded).unwrap();
+        let stored = fs::read_to_string(run.file("scenario.toml")).unwrap();
+        assert!(!stored.contains("hidden-"), "{stored}");
+        // A scenario from another host must not make this one read a file.
+        assert!(!parse_without_files(stored.clone())
+            .unwrap()
+            .to_toml()
+            .contains("hidden-"));
+
+        // This process has retained no secrets for a copy.
+        let copy = dir.path().join("copy.toml");
+        fs::write(&copy, stored).unwrap();
+        assert_eq!(load(&copy).unwrap().to_toml(), loaded.to_toml());
+        fs::remove_file(&origin).unwrap();
+        assert_eq!(load(&run.file("scenario.toml")).unwrap().to_toml(), loaded.to_toml());
+
+        let error = load(&copy).unwrap_err().to_string();
+        assert!(error.contains("fleet[0].password: is a secret"), "{error}");
+        let target = || load_without_files(&copy).unwrap().scenario.target;
+        assert_eq!((target().token, target().token_env), (None, Some(TOKEN_ENV.into())));
+        supply_token(&copy, "new");
+        assert_eq!(target().token.as_deref(), Some("new"));
+    }
+}
