@@ -100,6 +100,7 @@ mod sim_cli;
 mod sim_cluster;
 mod sim_consumers;
 mod sim_kinds;
+mod sim_plan;
 mod sim_tls;
 mod sim_verdicts;
 mod size_retention;
