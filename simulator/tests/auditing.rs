@@ -89,6 +89,7 @@ fn stored(subject: u32, n: u64, seq: u64) -> ReadBackMessage {
         digest: digest(subject, n),
         is_earlier: false,
         is_during_run: false,
+        decoding: None,
     }
 }
 

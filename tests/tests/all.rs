@@ -103,6 +103,7 @@ mod sim_kinds;
 mod sim_plan;
 mod sim_tls;
 mod sim_verdicts;
+mod sim_wire;
 mod size_retention;
 mod stamps;
 mod state_operations;

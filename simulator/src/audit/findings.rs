@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::decoding::DecodingFindings;
 use super::qos0::Qos0Findings;
 use super::restored::RestoreLoss;
 
@@ -149,6 +150,8 @@ pub struct AuditFindings {
     /// The QoS 0 messages among the unanswered ones.
     #[serde(default)]
     pub qos0: Qos0Findings,
+    #[serde(default)]
+    pub decoding: DecodingFindings,
     /// Messages without a message ID that are stored more than once. This is allowed, so they are counted separately.
     pub duplicates_without_ids: u64,
     /// Stored messages from other runs or senders; not checked.
@@ -208,6 +211,7 @@ impl AuditFindings {
         self.unknown_stored += other.unknown_stored;
         self.unknown_absent += other.unknown_absent;
         self.qos0.add(other.qos0);
+        self.decoding.add(other.decoding);
         self.duplicates_without_ids += other.duplicates_without_ids;
         self.others += other.others;
         self.stored_during_run += other.stored_during_run;

@@ -6,6 +6,7 @@
 //! time, plus one page per reader.
 
 mod anonymous;
+mod decoding;
 mod findings;
 mod jobs;
 mod ledger;
@@ -16,6 +17,7 @@ mod source;
 mod telemetry;
 mod twin;
 
+pub use decoding::DecodingFindings;
 pub use findings::{AuditFindings, AuditInvariant, AuditViolation, REPORTED_VIOLATIONS_MAX};
 pub use jobs::jobs;
 pub use qos0::{Qos0Counts, Qos0Findings};

@@ -139,6 +139,10 @@ struct StoredTelemetryItem {
     body: Option<Box<RawValue>>,
     #[serde(default)]
     body_base64: Option<String>,
+    #[serde(default)]
+    format: Option<String>,
+    #[serde(default)]
+    decode_error: Option<String>,
 }
 
 /// Deserializes a present body as `Some`, even if it is `null`.
@@ -173,6 +177,7 @@ impl StoredTelemetryItem {
             seq: self.seq,
             message_id: self.message_id,
             digest,
+            decoding: self.format.map(|_| self.decode_error.map_or(Ok(()), Err)),
             is_earlier: enqueued_us.is_some_and(|at| at + skew_us < begin_us),
             is_during_run: enqueued_us.is_some_and(|at| run_window.contains(&at)),
         }

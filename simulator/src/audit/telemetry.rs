@@ -18,6 +18,8 @@ pub struct ReadBackMessage {
     pub is_earlier: bool,
     /// The message was definitely stored during the run.
     pub is_during_run: bool,
+    /// The result of decoding the payload; `None` if no decoder applies.
+    pub decoding: Option<Result<(), String>>,
 }
 
 /// Checks one subject. Pass it the stored messages in `seq` order, then call `finish`.
@@ -94,15 +96,18 @@ impl<'a> TelemetryChecker<'a> {
         let is_earlier = stored.is_earlier && !self.found_run_message;
         match stored.message_id.as_deref().and_then(parse_id) {
             Some((run, n)) if self.runs.contains(&run) => self.check_own_message(stored, run, n),
-            Some(_) => self.count_foreign_message(is_earlier, stored),
+            Some(_) => return self.count_foreign_message(is_earlier, stored),
             None => match self.anonymous.take(stored.seq, stored.digest, is_earlier) {
                 StoredMessageOrigin::Sent(index) => {
                     self.stored_seqs[index] = stored.seq;
                     self.found_run_message = true;
                 }
                 StoredMessageOrigin::Duplicate => self.findings.duplicates_without_ids += 1,
-                StoredMessageOrigin::Other => self.count_foreign_message(is_earlier, stored),
+                StoredMessageOrigin::Other => return self.count_foreign_message(is_earlier, stored),
             },
+        }
+        if let Some(outcome) = &stored.decoding {
+            self.findings.decoding.record(outcome);
         }
     }
 

@@ -375,7 +375,9 @@ impl SimDevice {
         let idle = self.in_flight.is_empty() && self.twin.flight.is_none();
         match cx.mode {
             DriveMode::Run => false,
-            DriveMode::Drain => idle && (self.due.is_empty() || cx.is_closed_loop()),
+            DriveMode::Drain => {
+                idle && (self.due.is_empty() || cx.is_closed_loop()) && self.listens_until_us(cx).is_none()
+            }
             DriveMode::Stop | DriveMode::Abort => idle,
         }
     }
@@ -421,6 +423,8 @@ impl SimDevice {
                 }
                 if cx.mode == DriveMode::Run {
                     earliest(real(self.behaviors.next_us()));
+                } else if let Some(until_us) = self.listens_until_us(cx) {
+                    earliest(until_us);
                 }
                 wake
             }

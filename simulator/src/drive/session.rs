@@ -24,6 +24,8 @@ pub struct SimSession {
     pub is_subscribed: bool,
     /// QoS 2 messages that were received and not yet released. A redelivery of one of them is not a new message.
     pub unreleased: BTreeSet<NonZeroU16>,
+    /// Time of the last message for one of the fleet's filters, in real µs.
+    pub received_us: u64,
     /// The device has finished, and connects only to remove its session.
     pub is_ending: bool,
 }

@@ -11,6 +11,8 @@ use crate::protocol::SimProtocolError;
 
 /// The packet ID of the SUBSCRIBE for the fleet's first filter. Publishes use lower IDs.
 const FIRST_FILTER_ID: u16 = 0xff00;
+/// After the last phase, a subscriber stays connected until it has received nothing for this long, in µs.
+const QUIET_US: u64 = 1_000_000;
 
 impl SimDevice {
     /// Subscribes, unless the server still has the subscriptions.
@@ -104,12 +106,24 @@ impl SimDevice {
         Ok(!is_qos2 || self.session.unreleased.insert(packet_id))
     }
 
+    /// The time until which a subscriber waits for the last messages of the run, in real µs; `None` if it does not wait.
+    pub fn listens_until_us(&self, cx: &DriveContext) -> Option<u64> {
+        if self.fleet.subscriptions.is_empty() || !self.session.is_subscribed || !self.is_live() {
+            return None;
+        }
+        let end_us = cx.clock.real_us(cx.plan.curve.end_us());
+        let limit_us = end_us + cx.plan.loaded.scenario.run.drain.micros() / 2;
+        let until_us = (self.session.received_us.max(end_us) + QUIET_US).min(limit_us);
+        (cx.now_us < until_us).then_some(until_us)
+    }
+
     /// Counts a message if it matches one of the fleet's filters.
-    pub fn count_received(&self, topic: &str, payload: &[u8], cx: &mut DriveContext) {
+    pub fn count_received(&mut self, topic: &str, payload: &[u8], cx: &mut DriveContext) {
         let inputs = self.topic_inputs(&self.plan.id);
         // On another broker, the device has no other subscriptions.
         let mut filters = self.fleet.subscriptions.iter();
         if filters.any(|filter| !cx.is_holdfast() || filter_matches(&filter.render(inputs), topic)) {
+            self.session.received_us = cx.now_us;
             cx.tally.counts.received += 1;
             cx.tally.counts.received_bytes += payload.len() as u64;
         }

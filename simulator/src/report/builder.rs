@@ -92,6 +92,7 @@ impl SimReportBuilder<'_> {
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
         let is_unserved = counts.subscriptions > 0 && counts.received == 0;
         caveats.extend(is_unserved.then(|| "the subscribed devices received no message".to_owned()));
+        caveats.extend(audit.as_ref().and_then(|audit| audit.decoding.failure()));
         caveats.extend((!self.scenario.audit.enabled).then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
             run: &run,

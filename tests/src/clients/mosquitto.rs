@@ -16,10 +16,14 @@ impl TestMosquitto {
         Self::start_on(super::dev::free_ports(1))
     }
 
-    /// Returns when the broker listens.
     pub fn start_on(port: u16) -> Self {
+        Self::start_with(port, "allow_anonymous true\nmax_inflight_messages 1000")
+    }
+
+    /// Returns when the broker listens. `settings` are lines of its configuration file.
+    pub fn start_with(port: u16, settings: &str) -> Self {
         let config = tempfile::NamedTempFile::new().expect("a temporary file");
-        let text = format!("listener {port} 127.0.0.1\nallow_anonymous true\nmax_inflight_messages 1000\n");
+        let text = format!("listener {port} 127.0.0.1\n{settings}\n");
         std::fs::write(config.path(), text).expect("written");
         let mut command = Command::new("/usr/sbin/mosquitto");
         command.arg("-c").arg(config.path()).stderr(Stdio::null());

@@ -233,6 +233,12 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
                 grouped(audit.count(AuditInvariant::StoredOnce)),
                 grouped(audit.counts.values().sum())
             ));
+            if audit.decoding.decoded > 0 {
+                output::line(&format!(
+                    "decoded by the cluster: {} messages",
+                    grouped(audit.decoding.decoded)
+                ));
+            }
             let qos0 = audit.qos0.total;
             if qos0.lost_share().is_some() {
                 output::line(&format!(

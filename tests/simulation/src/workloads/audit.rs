@@ -201,6 +201,7 @@ impl AuditSource for StoredDevice {
             digest: digest(&row.telemetry.body),
             is_earlier: false,
             is_during_run: true,
+            decoding: None,
         });
         Ok(messages.collect())
     }

@@ -1,0 +1,273 @@
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used)] // tests run in real time
+//! Tests what simulated devices send and accept: payload formats, topics, QoS 2, sessions, passwords and the limits
+//! in a CONNACK.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use holdfast_tests::clients::dev::{expect_exit, free_ports, holdfast};
+use holdfast_tests::clients::mosquitto::TestMosquitto;
+use holdfast_tests::harness::TestCluster;
+use serde_json::Value;
+use simulator::report::SimulatorReport;
+
+const DESCRIPTOR: &[u8] = include_bytes!("../../simulator/tests/data/meter.pb");
+
+fn fleet(name: &str, keys: &str) -> String {
+    format!("[[fleet]]\nname = '{name}'\nprofile = 'constant'\ncount = 3\nrate = 30\n{keys}\n")
+}
+
+/// Runs the scenario for 2 s with its files in `dir`, and checks the exit code.
+fn run(dir: &Path, text: &str, target: &[&str], expected: i32) -> (SimulatorReport, String) {
+    let (file, out) = (dir.join("s.toml"), dir.join("out"));
+    fs::write(
+        &file,
+        format!("name = 'wire'\n{text}\n[[phase]]\nkind = 'steady'\nduration = '2s'\n"),
+    )
+    .unwrap();
+    let command = ["sim", "run", file.to_str().unwrap(), "--out", out.to_str().unwrap()];
+    let output = expect_exit(&holdfast(&[&command, target].concat()), expected);
+    let report = serde_json::from_slice(&fs::read(out.join("report.json")).unwrap()).unwrap();
+    fs::remove_dir_all(out).unwrap();
+    (report, output)
+}
+
+fn run_on_broker(dir: &Path, text: &str, broker: SocketAddr, expected: i32) -> (SimulatorReport, String) {
+    run(dir, text, &["--broker", "--mqtt", &broker.to_string()], expected)
+}
+
+fn read_packet(mut stream: &TcpStream) -> io::Result<Vec<u8>> {
+    let mut packet = Vec::new();
+    while packet.len() < 2 || packet[packet.len() - 1] >= 0x80 {
+        let mut byte = [0u8];
+        stream.read_exact(&mut byte)?;
+        packet.extend(byte);
+    }
+    let length = packet[1..]
+        .iter()
+        .rfold(0, |sum, byte| sum * 128 + u64::from(byte & 0x7f));
+    stream.take(length).read_to_end(&mut packet)?;
+    Ok(packet)
+}
+
+/// A proxy that closes a connection at its ninth PUBLISH or PUBREL, alternately before and after forwarding it.
+fn interrupting_proxy(broker: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for (number, client) in listener.incoming().flatten().enumerate() {
+            let mut server = TcpStream::connect(broker).unwrap();
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            std::thread::spawn(move || io::copy(&mut from, &mut to));
+            std::thread::spawn(move || {
+                let mut left = 9;
+                while let (Ok(packet), true) = (read_packet(&client), left > 0) {
+                    left -= usize::from(matches!(packet[0] >> 4, 3 | 6));
+                    if left == 0 {
+                        let _ = client.shutdown(Shutdown::Both);
+                    }
+                    if left > 0 || number % 2 == 0 {
+                        let _ = server.write_all(&packet);
+                    }
+                }
+                server.shutdown(Shutdown::Write)
+            });
+        }
+    });
+    address
+}
+
+/// Whether the broker has a session for an MQTT 3.1.1 client.
+fn has_session(broker: SocketAddr, id: &str) -> bool {
+    let mut stream = TcpStream::connect(broker).unwrap();
+    let head = [
+        0x10,
+        12 + id.len() as u8,
+        0,
+        4,
+        b'M',
+        b'Q',
+        b'T',
+        b'T',
+        4,
+        0,
+        0,
+        60,
+        0,
+        id.len() as u8,
+    ];
+    stream.write_all(&[&head[..], id.as_bytes()].concat()).unwrap();
+    read_packet(&stream).unwrap()[2] == 1
+}
+
+#[test]
+fn qos2_delivers_once_across_reconnects_and_leaves_no_session() {
+    let (broker, dir) = (TestMosquitto::start(), tempfile::tempdir().unwrap());
+    let echo = "qos = 2\nretain = true\nformat = 'cbor'\ntopic = '${fleet}/${device}'\n\
+                subscribe = ['${fleet}/${device}']\nsubscribe_qos = 2";
+    let text = [
+        "consumer = [{ protocol = 'mqtt' }]\nthresholds = { consumer_duplicates_max = 0 }\n\
+         run = { backoff = '10ms', drain = '60s' }\n",
+        &fleet("new", echo),
+        &fleet("old", &format!("{echo}\nprotocols = {{ mqtt311 = 1 }}")),
+    ];
+    let (report, output) = run_on_broker(dir.path(), &text.concat(), interrupting_proxy(broker.address), 0);
+    let counts = report.counts;
+    assert!(counts.lost >= 6 && counts.acked == counts.sent, "{output}");
+    assert_eq!(report.consumers[0].counts.received, counts.acked, "{output}");
+    assert!((1..=counts.acked).contains(&counts.received), "{output}");
+    assert!(has_session(broker.address, "new-1") && !has_session(broker.address, "old-1"));
+}
+
+#[test]
+fn devices_log_in_from_a_csv_file_and_stop_at_the_limits_of_the_broker() {
+    let dir = tempfile::tempdir().unwrap();
+    let (users, csv) = (dir.path().join("users"), dir.path().join("logins.csv"));
+    fs::write(&users, "ann:p;1\nbob:007\ncay:p3\n").unwrap();
+    assert!(Command::new("mosquitto_passwd")
+        .arg("-U")
+        .arg(&users)
+        .status()
+        .unwrap()
+        .success());
+    fs::write(
+        &csv,
+        "\u{feff}Client ID;User;Password\r\nA;ann;\"p;1\"\r\nB;bob;007\r\nC;cay;p3\r\n",
+    )
+    .unwrap();
+    fs::set_permissions(&csv, fs::Permissions::from_mode(0o600)).unwrap();
+    // Mosquitto changes its user if it is started as root.
+    for path in [dir.path(), &users] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let limits = "max_qos 1\nretain_available false\nmax_packet_size 500";
+    let broker = TestMosquitto::start_with(free_ports(1), &format!("password_file {}\n{limits}", users.display()));
+    let run = |keys: &str, expected| {
+        let text = fleet(
+            "a",
+            &format!("credentials = {{ passwords_file = 'logins.csv' }}\n{keys}"),
+        );
+        run_on_broker(dir.path(), &text, broker.address, expected)
+    };
+    let (report, output) = run("protocols = { mqtt5 = 1, mqtt311 = 1 }", 0);
+    assert_eq!(
+        (report.counts.connects, report.counts.connects_failed),
+        (3, 0),
+        "{output}"
+    );
+    for (keys, expected) in [
+        ("qos = 2", "does not support QoS 2"),
+        ("retain = true", "does not support retained messages"),
+        ("payload_bytes = 600", "Maximum Packet Size is 500"),
+        ("subscribe = ['a']\nsubscribe_qos = 2", "grants only QoS 1"),
+    ] {
+        let (report, output) = run(keys, 75);
+        assert!(
+            report.reasons[0].contains(expected) && report.counts.lost == 0,
+            "{output}"
+        );
+    }
+}
+
+#[test]
+fn device_uses_the_keep_alive_and_the_client_id_of_the_server() {
+    let (listener, dir) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let (address, file) = (listener.local_addr().unwrap().to_string(), dir.path().join("s.toml"));
+    let text = "name = 't'\nfleet = [{ name = 'a', profile = 'idle', count = 1, keep_alive = '1h' }]\n\
+                phase = [{ kind = 'steady', duration = '10m' }]";
+    fs::write(&file, text).unwrap();
+    let mut command = Command::new(holdfast_tests::harness::program());
+    command.args(["sim", "run", "s.toml", "--broker", "--mqtt", &address]);
+    let _simulator = chaos::process::ChildGuard(command.current_dir(dir.path()).spawn().unwrap());
+    listener.set_nonblocking(true).unwrap();
+    // The simulator first opens a connection without CONNECT, to test the address.
+    let next_connect = || {
+        let mut found = None;
+        test_wait::until("a device connects", Duration::from_secs(60), || {
+            let Ok((stream, _)) = listener.accept() else {
+                return false;
+            };
+            stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            found = read_packet(&stream).ok().map(|connect| (stream, connect));
+            found.is_some()
+        });
+        found.unwrap()
+    };
+    let (mut stream, _) = next_connect();
+    let (server_keep_alive, assigned_id) = ([0x13, 0, 1], [0x12, 0, 2, b'i', b'd']);
+    stream
+        .write_all(&[&[0x20, 11, 0, 0, 8][..], &server_keep_alive, &assigned_id].concat())
+        .unwrap();
+    assert_eq!(read_packet(&stream).unwrap(), [0xc0, 0], "PINGREQ");
+    drop(stream);
+    assert!(next_connect().1.ends_with(b"\0\x02id"));
+}
+
+#[test]
+fn holdfast_stores_and_decodes_binary_payloads_and_unsupported_settings_do_not_pass() {
+    let (cluster, dir) = (TestCluster::up(1), tempfile::tempdir().unwrap());
+    let descriptor = dir.path().join("meter.pb");
+    fs::write(&descriptor, DESCRIPTOR).unwrap();
+    let condition = "content_type = 'application/x-protobuf'";
+    let source = ["--descriptor", descriptor.to_str().unwrap(), "--message", "Reading"];
+    cluster.command(
+        &[
+            &["decoder", "put", "meters", "--format", "protobuf", "--where", condition][..],
+            &source,
+        ]
+        .concat(),
+    );
+    let target = ["--dir", cluster.dir().to_str().unwrap()];
+    let json = "payload = '{\"device\":\"${device}\",\"n\":${n}}'\nprotocols = { mqtt5 = 1, mqtt311 = 1, http = 1 }";
+    let text = [
+        "consumer = [{ protocol = 'mqtt' }]\n",
+        &fleet("cbor", &format!("{json}\nformat = 'cbor'")),
+        &fleet(
+            "proto",
+            &format!("{json}\nformat = 'protobuf'\ndescriptor = 'meter.pb'\nmessage = 'Reading'"),
+        ),
+        &fleet(
+            "raw",
+            "format = 'bytes'\npayload = '0a ${n:u16}'\ntopic = 'devices/${device}/telemetry/raw'",
+        ),
+    ];
+    let (report, output) = run(dir.path(), &text.concat(), &target, 0);
+    let (audit, encoded) = (
+        report.audit.unwrap(),
+        report.fleets[0].counts.acked + report.fleets[1].counts.acked,
+    );
+    assert_eq!(
+        (audit.acked, audit.decoding.decoded),
+        (report.counts.sent, encoded),
+        "{output}"
+    );
+    assert_eq!(report.consumers[0].counts.received, report.counts.acked, "{output}");
+    let first = |device: &str| {
+        let page: Value = cluster
+            .get(1, &format!("/api/v1/devices/{device}/telemetry?limit=1"))
+            .unwrap();
+        page["items"][0].clone()
+    };
+    for device in ["cbor-1", "cbor-2", "cbor-3", "proto-1", "proto-2", "proto-3"] {
+        assert_eq!(first(device)["decoded"]["device"], device);
+    }
+    let raw = first("raw-1");
+    assert!(raw["stream"] == "raw" && raw["body_base64"] == "CgAB", "{raw}");
+    for (keys, expected) in [
+        ("qos = 2", "does not support QoS 2"),
+        ("qos = 2\nprotocols = { mqtt311 = 1 }", "does not support QoS 2"),
+        (
+            "topic = 'plant/${device}'\nprotocols = { mqtt311 = 1 }",
+            "rejects telemetry on the topic",
+        ),
+        ("subscribe = ['#']", "rejected the subscription to #"),
+    ] {
+        let (report, output) = run(dir.path(), &fleet("no", keys), &target, 75);
+        assert!(report.reasons[0].contains(expected), "{output}");
+    }
+}
