@@ -100,9 +100,7 @@ pub fn inject_fault(
         let error = CliError::new(Exit::Harness, format!("{} was interrupted", planned.id)).because(reason);
         return Err(match agent.shutdown() {
             Ok(()) => error,
-            Err(_) => {
-                error.advise("the agent heals the fault by itself; confirm it with `holdfast chaos heal --agents`")
-            }
+            Err(_) => error.advise("the agent heals the fault by itself; confirm it with `holdfast chaos heal`"),
         });
     }
     agent.heal_all().map_err(agent_exited)?;

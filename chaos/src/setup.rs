@@ -359,7 +359,7 @@ pub fn register(agents: Option<&mut DrillAgents>, owner: &FaultOwner) -> Result<
         .map_err(|reason| {
             CliError::new(Exit::Harness, format!("{} cannot start", owner.what))
                 .because(reason)
-                .advise("wait for the other drill, or stop it with `holdfast chaos heal --agents`")
+                .advise("wait for the other drill, or stop it with `holdfast chaos heal`")
         })
 }
 

@@ -46,7 +46,6 @@ pub enum DefaultTarget {
 ///
 /// # Errors
 /// Several development nodes are running, or the only one cannot be trusted (64).
-#[allow(dead_code)]
 pub fn find() -> Result<Option<DefaultTarget>, CliError> {
     match configured() {
         Some(target) => Ok(Some(target)),

@@ -284,6 +284,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             limit,
         } => {
             let by_device_time = time.as_deref() == Some("device");
+            let is_filtered = after_seq.is_some() || from.is_some() || to.is_some();
             let params = TelemetryParams {
                 after_seq: after_seq.map(|seq| seq.to_string()),
                 from,
@@ -295,7 +296,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             let page = client.telemetry(&one.id, params, limit).await?;
             show_telemetry(output, by_device_time, &page);
             if page.body.items.is_empty() {
-                rejected::explain_no_telemetry(&client, &one.id).await;
+                rejected::explain_no_telemetry(&client, &one.id, is_filtered).await;
             }
         }
         DeviceCommand::Rejected(rejected) => rejected.run(output).await?,

@@ -29,7 +29,7 @@ impl Format {
             Self::Table => Ok(OutputMode::Table),
             Self::Json => Ok(OutputMode::Json),
             Self::Csv => Err(CliError::new(Exit::Usage, "this command does not print CSV").advise(
-                "use --output json; `holdfast sql`, `holdfast device list` and `holdfast job devices` print CSV",
+                "use --output json; `holdfast sql`, `holdfast device list` and `holdfast job devices JOB` print CSV",
             )),
         }
     }

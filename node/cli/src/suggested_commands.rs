@@ -34,7 +34,7 @@ pub fn complete(text: &str) -> String {
 /// Whether the command after the text `before` is only named, as in "the output of `holdfast edge create`".
 pub fn is_mention(before: &str) -> bool {
     let word = before.trim_end_matches('`').split_whitespace().next_back();
-    matches!(word, Some("by" | "of" | "that" | "as" | "last"))
+    matches!(word, Some("by" | "for" | "of" | "that" | "as" | "last"))
 }
 
 /// What an option selects. Options with the same name select different things in different commands.

@@ -96,7 +96,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         ),
         412 if reason.starts_with("the device is already registered") => (
             Exit::BadInput,
-            "choose another id, or change the existing device with `holdfast device update ID`",
+            "choose another id, or change the existing device as `holdfast device update --help` describes",
         ),
         409 if response.is("device-disabled") => (Exit::BadInput, "enable it with `holdfast device enable ID`"),
         404 if path.contains("/settings") && response.is("not-found") => (

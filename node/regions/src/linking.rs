@@ -207,7 +207,7 @@ impl StampService {
         {
             return Err(StampError::Conflict(format!(
                 "this stamp is the witness of a tenant of stamp {peer}; run \
-                 `holdfast tenant replicate NAME --no-witness` on the active stamp first"
+                 `holdfast tenant replicate NAME --to STAMP --no-witness` on the active stamp first"
             )));
         }
         self.change(StampChange::Unlink(peer.to_owned()), Some(by)).await

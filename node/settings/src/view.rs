@@ -121,7 +121,7 @@ impl SettingsSnapshot {
             serious: true,
             ..issue(
                 what,
-                "correct it with `holdfast settings set`; no data expires while a retention key is invalid",
+                "correct it with `holdfast settings set KEY VALUE`; no data expires while a retention key is invalid",
             )
         }));
         issues
@@ -141,7 +141,7 @@ impl SettingsSnapshot {
         (!names.is_empty()).then(|| {
             issue(
                 format!("the former file of {} still decides {}", nodes(&ids), names.join(", ")),
-                "check each key with `holdfast settings get`, and keep or change it with `holdfast settings set`",
+                "check each key with `holdfast settings get KEY`, and keep or change it with `holdfast settings set KEY VALUE`",
             )
         })
     }

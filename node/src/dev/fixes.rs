@@ -51,7 +51,7 @@ static FIXES: &[RejectionFix] = &[
     // CONNECT.
     fix(&["unsupported_protocol"], "the MQTT protocol version is not supported",
         "use MQTT 3.1.1 or 5 (mosquitto: -V 311 or -V 5)"),
-    fix(&["no_client_id"], "the client id is empty, but it must name the device",
+    fix(&["no_client_id"], "the client has neither a client id, which names a device, nor a valid API token",
         "set a client id (mosquitto: -i lamp-1); to read the messages of all devices, pass any user name and the \
          token as password (-u app -P TOKEN)"),
     fix(&["bad_client_id"], "the client id is not a valid device id, or the user name names another device",
@@ -68,7 +68,7 @@ static FIXES: &[RejectionFix] = &[
         "connect from this machine to 127.0.0.1 (from a container: use the host's network), or see docs/production.md"),
     fix(&["unknown-host"], "the host in the user name is unknown",
         "use a host of the tenant or of azure.hub_hosts, or omit the user name"),
-    fix(&["unknown-tenant"], "the client names a tenant that is unknown or disabled; a user name with @ names one",
+    fix(&["unknown-tenant"], "the user name or a header names a tenant that is unknown or disabled",
         "omit the user name or the tenant, or name one that `holdfast tenant list {dir}` shows"),
     fix(&["malformed-token", "token-of-another", "token-ended"],
         "the device's token is malformed, has expired, or is for another device or host",
@@ -78,7 +78,7 @@ static FIXES: &[RejectionFix] = &[
     fix(&["certificate-expired", "certificate-not-yet-valid"], "the client certificate is not valid at this time",
         "issue a new certificate, and check the clocks"),
     fix(&["not-proven", "not_authorised"], "the device is disabled or deleted, or its credentials are missing or wrong",
-        "check `holdfast device show {device}`; a device with keys needs the output of \
+        "if it is disabled, run `holdfast device enable {device}`; a device with keys needs the output of \
          `holdfast device token {device}` as its password"),
     fix(&["disabled"], "the device is disabled", "enable it with `holdfast device enable {device}`"),
     fix(&["application_not_authorised"], "the API token is not valid on this node, or does not permit this",

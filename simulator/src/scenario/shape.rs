@@ -226,7 +226,7 @@ impl<'a> SchemaValidator<'a> {
 }
 
 /// Returns the known name closest to a misspelled one.
-fn nearest<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
+pub(super) fn nearest<'n>(name: &str, known: &[&'n str]) -> Option<&'n str> {
     let distances = known
         .iter()
         .map(|known| (strsim::damerau_levenshtein(name, known), *known));

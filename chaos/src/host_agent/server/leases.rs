@@ -68,7 +68,7 @@ impl HostLeaseTable {
             .iter()
             .any(|journal| journal.agent.is_none() && !journal.open.is_empty())
         {
-            return Err("an earlier fault is not healed; run `holdfast chaos heal --agents`".into());
+            return Err("an earlier fault is not healed; run `holdfast chaos heal --agents FILE`".into());
         }
         let mut active = lock(&self.active);
         if active.leases.contains_key(&request.fault) {

@@ -47,7 +47,7 @@ pub fn check_history(dir: &Path, output: OutputMode) -> Result<u8, CliError> {
     let evidence = chaos::report::evidence(dir).map_err(|error| {
         CliError::new(Exit::BadInput, format!("{} contains no history", dir.display()))
             .because(error)
-            .advise("pass the output directory of `holdfast chaos run` or `holdfast sim run`")
+            .advise("pass the output directory of `holdfast chaos run` or of `holdfast sim run`")
     })?;
     let mut results = chaos::check::check_all(&evidence, &[]);
     // Probes, alerts, aborts and thresholds cannot be evaluated again, so their recorded violations still apply.

@@ -98,7 +98,7 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
          \x20 shards      {}, fixed for this cluster; for another number, rerun now with --shards and a new \
          directory\n\x20 next node   holdfast cluster invite --dir {}\n\
          \x20             once this node is running: writes the files for the next one\n\
-         \x20 production  three machines and TLS: holdfast cluster init --production, docs/production.md",
+         \x20 production  three machines and TLS: holdfast cluster init --help, docs/production.md",
         file.cluster_id,
         crate::shell::quote(node.config.display()),
         node.http,

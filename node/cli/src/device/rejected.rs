@@ -44,7 +44,7 @@ impl RejectedArgs {
 }
 
 /// Points to the device's rejected messages, on standard error.
-pub async fn explain_no_telemetry(client: &ApiClient, id: &str) {
+pub async fn explain_no_telemetry(client: &ApiClient, id: &str, is_filtered: bool) {
     let command = format!("`holdfast device rejected {}`", crate::shell::quote(id));
     // The node may be older, or the token may lack the permission.
     let Ok(response) = client.rejected_messages(id).await else {
@@ -58,6 +58,7 @@ pub async fn explain_no_telemetry(client: &ApiClient, id: &str) {
             last.topic,
             last.detail.replace(char::is_control, " ")
         ),
+        None if is_filtered => return,
         None => format!(
             "no telemetry found, and no rejected messages; the device must publish to devices/{id}/telemetry with \
              its id as the client id"

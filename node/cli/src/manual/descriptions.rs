@@ -139,7 +139,7 @@ pub const PROSE: &[(&str, &str)] = &[
     ),
     (
         "agent run",
-        "Serves `holdfast sim` and `holdfast chaos` commands that use --agents, over mutual TLS. The agent generates \
+        "Serves the `sim` and `chaos` commands that use --agents, over mutual TLS. The agent generates \
          only the load and injects only the faults that its agent.toml allows, and logs requests in its state \
          directory. It stops the load and heals the faults when the controller is lost, on SIGTERM, and after its \
          own restart.",

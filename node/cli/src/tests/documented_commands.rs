@@ -74,7 +74,10 @@ fn suggested_command_lines_parse() {
         for (words, complete) in suggestions(&cli, &text) {
             count += 1;
             let shown = words.join(" ");
+            // A format argument at the end may hold options.
+            let shorter = words.strip_suffix(&["VALUE".to_owned()]).map(<[String]>::to_vec);
             let error = parse(&mut cli, words, complete).err();
+            let error = error.filter(|_| shorter.is_none_or(|words| parse(&mut cli, words, complete).is_err()));
             failures.extend(error.map(|cause| format!("{name}: {PROGRAM}{shown}: {cause}")));
         }
     }

@@ -20,7 +20,7 @@ use crate::sink::SinkError;
 /// The rule and the device of a test alarm.
 const NAME: &str = "holdfast-test";
 const SUBJECT: &str = "Holdfast test notification";
-const TEXT: &str = "This destination was tested with `holdfast destination test`. No alarm was raised.";
+const TEXT: &str = "This destination was tested by `holdfast destination test`. No alarm was raised.";
 
 /// Sends one test notification. An alerting service also gets the event that resolves it. The error is the reason,
 /// without secrets.

@@ -36,7 +36,13 @@ impl ScenarioValidator {
                     .map(String::as_str)
                     .chain(profiles::NAMES)
                     .collect();
-                let reason = format!("unknown profile {:?}; available: {}", fleet.profile, known.join(", "));
+                let near = crate::scenario::shape::nearest(&fleet.profile, &known);
+                let near = near.map_or_else(String::new, |near| format!(" (did you mean {near}?)"));
+                let reason = format!(
+                    "unknown profile {:?}{near}; available: {}",
+                    fleet.profile,
+                    known.join(", ")
+                );
                 self.reject(format!("{key}.profile"), reason);
                 continue;
             };
