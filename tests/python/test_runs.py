@@ -80,7 +80,8 @@ def shared_tenant(cluster: TestCluster) -> None:
         for name in ("test", "adopted"):
             cluster.api("PUT", f"{kind}/{name}", body, Holdfast_Test_Run=RUN)
         cluster.api("PUT", f"{kind}/adopted", body)
-    job = cluster.api("POST", "jobs", {"devices": ["real"], "do": {"desired": {"on": True}}}, Holdfast_Test_Run=RUN)
+    spec = {"name": "test", "devices": ["real"], "do": {"desired": {"on": True}}}
+    job = cluster.api("POST", "jobs", spec, Holdfast_Test_Run=RUN)
     assert cluster.call("PUT", f"{PATH}/groups/billing")[0] == 400
     cluster.api("PUT", f"{PATH}/groups/new-{RUN}")
     for group in (f"new-{RUN}", f"old-{RUN}"):
@@ -145,6 +146,8 @@ def temporary_tenant(cluster: TestCluster) -> None:
 
     assert list((archive / tenant).rglob("*.parquet"))
     remove()
+    with urllib.request.urlopen(f"http://{cluster.file()['nodes'][0]['http']}/metrics", timeout=90) as metrics:
+        assert tenant not in metrics.read().decode()
     assert not [path for path in (archive / tenant).rglob("*") if path.is_file()]
     cluster.api("PUT", PATH, start)
     assert cluster.names("devices", "id", Holdfast_Tenant=tenant) == []

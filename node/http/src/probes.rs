@@ -55,9 +55,10 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
     responses((status = 200, description = "Prometheus text format; names in docs/reference/metrics.md",
         content_type = "text/plain", body = String)))]
 pub async fn metrics(app: web::Data<HttpAppState>) -> HttpResponse {
+    let tenants = app.backend.tenants().borrow().clone();
     HttpResponse::Ok()
         .content_type("text/plain; version=0.0.4; charset=utf-8")
-        .body(app.metrics.render())
+        .body(node_test_runs::without_removed_tenants(&app.metrics.render(), &tenants))
 }
 
 #[utoipa::path(get, path = "/openapi.json", tag = "probes", operation_id = "openapi",
