@@ -113,6 +113,12 @@ def shared_tenant(cluster: TestCluster) -> None:
     assert cluster.sql('SELECT device, sum("sum") FROM telemetry_1d GROUP BY 1 ORDER BY 1') == real
     cluster.run("audit", "verify")
 
+    # There is nothing to keep if all ids were taken.
+    cluster.api("PUT", PATH, START | {"keep_devices": True})
+    assert cluster.create_devices("real") == ["real"]
+    cluster.api("POST", f"{PATH}/end")
+    cluster.wait_for("ended")
+
 
 def temporary_tenant(cluster: TestCluster) -> None:
     archive, tenant = cluster.directory.with_name("archive"), f"test-{RUN}"

@@ -9,6 +9,7 @@ use worker_protocol::row::MessageRow;
 use worker_protocol::task::{DeviceRange, FileTask};
 
 use crate::error::{ArchiveError, Result};
+use crate::folder::name_number;
 use crate::manifest::{FileCommit, Manifest};
 use crate::planner;
 use crate::task::{RowMatcher, TaskInput, TaskOutput};
@@ -16,6 +17,8 @@ use crate::tenant::{retry_conflicts, TenantArchive};
 
 /// From 1970 to the year 9999, so that it can be converted to microseconds.
 const ALL_TIME: Range<i64> = 0..253_402_300_800_000;
+/// Between the node that stored a message and the node that archived it.
+const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 
 #[derive(Clone)]
 pub struct ErasureScope {
@@ -56,6 +59,12 @@ fn may_contain(file: &DataFile, range: &DeviceRange) -> bool {
         && stats.time_max >= range.time.start
 }
 
+/// Whether the file may have been written at `since_ms` or later.
+fn is_recent(file: &DataFile, since_ms: i64) -> bool {
+    let is_late = |created_ms: u64| (created_ms + CLOCK_SKEW_MS_MAX) as i64 >= since_ms;
+    file.stats.time_max >= since_ms || name_number(&file.path).is_none_or(is_late)
+}
+
 impl TenantArchive {
     pub(crate) async fn count(&self, scope: &ErasureScope) -> Result<ErasedRows> {
         let (manifest, time) = (self.complete_manifest().await?, scope.bounded_time());
@@ -83,7 +92,7 @@ impl TenantArchive {
         let _maintenance = self.maintenance_lock.lock().await;
         self.refuse_running_flushes().await?;
         let scope = &self.with_whole_messages(&*self.manifest().await?, scope).await?;
-        let erased = self.rewrite_files(scope).await?;
+        let erased = self.rewrite_files(scope, i64::MIN).await?;
         self.clean_up(0).await?;
         Ok(erased)
     }
@@ -94,7 +103,7 @@ impl TenantArchive {
         }
         let _maintenance = self.maintenance_lock.lock().await;
         self.refuse_running_flushes().await?;
-        self.rewrite_files(scope).await?;
+        self.rewrite_files(scope, scope.time.start).await?;
         self.publish().await.map(drop)
     }
 
@@ -107,7 +116,8 @@ impl TenantArchive {
         self.update_header(|header| header.epoch += 1).await.map(drop)
     }
 
-    async fn rewrite_files(&self, scope: &ErasureScope) -> Result<ErasedRows> {
+    /// Skips the days that have no file with messages that arrived at `since_ms` or later.
+    async fn rewrite_files(&self, scope: &ErasureScope, since_ms: i64) -> Result<ErasedRows> {
         let (mut erased, mut finished) = (ErasedRows::default(), BTreeSet::new());
         // One commit per day suffices: a concurrent merge or rollup then commits only if its inputs were clean.
         retry_conflicts(async || {
@@ -117,7 +127,7 @@ impl TenantArchive {
                 let day = (file.policy.clone(), planner::day(file.stats.time_min));
                 days.entry(day).or_default().push(DataFile::clone(file));
             }
-            days.retain(|day, _| !finished.contains(day));
+            days.retain(|day, files| !finished.contains(day) && files.iter().any(|file| is_recent(file, since_ms)));
             for (day, files) in days {
                 erased = self.erase_day(&manifest, &files, scope, erased).await?;
                 finished.insert(day);

@@ -177,8 +177,8 @@ impl Archive {
             .await
     }
 
-    /// Like [`Self::erase`], for a scope that selects whole messages. The replaced files expire as after a compaction,
-    /// so running queries are not affected.
+    /// Like [`Self::erase`], for whole messages that arrived within `scope.time`. The replaced files expire as after a
+    /// compaction, so running queries are not affected.
     pub async fn remove_messages(&self, tenant: TenantId, scope: ErasureScope) -> Result<()> {
         self.run(tenant, |archive| async move { archive.remove_messages(&scope).await })
             .await
@@ -194,9 +194,19 @@ impl Archive {
     ) -> Result<()> {
         let archive = TenantArchive::new(self.context.clone(), id, name);
         match archive.check_ownership().await {
-            Err(ArchiveError::Disabled | ArchiveError::Paused(_)) => return delete_rows.await,
-            checked => checked?,
-        };
+            Err(ArchiveError::Disabled) => return delete_rows.await,
+            // An earlier attempt has deleted the checkpoints. Another writer would have one.
+            Err(ArchiveError::Paused(_)) if archive.checkpoints().await?.is_empty() => {}
+            Err(ArchiveError::Paused(_)) => {
+                let folder = archive.url().unwrap_or_default();
+                tracing::warn!(
+                    folder,
+                    "keeping the archive folder of a removed tenant: another cluster may use it"
+                );
+                return delete_rows.await;
+            }
+            checked => drop(checked?),
+        }
         archive.delete_folder().await?;
         delete_rows.await?;
         // A flush may have been running until the manifest was deleted.

@@ -62,13 +62,25 @@ impl TestRunService {
 }
 
 impl RunCleanup<'_> {
-    async fn run(&self) -> Result<(), CleanupError> {
+    async fn run(mut self) -> Result<(), CleanupError> {
         for node in self.service.owned_drains(self.id) {
             self.update(Some(AUDIT_CAUSE), &|_| Some(TestRunEffect::Undrain(node)))
                 .await?;
         }
         for (at, revision) in self.definitions() {
             self.delete_definition(at, revision).await?;
+        }
+        let leases = self.service.cluster.led_test_leases();
+        if let Some(admitted_at) = leases.and_then(|(leases, _)| leases.timer(self.id).admitted_at) {
+            tokio::time::sleep_until(admitted_at + ADMISSION_GRACE).await;
+        }
+        if self.record.keep_devices && self.record.temporary_tenant.is_none() && !self.has_devices().await? {
+            let keep_nothing = |record: &mut TestRunRecord| {
+                record.keep_devices = false;
+                None
+            };
+            self.update(None, &keep_nothing).await?;
+            self.record.keep_devices = false;
         }
         for (tenant, job) in self.jobs() {
             let action = JobControlAction::Stop;
@@ -79,10 +91,6 @@ impl RunCleanup<'_> {
             self.delete_group(group).await?;
         }
         if !self.record.keep_devices {
-            let leases = self.service.cluster.led_test_leases();
-            if let Some(admitted_at) = leases.and_then(|(leases, _)| leases.timer(self.id).admitted_at) {
-                tokio::time::sleep_until(admitted_at + ADMISSION_GRACE).await;
-            }
             for tenant in self.device_tenants() {
                 self.delete_devices(tenant, DeviceSelection::Owned).await?;
             }
@@ -121,11 +129,17 @@ impl RunCleanup<'_> {
             let found = self.service.cluster.feed_group(group, DEADLINE).await;
             has_leftovers |= found.map_err(failed_to("read a consumer group"))?.is_some();
         }
+        Ok(has_leftovers || !self.record.keep_devices && self.has_devices().await?)
+    }
+
+    async fn has_devices(&self) -> Result<bool, CleanupError> {
         for tenant in self.device_tenants() {
             let (found, _) = self.find_devices(tenant, DeviceSelection::Owned, None, 1).await?;
-            has_leftovers |= !found.is_empty();
+            if !found.is_empty() {
+                return Ok(true);
+            }
         }
-        Ok(has_leftovers)
+        Ok(false)
     }
 
     /// Changes the record, unless another leader has changed its state.
@@ -168,12 +182,9 @@ impl RunCleanup<'_> {
             .collect()
     }
 
-    /// The tenants from which devices must be deleted.
     fn device_tenants(&self) -> Vec<TenantId> {
         let tenants = self.record.device_tenants.iter().copied();
-        tenants
-            .filter(|tenant| !self.record.keep_devices && self.is_here(*tenant))
-            .collect()
+        tenants.filter(|tenant| self.is_here(*tenant)).collect()
     }
 
     /// Returns `false` if the object has been changed or deleted meanwhile.

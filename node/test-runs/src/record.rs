@@ -103,6 +103,10 @@ impl TestRunRecord {
                 record.groups = known.groups;
             }
         }
+        // Ending the run interrupts its faults.
+        if body.kind != TestRunKind::LoadTest && caller.permissions.has(Permission::ChaosWrite) {
+            record.permissions.insert(Permission::ChaosWrite.name().to_owned());
+        }
         if body.temporary_tenant {
             caller.require(Permission::TenantsWrite)?;
             record.permissions.insert(Permission::TenantsWrite.name().to_owned());
@@ -128,8 +132,7 @@ impl TestRunRecord {
     }
 
     pub fn finish_cleanup(&mut self, now: Timestamp) {
-        let has_devices = self.temporary_tenant.is_some() || !self.device_tenants.is_empty();
-        self.state = if self.keep_devices && has_devices {
+        self.state = if self.keep_devices {
             TestRunState::Kept
         } else {
             TestRunState::Ended
