@@ -73,6 +73,8 @@ pub struct HistoryStats {
     /// Times of unexpected disconnects.
     pub disconnects: Vec<u64>,
     pub acked: u64,
+    /// Messages that were due, whatever their outcome.
+    pub due: u64,
     /// Method calls, by device and call number.
     pub calls: BTreeMap<(u32, u64), ObservedMethodCall>,
     /// Devices that share their ID with a second client.
@@ -202,7 +204,10 @@ impl HistoryStats {
                 }
             },
             HistoryRecord::Op(op) => match op.kind {
-                SimOpKind::Telemetry => self.add_telemetry(op),
+                SimOpKind::Telemetry => {
+                    self.due += 1;
+                    self.add_telemetry(op);
+                }
                 SimOpKind::DesiredSeen => {
                     let seen = self.desired_seen.entry(op.subject).or_default();
                     *seen = (*seen).max(op.version);

@@ -163,6 +163,10 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
     drill.dir = std::env::current_dir()
         .unwrap_or_default()
         .join(parent.unwrap_or(Path::new("")));
+    // `[workload.fleet]` is accepted for a single fleet.
+    if let Some(fleet) = drill.workload.get_mut("fleet").filter(|fleet| fleet.is_table()) {
+        *fleet = toml::Value::Array(vec![fleet.clone()]);
+    }
     let file = file.unwrap_or_default();
     let has_fault_phase = file.get("phases").is_some_and(|phases| phases.get("faults").is_some());
     if !has_fault_phase {

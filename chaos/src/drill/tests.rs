@@ -47,6 +47,11 @@ fn problems_of(text: &str) -> Vec<FileValidationError> {
 #[test]
 fn problems_have_line_and_key() {
     assert!(parse(Path::new("x.toml"), VALID_DRILL.to_owned()).is_ok());
+    assert!(parse(
+        Path::new("x.toml"),
+        VALID_DRILL.replace("[[workload.fleet]]", "[workload.fleet]")
+    )
+    .is_ok());
     let rows = [
         ("process.kill", "process.kil", 9, "fault[0].kind", "process.kill"),
         ("\"busiest\"", "\"nobody\"", 10, "fault[0].on", "busiest"),

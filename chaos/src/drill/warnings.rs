@@ -14,6 +14,10 @@ impl Drill {
         }
         if let Ok(loaded) = super::scenario::preview(self) {
             found.extend(of_workload(&loaded));
+            let is_measured = (0..loaded.scenario.fleet.len()).any(|at| loaded.is_acknowledged(at));
+            if !is_measured && self.abort.is_some_and(|abort| abort.throughput_share_min.is_some()) {
+                found.push("abort.throughput_share_min has no effect: no fleet sends acknowledged messages".into());
+            }
         }
         found
     }

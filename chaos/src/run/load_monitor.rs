@@ -21,7 +21,6 @@ const PLANNED_MIN: f64 = 20.0;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadSnapshot {
     pub at_us: u64,
-    /// Includes QoS 0 messages that were sent, because they are never acknowledged.
     pub acked: u64,
     /// Messages that were refused, or dropped while they waited for the cluster.
     pub failed: u64,
@@ -251,12 +250,12 @@ impl RunObserver for LoadMonitorWatcher {
         let mut due = DueMessages::default();
         due.add_live(view.recent, waiting, u64::MAX);
         // In a closed loop, every device that is awake always has more to send.
-        let is_insatiable = view.loop_mode == LoopMode::Closed && view.total.counts.sent > 0 && expected > 0;
+        let is_insatiable = view.loop_mode == LoopMode::Closed && view.total.counts.acked > 0 && expected > 0;
         let planned = state.constant_rate * view.recent_us as f64 / 1e6;
         state.snapshots.push_back(LoadSnapshot {
             planned,
             at_us: view.elapsed_us,
-            acked: view.recent.counts.acked + view.recent.counts.unconfirmed,
+            acked: view.recent.counts.acked,
             failed: view.recent.counts.refused + view.recent.waited.len(),
             waiting: if is_insatiable { u64::MAX } else { waiting.count() },
             interval_us: view.recent_us,

@@ -107,7 +107,7 @@ impl VerdictInput<'_> {
         if self.evidence.findings.is_none() {
             let message = format!("the audit failed: {}", self.evidence.audit_skip_reason);
             found.push(cause(Attribution::Bench, message));
-        } else if self.evidence.facts.acked == 0 {
+        } else if self.evidence.facts.acked == 0 && !self.needs_no_acknowledgement() {
             found.push(cause(
                 Attribution::Unknown,
                 "nothing was acknowledged, so nothing was tested".into(),
@@ -116,7 +116,9 @@ impl VerdictInput<'_> {
             // Missing data for one of the drill's own checks prevents a pass, but does not excuse a violation.
             let would_pass = self.violations().next().is_none();
             let is_unchecked = |result: &&InvariantResult| {
+                let needs_messages = ["acked_survive", "stored_once"].contains(&result.invariant.as_str());
                 result.holds == InvariantStatus::NotJudged
+                    && !(needs_messages && self.needs_no_acknowledgement())
                     && (REQUIRED_INVARIANTS.contains(&result.invariant.as_str())
                         || (result.is_user_defined() && would_pass))
             };
@@ -127,6 +129,13 @@ impl VerdictInput<'_> {
             }));
         }
         found
+    }
+
+    /// Whether the fleet was served without acknowledgements: it used QoS 0, or stayed connected with nothing to send.
+    fn needs_no_acknowledgement(&self) -> bool {
+        let (facts, findings) = (&self.evidence.facts, self.evidence.findings.as_ref());
+        let is_idle = facts.due == 0 && !facts.connected_at_end.is_empty();
+        facts.acked == 0 && (is_idle || findings.is_some_and(|findings| findings.qos0.total.stored > 0))
     }
 
     /// Whether a node was affected by external interference or an unknown cause.
@@ -214,6 +223,10 @@ impl VerdictInput<'_> {
         let of = |holds: InvariantStatus| self.results.iter().filter(move |result| result.holds == holds).count();
         let noun = if effective_faults == 1 { "fault" } else { "faults" };
         match of(InvariantStatus::NotJudged) {
+            _ if self.needs_no_acknowledgement() => format!(
+                "{effective_faults} {noun}, and every checked invariant held; durability was not tested, because the \
+                 fleet had no message that needs an acknowledgement"
+            ),
             0 => format!("{effective_faults} {noun}, and every invariant held"),
             skipped => format!(
                 "{effective_faults} {noun}, and every checked invariant held ({}; {skipped} did not apply)",

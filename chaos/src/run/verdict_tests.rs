@@ -258,3 +258,31 @@ fn total_outage_is_reported_first() {
         assert_eq!(first.starts_with("no device was served for"), secs.is_some(), "{first}");
     }
 }
+
+/// Each row has the messages that were due, the QoS 0 messages that were stored, and whether a device was connected.
+#[test]
+fn only_idle_and_qos0_fleets_pass_without_acknowledgements() {
+    for (due, stored, is_connected, expected) in [
+        (0, 0, true, true),
+        (5, 5, true, true),
+        (5, 0, true, false),
+        (0, 0, false, false),
+    ] {
+        let mut evidence = evidence();
+        (evidence.facts.acked, evidence.facts.due) = (0, due);
+        evidence.facts.connected_at_end.extend(is_connected.then_some(0));
+        evidence.findings.as_mut().unwrap().qos0.total.stored = stored;
+        let input = VerdictInput {
+            causes: Vec::new(),
+            records: &[],
+            results: &[invariant_result("acked_survive", InvariantStatus::NotJudged)],
+            evidence: &evidence,
+            outage: None,
+        };
+        let causes = input.inconclusive_causes();
+        let is_tested = causes
+            .iter()
+            .all(|cause| !cause.what.contains("acked") && !cause.what.contains("acknowledged"));
+        assert_eq!(is_tested, expected, "{causes:?}");
+    }
+}

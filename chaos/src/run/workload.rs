@@ -7,7 +7,7 @@ use simulator::plan::curve::LoadCurve;
 use simulator::plan::roster::FleetRoster;
 use simulator::report::{JobResults, RequestResults, SimulatorReport, ThresholdCheck};
 use simulator::run::directory::RunFile;
-use simulator::scenario::{DeviceProtocol, LoadedScenario};
+use simulator::scenario::{DeviceProtocol, HumanDuration, LoadedScenario};
 
 use super::{Attribution, VerdictCause};
 use crate::check::{InvariantResult, InvariantViolation};
@@ -22,28 +22,35 @@ pub struct FleetExpectations {
     pub workload_fleets: usize,
     /// The devices that load faults add.
     pub fault_devices: u32,
-    /// Messages per second of the fleets that send at a fixed rate throughout the drill.
+    /// Messages per second of the fleets that send acknowledged messages at a fixed rate throughout the drill.
     pub constant_rate: f64,
     /// Whether some devices disturb their own connections, so that their latency and presence prove nothing.
     pub is_erratic: bool,
-    /// The period in which each HTTP device is active, in µs.
-    http_periods: Vec<Range<u64>>,
+    /// For each device that does not have exactly one session: its active period in µs, and its further sessions.
+    further_sessions: Vec<(Range<u64>, i64)>,
 }
 
 impl FleetExpectations {
     pub fn new(loaded: &LoadedScenario, faults: &[PlannedFault]) -> Self {
         let cohorts = faults.iter().filter(|planned| temporary_device_count([*planned]) > 0);
         let fleets = loaded.scenario.fleet.len() - cohorts.count();
-        let constant = (0..fleets).filter(|at| loaded.has_constant_rate(*at));
+        let constant = (0..fleets).filter(|at| loaded.has_constant_rate(*at) && loaded.is_acknowledged(*at));
         let (roster, curve) = (FleetRoster::new(loaded), LoadCurve::new(&loaded.scenario.phase));
         let devices = (0..roster.devices()).map(|number| roster.device(loaded, &curve, number));
-        let (mut is_erratic, mut http_periods) = (false, Vec::new());
+        let (mut is_erratic, mut further_sessions) = (false, Vec::new());
         for device in devices.take_while(|device| device.fleet < fleets) {
             let habits = &device.habits;
             is_erratic |= habits.has_rival || habits.flap_us.or(habits.slow_us).or(habits.malformed_us).is_some();
-            if device.protocol == DeviceProtocol::Http {
-                let leaves = loaded.scenario.fleet[device.fleet].leaves;
-                http_periods.push(device.connect_us..leaves.map_or(u64::MAX, |leaves| leaves.micros()));
+            let further = if device.protocol == DeviceProtocol::Http {
+                -1
+            } else {
+                i64::from(device.children)
+            };
+            if further != 0 {
+                let leaves = loaded.scenario.fleet[device.fleet].leaves.map(HumanDuration::micros);
+                let gone = habits.gone_us.map(|after_us| device.connect_us + after_us);
+                let until_us = leaves.into_iter().chain(gone).min().unwrap_or(u64::MAX);
+                further_sessions.push((device.connect_us..until_us, further));
             }
         }
         Self {
@@ -51,14 +58,19 @@ impl FleetExpectations {
             fault_devices: temporary_device_count(faults),
             constant_rate: constant.map(|at| loaded.rate(at)).sum(),
             is_erratic,
-            http_periods,
+            further_sessions,
         }
     }
 
-    /// How many of the generator's connected devices the cluster should list. HTTP devices have no session.
+    /// The number of devices that the cluster should list as connected. HTTP devices have no session, and each child
+    /// of a gateway has its own.
     pub fn sessions(&self, connected: u32, now_us: u64) -> u32 {
-        let active = self.http_periods.iter().filter(|period| period.contains(&now_us));
-        connected.saturating_sub(active.count() as u32)
+        let active = self
+            .further_sessions
+            .iter()
+            .filter(|(period, _)| period.contains(&now_us));
+        let further: i64 = active.map(|(_, sessions)| sessions).sum();
+        u32::try_from(i64::from(connected) + further).unwrap_or(0)
     }
 }
 

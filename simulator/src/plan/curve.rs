@@ -168,9 +168,8 @@ impl LoadCurve {
     }
 
     fn add_diurnal(&mut self, phase: &LoadPhase, length: f64) {
-        let micros =
-            |span: Option<HumanDuration>, default: u64| span.map_or(default * 1_000_000, HumanDuration::micros) as f64;
-        let (period, peak) = (micros(phase.period, 86_400), micros(phase.peak, 64_800));
+        let period = phase.period.unwrap_or(LoadPhase::PERIOD).micros() as f64;
+        let peak = phase.peak.unwrap_or(LoadPhase::PEAK).micros() as f64;
         let (low, high) = (phase.low.unwrap_or(0.2), phase.high.unwrap_or(1.0));
         let step = (period / SEGMENTS_PER_PERIOD as f64).max(length / SEGMENTS_MAX as f64);
         let factor = |at: f64| {

@@ -371,13 +371,19 @@ impl LoadedScenario {
 
     /// Writes the scenario to `file`, without its secrets.
     pub fn store(&self, file: &Path) -> std::io::Result<()> {
-        std::fs::write(file, secrets::stored_text(&self.scenario, &self.path, file))
+        std::fs::write(file, secrets::stored_text(self, file))
     }
 
     /// Whether the factors of the phases change the rate of any fleet.
     pub fn follows_phases(&self) -> bool {
         let mut fleets = self.scenario.fleet.iter().enumerate();
         fleets.any(|(at, fleet)| fleet.replay.is_none() && self.profile(at).stream.iter().any(|stream| !stream.align))
+    }
+
+    /// Whether a fleet sends messages that the server acknowledges.
+    pub fn is_acknowledged(&self, fleet: usize) -> bool {
+        let (spec, profile) = (&self.scenario.fleet[fleet], self.profile(fleet));
+        spec.qos.unwrap_or(profile.qos) > 0 && (spec.replay.is_some() || !profile.stream.is_empty())
     }
 
     /// Whether a fleet sends at its [`Self::rate`] for the whole run, apart from the factors of the phases.

@@ -49,6 +49,10 @@ impl LoadScenario {
         let factor = duration.as_secs_f64() * self.compression / self.duration().as_secs_f64();
         let mut times = Vec::from_iter(self.run.outages_until.as_mut());
         for phase in &mut self.phase {
+            if phase.kind == LoadPhaseKind::Diurnal {
+                times.push(phase.period.get_or_insert(LoadPhase::PERIOD));
+                times.push(phase.peak.get_or_insert(LoadPhase::PEAK));
+            }
             times.push(&mut phase.duration);
             times.extend(
                 [&mut phase.length, &mut phase.every, &mut phase.over]
@@ -122,6 +126,15 @@ mod tests {
                 assert!(loaded.real_us(loaded.scenario.duration().micros()).abs_diff(13_000_000) < 10);
             }
         }
+    }
+
+    #[test]
+    fn a_shortened_day_still_reaches_its_peak() {
+        let text = "name = 't'\nphase = [{ kind = 'diurnal', for = '24h' }]\n\
+             fleet = [{ name = 'a', profile = 'constant', count = 1 }]";
+        let mut scenario = parse("t.toml".as_ref(), text.into()).unwrap().scenario;
+        scenario.set_duration(HumanDuration::secs(24));
+        assert!(crate::plan::curve::LoadCurve::new(&scenario.phase).factor(18_000_000) > 0.99);
     }
 
     #[test]

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::KeyedError;
 use super::document::{self, SECRET};
 pub use super::scrub::{scrub, scrub_value, REDACTED};
-use super::{limits, text, LoadScenario};
+use super::{limits, text, LoadScenario, LoadedScenario};
 
 /// The variable that supplies the token of a stored scenario if the original file no longer does.
 pub const TOKEN_ENV: &str = "HOLDFAST_TOKEN";
@@ -37,9 +38,11 @@ pub fn supply_token(file: &Path, token: &str) {
 pub(crate) fn redact(scenario: &mut Value) -> ValuesByKey {
     let mut secrets = BTreeMap::new();
     document::visit_strings(scenario, &mut |key, property, text| {
-        let public = if property[SECRET] == true {
+        let name = key.rsplit('.').next().unwrap_or(key);
+        let is_in_job = key.starts_with("job[") && key.contains("].do.");
+        let public = if property[SECRET] == true || is_in_job && super::scrub::is_secret_name(name) {
             REDACTED.to_owned()
-        } else if key.starts_with("job[") && text.contains("://") {
+        } else if is_in_job && text.contains("://") {
             scrub(text)
         } else {
             return;
@@ -51,16 +54,18 @@ pub(crate) fn redact(scenario: &mut Value) -> ValuesByKey {
     secrets
 }
 
-/// Returns the text to store in `file` for a scenario that was read from `origin`.
-pub(super) fn stored_text(scenario: &LoadScenario, origin: &Path, file: &Path) -> String {
-    let mut public = document::of(scenario);
+/// Returns the text to store in `file` for a scenario that may have been changed since it was read.
+pub(super) fn stored_text(loaded: &LoadedScenario, file: &Path) -> String {
+    let mut public = document::of(&loaded.scenario);
     let secrets = redact(&mut public);
     let text = document::to_toml(public);
     if secrets.is_empty() {
         return text;
     }
     retain(file, secrets);
-    format!("{HEADER}{}\n{text}", Value::from(document::absolute(origin)))
+    let fingerprint = read_original(&loaded.source).map(|(fingerprint, _)| fingerprint);
+    let origin = serde_json::json!([document::absolute(&loaded.path), fingerprint.unwrap_or_default()]);
+    format!("{HEADER}{origin}\n{text}")
 }
 
 /// Fills in the placeholders of the scenario that was read from `file` as `text`. Returns those that remain.
@@ -72,14 +77,14 @@ pub(super) fn restore(scenario: &mut Value, file: &Path, text: &str) -> Vec<Keye
     let mut next = Some(origin.clone());
     for _ in 0..ORIGINS_MAX {
         // Standard input and pipes cannot be read again.
-        let Some(path) = next.filter(|path| path.is_file()) else {
+        let Some((path, expected)) = next.filter(|(path, _)| path.is_file()) else {
             break;
         };
         let text = text::read(&path, limits::FILE_BYTES_MAX).unwrap_or_default();
-        if let Ok(original) = toml::from_str(&text) {
-            let values = redact(&mut document::of(&original));
-            known = values.into_iter().chain(known).collect();
-        }
+        let Some((_, secrets)) = read_original(&text).filter(|(fingerprint, _)| *fingerprint == expected) else {
+            break;
+        };
+        known = secrets.into_iter().chain(known).collect();
         next = origin_of(&text);
     }
     document::visit_strings(scenario, &mut |key, _, text| match known.remove(key) {
@@ -93,14 +98,31 @@ pub(super) fn restore(scenario: &mut Value, file: &Path, text: &str) -> Vec<Keye
         scenario["target"]["token_env"] = TOKEN_ENV.into();
     }
     let reason = format!(
-        "is a secret that is not stored with the run, and {} no longer has it; restore that file, or replace \
+        "is a secret that is not stored with the run, and {} is missing or has another target or other fleets; restore that file, or replace \
          {REDACTED} in this one",
-        origin.display()
+        origin.0.display()
     );
     missing.into_iter().map(|key| (key, reason.clone())).collect()
 }
 
-fn origin_of(text: &str) -> Option<PathBuf> {
+/// The fingerprint and the secrets of a file. The fingerprint covers the target and the names of the fleets, so that
+/// the secrets of a file that was edited for another cluster are not sent to the cluster of an earlier run.
+fn read_original(text: &str) -> Option<(String, ValuesByKey)> {
+    let scenario: LoadScenario = toml::from_str(text).ok()?;
+    let secrets = redact(&mut document::of(&scenario));
+    let (target, fleets) = (&scenario.target, scenario.fleet.iter().map(|fleet| &fleet.name));
+    let identity = serde_json::json!([
+        target.cluster,
+        target.mqtt,
+        target.ws,
+        target.http,
+        Vec::from_iter(fleets)
+    ]);
+    Some((format!("{:016x}", xxh3_64(identity.to_string().as_bytes())), secrets))
+}
+
+/// The path and the fingerprint of the original file.
+fn origin_of(text: &str) -> Option<(PathBuf, String)> {
     serde_json::from_str(text.lines().next()?.strip_prefix(HEADER)?).ok()
 }
 
@@ -131,7 +153,7 @@ mod tests {
 
     const SCENARIO: &str = "name = 't'\ntarget.token = 'hidden-1'\nphase = [{ kind = 'steady', for = '9s' }]\n\
          fleet = [{ name = 'a', profile = 'constant', count = 1, password = 'hidden-2' }]\n\
-         job = [{ at = '1s', do = { desired = { url = 'https://h/f?sig=hidden-3' } } }]";
+         job = [{ at = '1s', do = { desired = { url = 'https://h/f?sig=hidden-3', wifi_password = 'hidden-4' } } }]";
 
     #[test]
     fn secrets_are_not_stored_but_restored() {
@@ -152,7 +174,11 @@ mod tests {
         let copy = dir.path().join("copy.toml");
         fs::write(&copy, stored).unwrap();
         assert_eq!(load(&copy).unwrap().to_toml(), loaded.to_toml());
-        fs::remove_file(&origin).unwrap();
+        fs::write(
+            &origin,
+            SCENARIO.replace("target.token", "target.http = ['other:1']\ntarget.token"),
+        )
+        .unwrap();
         assert_eq!(load(&run.file("scenario.toml")).unwrap().to_toml(), loaded.to_toml());
 
         let error = load(&copy).unwrap_err().to_string();

@@ -89,6 +89,10 @@ impl LoadPhaseKind {
 }
 
 impl LoadPhase {
+    /// The defaults of a diurnal phase.
+    pub const PERIOD: HumanDuration = HumanDuration::secs(86_400);
+    pub const PEAK: HumanDuration = HumanDuration::secs(64_800);
+
     /// A phase without optional keys.
     pub fn new(kind: LoadPhaseKind, name: &str, duration: HumanDuration) -> Self {
         Self {
