@@ -236,6 +236,9 @@ fn harness_failures(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<VerdictCause
 fn caveats(runner: &DrillRunner<'_>, probes: &[ProbeRecord], report: Option<&SimulatorReport>) -> Vec<String> {
     let mut caveats = Vec::from_iter(effectiveness::shortfall(&runner.records));
     caveats.extend(runner.guard_stop.clone());
+    if runner.drill.expect.majority_survives.is_none() {
+        caveats.extend(runner.majority_loss.clone());
+    }
     let (planned, started) = (runner.plan.len(), runner.records.len());
     if started < planned {
         caveats.push(format!("{} of {planned} faults were cancelled", planned - started));
