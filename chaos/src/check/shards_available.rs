@@ -13,6 +13,8 @@ pub const NAME: &str = "shards_available";
 const DESCRIPTION: &str = "a shard serves while a majority of its replicas can communicate (G6)";
 /// Time allowed for detecting a failure and electing a leader, with a margin for busy machines.
 pub const OUTAGE_ALLOWANCE_US: u64 = 10_000_000;
+/// Time for devices to notice a broken connection and to reconnect, after the fault that stranded them.
+const RECONNECT_GRACE_US: u64 = 20_000_000;
 
 /// The state of a shard at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,11 +76,17 @@ impl ServiceTimeline {
     fn longest_outage(&self, shard: ShardName, facts: &HistoryStats) -> Option<Range<u64>> {
         let down = self.intervals(shard, |state| state.is_down && !state.is_excused);
         let reported = down.into_iter().flat_map(|it| ack_gaps(shard, it, facts));
-        // Devices that have lost their connection need time to return, so only entire gaps are attributed.
         let unclear = self.intervals(shard, |state| state.is_excused || state.has_stranded_devices);
-        let is_clear = |gap: &Range<u64>| !unclear.iter().any(|it| it.start < gap.end && gap.start < it.end);
-        let silent = ack_gaps(shard, self.observed(), facts).into_iter();
-        let silent = silent.filter(|gap| has_waiting_messages(shard, gap, facts) && is_clear(gap));
+        let Range { mut start, end } = self.observed();
+        let mut clear = Vec::new();
+        for interval in unclear {
+            clear.push(start..interval.start);
+            start = interval.end + RECONNECT_GRACE_US;
+        }
+        clear.push(start..end);
+        let clear = clear.into_iter().filter(|it| !it.is_empty());
+        let gaps = clear.flat_map(|it| ack_gaps(shard, it, facts));
+        let silent = gaps.filter(|gap| has_waiting_messages(shard, gap, facts));
         reported.chain(silent).max_by_key(length_us)
     }
 }
@@ -155,6 +163,7 @@ mod tests {
             // The status is healthy, but the shard acknowledges nothing.
             ("........", "awwwwwwa", true),
             (".ss.....", "awwwwwwa", false),
+            (".s.................", "awwwwwwwwwwwwwwwwww", true),
             ("........", "aw.....a", false),
         ] {
             let mut evidence = DrillEvidence::default();

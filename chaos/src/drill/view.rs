@@ -32,6 +32,8 @@ pub struct ObservedNode {
     pub fault: Option<String>,
     /// Whether the node can store log entries.
     pub can_write: bool,
+    /// Whether the node lacks the space for telemetry.
+    pub is_disk_low: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -74,6 +76,7 @@ impl From<ClusterView> for ObservedCluster {
             peer: node.peer,
             fault: node.fault,
             can_write: row.can_write(),
+            is_disk_low: row.is_disk_low(),
         };
         let mut nodes: Vec<ObservedNode> = view.nodes.into_iter().zip(&rows).map(node).collect();
         // Keeps the oldest node of each host, so that the host counts as down until its replacement is complete.

@@ -87,7 +87,10 @@ impl<'a> Evidence<'a> {
         if own.nodes.contains(&node) {
             return None;
         }
-        if !self.entry(node)?.can_write {
+        // Telemetry needs a majority with space. If no replica has space, a fault changes nothing about that.
+        let is_low = |node: &u64| self.entry(*node).is_some_and(|entry| entry.is_disk_low);
+        let lacks_space = name != ShardName::Catalog && is_low(&node) && !voters.iter().all(is_low);
+        if !self.entry(node)?.can_write || lacks_space {
             return Some(ReplicaFailure::CannotWrite);
         }
         let is_witness = |other: u64| other != node && !own.nodes.contains(&other) && !own.is_cut(other, node);

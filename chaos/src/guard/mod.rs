@@ -94,6 +94,7 @@ pub struct QuorumGuard {
     faults: Vec<OwnFault>,
     recoveries: BTreeMap<u64, Recovery>,
     recovery_us_max: u64,
+    must_survive: bool,
     hold: Option<Hold>,
     /// The earlier faults that are planned to overlap with the admitted one.
     continuing: Loss,
@@ -113,9 +114,18 @@ impl QuorumGuard {
             faults: Vec::new(),
             recoveries: BTreeMap::new(),
             recovery_us_max: recovery_max.max(RECOVERY_MIN).as_micros() as u64,
+            must_survive: false,
             hold: None,
             continuing: Loss::default(),
             timeline: ServiceTimeline::default(),
+        }
+    }
+
+    /// If the drill expects every majority to survive, a fault that only degrades a majority excuses no outage.
+    pub fn expecting(self, majority_survives: Option<bool>) -> Self {
+        Self {
+            must_survive: majority_survives == Some(true),
+            ..self
         }
     }
 
@@ -234,9 +244,11 @@ impl QuorumGuard {
         let own = active.possible.with_nodes(recovering());
         let failure_of = |node: u64| {
             let is_restarting = self.is_recovering(node) && self.recoveries.get(&node).is_some_and(|it| it.may_exit);
-            let absence = evidence
-                .absence(node)
-                .filter(|_| !active.may_exit.contains(&node) && !is_restarting);
+            // An overloaded node may stop responding, but its exit is a failure.
+            let must_run = !active.certain.nodes.contains(&node) && !active.is_opaque;
+            let is_unplanned =
+                |it: &ReplicaFailure| !active.may_exit.contains(&node) || (must_run && *it == ReplicaFailure::Down);
+            let absence = evidence.absence(node).filter(|it| is_unplanned(it) && !is_restarting);
             let of_replica = || evidence.failure(node, name, voters, &own);
             Some((node, absence.or_else(|| voters.contains(&node).then(of_replica)?)?))
         };
@@ -249,9 +261,14 @@ impl QuorumGuard {
             .with_nodes(degraded.filter(|node| voters.contains(node) && !shard.in_sync.contains(node)));
         let is_at_risk = !planned.with_nodes(failed()).leaves_majority(voters, members)
             && (planned.leaves_majority(voters, members) || failed().any(|node| voters.contains(&node)));
+        let excusing = if self.must_survive {
+            active.certain.with_nodes(recovering())
+        } else {
+            own
+        };
         let service = ShardService {
             is_down: 2 * shard.in_sync.len() <= voters.len(),
-            is_excused: !own.with_nodes(failed()).leaves_majority(voters, members),
+            is_excused: !excusing.with_nodes(failed()).leaves_majority(voters, members),
             has_stranded_devices: active.strands_devices || !state.failures.is_empty(),
         };
         let extend = |us: u64, continues: bool| if continues { us + self.step_us } else { 0 };

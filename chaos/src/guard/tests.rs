@@ -15,6 +15,7 @@ enum Health {
     Paused,
     Isolated,
     DiskStalled,
+    DiskLow,
     Behind,
 }
 
@@ -51,11 +52,14 @@ impl GuardFixture {
         let mut view = self.layout.clone();
         for node in &mut view.nodes {
             node.can_write = is_seen(node.id) && health(node.id) != Some(Health::DiskStalled);
+            node.is_disk_low = health(node.id) == Some(Health::DiskLow);
             node.state = if is_seen(node.id) { "up" } else { "down" }.into();
         }
         for shard in view.shards.iter_mut().chain(&mut view.catalog) {
             let reachable: Vec<u64> = shard.voters.iter().copied().filter(|it| is_seen(*it)).collect();
-            shard.in_sync.retain(|it| is_seen(*it) && health(*it).is_none());
+            shard
+                .in_sync
+                .retain(|it| is_seen(*it) && matches!(health(*it), None | Some(Health::DiskLow)));
             let is_led = 2 * reachable.len() > shard.voters.len()
                 && (self.fails_over || shard.leader.is_some_and(|it| shard.in_sync.contains(&it)));
             shard.in_sync.retain(|_| is_led);
@@ -129,7 +133,8 @@ impl GuardFixture {
     }
 }
 
-const FAILURES: [Health; 5] = [
+const FAILURES: [Health; 6] = [
+    Health::DiskLow,
     Health::Dead,
     Health::Paused,
     Health::Isolated,
@@ -322,6 +327,24 @@ fn a_shard_that_does_not_fail_over_violates_g6_and_ends_the_fault() {
     assert_eq!((fixture.run(9), fixture.availability()), (Ok(()), InvariantStatus::Yes));
     assert_eq!((fixture.run(2), fixture.availability()), (Ok(()), InvariantStatus::No));
     assert!(matches!(fixture.run(20), Err(GuardStop::Outage { .. })));
+}
+
+#[test]
+fn a_degrading_fault_does_not_hide_the_exit_of_its_node() {
+    let mut fixture = GuardFixture::new(3);
+    fixture.inject("cpu.hog all", &[]);
+    fixture.inject("process.kill node:2", &[(2, Health::Dead), (3, Health::Dead)]);
+    assert_blames(fixture.run(2), 3, "cpu.hog");
+}
+
+#[test]
+fn degraded_links_excuse_an_outage_unless_the_majority_must_survive() {
+    for (expected, status) in [(None, InvariantStatus::Yes), (Some(true), InvariantStatus::No)] {
+        let mut fixture = GuardFixture::new(3);
+        fixture.guard = fixture.guard.expecting(expected);
+        fixture.inject("link.drop all", &[1, 2, 3].map(|node| (node, Health::Isolated)));
+        assert_eq!((fixture.run(20), fixture.availability()), (Ok(()), status));
+    }
 }
 
 #[test]

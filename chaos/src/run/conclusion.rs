@@ -215,6 +215,11 @@ fn harness_failures(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<VerdictCause
         effectiveness::command_failures(&runner.records, runner.aborted.is_some()).collect();
     if runner.drill.checks.require_all_faults {
         failures.extend(effectiveness::shortfall(&runner.records));
+        let cancelled = runner.plan.len().saturating_sub(runner.records.len());
+        let is_explained = runner.aborted.is_some() || runner.guard_stop.is_some() || runner.fault_phase.is_none();
+        if cancelled > 0 && !is_explained {
+            failures.push(format!("{cancelled} faults did not start before the fault phase ended"));
+        }
     }
     // A drill that fails stops its workload, which is then incomplete as well.
     if runner.causes.iter().all(|cause| cause.node.is_some()) {

@@ -181,7 +181,7 @@ impl<'a> DrillRunner<'a> {
             .map_err(failed)?;
         Ok(Self {
             notes: [drill.all_warnings(), environment.notes.clone()].concat(),
-            guard: QuorumGuard::new(view.clone(), drill.phases.settle.0),
+            guard: QuorumGuard::new(view.clone(), drill.phases.settle.0).expecting(drill.expect.majority_survives),
             guard_stop: None,
             majority_loss: None,
             drill,
