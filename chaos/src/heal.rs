@@ -1,18 +1,22 @@
-//! `chaos heal`: completes the cleanup of fault agents and deletes the fault leases of the selected cluster.
+//! `chaos heal`: completes the cleanup of fault agents, deletes the fault leases of the selected cluster, and ends its
+//! drills, faults and lost load tests.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use node_api::leases::LeasesView;
+use node_api::test_runs::{TestRunKind, TestRunState};
 use node_command::failure::CliError;
 use node_command::progress;
+use simulator::target::test_run::TestRunError;
 
 use crate::agent::{finish, pending_cleanups, state_dir, PendingCleanup};
 use crate::host_agent::config::AgentEndpoint;
 use crate::host_agent::controller;
 use crate::process::ProcessHandle;
 use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster};
+use crate::test_runs::{self, ObservedRun};
 use crate::{permissions, setup};
 
 /// Time allowed for a running fault agent to clean up.
@@ -93,6 +97,39 @@ pub fn heal_leases(
         }
     }
     Ok(())
+}
+
+/// Ends the test runs, except load tests that are still running, and waits for the cluster's cleanup. Call it last: a
+/// drill whose faults were healed stops, and needs its devices for its audit.
+pub fn heal_test_runs(site: &TargetCluster, healed: &mut Vec<String>, problems: &mut HealProblems) {
+    let is_drill_stopping = !healed.is_empty();
+    let mut heal = || -> Result<(), TestRunError> {
+        let client = test_runs::client(site, test_runs::DEADLINE)?;
+        let mut ended = Vec::new();
+        for ObservedRun { run, is_alive } in test_runs::observe(&client, |_| true)? {
+            let ends_itself = run.kind == TestRunKind::LoadTest || (is_drill_stopping && run.drains.is_empty());
+            if is_alive && ends_itself {
+                progress::warn(&format!(
+                    "{} is running, and cleans up when it ends",
+                    test_runs::title(&run)
+                ));
+            } else if run.state == TestRunState::Cleaning {
+                ended.push((test_runs::title(&run), Ok(run)));
+            } else {
+                ended.push((test_runs::title(&run), client.end(&run.id, None)));
+            }
+        }
+        for (title, run) in ended {
+            match run.and_then(|run| client.await_cleanup(run, &|| false)) {
+                Ok(_) => healed.push(title),
+                Err(error) => problems.push((title, error.to_string())),
+            }
+        }
+        Ok(())
+    };
+    if let Err(error) = heal() {
+        problems.push(("the test runs".into(), error.to_string()));
+    }
 }
 
 /// Deletes a node's leases and returns whether it had any. A node that is down, disallows drills or does not support

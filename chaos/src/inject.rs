@@ -8,11 +8,12 @@ use node_command::progress;
 
 use crate::agent::{remote, AgentHandle, FaultOwner, HealReport, InjectionRequest};
 use crate::drill::{predict, Disruption, ObservedCluster, PlannedFault};
-use crate::fault_step::InjectionOutcome;
+use crate::fault_step::{FaultStep, InjectionOutcome};
 use crate::guard::{resolve_fault, Admission, ClusterWatch, GuardStop, QuorumGuard};
 use crate::host_agent::controller::DrillAgents;
 use crate::setup;
 use crate::target_cluster::TargetCluster;
+use crate::test_runs::FaultRun;
 
 const TICK: Duration = Duration::from_millis(50);
 const OVERRIDE_ADVICE: &str = "check `holdfast status` and repair the cluster, or pass --force to accept the outage";
@@ -51,6 +52,10 @@ pub fn inject_fault(
             .because(error)
             .advise("holdfast chaos heal")
     };
+    let is_drain = |step: &FaultStep| matches!(step, FaultStep::Drain { .. } | FaultStep::Shuffle);
+    let test_run = FaultRun::start(site, planned.kind, targeted.steps.iter().any(is_drain))?;
+    agent.test_run(test_run.id()).map_err(agent_exited)?;
+    let lost_host = || lost_host().or_else(|| test_run.loss());
     let guard = (!is_forced).then(|| InjectionGuard::start(site, view));
     let mut guard = guard.transpose()?;
     if let Some(Err(refusal)) = guard.as_mut().map(|it| it.admit(planned, &disruption, &is_interrupted)) {

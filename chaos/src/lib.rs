@@ -39,6 +39,5 @@ pub mod signals;
 pub mod soak;
 pub mod stamps;
 pub mod target_cluster;
-pub mod test_devices;
-mod test_rule;
+pub mod test_runs;
 pub mod timestamps;

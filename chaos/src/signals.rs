@@ -6,19 +6,22 @@ use std::sync::Arc;
 use node_command::failure::{CliError, Exit};
 use tokio::signal::unix::{signal, SignalKind};
 
-const STOP_SIGNALS: [SignalKind; 2] = [SignalKind::interrupt(), SignalKind::terminate()];
-
 /// Counts stop signals: the first stops the run, the second aborts it.
 #[derive(Clone)]
 pub struct Signals(Arc<AtomicU8>);
 
 impl Signals {
-    /// Starts a thread that counts SIGINT and SIGTERM.
+    /// Starts a thread that counts SIGINT and SIGTERM. SIGHUP only counts as the first signal, because a closing
+    /// terminal can send it twice.
     pub fn install() -> Result<Self, CliError> {
         let received = Arc::new(AtomicU8::new(0));
         let count = received.clone();
-        watch(&STOP_SIGNALS, move |_| {
-            count.fetch_add(1, Ordering::Relaxed);
+        watch(&stop_signals(), move |kind| {
+            if kind == SignalKind::hangup() {
+                count.fetch_max(1, Ordering::Relaxed);
+            } else {
+                count.fetch_add(1, Ordering::Relaxed);
+            }
         })?;
         Ok(Self(received))
     }
@@ -29,8 +32,19 @@ impl Signals {
     }
 
     pub fn ignore() -> Result<(), CliError> {
-        watch(&STOP_SIGNALS, |_| {})
+        watch(&stop_signals(), |_| {})
     }
+}
+
+/// Omits SIGHUP if the process was started with it ignored, as by `nohup`.
+fn stop_signals() -> Vec<SignalKind> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
+    // The lowest bit stands for SIGHUP.
+    kinds.extend((ignored.unwrap_or(0) & 1 == 0).then(SignalKind::hangup));
+    kinds
 }
 
 /// Replaces the default action of `kinds`, and starts a thread that calls `each` for every signal.

@@ -61,6 +61,9 @@ pub struct TargetCluster {
     /// The cluster ID; empty until it is known. Prevents acting on a different cluster that has replaced this one.
     #[serde(default)]
     pub cluster: String,
+    /// The test run that owns the drains of new faults, if the cluster records one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_run: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,6 +287,9 @@ pub enum HttpError {
 pub struct NodeHttpClient {
     http: BlockingHttpClient,
     ca: Option<PathBuf>,
+    tenant: Option<String>,
+    /// The test run that owns the rules that this client creates.
+    pub test_run: Option<String>,
 }
 
 impl NodeHttpClient {
@@ -298,12 +304,22 @@ impl NodeHttpClient {
         Ok(Self {
             http: http.map_err(|error| failed(error.to_string()))?,
             ca: ca.map(Path::to_owned),
+            tenant: None,
+            test_run: None,
         })
     }
 
     /// Creates a client with the same token, for another thread.
     pub fn try_clone(&self) -> Result<Self, TargetClusterError> {
-        Self::build(self.http.token.as_deref(), self.ca.as_deref())
+        self.for_tenant(self.tenant.as_deref())
+    }
+
+    /// Creates a client with the same token whose requests apply to `tenant`.
+    pub fn for_tenant(&self, tenant: Option<&str>) -> Result<Self, TargetClusterError> {
+        Ok(Self {
+            tenant: tenant.map(str::to_owned),
+            ..Self::build(self.http.token.as_deref(), self.ca.as_deref())?
+        })
     }
 
     /// Sends one request without retries. Returns `Null` if the response has no body.
@@ -338,6 +354,14 @@ impl NodeHttpClient {
     }
 
     fn send(&self, node: &str, request: reqwest::RequestBuilder) -> Result<HttpReply, HttpError> {
+        let request = match &self.tenant {
+            Some(tenant) => request.header("Holdfast-Tenant", tenant),
+            None => request,
+        };
+        let request = match &self.test_run {
+            Some(run) => request.header(node_api::test_runs::TEST_RUN_HEADER, run),
+            None => request,
+        };
         match self.http.send(request) {
             Ok(reply) if reply.is_success() => Ok(reply),
             Ok(reply) => Err(HttpError::Status(reply.status, detail(&reply.text()))),
@@ -347,7 +371,7 @@ impl NodeHttpClient {
     }
 }
 
-fn url(node: &str, path: &str) -> String {
+pub(crate) fn url(node: &str, path: &str) -> String {
     let scheme = if node.contains("://") { "" } else { "http://" };
     format!("{scheme}{node}{path}")
 }

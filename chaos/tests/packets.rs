@@ -44,6 +44,7 @@ fn site() -> TargetCluster {
         has_network: true,
         managed: None,
         cluster: String::new(),
+        test_run: None,
     }
 }
 

@@ -72,6 +72,11 @@ impl SimDeviceKey {
         Self(rand::rngs::StdRng::from_os_rng().random::<[u8; 32]>().to_vec())
     }
 
+    /// Derives a key for one `purpose` from a secret of any length.
+    pub(crate) fn from_secret(secret: &str, purpose: &str) -> Self {
+        Self(secret.as_bytes().to_vec()).derive(purpose)
+    }
+
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let key = Self::parse(&fs::read_to_string(path)?);
         key.map_err(|reason| io::Error::other(format!("{}: the key {reason}", path.display())))

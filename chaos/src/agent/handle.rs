@@ -112,6 +112,11 @@ impl AgentHandle {
         self.send(&AgentRequest::Site(Box::new(site.clone())))
     }
 
+    /// Makes the drains of later faults belong to this test run.
+    pub fn test_run(&mut self, id: Option<&str>) -> Result<(), AgentError> {
+        self.send(&AgentRequest::TestRun(id.map(str::to_owned)))
+    }
+
     /// Opens a proxy in front of each node and returns the node IDs and proxy addresses.
     pub fn proxies(&mut self) -> Result<Vec<(u64, String)>, AgentError> {
         self.send(&AgentRequest::Proxies)?;

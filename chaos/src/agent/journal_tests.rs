@@ -20,6 +20,7 @@ pub fn site() -> TargetCluster {
         has_network: false,
         managed: None,
         cluster: "c".into(),
+        test_run: None,
     }
 }
 

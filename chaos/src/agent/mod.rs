@@ -8,7 +8,8 @@
 //! If the agent itself is killed, the journaled cleanup is completed by its standby process, the injector or `holdfast
 //! chaos heal`.
 //!
-//! Limits: 64 concurrent faults, with one thread each; 10 cleanup attempts, one second apart.
+//! Limits: 64 concurrent faults, with one thread each; 10 cleanup attempts, one second apart, of which
+//! none starts later than a minute after the first.
 
 mod fault_runner;
 mod handle;
@@ -51,6 +52,8 @@ pub enum AgentRequest {
     },
     /// Updates the target cluster.
     Site(Box<TargetCluster>),
+    /// Sets the test run of later faults.
+    TestRun(Option<String>),
     /// Opens a proxy in front of each node.
     Proxies,
     Inject(InjectionRequest),

@@ -17,6 +17,8 @@ use crate::target_cluster::TargetCluster;
 /// Number of attempts per cleanup action.
 const CLEANUP_ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// No further attempt starts after this time. An attempt to start a node can itself take minutes.
+const RETRY_TIME: Duration = Duration::from_secs(60);
 /// Maximum wait for another process that is running the same cleanup.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -141,10 +143,13 @@ pub(super) fn resource_conflict(dir: &Path, own: &Path, site: &TargetCluster, pl
 
 /// Runs each cleanup action with retries. Returns the errors, if any.
 pub(super) fn run_cleanup(cleanup: &[CleanupAction], site: &TargetCluster) -> Option<String> {
-    let mut problems = Vec::new();
+    let (mut problems, started) = (Vec::new(), Instant::now());
     for step in cleanup {
         let mut last = String::new();
-        let done = (0..CLEANUP_ATTEMPTS).any(|attempt| {
+        // The attempts for a pod are slices of one wait.
+        let may_retry = || started.elapsed() < RETRY_TIME || matches!(step, CleanupAction::Pod { .. });
+        let mut attempts = (0..CLEANUP_ATTEMPTS).take_while(|attempt| *attempt == 0 || may_retry());
+        let done = attempts.any(|attempt| {
             if attempt > 0 {
                 std::thread::sleep(RETRY_DELAY);
             }

@@ -145,6 +145,11 @@ impl FaultAgent {
             AgentRequest::Inject(injection) => self.inject(injection),
             AgentRequest::Proxies => self.open_proxies(),
             AgentRequest::Site(site) => self.site(*site),
+            AgentRequest::TestRun(test_run) => {
+                let (site, proxies) = (self.context.site.clone(), self.context.proxies.clone());
+                let site = TargetCluster { test_run, ..site };
+                self.context = Arc::new(StepContext { site, proxies });
+            }
             AgentRequest::Heal { fault } => match self.faults.get(&fault) {
                 Some(found) => drop(found.heal.send(HealTrigger::Asked)),
                 None => send_message(AgentMessage::Healed(HealReport {

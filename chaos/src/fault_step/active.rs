@@ -8,8 +8,8 @@ use nix::unistd::Pid;
 use simulator::payloads::seeded_rng::salt;
 
 use super::{
-    agent_id, backup_loss, certificates, command, disaster, files, host_disk, leases, operator, process, FaultStep,
-    InjectionOutcome, PacketRules,
+    agent_id, backup_loss, certificates, command, disaster, drains, files, host_disk, leases, operator, process,
+    FaultStep, InjectionOutcome, PacketRules,
 };
 use crate::host_agent::controller::{self, SessionKeepAlive};
 use crate::host_agent::protocol::HostFault;
@@ -30,6 +30,8 @@ pub struct ActiveStep {
     /// For alternating steps: whether the fault is currently on.
     on: bool,
     turn: usize,
+    /// For a leader shuffle: the nodes that it may drain.
+    pub(super) drainable: Vec<u64>,
     /// For packet faults: the planned rules, which cleanup removes.
     pub(super) rules: Option<PacketRules>,
     /// For a lease on an agent: its connection. The agent heals the fault when it closes.
@@ -52,6 +54,7 @@ impl ActiveStep {
             context,
             on: false,
             turn: 0,
+            drainable: Vec::new(),
             rules: None,
             session: None,
             started_at: Instant::now(),
@@ -122,10 +125,10 @@ impl ActiveStep {
             FaultStep::LoseAll => disaster::lose_cluster(site),
             FaultStep::IgnoreSyncs { node } => files::ignore_syncs(site, node),
             FaultStep::ClockAtStart { node, ms } => files::clock_at_start(site, node, ms),
-            FaultStep::Drain { node } => operator::drain(site, node),
+            FaultStep::Drain { node } => drains::drain(site, node),
             FaultStep::Shuffle => {
                 self.on = true;
-                operator::shuffle(site, &mut self.turn)
+                drains::shuffle(site, &self.drainable, &mut self.turn)
             }
             FaultStep::AddNode => operator::add(site),
             FaultStep::Replace { node } => operator::replace(site, node),
@@ -139,7 +142,6 @@ impl ActiveStep {
             FaultStep::Flush { node } => operator::flush(site, node),
             FaultStep::Mount { path, bytes } => files::mount(&path, bytes),
             FaultStep::TestDevices { .. } => InjectionOutcome::Installed("devices created by the drill".into()),
-            FaultStep::TestRule { .. } => InjectionOutcome::Installed("rule created by the drill".into()),
             FaultStep::Own { .. } => InjectionOutcome::Installed("cluster started by the drill".into()),
             FaultStep::Elsewhere => InjectionOutcome::Installed("injected by the simulated fleet".into()),
             FaultStep::Impossible { why } => InjectionOutcome::Skipped(why),
@@ -193,7 +195,7 @@ impl ActiveStep {
                 ))
             }
             FaultStep::Shuffle => {
-                operator::shuffle(site, &mut self.turn);
+                drains::shuffle(site, &self.drainable, &mut self.turn);
                 Some(Duration::from_secs(2))
             }
             FaultStep::Flush { node } => {

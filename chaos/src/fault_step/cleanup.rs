@@ -8,6 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
+use super::drains::{self, undrain};
 use crate::command::{UserCommand, UserCommandError};
 use crate::host_agent::config::AgentEndpoint;
 use crate::host_agent::controller::{self, AgentCallError};
@@ -43,9 +44,15 @@ pub enum CleanupAction {
         http: String,
         lease: String,
     },
+    /// Ends the drain if it still belongs to the test run.
+    EndDrain {
+        node: u64,
+        run: String,
+    },
     Undrain {
         node: u64,
     },
+    /// Only journals of earlier versions contain this.
     UndrainAll,
     /// Replaces an untrusted node certificate with a trusted one.
     Certificate {
@@ -90,14 +97,13 @@ pub enum CleanupAction {
     Pod {
         cleanup: crate::kubernetes::PodCleanup,
     },
-    /// Deletes the test devices of the run in `dir`.
+    /// Ends the test run of the drill whose load is in `dir`, or deletes its devices and rule if it has none.
     DeleteDevices {
         dir: PathBuf,
     },
-    /// Deletes the drill's rule, unless the drill still holds `lock`.
+    /// Deletes the drill's rule. Only journals of earlier versions contain this.
     DeleteRule {
         name: String,
-        lock: PathBuf,
     },
     /// Kills the processes of a cluster created for the drill and deletes its directory.
     TearDown {
@@ -126,6 +132,8 @@ pub enum CleanupError {
         #[source]
         source: HttpError,
     },
+    #[error("failed to undrain node {0}: {1}")]
+    EndDrain(u64, simulator::target::test_run::TestRunError),
     #[error("the heal command {0}")]
     Command(#[from] UserCommandError),
     #[error("failed to remove packet rules: {0}")]
@@ -161,6 +169,7 @@ impl CleanupAction {
             Self::Restore => Ok(super::disaster::restore(site)?),
             Self::Repair { node } => repair(site, *node),
             Self::DeleteLease { node, http, lease } => delete_lease(site, *node, http, lease),
+            Self::EndDrain { node, run } => drains::end(site, *node, run),
             Self::Undrain { node } => undrain(site, *node),
             Self::UndrainAll => site.current_nodes().iter().try_for_each(|node| undrain(site, node.id)),
             Self::Certificate { node } => Ok(super::certificates::restore_trusted(site, *node)?),
@@ -184,9 +193,9 @@ impl CleanupAction {
             Self::Unmount { path } => unmount(path),
             Self::Pod { cleanup } => Ok(cleanup.run(site)?),
             Self::DeleteDevices { dir } => {
-                crate::test_devices::delete(dir, &site.token).map_err(|error| CleanupError::Devices(dir.clone(), error))
+                crate::test_runs::abandon(dir, &site.token).map_err(|error| CleanupError::Devices(dir.clone(), error))
             }
-            Self::DeleteRule { name, lock } => crate::test_rule::delete(site, name, lock),
+            Self::DeleteRule { name } => delete_rule(site, name),
             Self::TearDown { dir } => tear_down(dir),
         }
     }
@@ -200,6 +209,7 @@ impl CleanupAction {
                 | Self::StartAll
                 | Self::Repair { .. }
                 | Self::DeleteLease { .. }
+                | Self::EndDrain { .. }
                 | Self::Undrain { .. }
                 | Self::UndrainAll
                 | Self::DeleteDevices { .. }
@@ -223,7 +233,7 @@ impl CleanupAction {
                 .iter()
                 .map(|node| super::process_resource(node.id))
                 .collect(),
-            Self::Undrain { node } => vec![super::resources::drain_resource(*node)],
+            Self::Undrain { node } | Self::EndDrain { node, .. } => vec![super::resources::drain_resource(*node)],
             Self::UndrainAll => vec!["drain of *".to_owned()],
             Self::Remove { path } => vec![path.display().to_string()],
             _ => Vec::new(),
@@ -289,16 +299,17 @@ fn delete_lease(site: &TargetCluster, node: u64, http: &str, lease: &str) -> Res
     }
 }
 
-fn undrain(site: &TargetCluster, node: u64) -> Result<(), CleanupError> {
-    let client = NodeHttpClient::new(site)?;
+fn delete_rule(site: &TargetCluster, name: &str) -> Result<(), CleanupError> {
+    let (client, path) = (NodeHttpClient::new(site)?, format!("/api/v1/rules/{name}"));
     let mut last = HttpError::Unknown("no node is available".into());
-    for target in site.current_nodes() {
-        match client.post(&target.http, &format!("/api/v1/cluster/nodes/{node}/undrain")) {
-            Ok(_) | Err(HttpError::Status(404, _)) => return Ok(()),
+    for node in site.current_nodes() {
+        match client.call("DELETE", &node.http, &path, None, Duration::from_secs(10)) {
+            // No retry can succeed with a rejected token, and an error would block every later drill.
+            Ok(_) | Err(HttpError::Status(401 | 403 | 404, _)) => return Ok(()),
             Err(error) => last = error,
         }
     }
-    Err(CleanupError::Undrain { node, source: last })
+    Err(CleanupError::Rule(name.into(), last))
 }
 
 fn remove(path: &Path) -> Result<(), CleanupError> {

@@ -1,6 +1,6 @@
 //! Determines the cleanup actions that revert each kind of fault step.
 
-use super::{disaster, files, leases, ActiveStep, CleanupAction, FaultStep, PacketRules};
+use super::{disaster, drains, files, leases, ActiveStep, CleanupAction, FaultStep, PacketRules};
 use crate::kubernetes;
 use crate::target_cluster::TargetClusterError;
 
@@ -91,10 +91,17 @@ impl ActiveStep {
                     CleanupAction::Start { node: *node },
                 ])
             }
-            FaultStep::Drain { node } => Ok(vec![CleanupAction::Undrain { node: *node }]),
-            FaultStep::Shuffle => Ok(vec![CleanupAction::UndrainAll]),
+            FaultStep::Drain { node } => Ok(drains::cleanup(site, &drains::candidates(site, vec![*node])?)),
+            FaultStep::Shuffle => {
+                self.drainable = drains::candidates(site, site.current_nodes().iter().map(|node| node.id).collect())?;
+                Ok(drains::cleanup(site, &self.drainable))
+            }
             FaultStep::AddNode | FaultStep::TwoChanges => local(vec![CleanupAction::StartAll]),
             FaultStep::RemoveReadd { .. } => local(vec![CleanupAction::StartAll]),
+            // The upgrade ends with an undrain.
+            FaultStep::Upgrade { node, .. } if crate::test_runs::other_drains(site, &[]).contains(node) => Err(
+                TargetClusterError::Unknown(format!("node {node} is already drained, and stays so")),
+            ),
             FaultStep::Upgrade { node, .. } => local(vec![
                 CleanupAction::Start { node: *node },
                 CleanupAction::Undrain { node: *node },
@@ -105,10 +112,6 @@ impl ActiveStep {
             FaultStep::Scrub | FaultStep::Flush { .. } => Ok(Vec::new()),
             FaultStep::Mount { path, .. } => Ok(vec![CleanupAction::Unmount { path: path.clone() }]),
             FaultStep::TestDevices { dir } => Ok(vec![CleanupAction::DeleteDevices { dir: dir.clone() }]),
-            FaultStep::TestRule { name, lock } => Ok(vec![CleanupAction::DeleteRule {
-                name: name.clone(),
-                lock: lock.clone(),
-            }]),
             FaultStep::Own { dir } => Ok(vec![CleanupAction::TearDown { dir: dir.clone() }]),
             FaultStep::Impossible { why } => Err(TargetClusterError::Unknown(why.clone())),
         }

@@ -11,6 +11,7 @@ mod cleanup;
 mod cleanup_plan;
 mod command;
 pub mod disaster;
+mod drains;
 mod files;
 mod host_disk;
 mod host_packets;

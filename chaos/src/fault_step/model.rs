@@ -160,14 +160,9 @@ pub enum FaultStep {
     Own {
         dir: PathBuf,
     },
-    /// Registers the devices of the run in `dir`, so that cleanup deletes them.
+    /// Registers the run in `dir`, so that cleanup ends it.
     TestDevices {
         dir: PathBuf,
-    },
-    /// Registers the drill's rule, so that cleanup deletes it.
-    TestRule {
-        name: String,
-        lock: PathBuf,
     },
     /// A fault that the simulated fleet injects, so the agent has nothing to do.
     Elsewhere,

@@ -5,7 +5,7 @@ use crate::target_cluster::{HttpError, TargetCluster, TargetClusterError};
 
 /// Posts to each node in turn until one accepts the connection. Retrying is safe, because a refused connection has no
 /// effect.
-fn post(site: &TargetCluster, path: &str) -> Result<serde_json::Value, HttpError> {
+pub(super) fn post(site: &TargetCluster, path: &str) -> Result<serde_json::Value, HttpError> {
     let client = http(site).map_err(|error| HttpError::Unknown(error.to_string()))?;
     let mut last = HttpError::Unknown("no node is available".into());
     for node in site.current_nodes() {
@@ -23,26 +23,6 @@ pub(super) fn error_outcome(error: &HttpError) -> InjectionOutcome {
         HttpError::Unknown(_) | HttpError::Status(504, _) => InjectionOutcome::Indeterminate(error.to_string()),
         HttpError::Closed(_) | HttpError::Status(..) => InjectionOutcome::Skipped(error.to_string()),
     }
-}
-
-pub fn drain(site: &TargetCluster, node: u64) -> InjectionOutcome {
-    match post(site, &format!("/api/v1/cluster/nodes/{node}/drain?force=true")) {
-        Ok(_) => InjectionOutcome::Installed(format!("node {node} is drained")),
-        Err(error) => error_outcome(&error),
-    }
-}
-
-/// Undrains the previous node and drains the next one, so that leadership keeps moving.
-pub fn shuffle(site: &TargetCluster, turn: &mut usize) -> InjectionOutcome {
-    let nodes = site.current_nodes();
-    if nodes.is_empty() {
-        return InjectionOutcome::Skipped("no node is available".into());
-    }
-    let before = nodes[(*turn + nodes.len() - 1) % nodes.len()].id;
-    let next = nodes[*turn % nodes.len()].id;
-    *turn += 1;
-    let _ = post(site, &format!("/api/v1/cluster/nodes/{before}/undrain"));
-    drain(site, next)
 }
 
 pub fn add(site: &TargetCluster) -> InjectionOutcome {

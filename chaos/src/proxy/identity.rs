@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use simulator::payloads::seeded_rng::salt;
+use simulator::plan::names;
 
 /// Maximum number of bytes buffered while waiting for a complete CONNECT.
 const BYTES_MAX: usize = 4_096;
@@ -11,8 +12,13 @@ const BYTES_MAX: usize = 4_096;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceFilter {
-    /// Devices of the drill's fleet with this name.
+    /// Devices of the drill's fleet with this name. The drill replaces it with that fleet's `Pattern`.
     Fleet(String),
+    /// Devices whose ID is `pattern` with one of `numbers`.
+    Pattern {
+        pattern: String,
+        numbers: std::ops::Range<u32>,
+    },
     /// Devices whose username is `DEVICE@TENANT` with this tenant; `default` matches those without a tenant.
     Tenant(String),
     /// A percentage of the devices, chosen by a hash of the ID.
@@ -29,11 +35,14 @@ impl DeviceFilter {
     pub fn matches(&self, identity: &ClientIdentity) -> bool {
         let id = identity.client_id.as_str();
         match self {
-            // The drill generates IDs such as `drill123-lamp-7`.
-            Self::Fleet(name) => id
-                .rsplit_once('-')
-                .and_then(|(rest, _)| rest.split_once('-'))
-                .is_some_and(|(_, fleet)| fleet == name),
+            Self::Fleet(_) => false,
+            Self::Pattern { pattern, numbers } => {
+                let rest = id.strip_prefix(pattern.split("${").next().unwrap_or_default());
+                let rest = rest.unwrap_or_default();
+                // Digits of the pattern itself may follow the number.
+                let mut candidates = (1..=rest.len()).map_while(|end| rest.get(..end)?.parse::<u32>().ok());
+                candidates.any(|number| numbers.contains(&number) && names::fill(pattern, number) == id)
+            }
             Self::Tenant(name) => {
                 let username = identity.username.as_deref();
                 let tenant = username.and_then(|username| username.strip_prefix(id)?.strip_prefix('@'));
@@ -173,9 +182,14 @@ mod tests {
             username: Some(username.into()).filter(|name: &String| !name.is_empty()),
         };
         let lamp = client("drill7-lamp-3", "drill7-lamp-3@acme");
+        let pattern = |pattern: &str, numbers| DeviceFilter::Pattern {
+            pattern: pattern.into(),
+            numbers,
+        };
         for (only, is_match) in [
-            (DeviceFilter::Fleet("lamp".into()), true),
-            (DeviceFilter::Fleet("lam".into()), false),
+            (pattern("drill7-lamp-${n}", 1..4), true),
+            (pattern("drill7-lamp-${n}", 4..9), false),
+            (pattern("drill7-lam-${n}", 1..4), false),
             (DeviceFilter::Tenant("acme".into()), true),
             (DeviceFilter::Tenant("default".into()), false),
             (DeviceFilter::Percent(100), true),
@@ -183,7 +197,7 @@ mod tests {
             assert_eq!(only.matches(&lamp), is_match, "{only:?}");
         }
         assert!(DeviceFilter::Tenant("default".into()).matches(&client("a", "")));
-        assert!(DeviceFilter::Fleet("street-lamp".into()).matches(&client("drill7-street-lamp-3", "")));
+        assert!(pattern("${n:3}7-x", 1..50).matches(&client("0427-x", "")));
         let selected =
             (0..1_000).filter(|n| DeviceFilter::Percent(30).matches(&client(&format!("drill7-lamp-{n}"), "")));
         let selected = selected.count();

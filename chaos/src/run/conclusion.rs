@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use actor_types::id::ShardMap;
 use node_formats::numbers::millis;
 use serde::Deserialize;
-use serde_json::Value;
 use simulator::audit::RestoreEvent;
 use simulator::leak_detection::NodeSample;
 use simulator::report::conclude::{conclude as audit, AuditMode};
@@ -33,10 +32,6 @@ use crate::target_cluster::{NodeHttpClient, TargetNode};
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Shorter digest timeout for when a node was stopped externally and is not expected back.
 const DIGEST_TIMEOUT_NODE_DOWN: Duration = Duration::from_secs(5);
-/// Page size for listing devices.
-const PAGE_SIZE: usize = 1_000;
-/// Maximum number of devices counted for presence.
-const DEVICES_MAX: u32 = 1_000_000;
 
 pub(super) fn conclude(
     mut runner: DrillRunner<'_>,
@@ -142,6 +137,20 @@ pub(super) fn conclude(
     results.extend(probes.iter().filter_map(ProbeRecord::result));
     results.extend(alerts.iter().map(AlertRecord::result));
     results.extend(report.iter().flat_map(workload::results));
+    if let Some(what) = runner.test_run.as_ref().and_then(|run| run.loss()) {
+        // The cluster has deleted the devices while they were being checked.
+        for result in results.iter_mut().filter(|it| it.holds == check::InvariantStatus::No) {
+            (result.holds, result.evidence) = (check::InvariantStatus::NotJudged, what.clone());
+            (result.count, result.breaches) = (0, Vec::new());
+        }
+        if runner.causes.iter().all(|cause| cause.what != what) {
+            runner.causes.push(VerdictCause {
+                by: Attribution::External,
+                what,
+                ..Default::default()
+            });
+        }
+    }
     runner.causes.extend(harness_failures(&runner, &run));
     if results.iter().any(|result| result.holds == check::InvariantStatus::No) {
         runner.causes.extend(workload::stalled_agents(&run));
@@ -448,43 +457,6 @@ fn digest(http: &NodeHttpClient, nodes: &[TargetNode], shard: u16, deadline: Ins
         let is_complete = found.missing.is_none() && !found.replicas.is_empty();
         if is_complete || Instant::now() >= deadline {
             return found;
-        }
-        std::thread::sleep(Duration::from_millis(300));
-    }
-}
-
-/// Counts the devices with this ID prefix that the cluster lists as connected.
-pub(super) fn connected(http: &NodeHttpClient, nodes: &[TargetNode], prefix: &str) -> Option<u32> {
-    nodes.iter().find_map(|node| count(http, &node.http, prefix))
-}
-
-fn count(http: &NodeHttpClient, node: &str, prefix: &str) -> Option<u32> {
-    let (mut total, mut cursor) = (0u32, None::<String>);
-    loop {
-        let more = cursor.map_or(String::new(), |cursor| format!("&cursor={cursor}"));
-        let path = format!("/api/v1/devices?filter=connected%3Dtrue%20and%20id%3D{prefix}*&limit={PAGE_SIZE}{more}");
-        let page: Value = http.get(node, &path).ok()?;
-        total += page.get("items")?.as_array()?.len() as u32;
-        let next = page.get("next").and_then(Value::as_str);
-        match next {
-            Some(next) if total < DEVICES_MAX => cursor = Some(next.to_owned()),
-            _ => return Some(total),
-        }
-    }
-}
-
-/// Polls until no device is listed as connected or the timeout expires, and returns the last count.
-pub(super) fn connected_after_disconnect(
-    http: &NodeHttpClient,
-    nodes: &[TargetNode],
-    prefix: &str,
-    timeout: Duration,
-) -> Option<u32> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        let listed = connected(http, nodes, prefix);
-        if listed == Some(0) || Instant::now() >= deadline {
-            return listed;
         }
         std::thread::sleep(Duration::from_millis(300));
     }

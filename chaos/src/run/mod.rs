@@ -6,6 +6,7 @@
 mod abort;
 mod conclusion;
 mod cost;
+mod devices;
 mod due;
 mod effectiveness;
 mod expectation;
@@ -79,6 +80,10 @@ pub trait DrillReporter {
     fn progress(&self, text: &str);
     /// Whether the user has asked to stop the drill.
     fn is_interrupted(&self) -> bool;
+    /// The signals that end the wait for the cluster's cleanup.
+    fn signals(&self) -> Option<crate::signals::Signals> {
+        None
+    }
 }
 
 /// A harness error that prevents a drill from reaching a verdict.

@@ -33,7 +33,7 @@ impl WebhookReceiver {
         let receiver = Self::listen()
             .map_err(|error| TargetClusterError::Unknown(format!("failed to listen for notifications: {error}")))?;
         let lines = format!(
-            "\n[destinations.{DESTINATION}]\nurl = \"http://{}/\"\n",
+            "\n[destinations.{DESTINATION}]\nurl = \"http://{}/\"\ntenants = [\"*\"]\n",
             receiver.address
         );
         let dir = site.dir.clone().unwrap_or_default();

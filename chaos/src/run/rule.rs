@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{json, Value};
+use simulator::drive::ingest::escape;
 
+use super::devices::{quoted, DrillDevices, TenantDevices};
 use super::receiver::{WebhookReceiver, DESTINATION};
 use crate::check::{AlarmEffects, AlarmEvidence};
-use crate::target_cluster::{NodeHttpClient, TargetNode};
+use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetNode};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 /// A backtest may read a million messages.
@@ -20,10 +22,16 @@ const ENDED_MAX: usize = 32;
 /// Stop waiting for notifications when none has arrived for this long.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(70);
 const POLL: Duration = Duration::from_millis(300);
+/// Maximum number of other devices that the rule excludes by name. The cluster limits the size of a condition.
+const EXCLUDED_MAX: usize = 100;
 
-pub struct DrillRuleMonitor {
+/// The drill's rule in each tenant of its devices.
+pub struct DrillRuleMonitor(Vec<TenantRule>);
+
+struct TenantRule {
     name: String,
-    prefix: String,
+    http: NodeHttpClient,
+    devices: TenantDevices,
     rule: Value,
     /// The offsets of the changes feed before the rule existed; `None` if feeds are disabled.
     feed_starts: Option<BTreeMap<u64, u64>>,
@@ -43,31 +51,96 @@ impl DrillRuleMonitor {
         format!("{prefix}-watch")
     }
 
-    /// Creates the rule for the devices whose IDs start with `prefix`. Without a receiver, the actions that notify the
-    /// drill's webhook are removed.
+    /// Creates the rule for the drill's devices. Without a receiver, the actions that notify the drill's webhook are
+    /// removed.
     pub fn install(
-        (http, nodes): (&NodeHttpClient, &[TargetNode]),
-        rule: &toml::Table,
-        prefix: &str,
+        site: &TargetCluster,
+        (name, rule): (&str, &toml::Table),
+        devices: &DrillDevices,
         receiver: Option<&WebhookReceiver>,
     ) -> Result<Self, String> {
-        let mut rule = json!(rule);
-        rule["where"] = restricted_where(&rule, &format!("id LIKE '{prefix}%'"));
+        let install = |devices| TenantRule::install(site, (name, rule), devices, receiver);
+        devices.tenants.iter().map(install).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Compares the raised alarms, notifications and patches with a backtest over the stored messages, and deletes the
+    /// rule. Devices of different tenants that have the same ID are counted together.
+    pub fn finish(self, nodes: &[TargetNode], receiver: Option<&WebhookReceiver>) -> Result<AlarmEvidence, String> {
+        let compared = self.compare(nodes, receiver);
+        for rule in &self.0 {
+            request(&rule.http, nodes, ("DELETE", &rule.path("")), None)?;
+        }
+        compared
+    }
+
+    fn compare(&self, nodes: &[TargetNode], receiver: Option<&WebhookReceiver>) -> Result<AlarmEvidence, String> {
+        let (mut alarms, mut crossings) = (AlarmEvidence::default(), Crossings::new());
+        let mut patches = Some(BTreeMap::new());
+        for rule in &self.0 {
+            rule.add_alarms(nodes, &mut alarms, &mut crossings)?;
+            patches = patches
+                .map(|counts| rule.add_patches(nodes, counts))
+                .transpose()?
+                .flatten();
+        }
+        if let Some(first) = self.0.first() {
+            let [then, after] = first.action_counts(is_tag_patch);
+            alarms.patches = patches.filter(|_| then + after > 0).map(|observed| AlarmEffects {
+                observed,
+                ..AlarmEffects::new(&crossings, then, after)
+            });
+            let [then, after] = first.action_counts(is_drill_webhook);
+            let expected = AlarmEffects::new(&crossings, then, then + after);
+            alarms.notifications = receiver.map(|receiver| self.notifications(receiver, expected));
+        }
+        Ok(alarms)
+    }
+
+    /// Counts notifications, waiting for those still in flight.
+    fn notifications(&self, receiver: &WebhookReceiver, mut effects: AlarmEffects) -> AlarmEffects {
+        let mut last_received_at = Instant::now();
+        while effects.has_missing() && last_received_at.elapsed() < NOTIFICATION_TIMEOUT {
+            std::thread::sleep(POLL);
+            let mut received = receiver.received();
+            // In a soak test, deleting the previous round's rule ends its alarms, which sends notifications.
+            received.retain(|device, _| self.0.iter().any(|rule| rule.devices.ids.contains(device)));
+            if received != effects.observed {
+                (effects.observed, last_received_at) = (received, Instant::now());
+            }
+        }
+        effects
+    }
+}
+
+impl TenantRule {
+    fn install(
+        site: &TargetCluster,
+        (name, rule): (&str, &toml::Table),
+        devices: &TenantDevices,
+        receiver: Option<&WebhookReceiver>,
+    ) -> Result<Self, String> {
+        let nodes = &site.current_nodes()[..];
+        let http = NodeHttpClient::new(site).and_then(|http| http.for_tenant(devices.tenant.as_deref()));
+        let (http, mut rule) = (http.map_err(|error| error.to_string())?, json!(rule));
+        rule["where"] = restricted_where(&rule, &exact_condition(&http, nodes, devices)?);
         for key in ["then", "after"] {
             if let Some(actions) = rule.get_mut(key).and_then(Value::as_array_mut) {
                 actions.retain(|action| receiver.is_some() || !is_drill_webhook(action));
             }
         }
-        let monitor = Self {
-            name: Self::rule_name(prefix),
-            prefix: prefix.to_owned(),
+        let mut monitor = Self {
+            name: name.to_owned(),
+            devices: devices.clone(),
             rule,
-            feed_starts: feed_ends(http, nodes).ok(),
+            feed_starts: feed_ends(&http, nodes).ok(),
+            http,
         };
-        request(http, nodes, ("PUT", &monitor.path("")), Some(&monitor.rule))?;
+        monitor.http.test_run.clone_from(&site.test_run);
+        request(&monitor.http, nodes, ("PUT", &monitor.path("")), Some(&monitor.rule))?;
+        monitor.http.test_run = None;
         // Every node must have the rule before the first message arrives.
         for node in nodes.chunks(1) {
-            request(http, node, ("GET", &monitor.path("")), None)?;
+            request(&monitor.http, node, ("GET", &monitor.path("")), None)?;
         }
         Ok(monitor)
     }
@@ -76,34 +149,26 @@ impl DrillRuleMonitor {
         format!("/api/v1/rules/{}{rest}", self.name)
     }
 
-    /// Compares the raised alarms, notifications and patches with a backtest over the stored messages, and deletes the
-    /// rule.
-    pub fn finish(
-        self,
-        (http, nodes): (&NodeHttpClient, &[TargetNode]),
-        receiver: Option<&WebhookReceiver>,
-    ) -> Result<AlarmEvidence, String> {
-        let compared = self.compare((http, nodes), receiver);
-        request(http, nodes, ("DELETE", &self.path("")), None)?;
-        compared
+    /// The number of matching actions in `then` and in `after`.
+    fn action_counts(&self, is: fn(&Value) -> bool) -> [u64; 2] {
+        ["then", "after"].map(|key| count(&self.rule[key], is))
     }
 
-    fn compare(
+    /// Adds the alarms that the backtest expects and those that were raised.
+    fn add_alarms(
         &self,
-        (http, nodes): (&NodeHttpClient, &[TargetNode]),
-        receiver: Option<&WebhookReceiver>,
-    ) -> Result<AlarmEvidence, String> {
-        let path = format!("/api/v1/devices?where=id LIKE '{}%25'", self.prefix);
-        let devices = pages(http, nodes, &path)?;
-        let mut devices: Vec<&str> = devices.iter().filter_map(|device| device["id"].as_str()).collect();
-        devices.sort_unstable();
-        let (mut alarms, mut crossings) = (AlarmEvidence::default(), Crossings::new());
+        nodes: &[TargetNode],
+        alarms: &mut AlarmEvidence,
+        crossings: &mut Crossings,
+    ) -> Result<(), String> {
+        let (http, mut expected) = (&self.http, Vec::new());
+        let devices: Vec<&str> = self.devices.ids.iter().map(String::as_str).collect();
         for alarm in self.backtest(http, nodes, &devices)? {
             let Some(at) = alarm_key(&alarm) else { continue };
             let (raised_count, ended) = crossings.entry(at.0.clone()).or_default();
             *raised_count += 1;
             *ended += u64::from(!alarm["ended_at"].is_null());
-            *alarms.expected.entry(at).or_default() += 1;
+            expected.push(at);
         }
         let mut ended: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for state in ["pending,active,acknowledged,snoozed,latched", "cleared"] {
@@ -118,10 +183,10 @@ impl DrillRuleMonitor {
         // The cluster has evicted older alarms, so do not expect them.
         ended.retain(|_, all| all.len() >= ENDED_MAX);
         let oldest = |device: &String| ended.get(device).and_then(|all| all.iter().min());
-        alarms.expected.retain(|(device, at), _| Some(at) >= oldest(device));
-        alarms.patches = self.patches((http, nodes), &crossings)?;
-        alarms.notifications = receiver.map(|receiver| self.notifications(receiver, &crossings));
-        Ok(alarms)
+        for key in expected.into_iter().filter(|(device, at)| Some(at) >= oldest(device)) {
+            *alarms.expected.entry(key).or_default() += 1;
+        }
+        Ok(())
     }
 
     /// Backtests the rule on the stored messages of `devices`, which must be sorted, and returns the alarms.
@@ -140,7 +205,11 @@ impl DrillRuleMonitor {
             let mut rule = self.rule.clone();
             rule["where"] = restricted_where(
                 &rule,
-                &format!("id >= '{}' AND id <= '{}'", batch[0], batch[batch.len() - 1]),
+                &format!(
+                    "id >= {} AND id <= {}",
+                    quoted(batch[0]),
+                    quoted(batch[batch.len() - 1])
+                ),
             );
             let path = self.path("/test?from=-1d&timeout_ms=60000");
             let response = request(http, nodes, ("POST", &path), Some(&rule))?;
@@ -156,18 +225,17 @@ impl DrillRuleMonitor {
         Ok(found)
     }
 
-    /// Counts tag patches in the changes feed. Twin versions cannot be used, because a new device continues the versions
-    /// of deleted ones. `None` if the rule does not patch tags or the feed does not cover the drill.
-    fn patches(
+    /// Adds the tag patches in the changes feed to `counts`. Twin versions cannot be used, because a new device continues
+    /// the versions of deleted ones. `None` if the rule does not patch tags or the feed does not cover the drill.
+    fn add_patches(
         &self,
-        (http, nodes): (&NodeHttpClient, &[TargetNode]),
-        crossings: &Crossings,
-    ) -> Result<Option<AlarmEffects>, String> {
-        let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], |it| it["twin"]["tags"].is_object()));
-        let Some(starts) = self.feed_starts.as_ref().filter(|_| then + after > 0) else {
+        nodes: &[TargetNode],
+        mut counts: BTreeMap<String, u64>,
+    ) -> Result<Option<BTreeMap<String, u64>>, String> {
+        let (http, has_patches) = (&self.http, self.action_counts(is_tag_patch) != [0, 0]);
+        let Some(starts) = self.feed_starts.as_ref().filter(|_| has_patches) else {
             return Ok(None);
         };
-        let mut effects = AlarmEffects::new(crossings, then, after);
         for (shard, end) in feed_ends(http, nodes)? {
             let mut offset = starts.get(&shard).copied().unwrap_or(0);
             while offset < end {
@@ -180,8 +248,8 @@ impl DrillRuleMonitor {
                 }
                 let patches = items(&page).iter().filter(|item| item["event"]["section"] == "tags");
                 let devices = patches.filter_map(|item| item["event"]["device"].as_str());
-                for device in devices.filter(|device| device.starts_with(&self.prefix)) {
-                    *effects.observed.entry(device.to_owned()).or_default() += 1;
+                for device in devices.filter(|device| self.devices.ids.contains(*device)) {
+                    *counts.entry(device.to_owned()).or_default() += 1;
                 }
                 offset = page["next"]
                     .as_u64()
@@ -189,24 +257,25 @@ impl DrillRuleMonitor {
                     .map_or(end, |last| last + 1);
             }
         }
-        Ok(Some(effects))
+        Ok(Some(counts))
     }
+}
 
-    /// Counts notifications, waiting for those still in flight.
-    fn notifications(&self, receiver: &WebhookReceiver, crossings: &Crossings) -> AlarmEffects {
-        let [then, after] = ["then", "after"].map(|key| count(&self.rule[key], is_drill_webhook));
-        let mut effects = AlarmEffects::new(crossings, then, then + after);
-        let mut last_received_at = Instant::now();
-        while effects.has_missing() && last_received_at.elapsed() < NOTIFICATION_TIMEOUT {
-            std::thread::sleep(POLL);
-            let mut received = receiver.received();
-            // In a soak test, deleting the previous round's rule ends its alarms, which sends notifications.
-            received.retain(|device, _| device.starts_with(&self.prefix));
-            if received != effects.observed {
-                (effects.observed, last_received_at) = (received, Instant::now());
-            }
-        }
-        effects
+/// A condition that matches the drill's devices and no other device that exists now. The rule's actions must not reach
+/// real devices whose IDs lie between those of a fleet.
+fn exact_condition(http: &NodeHttpClient, nodes: &[TargetNode], devices: &TenantDevices) -> Result<String, String> {
+    let condition = devices.condition();
+    let listed = pages(http, nodes, &format!("/api/v1/devices?where={}", escape(&condition)))?;
+    let ids = listed.iter().filter_map(|device| device["id"].as_str());
+    let others: Vec<String> = ids.filter(|id| !devices.ids.contains(*id)).map(quoted).collect();
+    match others.len() {
+        0 => Ok(condition),
+        1..=EXCLUDED_MAX => Ok(format!("{condition} AND id NOT IN ({})", others.join(", "))),
+        count => Err(format!(
+            "the drill's rule would also apply to {count} other devices, such as {}; give the fleet another `id` \
+             pattern, or set workload.target.temporary_tenant = true",
+            others[0]
+        )),
     }
 }
 
@@ -221,6 +290,10 @@ fn feed_ends(http: &NodeHttpClient, nodes: &[TargetNode]) -> Result<BTreeMap<u64
 
 fn is_drill_webhook(action: &Value) -> bool {
     action["webhook"] == DESTINATION
+}
+
+fn is_tag_patch(action: &Value) -> bool {
+    action["twin"]["tags"].is_object()
 }
 
 fn count(actions: &Value, is: impl Fn(&Value) -> bool) -> u64 {

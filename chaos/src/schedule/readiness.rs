@@ -10,8 +10,8 @@ use node_command::failure::{CliError, Exit};
 
 use crate::agent::{cluster_conflict, remote, state_dir, FaultOwner};
 use crate::run::observe_each;
-use crate::setup;
 use crate::target_cluster::TargetCluster;
+use crate::{setup, test_runs};
 
 /// The reason to skip a drill on this cluster. `check_hosts` returns that of its pods or agents.
 pub fn cluster_skip_reason(
@@ -19,9 +19,21 @@ pub fn cluster_skip_reason(
     check_hosts: impl FnOnce(&mut TargetCluster) -> Result<Option<String>, CliError>,
 ) -> Result<Option<String>, CliError> {
     let owner = FaultOwner::current("a scheduled drill".into(), true);
+    // The leftovers of a lost drill would otherwise look like a drill in progress, or like an unhealthy cluster.
+    let earlier = test_runs::end_lost(&site)?;
+    if earlier.has_lost && earlier.alive.is_empty() {
+        let recovered = setup::ensure_no_remote_drill(&site, &remote::marker(&owner), true)
+            .and_then(|()| setup::heal_leftovers(&site))
+            .and_then(|()| setup::wait_until_healthy(&site, &owner));
+        let message = "the cluster has not recovered from a drill that lost its controller";
+        recovered.map_err(|error| CliError::new(Exit::Unavailable, message).because(error.cause))?;
+    }
     let conflict = cluster_conflict(&state_dir(), &site, &owner);
     if let Some(reason) = conflict.or_else(|| remote::other_users(&site, &remote::marker(&owner), true).pop()) {
         return Ok(Some(reason));
+    }
+    if let Some(run) = earlier.alive.first() {
+        return Ok(Some(format!("{} is already running", test_runs::title(run))));
     }
     // Otherwise the faults of a killed drill would keep the cluster unhealthy, and every later drill would be skipped.
     setup::heal_leftovers(&site)?;

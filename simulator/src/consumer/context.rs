@@ -61,7 +61,9 @@ impl ConsumerContext {
         let scenario = &plan.loaded.scenario;
         let spec = scenario.consumer[index].clone();
         // Runs that start in the same second have the same run ID, but different devices.
-        let suffix = xxh3_64(plan.roster.subject_id(&plan.loaded, 0).0.as_bytes()) as u16;
+        let devices = xxh3_64(plan.roster.subject_id(&plan.loaded, 0).0.as_bytes()) as u16;
+        let test_run = plan.loaded.test_run.as_ref();
+        let suffix = test_run.map_or_else(|| format!("{devices:04x}"), |run| run.id.clone());
         let (fleets, mut subjects) = (spec.fleets(scenario), HashMap::new());
         for &fleet in &fleets {
             if scenario.target.kind == TargetKind::Mqtt {
@@ -79,7 +81,7 @@ impl ConsumerContext {
             plan: plan.clone(),
             endpoints: endpoints.clone(),
             spec,
-            resource: format!("sim-{run}-{suffix:04x}{index}"),
+            resource: format!("sim-{run}-{suffix}{index}"),
             fleets,
             clock: OnceLock::new(),
             saturated_us: AtomicU64::new(0),
@@ -198,9 +200,21 @@ impl ConsumerContext {
     ) -> io::Result<serde_json::Value> {
         let api = SimApiClient::new(&self.endpoints).map_err(io::Error::other)?;
         let read = |bytes: Vec<u8>| Ok(serde_json::from_slice(&bytes).unwrap_or_default());
-        let api = api.for_tenant(self.tenant());
+        let mut api = api.for_tenant(self.tenant());
+        if method == reqwest::Method::PUT {
+            api = api.in_test_run(&self.plan.loaded);
+        }
         let reply = api.send_with_retries(method, path, body, SETUP_TIMEOUT, read).await;
         reply.map(Option::unwrap_or_default).map_err(io::Error::other)
+    }
+
+    /// Makes the group belong to the test run, if there is one. The group must not have been used yet.
+    pub async fn reserve_group(&self, name: &str) -> io::Result<()> {
+        let Some(run) = &self.plan.loaded.test_run else {
+            return Ok(());
+        };
+        let path = format!("/api/v1/test-runs/{}/groups/{}", run.id, escape(name));
+        self.call(reqwest::Method::PUT, &path, None).await.map(drop)
     }
 
     pub async fn delete_group(&self, name: &str) -> io::Result<()> {

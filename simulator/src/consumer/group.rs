@@ -42,11 +42,7 @@ impl SimConsumerGroup {
         let (shared, runtime) = (context.clone(), runtime()?);
         let thread = std::thread::Builder::new().name("consumer".into()).spawn(move || {
             tokio::task::LocalSet::new().block_on(&runtime, async {
-                let _ = ready.send(match shared.spec.protocol {
-                    ConsumerProtocol::Kafka => kafka::start(&shared).await,
-                    ConsumerProtocol::Mqtt => mqtt::start(&shared).await,
-                    ConsumerProtocol::Webhook => webhook::start(&shared).await,
-                });
+                let _ = ready.send(subscribe(&shared).await);
                 tokio::task::spawn_local(measure_saturation(shared.clone()));
                 let _ = stopped.await;
             });
@@ -116,6 +112,20 @@ impl SimConsumerGroup {
 impl Drop for SimConsumerGroup {
     fn drop(&mut self) {
         let _ = self.join();
+    }
+}
+
+async fn subscribe(context: &Arc<ConsumerContext>) -> io::Result<()> {
+    match context.spec.protocol {
+        ConsumerProtocol::Kafka => {
+            context.reserve_group(&context.resource).await?;
+            kafka::start(context).await
+        }
+        ConsumerProtocol::Mqtt => {
+            context.reserve_group(&mqtt::group_name(context)).await?;
+            mqtt::start(context).await
+        }
+        ConsumerProtocol::Webhook => webhook::start(context).await,
     }
 }
 

@@ -74,7 +74,8 @@ impl SimConsumers {
         }
         let marker = results.first().map(|first| {
             let name = first.name.clone();
-            ResourceMarker::create(dir, run).map_err(|reason| ConsumerStartError { name, reason })
+            ResourceMarker::create(dir, run, plan.loaded.test_run.as_ref())
+                .map_err(|reason| ConsumerStartError { name, reason })
         });
         let start = |(index, results): (usize, &ConsumerResults)| {
             let context = ConsumerContext::new(plan, endpoints, run, index);

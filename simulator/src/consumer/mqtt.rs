@@ -38,17 +38,23 @@ pub async fn start(context: &Arc<ConsumerContext>) -> io::Result<()> {
 
 /// Deletes the group or the persistent sessions.
 pub async fn remove(context: &Arc<ConsumerContext>) -> io::Result<()> {
-    if is_holdfast_group(context) {
-        return context.delete_group(&filters(context).concat()).await;
-    }
     if !context.is_broker() {
-        return context.delete_group(&format!("mqtt/{}-0", context.resource)).await;
+        return context.delete_group(&group_name(context)).await;
     }
     for member in 0..context.spec.count {
         let clean_start = async |attempt| MqttSubscriber::connect(context, member, attempt, false).await;
         with_timeout(with_retries(clean_start).await?.connection.disconnect()).await?;
     }
     Ok(())
+}
+
+/// The consumer group in which Holdfast stores the offsets.
+pub fn group_name(context: &ConsumerContext) -> String {
+    if is_holdfast_group(context) {
+        filters(context).concat()
+    } else {
+        format!("mqtt/{}-0", context.resource)
+    }
 }
 
 /// Holdfast stores the offsets of a shared subscription in a group, so its members need no sessions.

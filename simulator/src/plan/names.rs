@@ -18,7 +18,8 @@ pub fn child(gateway: &str, child: u32) -> String {
     format!("{gateway}-c{child}")
 }
 
-fn fill(pattern: &str, number: u32) -> String {
+/// The ID that `pattern` gives to device `number`.
+pub fn fill(pattern: &str, number: u32) -> String {
     let mut out = Vec::with_capacity(pattern.len() + 8);
     let mut rest = pattern;
     while let Some(at) = rest.find("${n") {

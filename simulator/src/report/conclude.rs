@@ -28,6 +28,8 @@ pub enum ConcludeError {
     Endpoints(#[from] EndpointsError),
     #[error(transparent)]
     Audit(#[from] AuditError),
+    #[error(transparent)]
+    Devices(#[from] crate::target::devices::TestDevicesError),
     #[error("{0}")]
     Disk(#[from] std::io::Error),
 }
@@ -142,7 +144,7 @@ fn audit_now(
     if let Some(reason) = skip_reason(&loaded.scenario) {
         return Ok(not_audited(reason));
     }
-    let scope = AuditScope::of(files)?;
+    let scope = AuditScope::current(files, &loaded)?;
     let earlier = match scope.earlier_findings() {
         Ok(findings) if scope.is_empty => return Ok(AuditStepResult::Completed(Box::new(findings))),
         Ok(findings) => findings,
@@ -192,7 +194,7 @@ fn audit_now(
             }
         }
     }
-    if AuditScope::of(files)?.is_empty {
+    if AuditScope::current(files, &plan.loaded)?.is_empty {
         return Ok(AuditStepResult::Missing(
             "the run's devices were deleted during the audit".into(),
         ));

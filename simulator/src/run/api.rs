@@ -3,11 +3,13 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use node_api::test_runs::TEST_RUN_HEADER;
 use serde::de::DeserializeOwned;
 
 use crate::clients::http::HttpReply;
 use crate::drive::tls::TlsTrustError;
 use crate::drive::Endpoints;
+use crate::scenario::LoadedScenario;
 
 /// Pause before retrying on the next node.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -26,7 +28,7 @@ pub enum SimApiReply<T> {
 pub struct SimApiRefusal {
     /// The status with the server's explanation.
     pub message: String,
-    retry_after: Duration,
+    pub retry_after: Duration,
 }
 
 impl SimApiRefusal {
@@ -87,6 +89,7 @@ pub struct TenantApi<'a> {
     tenant: Option<&'a str>,
     /// The name and value of a conditional header.
     precondition: Option<(&'static str, &'a str)>,
+    test_run: Option<&'a str>,
 }
 
 /// The HTTP client and base URL for one node.
@@ -134,14 +137,17 @@ const AVOID_DURATION: Duration = Duration::from_secs(20);
 
 impl SimApiClient {
     pub fn new(endpoints: &Endpoints) -> Result<Self, SimApiError> {
-        if endpoints.http.is_empty() {
+        Self::for_nodes(nodes(endpoints, REQUEST_TIMEOUT)?, endpoints.token.clone())
+    }
+
+    pub fn for_nodes(nodes: Vec<SimApiNode>, token: Option<String>) -> Result<Self, SimApiError> {
+        if nodes.is_empty() {
             return Err(SimApiError::NoEndpoint);
         }
-        let nodes = nodes(endpoints, REQUEST_TIMEOUT)?;
         Ok(Self {
             avoided_ms: nodes.iter().map(|_| AtomicU64::new(0)).collect(),
             nodes,
-            token: endpoints.token.clone(),
+            token,
             next: AtomicUsize::new(0),
             started: Instant::now(),
         })
@@ -169,6 +175,7 @@ impl SimApiClient {
             api: self,
             tenant,
             precondition: None,
+            test_run: None,
         }
     }
 }
@@ -179,6 +186,15 @@ impl<'a> TenantApi<'a> {
     pub fn with_precondition(self, header: &'static str, value: &'a str) -> Self {
         Self {
             precondition: Some((header, value)),
+            ..self
+        }
+    }
+
+    /// Makes the rules, routes and jobs that the requests create belong to the scenario's test run, if it has one.
+    #[must_use]
+    pub fn in_test_run(self, loaded: &'a LoadedScenario) -> Self {
+        Self {
+            test_run: loaded.test_run.as_ref().map(|run| run.id.as_str()),
             ..self
         }
     }
@@ -194,7 +210,7 @@ impl<'a> TenantApi<'a> {
     }
 
     /// Sends one request to one node. On a timeout, the node is avoided for a while.
-    async fn send_with_timeout(
+    pub(crate) async fn send_with_timeout(
         &self,
         request_timeout: Duration,
         method: reqwest::Method,
@@ -242,6 +258,9 @@ impl<'a> TenantApi<'a> {
         }
         if let Some((header, value)) = self.precondition {
             request = request.header(header, value);
+        }
+        if let Some(run) = self.test_run {
+            request = request.header(TEST_RUN_HEADER, run);
         }
         if let Some(tenant) = self.tenant {
             request = request.header("Holdfast-Tenant", tenant);

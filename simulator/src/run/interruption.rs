@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::directory::{RunDir, RunFile};
 use crate::consumer::results;
 use crate::scenario::LoadScenario;
+use crate::target::stored_run::TestDevicesState;
 
 /// An operation that has waited for this long indicates a stall, in µs.
 const STALL_US: u64 = 2_000_000;
@@ -19,12 +20,17 @@ pub struct RunInterruptions {
     pub unchecked: u64,
     /// The age of the oldest of them.
     pub longest_wait_us: u64,
+    /// Time whose messages were not audited, because the run's lease expired and the cluster removed its devices.
+    #[serde(default)]
+    pub unaudited_us: u64,
 }
 
 impl RunInterruptions {
     /// The totals if `run` is resumed `now_us` after its start.
     pub fn on_resume(run: &RunFile, dir: &RunDir, scenario: &LoadScenario, now_us: u64) -> Self {
         let mut total = run.interruptions.unwrap_or_default();
+        let devices = TestDevicesState::read(dir).ok().flatten();
+        total.unaudited_us = devices.map_or(0, |state| state.unaudited_us);
         let last = dir.windows().unwrap_or_default().pop().unwrap_or_default();
         total.skipped_us += now_us
             .min(run.planned_us)
@@ -46,7 +52,7 @@ impl RunInterruptions {
     }
 
     pub fn prevents_pass(&self, planned_us: u64) -> bool {
-        self.skipped_us > planned_us / 2 || self.longest_wait_us >= STALL_US
+        self.skipped_us + self.unaudited_us > planned_us / 2 || self.longest_wait_us >= STALL_US
     }
 
     pub fn describe(&self, planned_us: u64) -> String {
@@ -55,6 +61,10 @@ impl RunInterruptions {
         if self.unchecked > 0 {
             let count = grouped(self.unchecked);
             text += &format!(", and {count} operations that had waited for up to {wait} were not checked");
+        }
+        if self.unaudited_us > 0 {
+            let time = format_duration(self.unaudited_us);
+            text += &format!("; {time} before them were not audited, because the devices were already deleted");
         }
         text
     }

@@ -212,9 +212,10 @@ impl SimJobTask {
             request["do"]["firmware"]["artifact"] = self.upload_image(number, api).await?.into();
         }
         let name = request["name"].as_str().unwrap_or_default();
+        let owned = api.in_test_run(&self.plan.loaded);
         let started = Instant::now();
         loop {
-            let result = match api.send_once(Method::POST, "/api/v1/jobs", Some(&request)).await {
+            let result = match owned.send_once(Method::POST, "/api/v1/jobs", Some(&request)).await {
                 SimApiReply::Ok(bytes) => {
                     id(&serde_json::from_slice(&bytes).unwrap_or_default()).ok_or("the response has no job ID")
                 }

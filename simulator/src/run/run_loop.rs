@@ -240,6 +240,12 @@ impl<'a> RunLoop<'a> {
             self.note(text, now, observer);
             self.set_mode(DriveMode::Stop, now);
         }
+        let loss = self.plan.loaded.test_run.as_ref().and_then(|run| run.loss());
+        if let Some(reason) = loss.filter(|_| self.mode != DriveMode::Abort) {
+            self.note(reason.clone(), now, observer);
+            self.file.incomplete = Some(reason);
+            self.set_mode(DriveMode::Abort, now);
+        }
         if let Some(failure) = self.snapshot.failure.take() {
             if self.file.incomplete.is_none() {
                 self.note(failure.clone(), now, observer);

@@ -59,6 +59,8 @@ pub struct LoadedScenario {
     pub descriptors: messages::DescriptorSets,
     /// The group key of the fleets without credentials, if the run created their devices.
     pub generated_key: Option<SimDeviceKey>,
+    /// The test run that owns what the controller creates, if the cluster records one.
+    pub test_run: Option<crate::target::test_run::TestRunRef>,
 }
 
 /// A validation error in a file.
@@ -197,6 +199,7 @@ fn assemble(
         credentials: BTreeMap::new(),
         descriptors: BTreeMap::new(),
         generated_key: None,
+        test_run: None,
     };
     if found.is_empty() && files != ReferencedFiles::None {
         let mut resolved = document::of(scenario);

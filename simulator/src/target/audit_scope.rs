@@ -4,10 +4,13 @@
 use std::io;
 use std::path::Path;
 
-use super::devices::TestDevicesState;
+use super::devices::TestDevicesError;
+use super::stored_run::TestDevicesState;
 use crate::audit::AuditFindings;
+use crate::drive::Endpoints;
 use crate::history::{self, HistoryPartFiles, HistoryReadError};
 use crate::run::directory::RunDir;
+use crate::scenario::LoadedScenario;
 
 const NOT_AUDITED: &str = "the run's devices were deleted before they were audited";
 
@@ -38,6 +41,15 @@ impl AuditScope {
                 })
             },
         })
+    }
+
+    /// Like [`AuditScope::of`], after asking the cluster whether it has removed the devices.
+    pub fn current(dir: &RunDir, loaded: &LoadedScenario) -> Result<Self, TestDevicesError> {
+        let state = TestDevicesState::read(dir)?;
+        if let Some(mut state) = state.filter(|state| state.test_run.is_some() && !state.deleted) {
+            state.refresh(dir, &Endpoints::resolve(loaded)?)?;
+        }
+        Ok(Self::of(dir)?)
     }
 
     /// The stored findings for the part that cannot be read back.

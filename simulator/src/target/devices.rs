@@ -1,39 +1,33 @@
-//! The life cycle of test devices: the devices that a run creates with generated credentials, and deletes afterwards.
+//! The life cycle of a run's devices: starts the test run, selects its tenant, creates the devices and ends the run.
 //!
-//! Their state is in the run directory, so that another process can finish the cleanup:
-//!
-//! ```text
-//! devices.key    the group key; written before the first device is created, removed after the last is deleted
-//! devices.json   whether the devices were deleted, and the audit findings from before a resumption
-//! devices.lock   locked by the process that uses or deletes the devices
-//! ```
+//! The cluster removes what the test run owns. For a cluster that records no test runs, see `registry`.
 
-use std::fs::{File, TryLockError};
+use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use node_api::test_runs::{temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState};
+use node_command::shell::quote;
+use node_formats::numbers::grouped;
 
 use super::access::{self, TokenError};
-use super::registry::TestDeviceRegistry;
-use crate::audit::AuditFindings;
+use super::registry;
+use super::stored_run::{self, StoredTestRun, TestDevicesState, KEY_FILE, STATE_FILE};
+use super::tenancy;
+use super::test_run::{TestRun, TestRunClient, TestRunError, TestRunRef};
 use crate::credentials::SimDeviceKey;
+use crate::drive::clock::unix_us;
 use crate::drive::endpoints::EndpointsError;
 use crate::drive::Endpoints;
 use crate::plan::LoadPlan;
+use crate::report::conclude::{conclude, AuditMode};
 use crate::run::api::{runtime, SimApiClient, SimApiError};
-use crate::run::clean::RunCleanupCounts;
-use crate::run::directory::{RunDir, RunFile};
+use crate::run::directory::{GeneratorMachine, RunDir, RunFile};
 use crate::run::provision::check_tenants;
-use crate::scenario::{self, LoadedScenario, ScenarioLoadError, TargetKind};
-
-const KEY_FILE: &str = "devices.key";
-const STATE_FILE: &str = "devices.json";
-const LOCK_FILE: &str = "devices.lock";
-/// Maximum wait for a cleanup that another process has started.
-pub const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::scenario::{LoadedScenario, ScenarioLoadError, TargetKind};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TestDevicesError {
@@ -43,201 +37,359 @@ pub enum TestDevicesError {
     Endpoints(#[from] EndpointsError),
     #[error(transparent)]
     Cluster(#[from] SimApiError),
+    #[error(transparent)]
+    TestRun(#[from] TestRunError),
     #[error("failed to load the run's scenario: {0}")]
     Scenario(#[from] ScenarioLoadError),
     #[error("{0}")]
     Disk(#[from] io::Error),
     #[error("another process is using or deleting the run's devices")]
     InUse,
+    #[error("the token cannot see test run {0}; use the run's token, or a cluster-wide token with cluster:read")]
+    Hidden(String),
     #[error("job[{0}]: `where` and `devices` could select real devices of this production cluster; use `fleet`")]
     UnscopedJob(usize),
 }
 
-/// The contents of `devices.json`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct TestDevicesState {
-    /// Only `sim clean` deletes the devices.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TestDevicesOptions {
+    pub kind: TestRunKind,
+    pub resume: bool,
+    /// Keep the devices until `sim clean`.
     pub keep: bool,
-    /// Set before the first device is deleted.
-    pub deleted: bool,
-    /// The number of entries in `RunFile::runs` whose devices were deleted before the run was resumed.
-    pub earlier_runs: usize,
-    /// The end of those runs, in real µs since the start.
-    pub earlier_until_us: u64,
-    /// The audit of those runs, if there was one.
-    pub earlier_findings: Option<AuditFindings>,
+    /// The cluster is removed afterwards, so a test run is only needed if the devices need keys.
+    pub needs_keys_only: bool,
 }
 
-impl TestDevicesState {
-    /// Returns `None` if the run has no test devices.
-    pub fn read(dir: &RunDir) -> io::Result<Option<Self>> {
-        match dir.read_json::<Self>(STATE_FILE) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-            Ok(mut state) => {
-                state.deleted |= !dir.file(KEY_FILE).exists();
-                Ok(Some(state))
-            }
-        }
-    }
+/// Reports to the user, and tells whether the user has asked to stop.
+pub trait TestDevicesObserver {
+    fn notice(&self, text: &str);
+    fn is_cancelled(&self) -> bool;
 }
 
-/// Exclusive access to the test devices of one run.
+/// The devices of one run. The owner calls [`TestDevices::finish`], also if [`TestDevices::create`] has failed.
 pub struct TestDevices {
     dir: RunDir,
+    options: TestDevicesOptions,
+    endpoints: Endpoints,
     state: TestDevicesState,
+    run: Option<TestRun>,
+    /// Whether devices may have been created, or those of an earlier part are in use.
+    is_started: bool,
     _lock: File,
 }
 
 impl TestDevices {
-    /// Checks the token. If the cluster requires credentials that the scenario lacks, generates a group key and adds it
-    /// to `loaded`. The caller must arrange the cleanup before it calls [`TestDevices::create`].
+    /// Checks the token and locks `dir`. Returns `None` if the run cannot manage devices on its target.
     ///
     /// # Errors
     /// Fails if the token is insufficient or `dir` cannot be written. The cluster is unchanged.
-    pub fn plan(loaded: &mut LoadedScenario, dir: &Path, is_resumed: bool) -> Result<Option<Self>, TestDevicesError> {
+    pub fn plan(
+        loaded: &LoadedScenario,
+        dir: &Path,
+        options: TestDevicesOptions,
+        observer: &dyn TestDevicesObserver,
+    ) -> Result<Option<Self>, TestDevicesError> {
         let files = RunDir(dir.to_owned());
         let previous = files.read_json::<RunFile>("run.json").ok();
         // The run itself reports a directory that it cannot use.
-        let is_usable = previous
-            .as_ref()
-            .map_or(!is_resumed, |run| is_resumed && !run.is_complete());
+        let is_usable = previous.map_or(!options.resume, |run| options.resume && !run.is_complete());
         if loaded.scenario.target.kind != TargetKind::Holdfast || !is_usable {
             return Ok(None);
         }
         let endpoints = Endpoints::resolve(loaded)?;
         endpoints.unreachable(loaded)?;
         let generates = runtime()?.block_on(access::check(loaded, &endpoints))?;
-        if !is_resumed {
-            if files.file(KEY_FILE).exists() {
+        if options.needs_keys_only && !generates {
+            return Ok(None);
+        }
+        let stored = TestDevicesState::read(&files)?;
+        if !options.resume {
+            if files.file(KEY_FILE).exists() || stored.as_ref().is_some_and(|it| it.keep && !it.deleted) {
                 let reason = format!("{0} has undeleted devices; run `holdfast sim clean {0}`", dir.display());
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason).into());
             }
-            if !generates {
-                return Ok(files.remove(STATE_FILE).map(|()| None)?);
+            files.remove(STATE_FILE)?;
+            if endpoints.token.is_none() || endpoints.http.is_empty() {
+                if tenancy::wants_temporary_tenant(&loaded.scenario) {
+                    observer.notice(&tenancy::fallback_notice("it has no token or no HTTP endpoint"));
+                }
+                tenancy::warn_about_real_tenants(&loaded.scenario, None, observer);
+                return Ok(None);
             }
-            let mut jobs = loaded.scenario.job.iter();
-            if let Some(at) = jobs.position(|job| job.order.contains_key("where") || job.order.contains_key("devices"))
-            {
-                return Err(TestDevicesError::UnscopedJob(at));
-            }
-            files.create(loaded)?;
-            files.write_json(STATE_FILE, &TestDevicesState::default())?;
-            SimDeviceKey::random().write(&files.file(KEY_FILE))?;
-        }
-        let Some(mut devices) = Self::open(dir, LOCK_TIMEOUT)? else {
-            return Ok(None);
-        };
-        if let Some(previous) = previous.filter(|_| devices.state.deleted) {
-            devices.start_over(&previous)?;
-        }
-        loaded.generated_key = Some(SimDeviceKey::read(&files.file(KEY_FILE))?);
-        Ok(Some(devices))
-    }
-
-    /// Opens the test devices of the run in `dir`; `None` if it has none.
-    ///
-    /// # Errors
-    /// Fails with `InUse` if another process still holds them after `timeout`.
-    pub fn open(dir: &Path, timeout: Duration) -> Result<Option<Self>, TestDevicesError> {
-        let dir = RunDir(dir.to_owned());
-        if !dir.file(STATE_FILE).exists() {
+            std::fs::create_dir_all(dir)?;
+        } else if stored.is_none() {
             return Ok(None);
         }
-        let (lock, deadline) = (File::create(dir.file(LOCK_FILE))?, Instant::now() + timeout);
-        while let Err(error) = lock.try_lock() {
-            match error {
-                TryLockError::Error(error) => return Err(error.into()),
-                TryLockError::WouldBlock if Instant::now() >= deadline => return Err(TestDevicesError::InUse),
-                TryLockError::WouldBlock => std::thread::sleep(Duration::from_millis(50)),
-            }
-        }
-        let state = TestDevicesState::read(&dir)?.unwrap_or_default();
+        let lock = stored_run::lock(&files)?;
+        let mut state = TestDevicesState::read(&files)?.unwrap_or_else(|| TestDevicesState {
+            is_keyless: !generates,
+            created_unix_us: unix_us(),
+            ..Default::default()
+        });
+        state.keep |= options.keep && options.resume;
         Ok(Some(Self {
-            dir,
+            dir: files,
+            options,
+            endpoints,
             state,
+            run: None,
+            is_started: false,
             _lock: lock,
         }))
     }
 
-    /// Prepares to resume with new devices, keeping the audit of the deleted ones.
-    fn start_over(&mut self, previous: &RunFile) -> Result<(), TestDevicesError> {
-        // The deletion may have been interrupted.
-        self.delete(None)?;
-        if self.state.earlier_runs < previous.runs.len() {
-            self.state.earlier_runs = previous.runs.len();
-            self.state.earlier_until_us = crate::drive::clock::unix_us().saturating_sub(previous.begin_unix_us);
-            self.state.earlier_findings = self.dir.read_json("audit.json").ok();
-        }
-        SimDeviceKey::random().write(&self.dir.file(KEY_FILE))?;
-        self.state.deleted = false;
-        Ok(self.dir.write_json(STATE_FILE, &self.state)?)
-    }
-
-    pub fn dir(&self) -> &Path {
-        &self.dir.0
-    }
-
-    /// Whether the devices are exempt from the automatic cleanup.
-    pub fn is_kept(&self) -> bool {
-        self.state.keep
-    }
-
-    pub fn keep(&mut self) -> Result<(), TestDevicesError> {
-        self.state.keep = true;
-        Ok(self.dir.write_json(STATE_FILE, &self.state)?)
-    }
-
-    /// Creates the devices. Idempotent.
+    /// Starts or resumes the test run and creates its devices. Adds their tenant and group key to `loaded`.
     ///
     /// # Errors
-    /// Fails if an ID belongs to a device that the run did not create. Some devices may have been created.
-    pub fn create(&self) -> Result<(), TestDevicesError> {
-        let (plan, api, group_key) = &self.connect(None)?;
-        let runtime = runtime()?;
-        runtime.block_on(check_tenants(plan, api))?;
-        Ok(runtime.block_on(TestDeviceRegistry { plan, api, group_key }.create())?)
-    }
-
-    /// Deletes the devices with their twins and telemetry. Idempotent. `token` overrides that of the scenario.
-    ///
-    /// # Errors
-    /// Fails if the cluster is unavailable or rejects the token.
-    pub fn delete(&mut self, token: Option<&str>) -> Result<RunCleanupCounts, TestDevicesError> {
-        let counts = self.visit(token, false)?;
-        self.dir.remove(KEY_FILE)?;
-        Ok(counts)
-    }
-
-    /// Counts the devices that [`TestDevices::delete`] would delete.
-    pub fn count(&mut self) -> Result<RunCleanupCounts, TestDevicesError> {
-        self.visit(None, true)
-    }
-
-    fn visit(&mut self, token: Option<&str>, is_dry_run: bool) -> Result<RunCleanupCounts, TestDevicesError> {
-        if !self.dir.file(KEY_FILE).exists() {
-            return Ok(RunCleanupCounts::default());
+    /// Fails if a device needs a key, but its ID belongs to a device that the run did not create.
+    pub fn create(
+        &mut self,
+        loaded: &mut LoadedScenario,
+        observer: &dyn TestDevicesObserver,
+    ) -> Result<(), TestDevicesError> {
+        if self.options.resume {
+            self.resume(loaded, observer)?;
+        } else {
+            self.start(loaded, observer)?;
         }
-        let (plan, api, group_key) = &self.connect(token)?;
-        let (registry, runtime) = (TestDeviceRegistry { plan, api, group_key }, runtime()?);
-        if !is_dry_run {
-            // The run stays auditable if the cluster is unreachable or rejects the token.
-            runtime.block_on(registry.check_access())?;
+        let temporary = self.temporary_tenant().map(str::to_owned);
+        tenancy::warn_about_real_tenants(&loaded.scenario, temporary.as_deref(), observer);
+        loaded.test_run = self.reference().cloned();
+        loaded.generated_key = match &self.state.test_run {
+            _ if self.state.is_keyless => None,
+            Some(run) => Some(run.group_key(&self.endpoints)),
+            None => Some(SimDeviceKey::read(&self.dir.file(KEY_FILE))?),
+        };
+        let plan = LoadPlan::new(Arc::new(loaded.clone()));
+        runtime()?.block_on(check_tenants(&plan, &SimApiClient::new(&self.endpoints)?))?;
+        if !self.state.is_keyless {
+            observer.notice("the cluster requires credentials; creating the run's devices");
+        }
+        if self.state.uses_key_file() {
+            registry::create(&plan, &self.endpoints, &self.dir)?;
+        }
+        match self.create_leased(&plan, observer) {
+            // CONNECT registers them instead.
+            Err(error) if self.state.is_keyless && !observer.is_cancelled() => observer.notice(&format!(
+                "warning: failed to register all devices, so the cluster will not remove all of them: {error}"
+            )),
+            result => result?,
+        }
+        self.state.keep |= self.options.keep;
+        Ok(self.state.write(&self.dir)?)
+    }
+
+    pub fn reference(&self) -> Option<&TestRunRef> {
+        self.run.as_ref().map(TestRun::reference)
+    }
+
+    pub fn temporary_tenant(&self) -> Option<&str> {
+        self.state.test_run.as_ref()?.temporary_tenant.as_deref()
+    }
+
+    /// Records a rule that is about to be created, for a cluster that does not record it.
+    pub fn add_rule(&mut self, name: &str) -> io::Result<()> {
+        self.state.rule = self.run.is_none().then(|| name.to_owned());
+        self.state.write(&self.dir)
+    }
+
+    /// Ends the test run and reports the result. The devices remain if they are needed to repeat an audit.
+    pub fn finish(mut self, is_audit_pending: bool, observer: &dyn TestDevicesObserver) {
+        if !self.is_started {
+            return;
+        }
+        // Scenarios that fill a development cluster rely on finding their devices afterwards.
+        let is_left = self.options.kind == TestRunKind::LoadTest
+            && self.state.shares_development_tenant()
+            && self.dir.file("run.json").exists();
+        let is_kept = is_audit_pending || is_left || self.state.keep;
+        let (owns_devices, path) = (self.state.owns_devices(), self.dir.0.display().to_string());
+        let advice = format!("delete them with: holdfast sim clean {}", quote(&path));
+        let deleted = match self.run.take() {
+            Some(run) => run
+                .end(is_kept, &|| observer.is_cancelled())
+                .map_err(Into::into)
+                .map(|run| {
+                    let is_kept = run.state == TestRunState::Kept;
+                    (!is_kept).then_some(run.devices_deleted)
+                }),
+            None if is_kept => Ok(None),
+            None => registry::remove(&self.dir, &mut self.state, self.endpoints.token.as_deref(), false)
+                .map(|counts| Some(counts.deleted)),
+        };
+        let is_cleaning = matches!(deleted, Err(TestDevicesError::TestRun(TestRunError::StillCleaning(_))));
+        if owns_devices && (matches!(deleted, Ok(Some(_))) || (is_cleaning && !is_kept)) {
             self.state.deleted = true;
-            // A full disk must not prevent the cleanup. The missing key file then records it.
-            let _ = self.dir.write_json(STATE_FILE, &self.state);
+            // On a full disk, a later audit learns it from the cluster.
+            let _ = self.state.write(&self.dir);
         }
-        Ok(runtime.block_on(registry.delete(is_dry_run))?)
+        observer.notice(&match (deleted, &self.state.test_run) {
+            (Ok(_), _) if !owns_devices => return,
+            (Ok(Some(count)), _) => match self.temporary_tenant() {
+                Some(tenant) => format!("deleted the run's {} devices and the tenant {tenant}", grouped(count)),
+                None => format!("deleted the run's {} devices", grouped(count)),
+            },
+            (Ok(None), _) => format!("the run's devices were kept; {advice}"),
+            (Err(error), _) if is_cleaning => format!("{error}; `holdfast chaos status` shows its progress"),
+            (Err(error), Some(_)) if self.state.keep => format!("{error}; the run's devices were kept; {advice}"),
+            (Err(error), Some(_)) => format!("{error}; the cluster removes its devices when its lease expires"),
+            (Err(error), None) => format!("failed to delete the run's devices: {error}; {advice}"),
+        });
     }
 
-    fn connect(&self, token: Option<&str>) -> Result<(LoadPlan, SimApiClient, SimDeviceKey), TestDevicesError> {
-        let mut loaded = scenario::load_without_files(&self.dir.file("scenario.toml"))?;
-        if let Some(token) = token {
-            loaded.scenario.target.token = Some(token.to_owned());
+    fn start_body(&self, loaded: &LoadedScenario, temporary_tenant: bool) -> StartTestRunBody {
+        StartTestRunBody {
+            kind: self.options.kind,
+            name: loaded.scenario.name.clone(),
+            host: GeneratorMachine::detect().host,
+            lease_secs: None,
+            temporary_tenant,
+            keep_devices: self.options.keep || self.state.keep,
         }
-        let api = SimApiClient::new(&Endpoints::resolve(&loaded)?)?;
-        let key = SimDeviceKey::read(&self.dir.file(KEY_FILE))?;
-        Ok((LoadPlan::new(Arc::new(loaded)), api, key))
+    }
+
+    fn start(
+        &mut self,
+        loaded: &mut LoadedScenario,
+        observer: &dyn TestDevicesObserver,
+    ) -> Result<(), TestDevicesError> {
+        let (client, id) = (stored_run::client(&self.endpoints)?, TestRun::new_id());
+        let mut is_temporary = tenancy::wants_temporary_tenant(&loaded.scenario);
+        if is_temporary {
+            loaded.scenario.target.tenant = None;
+        }
+        let mut obstacle = tenancy::obstacle(&loaded.scenario).filter(|_| is_temporary);
+        let started = loop {
+            if let Some(reason) = obstacle.take() {
+                observer.notice(&tenancy::fallback_notice(&reason));
+                is_temporary = false;
+            }
+            let unscoped = tenancy::unscoped_job(&loaded.scenario, is_temporary);
+            if let Some(at) = unscoped.filter(|_| !self.state.is_keyless) {
+                return Err(TestDevicesError::UnscopedJob(at));
+            }
+            match client.start(&id, &self.start_body(loaded, is_temporary)) {
+                Err(error @ (TestRunError::Unsupported | TestRunError::Refused { .. })) if is_temporary => {
+                    obstacle = Some(error.to_string());
+                }
+                Err(error @ TestRunError::Unanswered(_)) if is_temporary || !self.state.is_keyless => {
+                    return Err(error.into())
+                }
+                result => break result,
+            }
+        };
+        match started {
+            Ok(view) => {
+                let temporary_tenant = is_temporary.then(|| temporary_tenant_name(&id));
+                if let Some(tenant) = &temporary_tenant {
+                    observer.notice(&format!("the run uses the temporary tenant {tenant}"));
+                    loaded.scenario.target.tenant = Some(tenant.clone());
+                }
+                if !view.erases_data && !self.state.is_keyless && !is_temporary {
+                    observer.notice("warning: the token lacks data:erase, so the test readings stay in feeds and SQL");
+                }
+                let stored = StoredTestRun {
+                    id,
+                    temporary_tenant,
+                    has_devices: false,
+                    token_check: String::new(),
+                };
+                self.hold(client, stored);
+            }
+            Err(reason) => observer.notice(&format!(
+                "warning: {reason}; test readings stay in feeds and SQL, and a killed run needs `holdfast sim clean DIR`"
+            )),
+        }
+        self.dir.create(loaded)?;
+        self.state.write(&self.dir)?;
+        if self.state.uses_key_file() {
+            SimDeviceKey::random().write(&self.dir.file(KEY_FILE))?;
+        }
+        self.is_started = true;
+        Ok(())
+    }
+
+    fn hold(&mut self, client: TestRunClient, mut stored: StoredTestRun) {
+        stored.token_check = stored.token_check(&self.endpoints);
+        self.run = Some(TestRun::hold(client, stored.id.clone()));
+        (self.state.test_run, self.is_started) = (Some(stored), true);
+    }
+
+    fn resume(&mut self, loaded: &LoadedScenario, observer: &dyn TestDevicesObserver) -> Result<(), TestDevicesError> {
+        let previous: RunFile = self.dir.read_json("run.json")?;
+        let Some(stored) = self.state.test_run.clone() else {
+            if self.state.deleted {
+                // The deletion may have been interrupted.
+                registry::remove(&self.dir, &mut self.state, self.endpoints.token.as_deref(), false)?;
+                self.state.start_over(&self.dir, &previous);
+                self.state.write(&self.dir)?;
+                SimDeviceKey::random().write(&self.dir.file(KEY_FILE))?;
+            }
+            self.is_started = true;
+            return Ok(());
+        };
+        let client = stored_run::client(&self.endpoints)?;
+        let mut record = stored.find(&self.endpoints)?;
+        let has_other_keys = !self.state.is_keyless && stored.token_check != stored.token_check(&self.endpoints);
+        if has_other_keys && record.as_ref().is_some_and(|run| run.state != TestRunState::Ended) {
+            observer.notice("the token has changed; auditing the run's devices and creating them again");
+            let _ = conclude(&self.dir.0, AuditMode::Now, &AtomicU64::new(0));
+            record = Some(client.end(&stored.id, Some(false))?);
+        }
+        let record = record.map(|run| client.await_cleanup(run, &|| observer.is_cancelled()));
+        if record.transpose()?.is_none_or(|run| run.state == TestRunState::Ended) && self.state.owns_devices() {
+            self.state.start_over(&self.dir, &previous);
+            self.state.write(&self.dir)?;
+        }
+        client.start(&stored.id, &self.start_body(loaded, stored.temporary_tenant.is_some()))?;
+        self.hold(client, stored);
+        Ok(self.state.write(&self.dir)?)
+    }
+
+    /// Creates the devices of the fleets without credentials, gateways before their children.
+    fn create_leased(&mut self, plan: &LoadPlan, observer: &dyn TestDevicesObserver) -> Result<(), TestDevicesError> {
+        let (Some(run), Some(stored)) = (&self.run, &mut self.state.test_run) else {
+            return Ok(());
+        };
+        let (loaded, key) = (&*plan.loaded, plan.loaded.generated_key.as_ref());
+        let fleets = (0..loaded.scenario.fleet.len()).filter(|at| loaded.scenario.fleet[*at].is_anonymous());
+        let tenants: BTreeSet<_> = fleets.clone().map(|at| plan.tenant(at)).collect();
+        for tenant in tenants {
+            // Everything in the temporary tenant belongs to the run, including the devices that CONNECT registers.
+            let is_temporary = tenant.is_some() && tenant == stored.temporary_tenant.as_deref();
+            if is_temporary && key.is_none() {
+                continue;
+            }
+            for are_children in [false, true] {
+                let own = fleets.clone().filter(|at| plan.tenant(*at) == tenant);
+                let devices = own
+                    .flat_map(|at| plan.roster.subjects_of(at))
+                    .map(|subject| plan.roster.subject_id(loaded, subject))
+                    .filter(|(_, gateway)| gateway.is_some() == are_children)
+                    .map(|(id, gateway)| TestDeviceSpec {
+                        primary_key: key.map(|key| key.derive(&id).expose()),
+                        primary_thumbprint: None,
+                        id,
+                        gateway,
+                    });
+                let created = run.create_devices(tenant, devices, |count, mut foreign| {
+                    stored.has_devices |= !is_temporary && foreign.len() < count;
+                    match foreign.pop() {
+                        Some(id) if key.is_some() => Err(SimApiError::ForeignDevice(id).into()),
+                        _ if observer.is_cancelled() => Err(TestRunError::Interrupted),
+                        _ => Ok(()),
+                    }
+                });
+                // A request that failed may have created some of its devices.
+                stored.has_devices |= created.is_err() && !is_temporary;
+                created.map_err(|error| match error {
+                    TestRunError::Client(error) => TestDevicesError::Cluster(error),
+                    TestRunError::Refused { status: 429, message } => SimApiError::Quota(message).into(),
+                    error => error.into(),
+                })?;
+            }
+        }
+        Ok(())
     }
 }

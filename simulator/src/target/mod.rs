@@ -5,4 +5,7 @@ pub mod audit_scope;
 pub mod devices;
 pub mod discovery;
 mod node_settings;
-mod registry;
+pub(crate) mod registry;
+pub(crate) mod stored_run;
+mod tenancy;
+pub mod test_run;

@@ -1,9 +1,11 @@
-//! Creates and deletes test devices in the cluster's registry.
+//! Creates and deletes test devices without a test run: on a cluster below feature level 3, and for the run directories
+//! of earlier releases.
 //!
 //! A device belongs to a run exactly if its primary key is derived from the run's group key. A device is created
 //! together with its key, so this also holds after a crash or a request with an unknown outcome.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::future::{ready, Future};
 use std::time::Duration;
 
@@ -11,20 +13,75 @@ use futures::stream::{self, StreamExt};
 use reqwest::Method;
 use serde_json::{json, Value};
 
+use super::devices::TestDevicesError;
+use super::stored_run::{self, TestDevicesState, KEY_FILE};
 use crate::credentials::SimDeviceKey;
 use crate::drive::ingest::escape;
+use crate::drive::Endpoints;
 use crate::plan::LoadPlan;
-use crate::run::api::{SimApiClient, SimApiError, TenantApi};
+use crate::run::api::{runtime, SimApiClient, SimApiError, TenantApi};
 use crate::run::clean::RunCleanupCounts;
+use crate::run::directory::RunDir;
 
 const CONCURRENCY: usize = 16;
 /// Deadline of one request across all nodes.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-pub struct TestDeviceRegistry<'a> {
-    pub plan: &'a LoadPlan,
-    pub api: &'a SimApiClient,
-    pub group_key: &'a SimDeviceKey,
+/// Creates the devices with the key in `dir`. Idempotent.
+pub fn create(plan: &LoadPlan, endpoints: &Endpoints, dir: &RunDir) -> Result<(), TestDevicesError> {
+    let (api, group_key) = (
+        &SimApiClient::new(endpoints)?,
+        &SimDeviceKey::read(&dir.file(KEY_FILE))?,
+    );
+    Ok(runtime()?.block_on(TestDeviceRegistry { plan, api, group_key }.create())?)
+}
+
+/// Deletes the rule and the devices of the run in `dir`, and then its key. Idempotent. `token` overrides that of the
+/// scenario. With `is_dry_run`, only counts the devices.
+pub fn remove(
+    dir: &RunDir,
+    state: &mut TestDevicesState,
+    token: Option<&str>,
+    is_dry_run: bool,
+) -> Result<RunCleanupCounts, TestDevicesError> {
+    let has_key = dir.file(KEY_FILE).exists();
+    if !has_key && state.rule.is_none() {
+        return Ok(RunCleanupCounts::default());
+    }
+    let (plan, endpoints) = &stored_run::load(dir, token)?;
+    let (api, runtime) = (&SimApiClient::new(endpoints)?, runtime()?);
+    if let Some(rule) = state.rule.as_ref().filter(|_| !is_dry_run) {
+        let path = format!("/api/v1/rules/{}", escape(rule));
+        let tenants: BTreeSet<_> = (0..plan.roster.fleets()).map(|fleet| plan.tenant(fleet)).collect();
+        for tenant in tenants {
+            let api = api.for_tenant(tenant);
+            runtime.block_on(api.send_with_retries(Method::DELETE, &path, None, DEADLINE, Ok))?;
+        }
+        state.rule = None;
+        let _ = state.write(dir);
+    }
+    if !has_key {
+        return Ok(RunCleanupCounts::default());
+    }
+    let group_key = &SimDeviceKey::read(&dir.file(KEY_FILE))?;
+    let registry = TestDeviceRegistry { plan, api, group_key };
+    if is_dry_run {
+        return Ok(runtime.block_on(registry.delete(true))?);
+    }
+    // The run stays auditable if the cluster is unreachable or rejects the token.
+    runtime.block_on(registry.check_access())?;
+    state.deleted = true;
+    // A full disk must not prevent the cleanup. The missing key file then records it.
+    let _ = state.write(dir);
+    let counts = runtime.block_on(registry.delete(false))?;
+    dir.remove(KEY_FILE)?;
+    Ok(counts)
+}
+
+struct TestDeviceRegistry<'a> {
+    plan: &'a LoadPlan,
+    api: &'a SimApiClient,
+    group_key: &'a SimDeviceKey,
 }
 
 enum DeviceOwnership {
@@ -35,7 +92,7 @@ enum DeviceOwnership {
 
 impl TestDeviceRegistry<'_> {
     /// Creates the devices that do not exist yet.
-    pub async fn create(&self) -> Result<(), SimApiError> {
+    async fn create(&self) -> Result<(), SimApiError> {
         self.for_each_device(|subjects| async move {
             for subject in subjects {
                 self.create_one(subject).await?;
@@ -46,13 +103,13 @@ impl TestDeviceRegistry<'_> {
     }
 
     /// Verifies that the cluster responds and accepts the token.
-    pub async fn check_access(&self) -> Result<(), SimApiError> {
+    async fn check_access(&self) -> Result<(), SimApiError> {
         let (id, _) = self.plan.roster.subject_id(&self.plan.loaded, 0);
         self.ownership(self.tenant_api(0), &id).await.map(drop)
     }
 
     /// Deletes the run's devices, children before their gateway. With `is_dry_run`, only counts them.
-    pub async fn delete(&self, is_dry_run: bool) -> Result<RunCleanupCounts, SimApiError> {
+    async fn delete(&self, is_dry_run: bool) -> Result<RunCleanupCounts, SimApiError> {
         let counts = &RefCell::new(RunCleanupCounts::default());
         self.for_each_device(|subjects| async move {
             for subject in subjects.rev() {

@@ -137,7 +137,7 @@ impl DrillRunner<'_> {
                 };
                 let request = InjectionRequest {
                     fault: planned.id.clone(),
-                    deeds: targeted.steps,
+                    deeds: self.devices.resolve_fleets(targeted.steps),
                     ttl_ms: planned.length.as_millis() as u64 + inject_ms + GRACE_MS,
                     stays: false,
                 };

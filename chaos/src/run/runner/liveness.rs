@@ -181,8 +181,9 @@ impl DrillRunner<'_> {
             self.tick()?;
             let sessions = |runner: &Self| runner.fleet.sessions(runner.stage.counts().1, runner.now());
             let connected = sessions(self);
-            let listed =
-                conclusion::connected(&self.http, &self.environment.site.current_nodes(), &self.options.prefix);
+            let listed = self
+                .devices
+                .connected(&self.http, &self.environment.site.current_nodes());
             let is_stable = sessions(self) == connected;
             if let (Some(listed), true) = (listed, is_stable) {
                 if listed == connected || started.elapsed() > limit + PRESENCE_TIMEOUT {

@@ -22,6 +22,7 @@ use simulator::run::RunControl;
 
 use super::abort::AbortTracker;
 use super::cost::DiskWriteMeter;
+use super::devices::{self, DrillDevices};
 use super::hypothesis::PhaseMeasurement;
 use super::interference::{Attribution, InterferenceDetector, VerdictCause};
 use super::load_monitor::LoadMonitor;
@@ -37,7 +38,7 @@ use crate::guard::QuorumGuard;
 use crate::host_agent::controller::DrillAgents;
 use crate::probe::{ProbeMonitor, ProbeStage};
 use crate::target_cluster::NodeHttpClient;
-use crate::test_devices::DrillDevices;
+use crate::test_runs::TestDevicesGuard;
 
 const TICK: Duration = Duration::from_millis(50);
 /// Interval between checks for external interference with the nodes.
@@ -86,8 +87,8 @@ pub(super) struct DrillRunner<'a> {
     /// The fraction of the expected devices that were connected when the load was told to finish.
     pub final_connected_share: f64,
     load: Option<LoadThread>,
-    _devices: Option<DrillDevices>,
-    _rule_lock: Option<fs::File>,
+    devices: DrillDevices,
+    pub test_run: Option<TestDevicesGuard>,
     observer: Option<LeaderObserver>,
     pub plan: Vec<PlannedFault>,
     log: JsonLinesWriter,
@@ -145,18 +146,16 @@ impl<'a> DrillRunner<'a> {
             let lines = problems.iter().map(|(key, reason)| format!("workload.{key}: {reason}"));
             DrillError::Load(Vec::from_iter(lines).join("; "))
         })?;
-        // The rounds of a soak test share one fault agent, whose journal must not accumulate their entries.
-        environment.agent.run_cleanups()?;
-        let devices = DrillDevices::create(&mut loaded, &options.out.join("run"), &mut environment.agent)?;
-        let nodes = environment.site.current_nodes();
-        let rule_lock = drill.rule.as_ref().map(|_| {
-            let name = DrillRuleMonitor::rule_name(&options.prefix);
-            crate::test_rule::register(name, &options.out.join("drill.toml"), &mut environment.agent)
-        });
-        let rule_lock = rule_lock.transpose()?;
-        let rule_monitor = drill.rule.as_ref().map(|rule| {
-            DrillRuleMonitor::install((&http, &nodes), rule, &options.prefix, environment.receiver.as_ref())
-        });
+        let rule_name = drill
+            .rule
+            .as_ref()
+            .map(|_| DrillRuleMonitor::rule_name(&options.prefix));
+        let test_run = devices::start_test_run(&mut loaded, (options, rule_name.as_deref()), environment, reporter)?;
+        let devices = DrillDevices::new(&loaded, &options.prefix);
+        let rule_monitor = rule_name
+            .as_deref()
+            .zip(drill.rule.as_ref())
+            .map(|rule| DrillRuleMonitor::install(&environment.site, rule, &devices, environment.receiver.as_ref()));
         let rule_monitor = rule_monitor.transpose().map_err(DrillError::Load)?;
         let fleet = FleetExpectations::new(&loaded, &plan);
         let stage = LoadMonitor::new(&fleet);
@@ -192,8 +191,8 @@ impl<'a> DrillRunner<'a> {
             fleet,
             final_connected_share: 0.0,
             load: Some(load),
-            _devices: devices,
-            _rule_lock: rule_lock,
+            devices,
+            test_run,
             observer: Some(observer),
             plan,
             log,
@@ -249,6 +248,9 @@ impl<'a> DrillRunner<'a> {
             return Err(cause(Attribution::External, "interrupted".into()));
         }
         if let Some(reason) = self.environment.agent.exit_reason() {
+            return Err(cause(Attribution::External, reason));
+        }
+        if let Some(reason) = self.test_run.as_ref().and_then(TestDevicesGuard::loss) {
             return Err(cause(Attribution::External, reason));
         }
         let lost_host = self.environment.hosts.as_ref().and_then(DrillAgents::failure);
@@ -308,10 +310,9 @@ impl<'a> DrillRunner<'a> {
             last.to_us = ended;
         }
         if let Some(presence) = &mut self.presence {
-            presence.listed_after_leaving = conclusion::connected_after_disconnect(
+            presence.listed_after_leaving = self.devices.connected_after_disconnect(
                 &self.http,
                 &self.environment.site.current_nodes(),
-                &self.options.prefix,
                 PRESENCE_TIMEOUT,
             );
         }
@@ -320,7 +321,7 @@ impl<'a> DrillRunner<'a> {
             self.environment.site.current_nodes(),
             self.environment.receiver.as_ref(),
         );
-        self.alarms = rule_monitor.map(|rule_monitor| rule_monitor.finish((&self.http, &nodes), receiver));
+        self.alarms = rule_monitor.map(|rule_monitor| rule_monitor.finish(&nodes, receiver));
         self.causes.append(&mut self.interference.causes);
         let observations = self.observer.take().map_or_else(Vec::new, LeaderObserver::finish);
         let started = self.started_unix_us;

@@ -21,7 +21,7 @@ export const NewLoadTest = () => (
   <DialogButton label="New load test">
     {(close) => (
       <FormDialog title="New load test" submitLabel="Start" close={close} action={start}>
-        <p>Simulated devices named <code>load-test-…</code> send to the default tenant of this cluster. They remain registered, with their messages.</p>
+        <p>Simulated devices named <code>load-test-…</code> send to a temporary tenant of this cluster, which is deleted afterwards with their messages.</p>
         {FIELDS.map(({ label, ...input }) => (
           <Field key={label} label={label}>
             <input type="number" required {...input} />

@@ -3,11 +3,12 @@
 use std::path::Path;
 
 use chaos::agent::PendingCleanup;
-use chaos::heal::{heal_agents, heal_journals, heal_leases};
+use chaos::heal::{heal_agents, heal_journals, heal_leases, heal_test_runs};
 use chaos::target_cluster::TargetCluster;
 use clap::Args;
 use serde_json::json;
 
+use super::leftovers::{nothing_left, ClusterLeftovers};
 use super::{environment, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
@@ -39,12 +40,18 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
     heal_journals(is_selected, &mut healed, &mut problems)?;
     // Print what was healed even if the cluster is unreachable.
     let policy_result = super::kubernetes::heal(&args.reach, &mut healed);
-    let lease_result = environment::site(&args.reach)
-        .and_then(|site| site.map_or(Ok(()), |site| heal_leases(&site, &mut healed, &mut problems)));
-    print_result(output, &healed, &problems);
+    let cluster_result = environment::site(&args.reach).and_then(|site| {
+        let Some(site) = site else { return Ok(None) };
+        heal_leases(&site, &mut healed, &mut problems)?;
+        heal_test_runs(&site, &mut healed, &mut problems);
+        ClusterLeftovers::query(&site).map(Some)
+    });
+    let is_checked = agents.is_ok() && policy_result.is_ok();
+    let cluster = cluster_result.as_ref().ok().filter(|_| is_checked);
+    print_result(output, &healed, &problems, cluster.map(Option::as_ref));
     agents?;
     policy_result?;
-    lease_result?;
+    cluster_result?;
     match problems.first() {
         None => Ok(Exit::Success as u8),
         Some((fault, reason)) => Err(CliError::new(Exit::Harness, format!("failed to heal {fault}"))
@@ -70,14 +77,29 @@ fn selected_site(reach: &DrillTargetArgs) -> Option<TargetCluster> {
     has_target.then(|| site.unwrap_or_else(unknown))
 }
 
-fn print_result(output: OutputMode, healed: &[String], problems: &[(String, String)]) {
+/// `cluster` is `None` if a check has failed, and `Some(None)` if no cluster was selected.
+fn print_result(
+    output: OutputMode,
+    healed: &[String],
+    problems: &[(String, String)],
+    cluster: Option<Option<&ClusterLeftovers>>,
+) {
     match output {
         OutputMode::Json => output::json(&json!({
             "healed": healed, "problems": problems.iter().map(|(fault, reason)| json!({ "fault": fault, "why": reason })).collect::<Vec<_>>(),
         })),
-        OutputMode::Table if healed.is_empty() && problems.is_empty() => output::line("nothing was left behind"),
-        OutputMode::Table => healed
-            .iter()
-            .for_each(|fault| output::line(&format!("{fault}: healed"))),
+        OutputMode::Table => {
+            for fault in healed {
+                output::line(&format!("{fault}: healed"));
+            }
+            let remaining = cluster.flatten().map_or_else(Vec::new, ClusterLeftovers::lines);
+            remaining.iter().for_each(|line| output::line(line));
+            if healed.is_empty() && problems.is_empty() {
+                cluster
+                    .and_then(nothing_left)
+                    .iter()
+                    .for_each(|line| output::line(line));
+            }
+        }
     }
 }

@@ -9,6 +9,7 @@ mod fault_agent;
 mod heal;
 mod inject;
 mod kubernetes;
+mod leftovers;
 mod list;
 mod plan;
 mod run;

@@ -139,6 +139,7 @@ pub fn run(args: &ChaosRunArgs, output: OutputMode) -> Result<u8, CliError> {
         ensure_no_local_drill(site, &owner)?;
         register(hosts.as_mut(), &owner)?;
         heal_leftovers(site)?;
+        chaos::test_runs::end_lost(site)?;
         wait_until_healthy(site, &owner)?;
     }
     let network_note = if spec.network && site.is_none() && !network::is_isolated() {
@@ -370,5 +371,9 @@ impl DrillReporter for DrillProgressDisplay {
 
     fn is_interrupted(&self) -> bool {
         self.signals.received() > 0
+    }
+
+    fn signals(&self) -> Option<Signals> {
+        Some(self.signals.clone())
     }
 }

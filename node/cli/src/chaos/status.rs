@@ -3,6 +3,7 @@
 use chaos::agent::{pending_cleanups, records, remote, state_dir, FaultOwner, HealRecord, PendingCleanup};
 use serde_json::{json, Value};
 
+use super::leftovers::{nothing_left, ClusterLeftovers};
 use super::{environment, DrillTargetArgs};
 use crate::agent::status::AgentStatusReport;
 use crate::failure::{CliError, Exit};
@@ -26,6 +27,8 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
         .flatten()
         .next()
         .map_or_else(Vec::new, |site| remote::other_users(site, &own_marker, true));
+    let cluster = site.and_then(|site| site.as_ref().map(ClusterLeftovers::query).transpose());
+    let found = cluster.as_ref().ok().and_then(Option::as_ref);
     let (active, left): (Vec<_>, Vec<_>) = journals().into_iter().partition(|journal| journal.agent.is_some());
     let all = records(&state_dir());
     let healed = &all[all.len().saturating_sub(HEALED_SHOWN_MAX)..];
@@ -35,10 +38,12 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
             "left": left.iter().map(journal).collect::<Vec<_>>(),
             "healed": healed,
             "leases": leases,
+            "test_runs": found.map(|found| &found.runs),
+            "other_drains": found.map(|found| &found.other_drains),
             "network_policies": policies,
             "agents": agents.to_json(),
         }));
-        return site.and(agents.into_result()).map(|()| Exit::Success as u8);
+        return cluster.and(agents.into_result()).map(|()| Exit::Success as u8);
     }
     for other in &active {
         output::line(&format!(
@@ -54,17 +59,21 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
         output::line(&format!("NetworkPolicy {name} isolates a pod"));
     }
     agents.print();
-    if site.is_ok()
+    let lines = found.map_or_else(Vec::new, ClusterLeftovers::lines);
+    lines.iter().for_each(|line| output::line(line));
+    if cluster.is_ok()
         && policies.is_empty()
         && agents.is_free_of_faults()
         && leases.is_empty()
         && active.is_empty()
         && left.is_empty()
     {
-        output::line("no drill is active, and nothing was left behind");
+        if let Some(line) = nothing_left(found) {
+            output::line(&format!("no drill is active, and {line}"));
+        }
     }
     healed.iter().for_each(|record| output::line(&healed_line(record)));
-    site.and(agents.into_result()).map(|()| Exit::Success as u8)
+    cluster.and(agents.into_result()).map(|()| Exit::Success as u8)
 }
 
 fn faults(journal: &PendingCleanup) -> String {

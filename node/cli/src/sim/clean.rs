@@ -20,15 +20,9 @@ pub struct CleanArgs {
     dry_run: bool,
     #[command(flatten)]
     token: super::target::SimTokenArgs,
-    /// Wait for the run to be killed, then delete its test devices (internal)
-    #[arg(long, hide = true)]
-    watchdog: bool,
 }
 
 pub fn run(args: &CleanArgs, output: OutputMode) -> Result<u8, CliError> {
-    if args.watchdog {
-        return super::devices::watch(&args.dir);
-    }
     args.token.apply_to_run(&args.dir)?;
     let cleaned = clean(&args.dir, args.dry_run).map_err(|error| {
         let exit = match &error {

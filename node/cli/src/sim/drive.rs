@@ -16,7 +16,7 @@ use simulator::run::api::SimApiError;
 use simulator::run::{self, RunControl, RunObserver, SimRunError, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
-use super::devices::{self, ProvisionOptions};
+use super::devices::{self, DeviceProvisioner};
 use super::screen::SimulatorDisplay;
 use super::{plan, verdict, ScenarioOverrideArgs};
 use crate::agent::AgentsArg;
@@ -38,7 +38,7 @@ pub struct SimRunArgs {
     /// Resume an interrupted run for its remaining time, in the same directory
     #[arg(long, requires = "scenario")]
     resume: bool,
-    /// Keep the devices that the run creates on a production cluster, until `sim clean`; implied by --no-audit
+    /// Keep the devices and the temporary tenant of the run, until `sim clean`; implied by --no-audit
     #[arg(long)]
     keep_devices: bool,
     /// Number that identifies this run in message ids [default: random]
@@ -54,10 +54,8 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let (loaded, out) = prepare(args)?;
     let mut runner = ScenarioRunner::new(&loaded, &args.agents, output);
     runner.run_id = args.run_id;
-    runner.provisioning = ProvisionOptions {
-        resume: args.resume,
-        keep: args.keep_devices || args.changes.no_audit,
-    };
+    runner.provisioner.options.resume = args.resume;
+    runner.provisioner.options.keep = args.keep_devices || args.changes.no_audit;
     let _registration = loaded.scenario.target.cluster.as_ref().and_then(|cluster| {
         DrillRunStore::register(Path::new(cluster), RunKind::LoadTest, &loaded.scenario.name, &out)
     });
@@ -77,9 +75,9 @@ pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
 pub struct ScenarioRunner {
     agents: AgentsArg,
     output: OutputMode,
-    provisioning: ProvisionOptions,
+    provisioner: DeviceProvisioner,
     run_id: Option<u32>,
-    /// Created for the first load. Until then, a signal ends the process.
+    /// Created for the first load.
     screen: Option<SimulatorDisplay>,
 }
 
@@ -92,7 +90,7 @@ impl ScenarioRunner {
         Self {
             agents: agents.clone(),
             output,
-            provisioning: ProvisionOptions::default(),
+            provisioner: DeviceProvisioner::default(),
             run_id: None,
             screen: None,
         }
@@ -110,7 +108,7 @@ impl ScenarioRunner {
             screen.restart();
             return Ok(self.screen.insert(screen));
         }
-        let mut screen = SimulatorDisplay::new(Signals::install()?, self.output);
+        let mut screen = SimulatorDisplay::new(self.provisioner.signals()?, self.output);
         if let Some(address) = &loaded.scenario.run.metrics {
             screen.expose(address)?;
         }
@@ -120,14 +118,14 @@ impl ScenarioRunner {
     /// Runs and audits a scenario, and writes its reports to `out`.
     pub fn run(&mut self, mut loaded: LoadedScenario, out: &Path) -> Result<SimulatorReport, CliError> {
         let agents = self.agents.for_load()?;
-        let test_devices = devices::provision(&mut loaded, out, self.provisioning)?;
+        let test_devices = self.provisioner.provision(&mut loaded, out)?;
         let program = node_base::program::current_binary();
         let options = SimRunOptions {
             out: out.to_owned(),
             run: self.run_id.unwrap_or_else(run_id),
             worker: vec![program.into(), "sim".into(), "worker".into()],
             version: node_base::version::report_label(),
-            resume: self.provisioning.resume,
+            resume: self.provisioner.options.resume,
             agents,
         };
         let screen = self.screen(&loaded)?;
@@ -139,8 +137,8 @@ impl ScenarioRunner {
         }
         let run_dir = out.to_owned();
         let concluded = screen.audit(move |read| conclude(&run_dir, AuditMode::Now, read));
-        if let Some(test_devices) = test_devices {
-            test_devices.finish(matches!(concluded, None | Some(Ok((_, Some(_))))));
+        if let Some(mut test_devices) = test_devices {
+            test_devices.is_audit_pending = matches!(concluded, None | Some(Ok((_, Some(_)))));
         }
         let concluded = concluded.unwrap_or_else(|| conclude(out, AuditMode::Cancelled, &AtomicU64::new(0)));
         let (mut report, problem) = concluded.map_err(|error| verdict::evaluation_error(&error))?;

@@ -100,7 +100,7 @@ fn finish(args: &SimReportArgs, auditing: AuditMode, output: OutputMode) -> Resu
 
 pub fn evaluation_error(error: &ConcludeError) -> CliError {
     let (exit, advice) = match error {
-        ConcludeError::Endpoints(_) | ConcludeError::Audit(_) => (
+        ConcludeError::Endpoints(_) | ConcludeError::Audit(_) | ConcludeError::Devices(_) => (
             Exit::Unavailable,
             "check that the cluster is running and that [target] has its operator token, then run: holdfast sim audit \
              DIR",

@@ -1,0 +1,272 @@
+//! The test runs of drills and faults, and the search for those whose controller is gone (`docs/adr/0121`).
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use node_api::cluster::ClusterView;
+use node_api::test_runs::{StartTestRunBody, TestRunKind, TestRunState, TestRunView, DRAIN_LEASE_SECS};
+use node_command::failure::{CliError, Exit};
+use node_command::progress;
+use simulator::run::api::{SimApiClient, SimApiError, SimApiNode};
+use simulator::run::directory::GeneratorMachine;
+use simulator::target::devices::{TestDevices, TestDevicesObserver};
+use simulator::target::discovery::client_builder;
+use simulator::target::test_run::{TestRun, TestRunClient, TestRunError};
+
+use crate::signals::Signals;
+use crate::target_cluster::{url, NodeHttpClient, TargetCluster};
+
+/// Deadline of one request across all nodes.
+pub const DEADLINE: Duration = Duration::from_secs(10);
+/// A controller that has missed the renewals of this many seconds is considered lost.
+pub const SILENT_SECS: u32 = 10;
+/// The feature level from which a cluster records test runs.
+const FEATURE_LEVEL: u16 = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+
+pub fn client(site: &TargetCluster, deadline: Duration) -> Result<TestRunClient, TestRunError> {
+    let builder = client_builder(site.ca.as_deref()).map_err(SimApiError::from)?;
+    let client = builder.build().map_err(SimApiError::Client)?;
+    let nodes = site.current_nodes().into_iter().map(|node| SimApiNode {
+        client: client.clone(),
+        base: url(&node.http, ""),
+    });
+    let api = SimApiClient::for_nodes(nodes.collect(), Some(site.token.clone()))?;
+    TestRunClient::new(api, deadline)
+}
+
+/// The devices of a load test or drill. Dropping the guard ends the test run and reports the result.
+pub struct TestDevicesGuard {
+    devices: Option<TestDevices>,
+    signals: Option<Signals>,
+    /// Keeps the devices, so that a failed or cancelled audit can be repeated.
+    pub is_audit_pending: bool,
+}
+
+impl TestDevicesGuard {
+    /// A signal during the cleanup ends the wait for it.
+    pub fn new(devices: TestDevices, signals: Option<Signals>) -> Self {
+        Self {
+            devices: Some(devices),
+            signals,
+            is_audit_pending: false,
+        }
+    }
+
+    pub fn devices(&mut self) -> &mut TestDevices {
+        self.devices.as_mut().expect("only `drop` takes the devices")
+    }
+
+    /// The reason why the test run has ended although this process did not end it.
+    pub fn loss(&self) -> Option<String> {
+        self.devices.as_ref()?.reference()?.loss()
+    }
+}
+
+impl Drop for TestDevicesGuard {
+    fn drop(&mut self) {
+        let received = || self.signals.as_ref().map_or(0, Signals::received);
+        let before = received();
+        if let Some(devices) = self.devices.take() {
+            devices.finish(self.is_audit_pending, &NoticePrinter(&|| received() > before));
+        }
+    }
+}
+
+/// Prints notices to standard error. Its function tells whether the user has asked to stop.
+pub struct NoticePrinter<'a>(pub &'a dyn Fn() -> bool);
+
+impl TestDevicesObserver for NoticePrinter<'_> {
+    fn notice(&self, text: &str) {
+        progress::warn(text);
+    }
+
+    fn is_cancelled(&self) -> bool {
+        (self.0)()
+    }
+}
+
+/// The test run of `chaos inject`. Dropping it ends the run.
+pub struct FaultRun(Option<TestRun>);
+
+impl FaultRun {
+    /// # Errors
+    /// Fails if a fault that drains nodes cannot be recorded, although the cluster supports test runs. Other faults
+    /// leave nothing in the catalog, and must also work without its quorum.
+    pub fn start(site: &TargetCluster, name: &str, has_drains: bool) -> Result<Self, CliError> {
+        let body = StartTestRunBody {
+            kind: TestRunKind::Fault,
+            name: name.to_owned(),
+            host: GeneratorMachine::detect().host,
+            lease_secs: Some(DRAIN_LEASE_SECS),
+            ..Default::default()
+        };
+        let (id, deadline) = (TestRun::new_id(), if has_drains { DEADLINE } else { DEADLINE / 5 });
+        match client(site, deadline).and_then(|client| client.start(&id, &body).map(|_| client)) {
+            Ok(client) => Ok(Self(Some(TestRun::hold(client, id)))),
+            Err(error) if has_drains && !matches!(error, TestRunError::Unsupported) => {
+                Err(CliError::new(Exit::Unavailable, "the fault was skipped").because(error))
+            }
+            Err(_) => Ok(Self(None)),
+        }
+    }
+
+    pub fn id(&self) -> Option<&str> {
+        Some(&self.0.as_ref()?.reference().id)
+    }
+
+    pub fn loss(&self) -> Option<String> {
+        self.0.as_ref()?.reference().loss()
+    }
+}
+
+impl Drop for FaultRun {
+    fn drop(&mut self) {
+        // After a failure, the lease expires.
+        let _ = self.0.take().map(|run| run.end(false, &|| true));
+    }
+}
+
+/// The runs that own something; `None` if the cluster cannot record runs.
+pub fn unfinished(site: &TargetCluster) -> Result<Option<Vec<TestRunView>>, TestRunError> {
+    let level = || cluster_view(site)?.feature_level;
+    match client(site, DEADLINE)?.list() {
+        Ok(runs) if runs.is_empty() && level().is_some_and(|level| level.used < FEATURE_LEVEL) => Ok(None),
+        Ok(runs) => Ok(Some(
+            runs.into_iter()
+                .filter(|run| run.state != TestRunState::Ended)
+                .collect(),
+        )),
+        Err(TestRunError::Unsupported) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// A run that is not finished, and whether its controller still renews the lease.
+pub struct ObservedRun {
+    pub run: TestRunView,
+    pub is_alive: bool,
+}
+
+/// Watches the selected runs until each has been renewed, or has been silent for [`SILENT_SECS`]. Omits kept runs.
+pub fn observe(client: &TestRunClient, select: fn(&TestRunView) -> bool) -> Result<Vec<ObservedRun>, TestRunError> {
+    let runs = match client.list() {
+        Err(TestRunError::Unsupported) => Vec::new(),
+        runs => runs?,
+    };
+    let deadline = Instant::now() + Duration::from_secs(u64::from(SILENT_SECS) + 2);
+    let mut observed = Vec::new();
+    for mut run in runs.into_iter().filter(select) {
+        let is_silent = |run: &TestRunView| run.idle_secs >= Some(SILENT_SECS);
+        while run.state == TestRunState::Running && !is_silent(&run) && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+            let Some(now) = client.get(&run.id)? else { break };
+            let is_renewed = now
+                .idle_secs
+                .zip(run.idle_secs)
+                .is_some_and(|(now, before)| now < before);
+            run = now;
+            if is_renewed {
+                break;
+            }
+        }
+        if matches!(run.state, TestRunState::Running | TestRunState::Cleaning) {
+            let is_alive = run.state == TestRunState::Running && !is_silent(&run);
+            observed.push(ObservedRun { run, is_alive });
+        }
+    }
+    Ok(observed)
+}
+
+/// The drills and faults that were found before a new drill.
+#[derive(Default)]
+pub struct EarlierRuns {
+    pub alive: Vec<TestRunView>,
+    /// Whether there was one whose controller is gone.
+    pub has_lost: bool,
+}
+
+/// Ends the drills and faults whose controller is gone, and waits until their drains have ended.
+pub fn end_lost(site: &TargetCluster) -> Result<EarlierRuns, CliError> {
+    let end = || -> Result<EarlierRuns, TestRunError> {
+        let (client, mut found) = (client(site, DEADLINE)?, EarlierRuns::default());
+        let observed = match observe(&client, |run| run.kind != TestRunKind::LoadTest) {
+            // The caller's health check reports such a cluster.
+            Err(TestRunError::Unanswered(_)) => Vec::new(),
+            observed => observed?,
+        };
+        for ObservedRun { run, is_alive } in observed {
+            if is_alive {
+                found.alive.push(run);
+            } else if run.state == TestRunState::Running || !run.drains.is_empty() {
+                progress::warn(&format!("{} has lost its controller; ending it first", title(&run)));
+                let deadline = Instant::now() + DEADLINE;
+                while !client.end(&run.id, None)?.drains.is_empty() {
+                    if Instant::now() >= deadline {
+                        return Err(TestRunError::StillCleaning(run.cleanup_error));
+                    }
+                    std::thread::sleep(POLL_INTERVAL);
+                }
+                found.has_lost = true;
+            }
+        }
+        Ok(found)
+    };
+    end().map_err(|error| {
+        CliError::new(Exit::Unavailable, "failed to clean up after earlier drills")
+            .because(error)
+            .advise("see `holdfast chaos status`")
+    })
+}
+
+/// The drained nodes that none of `runs` has drained.
+pub fn other_drains(site: &TargetCluster, runs: &[TestRunView]) -> Vec<u64> {
+    let host_of = actor_types::id::host_of;
+    let is_owned = |node: u64| runs.iter().flat_map(|run| &run.drains).any(|it| host_of(*it) == node);
+    let states = node_states(site).unwrap_or_default().into_iter();
+    let drained = states.filter(|(node, state)| state == "draining" && !is_owned(*node));
+    drained.map(|(node, _)| node).collect()
+}
+
+/// The ID and the state of each node; `None` if no node responds.
+pub(crate) fn node_states(site: &TargetCluster) -> Option<Vec<(u64, String)>> {
+    let nodes = cluster_view(site)?.nodes.into_iter();
+    Some(nodes.map(|it| (actor_types::id::host_of(it.id), it.state)).collect())
+}
+
+fn cluster_view(site: &TargetCluster) -> Option<ClusterView> {
+    let (http, nodes) = (NodeHttpClient::new(site).ok()?, site.current_nodes());
+    nodes
+        .iter()
+        .find_map(|node| http.get(&node.http, "/api/v1/cluster").ok())
+}
+
+/// For example, `drill bridge (test run 0123456789ab on ci-7)`.
+pub fn title(run: &TestRunView) -> String {
+    let kind = match run.kind {
+        TestRunKind::LoadTest => "load test",
+        TestRunKind::Drill => "drill",
+        TestRunKind::Fault => "fault",
+    };
+    let host = if run.host.is_empty() { &run.address } else { &run.host };
+    format!("{kind} {} (test run {} on {host})", run.name, run.id)
+}
+
+/// The journaled cleanup of the drill whose load is in `run_dir`.
+pub(crate) fn abandon(run_dir: &Path, token: &str) -> Result<(), simulator::target::devices::TestDevicesError> {
+    use std::io::Write;
+    let warn = |text: String| drop(writeln!(std::io::stderr(), "warning: {text}"));
+    // An error would block every later drill, although no retry can succeed.
+    if !run_dir.exists() {
+        warn(format!(
+            "{} is missing, so the drill's devices may remain",
+            run_dir.display()
+        ));
+        return Ok(());
+    }
+    let dir = simulator::run::directory::RunDir(run_dir.to_owned());
+    if let Err(error) = simulator::consumer::leftovers::remove(&dir, Some(token)) {
+        warn(format!("failed to remove the resources of the consumers: {error}"));
+    }
+    simulator::run::clean::abandon(run_dir, token)
+}

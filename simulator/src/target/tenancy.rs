@@ -1,0 +1,95 @@
+//! Decides whether a run can use a temporary tenant, and warns about the real tenants that it uses.
+
+use std::collections::BTreeSet;
+
+use node_api::test_runs::temporary_tenant_name;
+
+use super::devices::TestDevicesObserver;
+use super::test_run::TestRun;
+use crate::scenario::{LoadScenario, ScenarioFleet};
+
+/// The stored scenario of a run names its temporary tenant. A new run of that file gets a new one.
+pub fn wants_temporary_tenant(scenario: &LoadScenario) -> bool {
+    let is_generated = |name: &str| {
+        name.strip_prefix(&temporary_tenant_name(""))
+            .is_some_and(TestRun::is_id)
+    };
+    scenario.target.temporary_tenant
+        && scenario.target.tenant.as_deref().is_none_or(is_generated)
+        && scenario.fleet.iter().any(|fleet| fleet.tenant.is_none())
+}
+
+/// The reason why the scenario would not work in an empty tenant.
+pub fn obstacle(scenario: &LoadScenario) -> Option<String> {
+    let needs_devices = |fleet: &&ScenarioFleet| {
+        let is_created = fleet.is_anonymous() || fleet.credentials.as_ref().is_some_and(|with| with.register);
+        fleet.tenant.is_none() && (!is_created || fleet.username.is_some())
+    };
+    if let Some(fleet) = scenario.fleet.iter().find(needs_devices) {
+        return Some(format!("fleet {:?} signs in as existing devices", fleet.name));
+    }
+    if scenario
+        .consumer
+        .iter()
+        .any(|it| it.tenant.as_deref() == Some("default"))
+    {
+        return Some("a consumer reads the default tenant".into());
+    }
+    let mut consumers = scenario.consumer.iter().filter(|consumer| consumer.tenant.is_none());
+    let destination = consumers.find_map(|consumer| consumer.destination.as_ref())?;
+    Some(format!("a consumer uses the configured destination {destination:?}"))
+}
+
+pub fn fallback_notice(reason: &str) -> String {
+    format!("note: the run cannot use a temporary tenant: {reason}")
+}
+
+/// The first job that selects its devices by `where` or `devices` in a tenant that may have real ones.
+pub fn unscoped_job(scenario: &LoadScenario, has_temporary_tenant: bool) -> Option<usize> {
+    let is_isolated = has_temporary_tenant && scenario.fleet.iter().all(|fleet| fleet.tenant.is_none());
+    let mut jobs = scenario.job.iter();
+    jobs.position(|job| !is_isolated && (job.order.contains_key("where") || job.order.contains_key("devices")))
+}
+
+pub fn warn_about_real_tenants(scenario: &LoadScenario, temporary: Option<&str>, observer: &dyn TestDevicesObserver) {
+    let tenants: BTreeSet<_> = scenario.fleet.iter().map(|fleet| scenario.tenant(fleet)).collect();
+    for tenant in tenants.into_iter().filter(|it| it.is_none() || *it != temporary) {
+        let name = tenant.map_or("the default tenant".to_owned(), |name| format!("tenant {name}"));
+        let advice = match (tenant, scenario.target.temporary_tenant) {
+            (None, false) => "; to keep them apart, set target.temporary_tenant = true",
+            _ => "",
+        };
+        observer.notice(&format!(
+            "warning: the test devices are in {name}, and will trigger its real rules and routes{advice}"
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_scenario_that_asks_for_it_and_can_use_it_gets_a_temporary_tenant() {
+        let generated = format!("temporary_tenant = true, tenant = 'test-{}'", TestRun::new_id());
+        for (target, fleet, expected) in [
+            ("temporary_tenant = false", "", false),
+            ("temporary_tenant = true", "", true),
+            ("temporary_tenant = true, tenant = 'test-rig'", "", false),
+            (generated.as_str(), "", true),
+            ("temporary_tenant = true", ", tenant = 'acme'", false),
+            ("temporary_tenant = true", ", password = 'secret'", false),
+        ] {
+            let text = format!(
+                "name = 't'\ntarget = {{ mqtt = ['127.0.0.1:1'], {target} }}\n\
+                 phase = [{{ kind = 'steady', duration = '1s' }}]\n\
+                 fleet = [{{ name = 'a', profile = 'constant', count = 1 {fleet} }}]"
+            );
+            let scenario = crate::scenario::parse(std::path::Path::new("t"), text)
+                .unwrap()
+                .scenario;
+            let is_used = wants_temporary_tenant(&scenario) && obstacle(&scenario).is_none();
+            assert_eq!(is_used, expected, "{target} {fleet}");
+        }
+    }
+}
