@@ -2,6 +2,7 @@
 //! Tests `sim` and `chaos` against a production cluster that is reachable only over TLS.
 
 use std::fs;
+use std::time::Duration;
 
 use holdfast_tests::clients::tls_cluster::TlsOnlyCluster;
 use holdfast_tests::clients::wait_until;
@@ -111,23 +112,96 @@ fn load_test_creates_and_deletes_only_its_own_devices() {
     assert_eq!((run.status.code(), real_device()), (Some(65), before));
 }
 
+/// Four controllers vanish at once, so that their leases expire together.
 #[test]
-fn killed_load_test_deletes_its_devices_and_can_be_resumed() {
+fn cluster_removes_what_a_lost_controller_created_and_nothing_else() {
     let (cluster, target) = start();
-    let run = cluster.spawn(&format!("sim run long.toml {target} --out run"));
-    await_messages(&cluster, 15);
-    drop(run);
-    wait_until("the devices are deleted", || cluster.devices().is_empty());
-    let before = read_json(&cluster, "run/audit.json");
-
-    let mut resumed = cluster.spawn(&format!("sim run run --resume --token {}", cluster.token()));
+    let names = |path: &str, key: &str| -> Vec<String> {
+        let list = cluster.http().get_json(&format!("/api/v1/{path}"));
+        let items = list["items"].as_array().unwrap().iter();
+        items.map(|item| item[key].as_str().unwrap().to_owned()).collect()
+    };
+    let real = cluster.http().send("PUT", "/api/v1/devices/lamp-99", &[], "{}");
+    assert_eq!(real.status, 201);
+    let long = fs::read_to_string(cluster.path("long.toml")).unwrap();
+    let lamp = |name: &str| {
+        let fleet = format!("fleet = [{{ name = '{name}', profile = 'constant', count = 1, rate = 5 }}]");
+        format!("name = '{name}'\n{fleet}\nphase = [{{ kind = 'steady', duration = '5m' }}]\n")
+    };
+    let runs = [
+        ("shared", long + "[[consumer]]\nprotocol = 'mqtt'\n", ""),
+        ("temporary", lamp("temporary") + "target.temporary_tenant = true\n", ""),
+        ("kept", lamp("kept"), " --keep-devices"),
+        ("paused", lamp("paused"), ""),
+    ];
+    let [shared, temporary, kept, mut paused] = runs.map(|(name, scenario, flag)| {
+        fs::write(cluster.path("next.toml"), scenario).unwrap();
+        let run = cluster.spawn(&format!("sim run next.toml {target} --out {name}{flag}"));
+        let windows = || fs::read_to_string(cluster.path(&format!("{name}/windows.jsonl"))).unwrap_or_default();
+        wait_until("the load has started", || !windows().is_empty());
+        run
+    });
     await_messages(&cluster, 5);
-    kill(Pid::from_raw(resumed.0.id() as i32), Signal::SIGINT).unwrap();
+    assert_eq!((names("tenants", "name").len(), names("groups", "name").len()), (2, 1));
+    let paused_pid = Pid::from_raw(paused.0.id() as i32);
+    kill(paused_pid, Signal::SIGSTOP).unwrap();
+    drop((shared, temporary, kept));
+    test_wait::until("the leases expire", Duration::from_secs(180), || {
+        let states = names("test-runs", "state");
+        states.iter().all(|state| state == "ended" || state == "kept")
+    });
+    let mut devices = names("devices", "id");
+    devices.sort();
+    assert_eq!(devices, ["kept-1", "lamp-99"]);
+    assert_eq!(names("tenants", "name"), ["default"]);
+    assert_eq!(names("groups", "name").len(), 0);
+
+    kill(paused_pid, Signal::SIGCONT).unwrap();
+    assert_eq!(paused.0.wait().unwrap().code(), Some(75));
+    let reason = read_json(&cluster, "paused/run.json")["incomplete"].to_string();
+    assert!(reason.contains("has expired"), "{reason}");
+    let token = format!("--token {}", cluster.token());
+    assert!(cluster
+        .expect(75, &format!("sim audit temporary {token}"))
+        .contains("deleted before"));
+    assert!(cluster
+        .expect(0, &format!("sim clean kept {token}"))
+        .contains("1 devices deleted"));
+
+    let mut resumed = cluster.spawn(&format!("sim run shared --resume {token}"));
+    await_messages(&cluster, 5);
+    kill(Pid::from_raw(resumed.0.id() as i32), Signal::SIGTERM).unwrap();
     assert_eq!(resumed.0.wait().unwrap().code(), Some(75));
-    assert_eq!(cluster.devices().len(), 0);
-    let after = read_json(&cluster, "run/audit.json");
-    assert!(after["acked"].as_u64() > before["acked"].as_u64(), "{before} {after}");
-    assert_eq!(after["violations"], serde_json::json!([]));
+    assert_eq!(names("devices", "id"), ["lamp-99"]);
+    let audit = read_json(&cluster, "shared/audit.json");
+    assert!(audit["acked"].as_u64() > Some(0), "{audit}");
+    assert_eq!(audit["violations"], serde_json::json!([]));
+}
+
+#[test]
+fn heal_ends_the_drain_of_a_lost_drill_but_not_that_of_an_operator() {
+    let (cluster, target) = start();
+    let state = |node: usize| cluster.http().get("/api/v1/cluster").json()["nodes"][node - 1]["state"].clone();
+    cluster.expect(0, &format!("cluster drain 3 {target}"));
+    cluster.expect(0, &format!("chaos inject operator.leader_shuffle --for 1s {target}"));
+    // A run that nothing renews and no journal lists, like that of a removed container.
+    for (path, body) in [("", r#"{"kind":"drill","name":"lost"}"#), ("/drains/2", "")] {
+        let path = format!("/api/v1/test-runs/0123456789ab{path}");
+        assert!(cluster.http().send("PUT", &path, &[], body).status < 300);
+    }
+    let status = cluster.expect(0, &format!("chaos status {target}"));
+    assert!(
+        status.contains("the drain of node 2") && !status.contains("nothing"),
+        "{status}"
+    );
+    let healed = cluster.expect(0, &format!("chaos heal {target}"));
+    assert!(
+        healed.contains("drill lost") && healed.contains("node 3 is drained"),
+        "{healed}"
+    );
+    wait_until("only node 3 is drained", || {
+        [1, 2, 3].map(state) == ["up", "up", "draining"]
+    });
 }
 
 #[test]

@@ -28,9 +28,10 @@ impl ClusterLeftovers {
     }
 
     pub fn lines(&self) -> Vec<String> {
-        let origin = match self.records_runs {
-            true => "not by a test run",
-            false => "and this cluster does not record whether by a drill",
+        let origin = if self.records_runs {
+            "not by a test run"
+        } else {
+            "and this cluster does not record whether by a drill"
         };
         let drain =
             |node| format!("node {node} is drained, {origin}; to end that, run `holdfast cluster undrain {node}`");

@@ -61,10 +61,9 @@ pub const PROSE: &[(&str, &str)] = &[
     ),
     (
         "sim clean",
-        "Deletes every device that was registered during the run in DIR, with its twin and telemetry. \
-         Devices registered before or after the run, and connected devices, are kept. This cannot be undone, and the \
-         run can no longer be audited. Devices with generated credentials are deleted if they still have the \
-         run's key, even if they are connected or the run was interrupted.",
+        "Ends the test run of DIR, so that the cluster removes its devices, their readings and its temporary tenant. \
+         Other devices of the scenario are deleted if they were registered during the run and are not connected. This \
+         cannot be undone, and the run can no longer be audited.",
     ),
     (
         "sim compare",
@@ -113,14 +112,16 @@ pub const PROSE: &[(&str, &str)] = &[
         "chaos heal",
         "Reverts all faults that the journals of this user's fault agents still list as active. Running \
          agents are instructed to heal and exit. With --dir or --url, only the agents of that cluster are affected, \
-         and all fault leases on its nodes are deleted. With --kubernetes, so are the NetworkPolicies of drills.",
+         and all fault leases on its nodes are deleted. With --kubernetes, so are the NetworkPolicies of drills. \
+         The cluster's test runs are ended, except load tests that are still running. A drain that an operator \
+         started stays.",
     ),
     (
         "chaos status",
         "Reads the journals of this user's fault agents and shows which agents are active on which \
          cluster and since when, which faults a killed agent left behind, and which were healed after the requesting \
-         command had exited. With --dir or --url, also lists the drills and leases that the nodes report. Changes \
-         nothing.",
+         command had exited. With --dir or --url, also lists the test runs, leases and drained nodes of the \
+         cluster. Changes nothing.",
     ),
     (
         "chaos inject",
