@@ -106,11 +106,11 @@ pub fn heal_test_runs(site: &TargetCluster, healed: &mut Vec<String>, problems: 
     let mut heal = || -> Result<(), TestRunError> {
         let client = test_runs::client(site, test_runs::DEADLINE)?;
         let mut ended = Vec::new();
-        for ObservedRun { run, is_alive } in test_runs::observe(&client, |_| true)? {
+        for ObservedRun { run, is_alive } in test_runs::observe(site, &client, |_| true)? {
             let ends_itself = run.kind == TestRunKind::LoadTest || (is_drill_stopping && run.drains.is_empty());
             if is_alive && ends_itself {
                 progress::warn(&format!(
-                    "{} is running, and cleans up when it ends",
+                    "{} is still running, and is cleaned up when it ends",
                     test_runs::title(&run)
                 ));
             } else if run.state == TestRunState::Cleaning {
@@ -130,6 +130,13 @@ pub fn heal_test_runs(site: &TargetCluster, healed: &mut Vec<String>, problems: 
     if let Err(error) = heal() {
         problems.push(("the test runs".into(), error.to_string()));
     }
+}
+
+/// Ends one test run in any state, and removes even the devices that it has kept.
+pub fn remove_test_run(site: &TargetCluster, id: &str) -> Result<String, TestRunError> {
+    let client = test_runs::client(site, test_runs::DEADLINE)?;
+    let run = client.end(&simulator::drive::ingest::escape(id), Some(false))?;
+    Ok(test_runs::title(&client.await_cleanup(run, &|| false)?))
 }
 
 /// Deletes a node's leases and returns whether it had any. A node that is down, disallows drills or does not support

@@ -149,7 +149,12 @@ pub struct ObservedRun {
 }
 
 /// Watches the selected runs until each has been renewed, or has been silent for [`SILENT_SECS`]. Omits kept runs.
-pub fn observe(client: &TestRunClient, select: fn(&TestRunView) -> bool) -> Result<Vec<ObservedRun>, TestRunError> {
+/// While a node is down, a silent run counts as alive, because its controller may reach only that node.
+pub fn observe(
+    site: &TargetCluster,
+    client: &TestRunClient,
+    select: fn(&TestRunView) -> bool,
+) -> Result<Vec<ObservedRun>, TestRunError> {
     let runs = match client.list() {
         Err(TestRunError::Unsupported) => Vec::new(),
         runs => runs?,
@@ -158,7 +163,9 @@ pub fn observe(client: &TestRunClient, select: fn(&TestRunView) -> bool) -> Resu
     let mut observed = Vec::new();
     for mut run in runs.into_iter().filter(select) {
         let is_silent = |run: &TestRunView| run.idle_secs >= Some(SILENT_SECS);
-        while run.state == TestRunState::Running && !is_silent(&run) && Instant::now() < deadline {
+        // A single reset of the idle time can also be a failover.
+        let mut resets = 0;
+        while run.state == TestRunState::Running && resets < 2 && !is_silent(&run) && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
             let Some(now) = client.get(&run.id)? else { break };
             let is_renewed = now
@@ -166,12 +173,11 @@ pub fn observe(client: &TestRunClient, select: fn(&TestRunView) -> bool) -> Resu
                 .zip(run.idle_secs)
                 .is_some_and(|(now, before)| now < before);
             run = now;
-            if is_renewed {
-                break;
-            }
+            resets += u8::from(is_renewed);
         }
         if matches!(run.state, TestRunState::Running | TestRunState::Cleaning) {
-            let is_alive = run.state == TestRunState::Running && !is_silent(&run);
+            let is_whole = || node_states(site).is_some_and(|all| all.iter().all(|(_, state)| state != "down"));
+            let is_alive = run.state == TestRunState::Running && !(is_silent(&run) && is_whole());
             observed.push(ObservedRun { run, is_alive });
         }
     }
@@ -190,7 +196,7 @@ pub struct EarlierRuns {
 pub fn end_lost(site: &TargetCluster) -> Result<EarlierRuns, CliError> {
     let end = || -> Result<EarlierRuns, TestRunError> {
         let (client, mut found) = (client(site, DEADLINE)?, EarlierRuns::default());
-        let observed = match observe(&client, |run| run.kind != TestRunKind::LoadTest) {
+        let observed = match observe(site, &client, |run| run.kind != TestRunKind::LoadTest) {
             // The caller's health check reports such a cluster.
             Err(TestRunError::Unanswered(_)) => Vec::new(),
             observed => observed?,

@@ -159,6 +159,11 @@ fn clean_run(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanErro
     let endpoints = Endpoints::resolve(&loaded)?;
     let record = state.test_run.as_ref().map(|run| run.find(&endpoints));
     let record = record.transpose()?.flatten();
+    let has_ended = state.test_run.is_some() && record.as_ref().is_none_or(|it| it.state == TestRunState::Ended);
+    if has_ended && !is_dry_run {
+        (state.deleted, state.keep) = (state.owns_devices(), false);
+        state.write(&files)?;
+    }
     let (api, plan) = (SimApiClient::new(&endpoints)?, LoadPlan::new(Arc::new(loaded)));
     let mut cleanup = RunCleanup {
         plan: &plan,
@@ -171,7 +176,7 @@ fn clean_run(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanErro
     };
     let runtime = runtime()?;
     let counts = runtime.block_on(cleanup.clean_all())?;
-    let Some(record) = record.filter(|record| !is_dry_run && record.state != TestRunState::Ended) else {
+    let Some(record) = record.filter(|_| !is_dry_run && !has_ended) else {
         return Ok(counts);
     };
     // On a development cluster, a later run of the scenario uses the same devices.
@@ -182,7 +187,7 @@ fn clean_run(dir: &Path, is_dry_run: bool) -> Result<RunCleanupCounts, CleanErro
     }
     let client = stored_run::client(&endpoints)?;
     let record = client.end(&record.id, Some(false)).map_err(TestDevicesError::from)?;
-    state.deleted = state.owns_devices();
+    (state.deleted, state.keep) = (state.owns_devices(), false);
     // On a full disk, a later audit learns it from the cluster.
     let _ = state.write(&files);
     client

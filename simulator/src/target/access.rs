@@ -116,6 +116,17 @@ async fn check_without_token(loaded: &LoadedScenario, endpoints: &Endpoints) -> 
     }
 }
 
+/// Whether a cluster for which [`check`] generates no credentials is known to be in development mode.
+pub(super) async fn is_development(loaded: &LoadedScenario, api: &SimApiClient) -> bool {
+    let was_probed = loaded.scenario.fleet.iter().any(|fleet| {
+        let mut used = fleet.protocols.iter().filter(|(_, weight)| **weight > 0);
+        fleet.is_anonymous() && used.any(|(protocol, _)| *protocol != DeviceProtocol::Http)
+    });
+    is_production(api)
+        .await
+        .map_or(was_probed, |is_production| !is_production)
+}
+
 /// Whether the cluster is in production mode; `None` if the token cannot read the configuration.
 pub(crate) async fn is_production(api: &SimApiClient) -> Option<bool> {
     let cluster = api.for_tenant(None);

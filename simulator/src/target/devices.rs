@@ -9,7 +9,9 @@ use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
 
-use node_api::test_runs::{temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState};
+use node_api::test_runs::{
+    temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState, TestRunView,
+};
 use node_command::shell::quote;
 use node_formats::numbers::grouped;
 
@@ -76,6 +78,7 @@ pub struct TestDevices {
     run: Option<TestRun>,
     /// Whether devices may have been created, or those of an earlier part are in use.
     is_started: bool,
+    is_created: bool,
     _lock: File,
 }
 
@@ -105,7 +108,11 @@ impl TestDevices {
         }
         let stored = TestDevicesState::read(&files)?;
         if !options.resume {
-            if files.file(KEY_FILE).exists() || stored.as_ref().is_some_and(|it| it.keep && !it.deleted) {
+            if files.file(KEY_FILE).exists()
+                || stored
+                    .as_ref()
+                    .is_some_and(|it| it.keep && !it.deleted && it.test_run.is_some())
+            {
                 let reason = format!("{0} has undeleted devices; run `holdfast sim clean {0}`", dir.display());
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason).into());
             }
@@ -122,12 +129,15 @@ impl TestDevices {
             return Ok(None);
         }
         let lock = stored_run::lock(&files)?;
+        let api = SimApiClient::new(&endpoints)?;
+        let is_development = !generates && runtime()?.block_on(access::is_development(loaded, &api));
         let mut state = TestDevicesState::read(&files)?.unwrap_or_else(|| TestDevicesState {
             is_keyless: !generates,
+            is_development,
             created_unix_us: unix_us(),
             ..Default::default()
         });
-        state.keep |= options.keep && options.resume;
+        state.keep |= options.keep;
         Ok(Some(Self {
             dir: files,
             options,
@@ -135,6 +145,7 @@ impl TestDevices {
             state,
             run: None,
             is_started: false,
+            is_created: false,
             _lock: lock,
         }))
     }
@@ -170,13 +181,13 @@ impl TestDevices {
             registry::create(&plan, &self.endpoints, &self.dir)?;
         }
         match self.create_leased(&plan, observer) {
-            // CONNECT registers them instead.
+            // They are registered when they are first used instead.
             Err(error) if self.state.is_keyless && !observer.is_cancelled() => observer.notice(&format!(
                 "warning: failed to register all devices, so the cluster will not remove all of them: {error}"
             )),
             result => result?,
         }
-        self.state.keep |= self.options.keep;
+        self.is_created = true;
         Ok(self.state.write(&self.dir)?)
     }
 
@@ -203,7 +214,9 @@ impl TestDevices {
         let is_left = self.options.kind == TestRunKind::LoadTest
             && self.state.shares_development_tenant()
             && self.dir.file("run.json").exists();
-        let is_kept = is_audit_pending || is_left || self.state.keep;
+        // A fleet that was only partly created is of no use.
+        self.state.keep &= self.is_created || self.options.resume;
+        let is_kept = (is_audit_pending || is_left || self.state.keep) && self.state.owns_devices();
         let (owns_devices, path) = (self.state.owns_devices(), self.dir.0.display().to_string());
         let advice = format!("delete them with: holdfast sim clean {}", quote(&path));
         let deleted = match self.run.take() {
@@ -219,8 +232,8 @@ impl TestDevices {
                 .map(|counts| Some(counts.deleted)),
         };
         let is_cleaning = matches!(deleted, Err(TestDevicesError::TestRun(TestRunError::StillCleaning(_))));
-        if owns_devices && (matches!(deleted, Ok(Some(_))) || (is_cleaning && !is_kept)) {
-            self.state.deleted = true;
+        if matches!(deleted, Ok(Some(_))) || (is_cleaning && !is_kept) {
+            (self.state.deleted, self.state.keep) = (owns_devices, false);
             // On a full disk, a later audit learns it from the cluster.
             let _ = self.state.write(&self.dir);
         }
@@ -245,7 +258,7 @@ impl TestDevices {
             host: GeneratorMachine::detect().host,
             lease_secs: None,
             temporary_tenant,
-            keep_devices: self.options.keep || self.state.keep,
+            keep_devices: self.state.keep,
         }
     }
 
@@ -276,6 +289,12 @@ impl TestDevices {
                 Err(error @ TestRunError::Unanswered(_)) if is_temporary || !self.state.is_keyless => {
                     return Err(error.into())
                 }
+                // The drains of a drill need the lease. A token that may not start a run cannot drain either.
+                Err(error @ (TestRunError::Unanswered(_) | TestRunError::Refused { status: 409, .. }))
+                    if self.options.kind == TestRunKind::Drill =>
+                {
+                    return Err(error.into())
+                }
                 result => break result,
             }
         };
@@ -286,16 +305,13 @@ impl TestDevices {
                     observer.notice(&format!("the run uses the temporary tenant {tenant}"));
                     loaded.scenario.target.tenant = Some(tenant.clone());
                 }
-                if !view.erases_data && !self.state.is_keyless && !is_temporary {
-                    observer.notice("warning: the token lacks data:erase, so the test readings stay in feeds and SQL");
-                }
                 let stored = StoredTestRun {
                     id,
                     temporary_tenant,
                     has_devices: false,
                     token_check: String::new(),
                 };
-                self.hold(client, stored);
+                self.hold(client, stored, &view, observer);
             }
             Err(reason) => observer.notice(&format!(
                 "warning: {reason}; test readings stay in feeds and SQL, and a killed run needs `holdfast sim clean DIR`"
@@ -310,7 +326,16 @@ impl TestDevices {
         Ok(())
     }
 
-    fn hold(&mut self, client: TestRunClient, mut stored: StoredTestRun) {
+    fn hold(
+        &mut self,
+        client: TestRunClient,
+        mut stored: StoredTestRun,
+        view: &TestRunView,
+        observer: &dyn TestDevicesObserver,
+    ) {
+        if !view.erases_data && !self.state.is_development && stored.temporary_tenant.is_none() {
+            observer.notice("warning: the token lacks data:erase, so the test readings stay in feeds and SQL");
+        }
         stored.token_check = stored.token_check(&self.endpoints);
         self.run = Some(TestRun::hold(client, stored.id.clone()));
         (self.state.test_run, self.is_started) = (Some(stored), true);
@@ -342,8 +367,8 @@ impl TestDevices {
             self.state.start_over(&self.dir, &previous);
             self.state.write(&self.dir)?;
         }
-        client.start(&stored.id, &self.start_body(loaded, stored.temporary_tenant.is_some()))?;
-        self.hold(client, stored);
+        let view = client.start(&stored.id, &self.start_body(loaded, stored.temporary_tenant.is_some()))?;
+        self.hold(client, stored, &view, observer);
         Ok(self.state.write(&self.dir)?)
     }
 

@@ -39,8 +39,10 @@ const DEADLINE: Duration = Duration::from_secs(15);
 pub struct TestDevicesState {
     /// `None` if the cluster does not record the run.
     pub test_run: Option<StoredTestRun>,
-    /// The cluster requires no credentials, so the run has generated none.
+    /// The run has generated no credentials.
     pub is_keyless: bool,
+    /// The cluster is in development mode.
+    pub is_development: bool,
     /// The drill's rule, if the cluster does not record the run.
     pub rule: Option<String>,
     /// The time before the first device was created; 0 if unknown.
@@ -128,7 +130,7 @@ impl TestDevicesState {
 
     /// Whether the run is on a development cluster, in a tenant that outlives it.
     pub fn shares_development_tenant(&self) -> bool {
-        self.is_keyless && self.test_run.as_ref().is_none_or(|run| run.temporary_tenant.is_none())
+        self.is_development && self.test_run.as_ref().is_none_or(|run| run.temporary_tenant.is_none())
     }
 
     /// Asks the cluster whether it has removed the devices, as it does when the lease expires.

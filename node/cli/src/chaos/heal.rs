@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use chaos::agent::PendingCleanup;
-use chaos::heal::{heal_agents, heal_journals, heal_leases, heal_test_runs};
+use chaos::heal::{heal_agents, heal_journals, heal_leases, heal_test_runs, remove_test_run};
 use chaos::target_cluster::TargetCluster;
 use clap::Args;
 use serde_json::json;
+use simulator::target::test_run::TestRunError;
 
 use super::leftovers::{nothing_left, ClusterLeftovers};
 use super::{environment, DrillTargetArgs};
@@ -17,9 +18,15 @@ use crate::output::{self, OutputMode};
 pub struct HealArgs {
     #[command(flatten)]
     pub(super) reach: DrillTargetArgs,
+    /// Only end this test run, as listed by `chaos status`, and remove even the devices that it has kept
+    #[arg(long, value_name = "ID")]
+    run: Option<String>,
 }
 
 pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
+    if let Some(id) = &args.run {
+        return remove_run(&args.reach, id, output);
+    }
     let (mut healed, mut problems) = (Vec::new(), Vec::new());
     // First, because a fault on a host can make the cluster unreachable.
     let agents = args.reach.agents.endpoints();
@@ -61,6 +68,20 @@ pub fn heal(args: &HealArgs, output: OutputMode) -> Result<u8, CliError> {
                  within ten minutes",
             )),
     }
+}
+
+fn remove_run(reach: &DrillTargetArgs, id: &str, output: OutputMode) -> Result<u8, CliError> {
+    let no_cluster =
+        || CliError::new(Exit::Usage, "no cluster was specified").advise("pass --dir, or --url and --token");
+    let title = remove_test_run(&environment::site(reach)?.ok_or_else(no_cluster)?, id).map_err(|error| {
+        let exit = match error {
+            TestRunError::Refused { .. } => Exit::BadInput,
+            _ => Exit::Unavailable,
+        };
+        CliError::new(exit, format!("failed to remove test run {id}")).because(error)
+    })?;
+    print_result(output, &[title], &[], None);
+    Ok(Exit::Success as u8)
 }
 
 /// The selected cluster, reachable or not. A cluster that cannot be identified matches no journal.

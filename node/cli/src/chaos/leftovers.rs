@@ -47,7 +47,9 @@ pub fn nothing_left(cluster: Option<&ClusterLeftovers>) -> Option<&'static str> 
     };
     let is_harmless = |run: &TestRunView| match run.state {
         TestRunState::Kept | TestRunState::Ended => true,
-        TestRunState::Running => run.kind == TestRunKind::LoadTest && run.idle_secs < Some(SILENT_SECS),
+        TestRunState::Running => {
+            run.kind == TestRunKind::LoadTest && run.idle_secs.is_some_and(|secs| secs < SILENT_SECS)
+        }
         TestRunState::Cleaning => false,
     };
     let is_clean = cluster.runs.iter().all(is_harmless) && (cluster.records_runs || cluster.other_drains.is_empty());
@@ -95,7 +97,10 @@ fn run_line(run: &TestRunView) -> String {
             )
         }
         (TestRunState::Kept | TestRunState::Ended, _) => {
-            format!("kept by {title}{owned}; remove them with `holdfast sim clean RUN_DIR`")
+            format!(
+                "kept by {title}{owned}; remove them with `holdfast chaos heal --run {}`",
+                run.id
+            )
         }
     }
 }
