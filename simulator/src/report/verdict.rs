@@ -182,8 +182,9 @@ pub fn limits(
         found.push(check);
     }
     // The server gives no reason for dropping a QoS 0 message, so the message counts as both refused and unanswered.
+    // QoS 0 has its own share, so that a large fleet of one kind cannot dilute the failures of the other.
     let qos0 = measured.qos0.audited;
-    let completed = counts.acked + counts.refused + measured.unserved + qos0.stored + qos0.lost;
+    let completed = counts.acked + counts.refused + measured.unserved;
     for (name, limit, part, who) in [
         (
             "refused",
@@ -203,7 +204,7 @@ pub fn limits(
             format!("share {name}{}", measured.of),
             format!("at most {:.3} %", limit * 100.0),
         );
-        if completed == 0 {
+        if completed == 0 && qos0.lost_share().is_none() {
             let reason = match counts.unconfirmed {
                 0 => no_data_reason,
                 _ => "QoS 0 messages are not acknowledged, and no audit checked them",
@@ -211,7 +212,7 @@ pub fn limits(
             found.push(ThresholdCheck::not_evaluated(&name, allowed, reason));
             continue;
         }
-        let share = (part + qos0.lost) as f64 / completed as f64;
+        let share = (part as f64 / completed.max(1) as f64).max(qos0.lost_share().unwrap_or(0.0));
         let value = format!("{:.3} %{}", share * 100.0, measured.qos0.loss_remark());
         found.push(ThresholdCheck::new(&name, allowed, value, share <= limit, who));
     }

@@ -60,7 +60,10 @@ pub fn charts(report: &SimulatorReport, series: &ReportSeries, out: &mut String)
         |count: u64, column: &ChartColumn<'_>| Some(count as f64 / ((column.1 - column.0).max(1) as f64 / 1e6));
     let quantile = |quantile: f64| {
         move |column: &ChartColumn<'_>| {
-            let latency = column.3.states.backlog.telemetry.merged_with(&column.2.latency);
+            let mut latency = column.3.states.backlog.telemetry.merged_with(&column.2.latency);
+            latency
+                .add(&column.2.waited)
+                .expect("all histograms have the same bounds");
             (!latency.is_empty()).then(|| latency.value_at_quantile(quantile) as f64 / 1e3)
         }
     };
