@@ -22,6 +22,7 @@ use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 
 const FILE: &str = "capacity.json";
+const PAGE: &str = "report.html";
 /// The threshold of a search without a file.
 const LATENCY_P99: HumanDuration = HumanDuration::secs(1);
 
@@ -36,7 +37,7 @@ pub struct SimCapacityArgs {
     /// Highest p99 latency at which a load holds; overrides the scenario [default without a file: 1s]
     #[arg(long, value_name = "DURATION")]
     latency_p99: Option<HumanDuration>,
-    /// Directory for capacity.json and the run of each step [default: ./sim-NAME-N]
+    /// Directory for report.html, capacity.json and the run of each step [default: ./sim-NAME-N]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Duration of each step's load (2s..1h) [default: --duration, or the longest steady phase, from 5s to 1m]
@@ -116,7 +117,8 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
     (search.name, search.grow, search.warnings) = (loaded.scenario.name.clone(), grow, loaded.notes());
     let save = |report: &CapacityReport| {
         out.write_json(FILE, report)
-            .map_err(|error| CliError::disk(format!("failed to write {}", out.file(FILE).display()), &error))
+            .and_then(|()| out.write(PAGE, report.to_html().as_bytes()))
+            .map_err(|error| CliError::disk(format!("failed to write the results to {}", out.0.display()), &error))
     };
     let mut interruption = None;
     while let Some(factor) = search.next_factor() {
@@ -156,7 +158,7 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
     }
     let report = search.report(interruption);
     save(&report)?;
-    output.print(&json!(report), || print(&report, &out.file(FILE)));
+    output.print(&json!(report), || print(&report, &out.file(PAGE)));
     Ok(report.verdict.exit_code())
 }
 

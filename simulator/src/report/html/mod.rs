@@ -1,7 +1,9 @@
 //! Renders `report.html`, a self-contained file that can be shared.
 //!
-//! Time series charts are in `over_time`, node metrics in `nodes`, and tables in `tables`.
+//! Time series charts are in `over_time`, node metrics in `nodes`, and tables in `tables`. `capacity` renders the
+//! report of a capacity search.
 
+mod capacity;
 mod nodes;
 mod over_time;
 mod tables;
@@ -20,7 +22,7 @@ pub fn page(report: &SimulatorReport, series: &ReportSeries) -> String {
     let mut out = head(&report.run.name);
     banner(report, &mut out);
     tiles(report, &mut out);
-    warning_boxes(report, &mut out);
+    warning_boxes(&report.warnings, &mut out);
     over_time::charts(report, series, &mut out);
     tables::results(report, &mut out);
     crate::consumer::output::html(&report.consumers, &mut out);
@@ -30,12 +32,17 @@ pub fn page(report: &SimulatorReport, series: &ReportSeries) -> String {
     out + foot()
 }
 
-fn banner(report: &SimulatorReport, out: &mut String) {
-    let (class, word) = match report.verdict {
+/// The CSS class and the word for a verdict.
+fn verdict_label(verdict: SimulatorVerdict) -> (&'static str, &'static str) {
+    match verdict {
         SimulatorVerdict::Pass => ("pass", "Passed"),
         SimulatorVerdict::Violation => ("fail", "Failed"),
         SimulatorVerdict::HarnessFailure => ("none", "No verdict"),
-    };
+    }
+}
+
+fn banner(report: &SimulatorReport, out: &mut String) {
+    let (class, word) = verdict_label(report.verdict);
     let run = &report.run;
     let loop_mode = match run.loop_mode.as_str() {
         "closed" => "<span class=\"tag warn\">closed loop</span>",
@@ -139,8 +146,8 @@ fn opened(counts: &LoadCounters) -> String {
     }
 }
 
-fn warning_boxes(report: &SimulatorReport, out: &mut String) {
-    for warning in &report.warnings {
+fn warning_boxes(warnings: &[String], out: &mut String) {
+    for warning in warnings {
         let _ = writeln!(out, "<p class=\"notice\">{}</p>", escape(warning));
     }
 }
