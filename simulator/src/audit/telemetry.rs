@@ -33,7 +33,7 @@ pub struct TelemetryChecker<'a> {
     /// Stored sequence number of each ledger message; 0 if not found yet.
     stored_seqs: Vec<u64>,
     anonymous: AnonymousMatcher,
-    /// Highest ledger index found so far.
+    /// Ledger index of the latest message found so far.
     highest: Option<usize>,
     next_seq: u64,
     first_seq: u64,
@@ -176,8 +176,13 @@ impl<'a> TelemetryChecker<'a> {
             return; // do not also report a duplicate as out of order
         }
         self.stored_seqs[index] = stored.seq;
+        // The ledger is sorted by run ID, which is random, so a resumed run can precede the original one in it.
+        let order = |index: usize| {
+            let run = self.ledger.messages[index].run;
+            (self.runs.iter().position(|known| *known == run), index)
+        };
         match self.highest {
-            Some(highest) if index < highest => {
+            Some(highest) if order(index) < order(highest) => {
                 let later = self.ledger.messages[highest];
                 let description = format!("message {} is stored after {} (seq {})", message.n, later.n, stored.seq);
                 self.record_violation(
@@ -358,4 +363,35 @@ fn parse_id(id: &str) -> Option<(u32, u64)> {
 /// Whether a rejection code guarantees that nothing was stored.
 fn guarantees_not_stored(code: u16) -> bool {
     matches!(code, 0x97 | 429 | 503)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{HistoryOp, HistoryRecord, SimOpKind};
+
+    #[test]
+    fn a_resumed_run_follows_the_original_whatever_its_id() {
+        let (runs, mut ledger) = ([9, 2], SubjectLedger::default());
+        for run in runs {
+            let mut op = HistoryOp::new(0, SimOpKind::Telemetry, 1);
+            op.has_id = true;
+            ledger.add(&HistoryRecord::Op(op), run);
+        }
+        ledger.sort_and_merge();
+        for (stored, expected) in [(["9-1", "2-1"], 0), (["2-1", "9-1"], 1)] {
+            let mut checker = TelemetryChecker::new("d", &ledger, &runs, true, 1);
+            for (seq, id) in (1..).zip(stored) {
+                checker.stored(&ReadBackMessage {
+                    seq,
+                    message_id: Some(id.to_owned()),
+                    digest: 0,
+                    is_earlier: false,
+                    is_during_run: true,
+                    decoding: None,
+                });
+            }
+            assert_eq!(checker.finish().count(AuditInvariant::InOrder), expected);
+        }
+    }
 }

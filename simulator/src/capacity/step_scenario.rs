@@ -93,7 +93,8 @@ impl StepScenario {
     pub fn factor_max(&self) -> f64 {
         let fleets = 0..self.loaded.scenario.fleet.len();
         let rate: f64 = fleets.map(|at| self.loaded.rate(at)).sum();
-        let by_rate = (RATE_MAX / rate).min(FACTOR_MAX);
+        // The rate of an idle fleet is an empty sum, which is negative zero.
+        let by_rate = (RATE_MAX / rate.abs()).min(FACTOR_MAX);
         let subjects = crate::plan::roster::FleetRoster::new(&self.loaded).subjects();
         match self.grow {
             CapacityDimension::Rate => by_rate,
@@ -238,7 +239,9 @@ mod tests {
         assert_eq!(step.scenario.phase[1].factor, None);
         assert_eq!(step.scenario.thresholds.connected_share_min, Some(0.99));
         assert_eq!(steps.at(steps.factor_max()).unwrap().scenario.devices(), 1_000_000);
-        assert!(growing(CapacityDimension::Devices, "idle", "").is_ok());
+        let mut idle = growing(CapacityDimension::Devices, "idle", "").unwrap();
+        idle.loaded.scenario.fleet[0].rate = None;
+        assert_eq!(idle.factor_max(), 2_000.0);
     }
 
     #[test]
