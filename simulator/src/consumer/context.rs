@@ -49,6 +49,8 @@ pub struct ConsumerContext {
     pub clock: OnceLock<RunClock>,
     /// Time in which the group's thread used a full core, in µs.
     pub saturated_us: AtomicU64,
+    /// A topic that several devices use. Their messages cannot be told apart.
+    pub shared_topic: Option<String>,
     run: u32,
     /// Subjects by the hash of their ID or, on a plain broker, of each of their topics.
     subjects: HashMap<u64, u32>,
@@ -65,10 +67,14 @@ impl ConsumerContext {
         let test_run = plan.loaded.test_run.as_ref();
         let suffix = test_run.map_or_else(|| format!("{devices:04x}"), |run| run.id.clone());
         let (fleets, mut subjects) = (spec.fleets(scenario), HashMap::new());
+        let mut shared_topic = None;
         for &fleet in &fleets {
             if scenario.target.kind == TargetKind::Mqtt {
                 plan.visit_topics(fleet, |subject, topic| {
-                    subjects.insert(xxh3_64(topic.as_bytes()), subject);
+                    let earlier = subjects.insert(xxh3_64(topic.as_bytes()), subject);
+                    if earlier.is_some_and(|other| other != subject) {
+                        shared_topic = Some(topic.to_owned());
+                    }
                 });
                 continue;
             }
@@ -87,6 +93,7 @@ impl ConsumerContext {
             saturated_us: AtomicU64::new(0),
             run,
             subjects,
+            shared_topic,
             tracker: Mutex::new(DeliveryTracker::new(UNMATCHED_MAX)),
             last_error: Mutex::default(),
         }

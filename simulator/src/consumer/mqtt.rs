@@ -24,6 +24,11 @@ const REBALANCE_TIME: Duration = Duration::from_secs(6);
 
 /// Subscribes all members and spawns their tasks.
 pub async fn start(context: &Arc<ConsumerContext>) -> io::Result<()> {
+    if let Some(topic) = &context.shared_topic {
+        return Err(io::Error::other(format!(
+            "several devices publish to {topic}; add ${{device}} to the topic"
+        )));
+    }
     let members = (0..context.spec.count).map(|member| async move {
         let subscriber = with_retries(async |attempt| MqttSubscriber::subscribe(context, member, attempt).await);
         tokio::task::spawn_local(consume(subscriber.await?));

@@ -1,5 +1,6 @@
 //! State shared by the simulated devices of one event loop thread.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -53,6 +54,8 @@ pub struct FleetContext {
     /// One for each stream.
     pub publications: Vec<StreamPublication>,
     pub subscriptions: Vec<TopicTemplate>,
+    /// One bit for each subscription that the server has accepted from any device of this thread.
+    pub accepted_subscriptions: Cell<u32>,
     pub qos: u8,
     pub message_ids: bool,
     pub offline_queue: u32,
@@ -74,6 +77,7 @@ impl FleetContext {
                 .iter()
                 .map(|filter| TopicTemplate::new(filter, &spec, ""))
                 .collect(),
+            accepted_subscriptions: Cell::new(0),
             qos: spec.qos.unwrap_or(profile.qos),
             message_ids: spec.message_ids.unwrap_or(profile.message_ids),
             offline_queue: spec.offline_queue.unwrap_or(profile.offline_queue),

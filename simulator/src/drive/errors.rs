@@ -36,6 +36,8 @@ pub enum SimConnectionError {
     Reset,
     /// DISCONNECT with this reason code.
     Disconnected(u8),
+    /// SUBACK with this reason code, for a filter that the server has accepted before.
+    SubscriptionRefused(u8),
     /// An expected response did not arrive within `ack_timeout`.
     AckTimeout,
     Protocol(SimProtocolError),
@@ -76,7 +78,9 @@ impl SimConnectionError {
     /// The code recorded in histories: the protocol's own code, or a simulator code above 1000.
     pub fn code(&self) -> u16 {
         match self {
-            Self::ConnectRefused { code, .. } | Self::Disconnected(code) => u16::from(*code),
+            Self::ConnectRefused { code, .. } | Self::Disconnected(code) | Self::SubscriptionRefused(code) => {
+                u16::from(*code)
+            }
             Self::Status(status) => *status,
             Self::Refused => 1_001,
             Self::ConnectTimeout => 1_002,
@@ -107,6 +111,7 @@ impl fmt::Display for SimConnectionError {
             Self::Closed => f.write_str("closed by the server"),
             Self::Reset => f.write_str("reset"),
             Self::Disconnected(code) => write!(f, "DISCONNECT 0x{code:02X}"),
+            Self::SubscriptionRefused(code) => write!(f, "SUBACK 0x{code:02X}"),
             Self::AckTimeout => f.write_str("no response within ack_timeout"),
             Self::Protocol(_) => f.write_str("malformed packet"),
             Self::Status(status) => write!(f, "HTTP {status}"),

@@ -70,11 +70,12 @@ impl SimDevice {
                 payload,
                 packet_id,
                 is_qos2,
+                is_retained,
                 ..
             } => {
                 let is_new = packet_id.map_or(Ok(true), |id| self.acknowledge(id, is_qos2))?;
                 if is_new && !self.is_rival {
-                    self.count_received(&topic, &payload, cx);
+                    self.count_received(&topic, &payload, is_retained, cx);
                     self.on_message(&topic, &payload, cx);
                 }
             }
@@ -92,7 +93,7 @@ impl SimDevice {
                 }
             }
             SimIncomingPacket::Disconnected { code, .. } => return Err(SimConnectionError::Disconnected(code)),
-            SimIncomingPacket::Subscribed { packet_id, code, .. } => self.on_suback(packet_id, code, cx),
+            SimIncomingPacket::Subscribed { packet_id, code, .. } => self.on_suback(packet_id, code, cx)?,
             SimIncomingPacket::Other => {}
         }
         Ok(())

@@ -146,14 +146,20 @@ impl SimDevice {
         if let Some(reason) = self.in_flight.iter().find_map(|it| self.oversize(it.bytes.len())) {
             return Some(reason);
         }
+        let inputs = self.topic_inputs(&self.subjects.last()?.id);
         if !cx.is_holdfast() {
-            return None;
+            let mut topics = publications
+                .iter()
+                .filter_map(|it| Some(it.topic.as_ref()?.render(inputs)));
+            let topic = topics.find(|topic| topic.contains(['+', '#']))?;
+            return Some(format!(
+                "the topic {topic:?} contains + or #, which MQTT allows only in subscriptions"
+            ));
         }
         let client_id = self.session.login.as_ref().and_then(|login| login.client_id.as_ref());
         if client_id.is_some_and(|id| *id != self.plan.id) {
             return Some("on Holdfast, the client ID is the device ID; set id to match the passwords file".into());
         }
-        let inputs = self.topic_inputs(&self.subjects.last()?.id);
         publications.iter().find_map(|it| it.holdfast_rejection(inputs))
     }
 

@@ -46,6 +46,9 @@ pub struct LoadCounters {
     pub received: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub received_bytes: u64,
+    /// Retained messages, which may be older than the run; included in `received`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub received_retained: u64,
     /// Acknowledgements that matched no in-flight publish; `acks_disordered` counts those that arrived out of order.
     pub acks_foreign: u64,
     pub acks_disordered: u64,
@@ -79,12 +82,15 @@ impl LoadCounters {
         (self.subscriptions > 0).then(|| {
             let [messages, bytes, subscriptions] =
                 [self.received, self.received_bytes, self.subscriptions].map(grouped);
-            format!("{messages} messages with {bytes} bytes, through {subscriptions} subscriptions")
+            let retained = grouped(self.received_retained);
+            format!(
+                "{messages} messages ({retained} retained) with {bytes} bytes, through {subscriptions} subscriptions"
+            )
         })
     }
 
     pub fn add(&mut self, other: &LoadCounters) {
-        let pairs: [(&mut u64, u64); 32] = [
+        let pairs: [(&mut u64, u64); 33] = [
             (&mut self.sent, other.sent),
             (&mut self.acked, other.acked),
             (&mut self.refused, other.refused),
@@ -106,6 +112,7 @@ impl LoadCounters {
             (&mut self.subscriptions, other.subscriptions),
             (&mut self.received, other.received),
             (&mut self.received_bytes, other.received_bytes),
+            (&mut self.received_retained, other.received_retained),
             (&mut self.acks_foreign, other.acks_foreign),
             (&mut self.acks_disordered, other.acks_disordered),
             (&mut self.connects, other.connects),

@@ -6,6 +6,7 @@ use actor_types::wire::topic::filter_matches;
 
 use super::context::DriveContext;
 use super::device::SimDevice;
+use super::errors::SimConnectionError;
 use super::packet::Qos2Packet;
 use crate::protocol::SimProtocolError;
 
@@ -57,13 +58,25 @@ impl SimDevice {
     }
 
     /// Handles a SUBACK. `code` is the granted QoS or the reason for a rejection.
-    pub fn on_suback(&mut self, packet_id: NonZeroU16, code: u8, cx: &mut DriveContext) {
-        let index = packet_id.get().checked_sub(FIRST_FILTER_ID);
-        let qos = self.subscription_qos();
-        match index.and_then(|index| self.fleet.subscriptions.get(usize::from(index))) {
+    pub fn on_suback(
+        &mut self,
+        packet_id: NonZeroU16,
+        code: u8,
+        cx: &mut DriveContext,
+    ) -> Result<(), SimConnectionError> {
+        let index = usize::from(packet_id.get().wrapping_sub(FIRST_FILTER_ID));
+        let (qos, accepted) = (self.subscription_qos(), &self.fleet.accepted_subscriptions);
+        match self.fleet.subscriptions.get(index) {
             None if code >= 0x80 => cx.tally.error("subscription refused".into()),
             None => {}
-            Some(_) if (qos..0x80).contains(&code) => cx.tally.counts.subscriptions += 1,
+            Some(_) if (qos..0x80).contains(&code) => {
+                accepted.set(accepted.get() | (1 << index));
+                cx.tally.counts.subscriptions += 1;
+            }
+            // The server supports the filter, so it is probably overloaded. The device reconnects and tries again.
+            Some(_) if matches!(code, 0x80 | 0x83 | 0x97) && accepted.get() & (1 << index) != 0 => {
+                return Err(SimConnectionError::SubscriptionRefused(code));
+            }
             Some(filter) => {
                 let filter = filter.render(self.topic_inputs(&self.plan.id));
                 let reason = if code < qos {
@@ -80,6 +93,7 @@ impl SimDevice {
             self.waiting_us = self.is_awaiting().then_some(cx.now_us);
             self.catch_up(cx);
         }
+        Ok(())
     }
 
     /// Fetches the twin to pick up changes made while the device was offline. This runs only after all subscriptions
@@ -118,13 +132,14 @@ impl SimDevice {
     }
 
     /// Counts a message if it matches one of the fleet's filters.
-    pub fn count_received(&mut self, topic: &str, payload: &[u8], cx: &mut DriveContext) {
+    pub fn count_received(&mut self, topic: &str, payload: &[u8], is_retained: bool, cx: &mut DriveContext) {
         let inputs = self.topic_inputs(&self.plan.id);
         // On another broker, the device has no other subscriptions.
         let mut filters = self.fleet.subscriptions.iter();
         if filters.any(|filter| !cx.is_holdfast() || filter_matches(&filter.render(inputs), topic)) {
             self.session.received_us = cx.now_us;
             cx.tally.counts.received += 1;
+            cx.tally.counts.received_retained += u64::from(is_retained);
             cx.tally.counts.received_bytes += payload.len() as u64;
         }
     }

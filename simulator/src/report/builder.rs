@@ -90,8 +90,8 @@ impl SimReportBuilder<'_> {
         }
         let mut caveats = warnings::for_operator(&self.scenario.operator, &totals.requests);
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
-        let is_unserved = counts.subscriptions > 0 && counts.received == 0;
-        caveats.extend(is_unserved.then(|| "the subscribed devices received no message".to_owned()));
+        let is_unserved = counts.subscriptions > 0 && counts.received == counts.received_retained;
+        caveats.extend(is_unserved.then(|| "the subscribed devices received no new message".to_owned()));
         caveats.extend(audit.as_ref().and_then(|audit| audit.decoding.failure()));
         caveats.extend((!self.scenario.audit.enabled).then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
@@ -189,6 +189,7 @@ impl SimReportBuilder<'_> {
                 subscriptions: live.counts.subscriptions,
                 received: live.counts.received,
                 received_bytes: live.counts.received_bytes,
+                received_retained: live.counts.received_retained,
                 acks_foreign: live.counts.acks_foreign,
                 malformed: live.counts.malformed,
                 busy_us: live.counts.busy_us,

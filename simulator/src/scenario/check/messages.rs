@@ -56,14 +56,9 @@ impl ScenarioValidator {
             );
         }
         let has_broker_consumers = scenario.target.kind == TargetKind::Mqtt && !scenario.consumer.is_empty();
-        let shares_username =
-            fleet.username_env.is_some() || fleet.username.as_ref().is_some_and(|it| !it.contains("${device}"));
         let problem = |settings: &MessageSettings<'_>| {
-            let own_topic = settings
-                .topic
-                .or(scenario.target.topic.as_deref())
-                .map(|topic| topic.replace("${username}", if shares_username { "" } else { "${device}" }));
-            if has_broker_consumers && own_topic.is_some_and(|topic| !names_device(&topic)) {
+            let own_topic = settings.topic.or(scenario.target.topic.as_deref());
+            if has_broker_consumers && own_topic.is_some_and(|topic| !names_device(topic)) {
                 return Some((
                     "topic",
                     "must contain ${device} so that consumers can distinguish devices".into(),
@@ -86,13 +81,8 @@ impl ScenarioValidator {
 
     /// Validates the `topic` and the `content_type` of a fleet or a stream.
     pub(super) fn publication(&mut self, key: &str, topic: Option<&str>, content_type: Option<&str>) {
-        if let Some(topic) = topic {
-            let wildcard = topic
-                .contains(['+', '#'])
-                .then(|| "must not contain the wildcards + and #".into());
-            if let Some(reason) = text_problem(topic, &PLACEHOLDERS).or(wildcard) {
-                self.reject(format!("{key}.topic"), reason);
-            }
+        if let Some(reason) = topic.and_then(topic_problem) {
+            self.reject(format!("{key}.topic"), reason);
         }
         let is_valid = |name: &str| name.len() <= 255 && name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if !content_type.is_none_or(is_valid) {
@@ -115,6 +105,13 @@ fn text_problem(text: &str, placeholders: &[&str]) -> Option<String> {
     has_unknown.then(|| format!("has an unknown placeholder; available: {}", placeholders.join(", ")))
 }
 
+fn topic_problem(topic: &str) -> Option<String> {
+    let wildcard = topic
+        .contains(['+', '#'])
+        .then(|| "must not contain the wildcards + and #".into());
+    text_problem(topic, &PLACEHOLDERS).or(wildcard)
+}
+
 fn filter_problem(filter: &str) -> Option<String> {
     let mut levels = filter.strip_suffix("/#").unwrap_or(filter).split('/');
     let is_valid = filter == "#" || levels.all(|level| level == "+" || !level.contains(['+', '#']));
@@ -134,6 +131,9 @@ pub fn message_notes(loaded: &LoadedScenario) -> Vec<String> {
     if loaded.scenario.target.topic.is_some() && !fleets.into_iter().any(uses_target_topic) {
         notes.push("target.topic has no effect: no MQTT device has a stream without a topic of its own".into());
     }
+    // A note and not an error, because the scenarios of earlier runs must still load.
+    let problem = loaded.scenario.target.topic.as_deref().and_then(topic_problem);
+    notes.extend(problem.map(|reason| format!("target.topic {reason}")));
     notes
 }
 
