@@ -2,6 +2,7 @@
 //! Tests what simulated devices send and accept: payload formats, topics, QoS 2, sessions, passwords and the limits
 //! in a CONNACK.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -55,17 +56,24 @@ fn read_packet(mut stream: &TcpStream) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-/// A proxy that closes a connection at its ninth PUBLISH or PUBREL, alternately before and after forwarding it.
+/// A proxy that closes each client's first connection at its ninth PUBLISH or PUBREL, alternately before and after
+/// forwarding it.
 fn interrupting_proxy(broker: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        for (number, client) in listener.incoming().flatten().enumerate() {
+        let mut known = BTreeSet::new();
+        for client in listener.incoming().flatten() {
+            let Ok(connect) = read_packet(&client) else { continue };
+            // The packet ends with the client ID.
+            let is_first = known.insert(connect[connect.len() - 5..].to_vec());
+            let number = known.len();
             let mut server = TcpStream::connect(broker).unwrap();
+            server.write_all(&connect).unwrap();
             let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
             std::thread::spawn(move || io::copy(&mut from, &mut to));
             std::thread::spawn(move || {
-                let mut left = 9;
+                let mut left = if is_first { 9 } else { usize::MAX };
                 while let (Ok(packet), true) = (read_packet(&client), left > 0) {
                     left -= usize::from(matches!(packet[0] >> 4, 3 | 6));
                     if left == 0 {
