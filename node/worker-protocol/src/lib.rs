@@ -12,4 +12,4 @@ pub mod sql;
 pub mod task;
 
 /// Increment it whenever a message changes.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
