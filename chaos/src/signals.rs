@@ -42,7 +42,7 @@ fn stop_signals() -> Vec<SignalKind> {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-    // The lowest bit stands for SIGHUP.
+    // The lowest bit is SIGHUP.
     kinds.extend((ignored.unwrap_or(0) & 1 == 0).then(SignalKind::hangup));
     kinds
 }

@@ -155,8 +155,7 @@ fn lookup_rule_recognizes_string_keys() {
 #[test]
 fn cli_reads_responses_as_types() {
     // These files read documents that are not API responses.
-    const ALLOWED: [&str; 12] = [
-        "chaos/run.rs",             // the workload of a drill file
+    const ALLOWED: [&str; 11] = [
         "directory.rs",             // node.toml
         "install/node_files.rs",    // node.toml
         "invite_production.rs",     // node.toml

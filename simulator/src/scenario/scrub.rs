@@ -113,7 +113,7 @@ fn secret_after(word: &str, after: &str) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
-    /// `§` stands for the secret.
+    /// `§` is a placeholder for the secret.
     #[test]
     fn secrets_are_replaced_and_nothing_else() {
         for text in [

@@ -84,7 +84,7 @@ pub(super) struct DrillRunner<'a> {
     pub reporter: &'a dyn DrillReporter,
     stage: LoadMonitor,
     fleet: FleetExpectations,
-    /// The fraction of the expected devices that were connected when the load was told to finish.
+    /// The fraction of the expected devices that were connected when the drill ended the load.
     pub final_connected_share: f64,
     load: Option<LoadThread>,
     devices: DrillDevices,

@@ -1,4 +1,4 @@
-/** The test runs in the cluster's catalog, from whichever machine they were started, and what each still owns. */
+/** The test runs in the cluster's catalog, regardless of the machine that started them, and what each still owns. */
 
 import { useQuery } from '../../api/hooks';
 import type { TestRun, TestRunList } from '../../api/types';
