@@ -28,6 +28,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const REFUSALS_MAX: u32 = 3;
 /// The wait for a cleanup ends after this time without progress. The cluster continues it.
 const CLEANUP_STALL_TIMEOUT: Duration = Duration::from_secs(90);
+/// A longer `Retry-After` means that a quota is exhausted, which waiting does not fix.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 const DEVICES_PER_REQUEST: usize = 200;
 const CREATE_CONCURRENCY: usize = 4;
 const CREATE_DEADLINE: Duration = Duration::from_secs(60);
@@ -276,7 +278,7 @@ async fn send<T: DeserializeOwned>(
             // Another kind of server has answered.
             SimApiReply::Ok(bytes) => return serde_json::from_slice(&bytes).map_err(|_| TestRunError::Unsupported),
             SimApiReply::Refused(status, refusal)
-                if matches!(status, 0 | 503) || (status == 429 && refusal.retry_after <= deadline) =>
+                if matches!(status, 0 | 503) || (status == 429 && refusal.retry_after <= RETRY_AFTER_MAX) =>
             {
                 refusal.message
             }
