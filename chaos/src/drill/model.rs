@@ -154,7 +154,8 @@ pub struct ScheduledFault {
     #[serde(default = "once")]
     pub repeat: u32,
     /// Interval between occurrences.
-    #[serde(default = "ten")]
+    #[serde(default = "ten", skip_serializing_if = "is_default_every")]
+    #[schemars(extend("default" = "10s"))]
     pub every: HumanDuration,
     #[serde(default)]
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
@@ -308,6 +309,11 @@ fn random() -> String {
 fn five() -> HumanDuration {
     HumanDuration::secs(5)
 }
+/// A stored drill omits the default, which would otherwise be reported as a key without effect.
+fn is_default_every(every: &HumanDuration) -> bool {
+    *every == ten()
+}
+
 fn ten() -> HumanDuration {
     HumanDuration::secs(10)
 }
