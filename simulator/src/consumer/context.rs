@@ -49,7 +49,7 @@ pub struct ConsumerContext {
     pub clock: OnceLock<RunClock>,
     /// Time in which the group's thread used a full core, in µs.
     pub saturated_us: AtomicU64,
-    /// A topic that several devices use. Their messages cannot be told apart.
+    /// A topic that several devices use. Their messages are indistinguishable.
     pub shared_topic: Option<String>,
     run: u32,
     /// Subjects by the hash of their ID or, on a plain broker, of each of their topics.

@@ -99,7 +99,8 @@ mod tests {
         let mut states = DeviceStateCounts::default();
         assert_eq!(p99(states), 1_000);
         states.backlog.telemetry.record(8_000_000, 50);
-        assert!(p99(states) >= 8_000_000);
+        // Ages are rounded down by at most a fifth.
+        assert!(p99(states) >= 6_400_000);
     }
 
     /// Serialization preserves the percentiles.
