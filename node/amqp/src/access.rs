@@ -11,7 +11,7 @@ use super::wire::performative::Error;
 
 /// SDKs retry after this condition.
 pub const SERVER_BUSY: &str = "com.microsoft:server-busy";
-const UNAUTHORIZED: &str = "amqp:unauthorized-access";
+pub const UNAUTHORIZED: &str = "amqp:unauthorized-access";
 /// Maximum number of tokens per connection.
 const GRANTS_MAX: usize = 64;
 

@@ -159,6 +159,7 @@ impl AmqpClient {
     pub fn close(&mut self, error: Error) {
         if !self.is_closing {
             self.trace_close(&error);
+            self.report_close(&error);
             self.is_closing = true;
             self.put(0, Performative::Close { error: Some(error) });
         }
@@ -390,6 +391,7 @@ impl AmqpClient {
     pub fn complete_attach(&mut self, channel: u16, attach: &Attach, resolved: Result<LinkPurpose, Error>) {
         if let Err(error) = &resolved {
             self.trace_refused_attach(attach.address(), error);
+            self.report_refused_attach(attach, error);
         }
         let Some(session) = self.sessions.get_mut(&channel) else {
             return;
@@ -452,6 +454,7 @@ impl AmqpClient {
             Ok(()) => accepted(),
             Err(error) => {
                 self.trace_refused_transfer((channel, handle), &error);
+                self.report_refused_transfer((channel, handle), &error);
                 super::device::translate::rejected(&error)
             }
         };
@@ -552,6 +555,7 @@ impl AmqpClient {
 
     /// Detaches a link with an error.
     pub fn end_link(&mut self, (channel, handle): AmqpLinkId, error: Error) {
+        self.report_detach((channel, handle), &error);
         let session = self.sessions.get_mut(&channel);
         let link = session.and_then(|session| session.end_link(&mut self.output, handle, Some(error)));
         if let Some(link) = link {

@@ -11,6 +11,7 @@ use futures::StreamExt as _;
 use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
 use node_backend::Backend;
 use node_base::audit::AuditBuffer;
+use node_base::client_address::ClientAddress;
 use node_base::pipe::PipeAcceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
@@ -20,6 +21,7 @@ use super::access::TokenGrant;
 use super::client::{AmqpClient, FRAME_BYTES_MAX, IDLE_MS};
 use super::device::mqtt::AmqpPeerInfo;
 use super::device::DeviceBridgeEvent;
+use super::rejections::login_failed;
 use super::sasl::{self, SaslCredentials, SaslOutcome};
 use super::wire::frame::{PLAIN, SASL};
 use super::wire::performative::Error;
@@ -60,8 +62,9 @@ pub enum AmqpConnectionError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Malformed(#[from] MalformedAmqp),
+    /// With the bytes that the client sent instead.
     #[error("unsupported protocol header")]
-    UnsupportedProtocol,
+    UnsupportedProtocol(Vec<u8>),
     #[error("timed out waiting for the client to send or read")]
     TimedOut(#[from] tokio::time::error::Elapsed),
 }
@@ -76,7 +79,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     peer_info: AmqpPeerInfo,
 ) -> Result<(), AmqpConnectionError> {
     let mut input = Vec::new();
-    let auth = timeout(AUTH_TIMEOUT, handshake(&shared, &mut stream, &mut input)).await??;
+    let auth = timeout(
+        AUTH_TIMEOUT,
+        handshake(&shared, &mut stream, &mut input, peer_info.peer),
+    )
+    .await??;
     let (device_events, from_devices) = mpsc::unbounded_channel();
     let mut client = AmqpClient::new(shared, peer_info, device_events);
     match auth {
@@ -223,15 +230,16 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     shared: &AmqpContext,
     stream: &mut S,
     input: &mut Vec<u8>,
+    peer: ClientAddress,
 ) -> Result<AmqpHandshake, AmqpConnectionError> {
     let mut auth = AmqpHandshake::Deferred;
     if header(stream, input).await? == SASL {
-        auth = sasl_exchange(shared, stream, input).await?;
+        auth = sasl_exchange(shared, stream, input, peer).await?;
         if matches!(auth, AmqpHandshake::Rejected | AmqpHandshake::Unavailable) {
             return Ok(auth);
         }
         if header(stream, input).await? != PLAIN {
-            return Err(AmqpConnectionError::UnsupportedProtocol);
+            return Err(MalformedAmqp("a second SASL header").into());
         }
     }
     Ok(auth)
@@ -257,7 +265,7 @@ async fn header<S: AsyncRead + AsyncWrite + Unpin>(
     if is_supported {
         Ok(id)
     } else {
-        Err(AmqpConnectionError::UnsupportedProtocol)
+        Err(AmqpConnectionError::UnsupportedProtocol(received))
     }
 }
 
@@ -274,6 +282,7 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
     shared: &AmqpContext,
     stream: &mut S,
     input: &mut Vec<u8>,
+    peer: ClientAddress,
 ) -> Result<AmqpHandshake, AmqpConnectionError> {
     let mut out = Vec::new();
     AmqpFrame::put(&mut out, AmqpFrameType::Sasl, 0, sasl::mechanisms);
@@ -287,13 +296,20 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let auth = match sasl::init(&frame.body)? {
         SaslCredentials::Deferred => AmqpHandshake::Deferred,
-        SaslCredentials::Unknown => AmqpHandshake::Rejected,
+        SaslCredentials::Unknown => {
+            login_failed(peer, false, "the SASL mechanism is not supported");
+            AmqpHandshake::Rejected
+        }
         SaslCredentials::Plain(plain, host) => match authenticate_plain(shared, &plain, host.as_deref()).await {
-            Some(Ok(auth)) => AmqpHandshake::Authenticated(auth.into()),
-            Some(Err(ConsumerRejection::Unavailable)) => AmqpHandshake::Unavailable,
-            Some(Err(_)) | None => {
-                tokio::time::sleep(AUTH_FAILURE_DELAY).await;
-                AmqpHandshake::Rejected
+            Ok(auth) => AmqpHandshake::Authenticated(auth.into()),
+            Err(rejection) => {
+                login_failed(peer, rejection.is_retryable(), &rejection.to_string());
+                if rejection == ConsumerRejection::Unavailable {
+                    AmqpHandshake::Unavailable
+                } else {
+                    tokio::time::sleep(AUTH_FAILURE_DELAY).await;
+                    AmqpHandshake::Rejected
+                }
             }
         },
     };
@@ -307,29 +323,28 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(auth)
 }
 
-/// Authenticates with a cluster token, or with a shared access policy and its key. `None`: the message is malformed.
+/// Authenticates with a cluster token, or with a shared access policy and its key.
 async fn authenticate_plain(
     shared: &AmqpContext,
     plain: &[u8],
     host: Option<&str>,
-) -> Option<Result<FeedPrincipal, ConsumerRejection>> {
+) -> Result<FeedPrincipal, ConsumerRejection> {
     let mut parts = plain.splitn(3, |byte| *byte == 0).skip(1);
     let mut text = || parts.next().and_then(|part| std::str::from_utf8(part).ok());
-    let (user, password) = (text()?, text()?);
+    let (Some(user), Some(password)) = (text(), text()) else {
+        let reason = "SASL PLAIN requires a user name and a password";
+        return Err(ConsumerRejection::Denied(reason.to_owned()));
+    };
     if shared.authenticator.is_token(password) {
-        return Some(
-            shared
-                .authenticator
-                .authenticate(|authenticator| authenticator.sign_in(user, password))
-                .await,
-        );
+        return shared
+            .authenticator
+            .authenticate(|authenticator| authenticator.sign_in(user, password))
+            .await;
     }
     let host = host.unwrap_or_default();
     let string = format!("HostName={host};SharedAccessKeyName={user};SharedAccessKey={password}");
-    Some(
-        shared
-            .authenticator
-            .authenticate(|authenticator| authenticator.sign_in("$ConnectionString", &string))
-            .await,
-    )
+    shared
+        .authenticator
+        .authenticate(|authenticator| authenticator.sign_in("$ConnectionString", &string))
+        .await
 }

@@ -10,6 +10,7 @@ mod connection;
 mod device;
 mod events;
 mod feedback;
+mod rejections;
 mod request_nodes;
 mod sasl;
 mod server;

@@ -7,10 +7,12 @@ use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPri
 use node_auth::identity::sas;
 use node_base::audit::AuditDetails;
 use node_base::clock::now;
+use node_trace::rejections::RejectedOperation;
 
 use super::access::{self, TokenGrant};
 use super::client::{status, AmqpClient, AmqpCompletion, RequestNode};
 use super::events::hub::{self, HubManagementRequest};
+use super::rejections::{login_failed, management_failed};
 use super::wire::performative::Error;
 use super::wire::{AmqpBody, AmqpMessage, AmqpValue};
 
@@ -48,6 +50,7 @@ impl AmqpClient {
         };
         if property("operation") != PUT_TOKEN {
             let reason = "the operation must be put-token";
+            login_failed(self.peer_info.peer, false, reason);
             return self.respond(
                 channel,
                 (RequestNode::Cbs, reply_to.as_deref()),
@@ -104,6 +107,7 @@ impl AmqpClient {
         }) {
             Ok(()) => (200, "OK".to_owned()),
             Err(ConsumerRejection::Denied(reason)) => {
+                login_failed(self.peer_info.peer, false, &reason);
                 self.record_auth_failure();
                 (401, reason)
             }
@@ -147,6 +151,7 @@ impl AmqpClient {
             Ok(principal) => principal.tenant,
             Err(error) if error.condition == access::SERVER_BUSY => return self.close(error),
             Err(error) => {
+                self.report_error(RejectedOperation::Request, "$management", &error);
                 let response = status(&message, 401, &error.description, AmqpValue::Null);
                 return self.respond(channel, (RequestNode::Management, reply_to.as_deref()), response);
             }
@@ -158,11 +163,15 @@ impl AmqpClient {
             name,
         };
         let backend = self.shared.backend.clone();
+        let peer = self.peer_info.peer;
         self.completions.push(Box::pin(async move {
             let (code, result) = hub::handle(&*backend, tenant, query).await;
             let (reason, body) = match result {
                 Ok(body) => ("OK".to_owned(), body),
-                Err(reason) => (reason, AmqpValue::Null),
+                Err(reason) => {
+                    management_failed(peer, code, &reason);
+                    (reason, AmqpValue::Null)
+                }
             };
             AmqpCompletion::Response {
                 channel,

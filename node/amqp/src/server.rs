@@ -193,6 +193,7 @@ async fn serve_with_metrics<S: AsyncRead + AsyncWrite + Unpin>(
     let result = serve(shared, stream, peer_info).await;
     gauge.decrement(1.0);
     if let Err(error) = result {
+        super::rejections::connection_failed(peer, &error);
         tracing::info!(%peer, %error, "AMQP connection closed");
     }
 }

@@ -15,6 +15,7 @@ use cluster::catalog::access::{hash, parse, ApiToken};
 use cluster::quota::{ConnectionSlot, QuotaKind, SlotPool, TenantSlot};
 use node_backend::Backend;
 use node_base::clock::now;
+use node_trace::rejections::{ClientRejection, RejectedOperation};
 use subtle::ConstantTimeEq as _;
 
 use crate::access::operation::Operation;
@@ -85,6 +86,21 @@ pub enum ConsumerRejection {
     /// The credentials are invalid or lack a permission.
     #[error("{0}")]
     Denied(String),
+}
+
+impl ConsumerRejection {
+    pub fn is_retryable(&self) -> bool {
+        !matches!(self, Self::Denied(_))
+    }
+
+    pub fn describe(&self, operation: RejectedOperation) -> ClientRejection {
+        let reason = if self.is_retryable() {
+            "consumer_busy"
+        } else {
+            "consumer_not_authorised"
+        };
+        ClientRejection::new(operation, reason).detail(self)
+    }
 }
 
 fn access_denied(reason: impl Into<String>) -> ConsumerRejection {

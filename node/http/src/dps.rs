@@ -12,6 +12,7 @@ use super::body::HttpRequestBody;
 use super::context::HttpAppState;
 use super::middleware::OtherDialect;
 use super::problem::HttpProblem;
+use super::rejected_requests::RejectionDetail;
 use super::worker::ClientCertChain;
 
 /// Maximum body size.
@@ -108,5 +109,9 @@ fn dps_response(status: u16, retry_after: Option<u32>, body: &serde_json::Value)
     }
     let mut response = response.json(body);
     response.extensions_mut().insert(OtherDialect);
+    if !status.is_success() {
+        let message = body.get("message").unwrap_or(body);
+        response.extensions_mut().insert(RejectionDetail(message.to_string()));
+    }
     response
 }

@@ -130,7 +130,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for HeaderTimeoutStream<T> {
         if this.replacement.is_none() && this.tracker.0.served.get() == 0 {
             this.replacement = parse_errors::with_problem_body(buf).map(|response| (response, buf.len()));
             if this.replacement.is_some() {
-                report(|| ClientRejection::connection("not_http").over("http", this.peer.socket()));
+                let is_too_large = buf.starts_with(b"HTTP/1.1 431");
+                let reason = if is_too_large { "too_large" } else { "not_http" };
+                report(|| ClientRejection::connection(reason).over("http", this.peer.socket()));
             }
         }
         if this.replacement.is_none() && this.tracker.0.has_challenge.get() {

@@ -205,7 +205,7 @@ pub async fn batch(
     let outcomes = read.into_iter().enumerate().map(|(index, item)| match item {
         Ok(_) => outcome(results.next().unwrap_or((0, true)), at),
         Err(reason) => {
-            crate::rejected_ingest::report_batch_item(&context.request, index, &reason);
+            crate::rejected_requests::report_batch_item(&context.request, index, &reason);
             BatchOutcome {
                 status: ProblemKind::TelemetryInvalid.status(),
                 seq: None,

@@ -78,7 +78,7 @@ mod probes;
 pub mod problem;
 mod query;
 mod rate_limit;
-mod rejected_ingest;
+mod rejected_requests;
 mod rejections;
 mod reloadable;
 mod respond;

@@ -67,9 +67,7 @@ pub async fn request_middleware(
             if matches!(response.status().as_u16(), 401 | 403) {
                 audit_denial(&response, format!("{method} {route}"));
             }
-            if response.status().as_u16() >= 400 {
-                crate::rejected_ingest::report_response(&response);
-            }
+            crate::rejected_requests::report_response(&response, &route);
             if node_trace::is_active() {
                 crate::device_trace::requests::record_response(&response, &route, started.elapsed());
             }

@@ -45,6 +45,7 @@ impl KafkaClient {
         };
         // The response has no field for the reason.
         tracing::info!(peer = %self.peer, group = ?group.name, reason, "Kafka group request denied");
+        self.report_group_rejection(&group.name, &reason);
         let by = AuditOrigin {
             who: self.reader.principal_name(),
             from: self.peer.ip().to_canonical().to_string(),

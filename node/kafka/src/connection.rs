@@ -17,6 +17,7 @@ use node_backend::Backend;
 use node_base::audit::{AuditBuffer, AuditDetails};
 use node_base::clock::now;
 use node_base::observe::metrics::names;
+use node_trace::rejections::{ClientRejection, RejectedOperation};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -25,7 +26,7 @@ use super::error::KafkaErrorCode;
 use super::groups::{self, GroupCoordinator};
 use super::server::KafkaConfig;
 use super::wire::{KafkaApi, KafkaReader, KafkaRequestHeader, KafkaWriter, MalformedKafkaRequest, APIS, API_VERSIONS};
-use super::{access, configs, fetch, offsets, produce, topics};
+use super::{access, configs, fetch, offsets, produce, rejections, topics};
 
 /// Maximum request size after authentication. The limit before it is much lower.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -121,7 +122,9 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     (peer, listener): (SocketAddr, &'static str),
 ) -> Result<(), KafkaConnectionError> {
-    let Some((principal, _permit)) = timeout(AUTH_TIMEOUT, sasl_exchange(&shared, &mut stream, peer)).await?? else {
+    let login = timeout(AUTH_TIMEOUT, sasl_exchange(&shared, &mut stream, peer)).await;
+    let login = login.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let Some((principal, _permit)) = login.inspect_err(|error| rejections::login_failed(peer, error))? else {
         return Ok(());
     };
     let client = KafkaClient {
@@ -136,10 +139,11 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     if client.shared.authenticator.check_active(client.tenant).is_err() {
         return timeout(AUTH_TIMEOUT, redirect(&client, &mut stream)).await?;
     }
-    tokio::select! {
+    let result = tokio::select! {
         result = serve_requests(&client, &mut stream) => result,
         refused = access_ended(&client) => Err(refused.into()),
-    }
+    };
+    result.inspect_err(|error| client.report_closed(error))
 }
 
 async fn serve_requests<S: AsyncRead + AsyncWrite + Unpin>(
@@ -218,6 +222,9 @@ async fn authenticate(
         }
         Err(ConsumerRejection::Denied(reason)) => {
             shared.audit_auth_failure(peer);
+            rejections::before_login(peer, "", || {
+                ConsumerRejection::Denied(reason.clone()).describe(RejectedOperation::Connection)
+            });
             tokio::time::sleep(AUTH_FAILURE_DELAY).await;
             Ok(Err(reason))
         }
@@ -253,6 +260,11 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
         let header = KafkaRequestHeader::read(&mut reader)?;
         let mut out = KafkaWriter::default();
         let mut principal = None;
+        let report_sasl = |detail: &str| {
+            rejections::before_login(peer, &header.client, || {
+                ClientRejection::connection("kafka_sasl").detail(detail)
+            });
+        };
         match header.api {
             _ if header.key == API_VERSIONS => out = versions(&header),
             Some(KafkaApi::SaslHandshake) => {
@@ -260,6 +272,7 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
                 let code = if is_known {
                     KafkaErrorCode::None
                 } else {
+                    report_sasl("it requested another mechanism");
                     KafkaErrorCode::UnsupportedSaslMechanism
                 };
                 out.i16(code as i16);
@@ -283,12 +296,16 @@ async fn sasl_exchange<S: AsyncRead + AsyncWrite + Unpin>(
             },
             // An unauthenticated client gets an authorization error in its first response instead of a dropped
             // connection.
-            Some(KafkaApi::Metadata) => out = topics::unauthenticated_metadata(header.version, &mut reader)?,
+            Some(KafkaApi::Metadata) => {
+                report_sasl("");
+                out = topics::unauthenticated_metadata(header.version, &mut reader)?;
+            }
             None => return Err(unsupported(&header)),
             _ => {
+                report_sasl("");
                 return Err(KafkaConnectionError::Refused(
                     "the client sent a request before authenticating (SASL PLAIN)",
-                ))
+                ));
             }
         }
         write(stream, header.correlation, out, WRITE_TIMEOUT).await?;
@@ -354,6 +371,9 @@ async fn handle_request(
     };
     if let Some(operation) = access::operation(api) {
         client.reader.authorize(operation)?;
+    }
+    if matches!(api, KafkaApi::Produce | KafkaApi::InitProducerId) {
+        client.report_producer();
     }
     Ok(Some(match api {
         KafkaApi::ApiVersions => versions(header),

@@ -204,6 +204,9 @@ fn write_partition(
     out: &mut KafkaWriter,
 ) {
     let code = code(&page, partition);
+    if code == KafkaErrorCode::UnknownTopicOrPartition {
+        client.report_unknown_partition(name, partition.index);
+    }
     let page = page.and_then(Result::ok).unwrap_or_default();
     out.i32(partition.index);
     out.i16(code as i16);

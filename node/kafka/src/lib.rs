@@ -16,6 +16,7 @@ mod offsets;
 mod parse;
 mod produce;
 pub mod records;
+mod rejections;
 pub mod server;
 mod topics;
 pub mod wire;

@@ -54,6 +54,9 @@ pub async fn list(
     out.list(responses, |out, (name, partitions)| {
         out.text(&name);
         out.list(partitions, |out, (index, (code, time, offset))| {
+            if code == KafkaErrorCode::UnknownTopicOrPartition {
+                client.report_unknown_partition(&name, index);
+            }
             out.i32(index);
             out.i16(code as i16);
             out.i64(time);
@@ -154,7 +157,7 @@ pub async fn commit(
         KafkaErrorCode::None => match client
             .shared
             .backend
-            .set_group_offsets(group, Some(cursors), DEADLINE)
+            .set_group_offsets(group.clone(), Some(cursors), DEADLINE)
             .await
         {
             Ok(Ok(())) => KafkaErrorCode::None,
@@ -166,6 +169,9 @@ pub async fn commit(
         },
         code => code,
     };
+    for code in codes.values().chain([&code]) {
+        client.report_group_error(&group.name, *code);
+    }
     let mut out = KafkaWriter::default();
     if version >= 3 {
         out.i32(0);

@@ -57,7 +57,11 @@ pub async fn metadata(
         controller: broker_id(me),
         brokers: listed,
     };
-    respond(&response, version, reader)
+    let topics = requested_topics(version, reader)?;
+    for (name, _) in topics.iter().filter(|(_, code)| *code != KafkaErrorCode::None) {
+        client.report_unknown_topic(name);
+    }
+    Ok(response.write(version, topics))
 }
 
 /// The Metadata response of a standby, which names the brokers of the active stamp. The partitions are spread over
@@ -78,14 +82,14 @@ pub fn redirect_metadata(
         controller,
         brokers,
     };
-    respond(&response, version, reader).map(Some)
+    Ok(Some(response.write(version, requested_topics(version, reader)?)))
 }
 
-fn respond(
-    response: &KafkaClusterMetadata,
+/// The topics that a Metadata request names, each with its error code.
+fn requested_topics(
     version: i16,
     reader: &mut KafkaReader<'_>,
-) -> Result<KafkaWriter, MalformedKafkaRequest> {
+) -> Result<Vec<(String, KafkaErrorCode)>, MalformedKafkaRequest> {
     let requested = reader.list_or_none(KafkaReader::text)?.map(parse::distinct);
     // A null list, or an empty one in version 0, requests all topics.
     let requested = requested.filter(|requested| version > 0 || !requested.is_empty());
@@ -100,7 +104,7 @@ fn respond(
         };
         (name, code)
     };
-    Ok(response.write(version, requested.into_iter().map(topic).collect()))
+    Ok(requested.into_iter().map(topic).collect())
 }
 
 /// The Metadata response for an unauthenticated client.

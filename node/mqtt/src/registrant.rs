@@ -161,7 +161,15 @@ impl DpsConnection {
                 true
             }
             Ok(ClientPacket::PubAck { .. }) => true,
-            Ok(ClientPacket::Disconnect { .. } | ClientPacket::Connect | ClientPacket::Unexpected) | Err(_) => false,
+            Ok(ClientPacket::Disconnect { .. }) => false,
+            Ok(ClientPacket::Connect | ClientPacket::Unexpected) => {
+                self.report_rejection(RejectedOperation::Session, "unexpected_packet", "");
+                false
+            }
+            Err(violation) => {
+                self.report_rejection(RejectedOperation::Session, violation.label(), "");
+                false
+            }
         };
         if let Some(tracer) = tracer {
             packets::record_sent(&tracer, &socket.output, self.protocol.is_v5());

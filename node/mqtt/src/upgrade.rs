@@ -12,7 +12,7 @@ use node_auth::proxy::FORWARDED_FOR;
 use node_base::audit::AuditDetails;
 use node_base::client_address::ClientAddress;
 use node_base::clock::now;
-use node_trace::rejections::{report, ClientRejection};
+use node_trace::rejections::{report, ClientProtocol, ClientRejection};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -20,14 +20,11 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use super::metrics;
 use super::shared::GatewayContext;
 use super::stream::ClientTransport;
-use super::trace::rejections::TLS_HANDSHAKE;
 use super::websocket::WebSocketAdapter;
 
 /// Maximum size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
-/// The first byte of a client that sends MQTT without a WebSocket.
-const MQTT_CONNECT: u8 = 0x10;
 /// The standard path, the path of clients that specify none, and the paths of Azure's SDKs.
 const PATHS: [&str; 4] = ["/mqtt", "/", "/$iothub/websocket", "/$servicebus/websocket"];
 /// Subprotocols in order of preference. MQTT 3.1 clients offer the second.
@@ -98,10 +95,12 @@ pub async fn accept(
             if let UpgradeRejection::Respond { status, reason, .. } = &rejection {
                 tracing::debug!(%peer, status, why = reason, "WebSocket upgrade rejected");
                 report(|| {
-                    let rejection = match head.first() {
-                        Some(&TLS_HANDSHAKE) => ClientRejection::connection("tls_on_plain_port"),
-                        Some(&MQTT_CONNECT) => ClientRejection::connection("mqtt_on_websocket_port"),
-                        _ => ClientRejection::connection("websocket_refused").detail(reason),
+                    let rejection = match ClientProtocol::detect(&head) {
+                        Some(ClientProtocol::Http) | None => {
+                            ClientRejection::connection("websocket_refused").detail(reason)
+                        }
+                        Some(ClientProtocol::Mqtt) => ClientRejection::connection("mqtt_on_websocket_port"),
+                        Some(_) => ClientRejection::wrong_protocol(&head),
                     };
                     rejection.over("websocket", peer.socket())
                 });
@@ -157,7 +156,7 @@ async fn read_head(stream: &mut ClientTransport, head: &mut Vec<u8>) -> Result<u
             return Ok(at + 4);
         }
         // Such a client waits for a response, and would never complete a request.
-        if matches!(head.first(), Some(&(TLS_HANDSHAKE | MQTT_CONNECT))) {
+        if ClientProtocol::detect(head).is_some_and(|it| it != ClientProtocol::Http) {
             return Err(UpgradeRejection::new(400, "not a valid HTTP/1.1 request"));
         }
         if head.len() >= HEAD_BYTES_MAX {

@@ -27,10 +27,13 @@ static OTHER: RejectionFix = fix(
 #[rustfmt::skip]
 static FIXES: &[RejectionFix] = &[
     // Ports and transports.
+    fix(&["wrong_protocol"], "the client does not speak the protocol of this port{detail}", "use one of {ports}"),
     fix(&["tls_on_plain_port"], "the client started TLS on a port without TLS",
-        "turn TLS off, or connect to {mqtts} or {wss} and trust {ca}"),
+        "turn TLS off (Kafka: SASL_PLAINTEXT, PostgreSQL: sslmode=disable), or trust {ca} and use one of {tls_ports}"),
     fix(&["plain_on_tls_port"], "the client did not start TLS on a TLS port",
-        "turn TLS on and trust {ca}, or connect to {mqtt}, {ws} or {http}"),
+        "turn TLS on and trust {ca}, or use one of {ports}"),
+    fix(&["tls_timeout"], "the client did not complete the TLS handshake in time",
+        "start TLS immediately after connecting, or use one of {ports}"),
     fix(&["tls_failed"], "the TLS handshake failed{detail}",
         "trust {ca} (mosquitto: --cafile, curl: --cacert), use TLS 1.2 or 1.3, and present no certificate of another CA"),
     fix(&["http_on_mqtt_port"], "the client sent an HTTP request to the MQTT port",
@@ -39,7 +42,7 @@ static FIXES: &[RejectionFix] = &[
         "connect to {mqtt}, or use the client's WebSocket transport"),
     fix(&["websocket_on_http_port"], "this port serves the HTTP API, not MQTT over WebSocket", "connect to {ws}"),
     fix(&["not_http"], "the client sent something other than plain HTTP/1.1 to the HTTP port",
-        "use {mqtt} for MQTT and {https} for TLS"),
+        "use one of {ports}; for TLS, use {https}"),
     fix(&["websocket_refused"], "the WebSocket upgrade failed{detail}",
         "connect to {ws} with the subprotocol mqtt; the HTTP API is at {http}"),
     fix(&["text_message", "broken_frame"], "the client sent a text frame or an invalid WebSocket frame",
@@ -135,7 +138,47 @@ static FIXES: &[RejectionFix] = &[
     fix(&["device_not_found"], "the device is not registered; only MQTT connections register devices automatically",
         "register it with `holdfast device create {device}`"),
     fix(&["unknown_path"], "there is no such path, or it does not support this method",
-        "POST telemetry to {http}/api/v1/devices/{id}/telemetry"),
+        "POST telemetry to {http}/api/v1/devices/{id}/telemetry; an Azure device SDK needs MQTT or AMQP"),
+    fix(&["certificate_enrollment_failed"], "the EST request failed{detail}",
+        "check the device's credentials and its certificate request, and see `holdfast ca show {target}`"),
+    fix(&["file_transfer_failed"], "the upload or download failed{detail}",
+        "sign the request with the device's token, and use the address that the node returned before it expires"),
+    // Kafka and PostgreSQL.
+    fix(&["consumer_not_authorised"], "the node denied access{detail}",
+        "use any user name, and as the password the token that this node printed when it started"),
+    fix(&["consumer_busy"], "the node cannot serve the client at present{detail}",
+        "try again; `holdfast status {dir}` shows the node's state, and `holdfast tenant list {dir}` the quotas"),
+    fix(&["login_timeout"], "the client did not authenticate in time",
+        "check that it speaks the protocol of this port, or use one of {ports}"),
+    fix(&["kafka_sasl"], "the client did not authenticate with SASL PLAIN{detail}",
+        "set security.protocol=SASL_PLAINTEXT and sasl.mechanism=PLAIN, with any user name and the token as password"),
+    fix(&["kafka_version"], "the request is not supported{detail}",
+        "let the client negotiate versions, and use it only as a consumer"),
+    fix(&["unknown_feed"], "there is no such topic or partition{detail}",
+        "read the topic telemetry or changes; the key of a record is its device id"),
+    fix(&["read_only_feed"], "Kafka topics are read-only",
+        "send telemetry to {mqtt}, or POST it to {http}/api/v1/devices/ID/telemetry"),
+    fix(&["kafka_group"], "the consumer group request failed{detail}",
+        "correct the consumer's settings, or use another group.id; `holdfast group list {target}` shows the groups"),
+    fix(&["unknown_database"], "the database is not the token's tenant{detail}",
+        "connect to {postgres}, or name a tenant that `holdfast tenant list {dir}` shows"),
+    // AMQP.
+    fix(&["amqp_version"], "the client does not speak AMQP 1.0; RabbitMQ clients use AMQP 0-9-1",
+        "use an AMQP 1.0 client, such as an Azure SDK or Qpid Proton, or connect to {mqtt}"),
+    fix(&["amqp_protocol"], "the client violated the AMQP protocol or a limit{detail}",
+        "use an AMQP 1.0 client library, and messages of at most 512 KiB"),
+    fix(&["amqp_unauthorized"], "the client has no valid token for this{detail}",
+        "an application uses SASL PLAIN with any user name and the token as password; a device puts the output of \
+         `holdfast device token {device}` to $cbs"),
+    fix(&["amqp_address"], "the address is unknown or cannot be used in this way{detail}",
+        "a device sends to /devices/{id}/messages/events; an application receives from \
+         telemetry/ConsumerGroups/$Default/Partitions/0, and sends to /messages/devicebound"),
+    fix(&["amqp_message"], "the message was not accepted{detail}",
+        "send the body as data; a message for a registered device needs the property to=/devices/ID/messages/devicebound"),
+    fix(&["amqp_limit"], "a timeout or a limit was reached{detail}",
+        "keep the client's network loop running; docs/reference/limits.md lists the limits"),
+    fix(&["amqp_link_stolen"], "another reader owns the partition{detail}",
+        "give each application its own consumer group"),
     // Sessions and load.
     fix(&["malformed", "protocol", "second_connect", "unexpected_packet"], "the client violated the MQTT protocol",
         "use QoS 0 or 1, and set a password only with a user name; `holdfast device trace {device}` shows the packets"),
@@ -150,7 +193,9 @@ static FIXES: &[RejectionFix] = &[
     fix(&["overload"], "the node is overloaded, and drops messages with QoS 0", "publish with QoS 1, or more slowly"),
     fix(&["disk_nearly_full", "memory_full"], "the node is short of disk space or memory",
         "free some; `holdfast status {dir}` shows which"),
-    fix(&["unavailable", "draining", "redirected"], "the node is starting, drained or stopping, or does not serve the tenant{detail}",
+    fix(&["unanswered", "missed_desired", "broken"], "the node failed to complete a request or a delivery in time",
+        "connect again, and resend what was not acknowledged; `holdfast status {dir}` shows the node's state"),
+    fix(&["unavailable", "draining", "redirected", "tenant_inactive"], "the node is starting, drained or stopping, or does not serve the tenant{detail}",
         "try again, and see `holdfast status {dir}`"),
 ];
 
@@ -166,13 +211,27 @@ mod tests {
     }
 
     #[test]
-    fn every_connect_rejection_and_protocol_violation_has_one_fix() {
+    fn every_reason_has_one_fix() {
         let mut reasons = codes(include_str!("../../mqtt/src/reasons.rs"), "fn label(self)");
         reasons.extend(codes(
             include_str!("../../auth/src/identity/auth_failure.rs"),
             "fn name(self)",
         ));
         assert!(reasons.len() > 30, "{reasons:?}");
+        for source in [
+            include_str!("../../amqp/src/rejections.rs"),
+            include_str!("../../auth/src/tls/accept.rs"),
+            include_str!("../../http/src/rejected_requests.rs"),
+            include_str!("../../kafka/src/rejections.rs"),
+            include_str!("../../mqtt/src/trace/rejections.rs"),
+            include_str!("../../sql/src/postgres/rejections.rs"),
+            include_str!("../../trace/src/rejections.rs"),
+        ] {
+            let is_code = |text: &&str| text.contains('_') && text.chars().all(|c| c == '_' || c.is_ascii_lowercase());
+            reasons.extend(source.split('"').skip(1).step_by(2).filter(is_code));
+        }
+        // A listener, a prefix, and a client that leaves by itself.
+        reasons.retain(|it| !["postgres_tls", "will_", "closed_before_connect"].contains(it));
         reasons.extend(FIXES.iter().flat_map(|it| it.reasons));
         for reason in reasons {
             let count = FIXES.iter().filter(|it| it.reasons.contains(&reason)).count();

@@ -4,6 +4,7 @@
 //! read delays no client.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use actors::id::DeviceId;
 use cluster::catalog::tenants::DEFAULT;
 use node_cli::output;
 use node_cli::shell::quote;
-use node_local::directory::ClusterDirectory;
+use node_local::directory::{amqps, ClusterDirectory};
 use node_trace::rejections::{observe, ClientRejection, RejectedOperation};
 
 use super::fixes;
@@ -89,34 +90,44 @@ impl RejectionLimiter {
 struct RejectionFormatter {
     dir_option: String,
     /// Placeholders of [`fixes`] with their values.
-    addresses: [(&'static str, String); 7],
+    addresses: Vec<(&'static str, String)>,
 }
 
 impl RejectionFormatter {
     fn new(directory: &ClusterDirectory) -> Self {
         let node = &directory.file.nodes[0];
-        let no_tls = || "a TLS port".to_owned();
-        let ca = directory.file.ca.as_ref().map(|file| quote(file.display()));
+        let url = |scheme: &str, address: Option<SocketAddr>, path: &str| {
+            address.map(|address| format!("{scheme}{address}{path}"))
+        };
+        let plain = [
+            ("{mqtt}", url("mqtt://", Some(node.mqtt), "")),
+            ("{ws}", url("ws://", Some(node.ws), "/mqtt")),
+            ("{http}", url("http://", Some(node.http), "")),
+            ("{amqp}", url("amqp://", node.amqp, "")),
+            ("{kafka}", url("Kafka at ", node.kafka, "")),
+            ("{postgres}", url("postgresql://", node.postgres, "/default")),
+        ];
+        let secure = [
+            ("{mqtts}", url("mqtts://", node.tls.map(|tls| tls.mqtts), "")),
+            ("{wss}", url("wss://", node.tls.map(|tls| tls.wss), "/mqtt")),
+            ("{https}", url("https://", node.tls.map(|tls| tls.https), "")),
+            ("{amqps}", url("amqps://", amqps(node), "")),
+        ];
+        let list = |urls: &[(&str, Option<String>)]| {
+            let urls: Vec<&str> = urls.iter().filter_map(|(_, url)| url.as_deref()).collect();
+            Some(urls.join(", ")).filter(|list| !list.is_empty())
+        };
+        let others = [
+            ("{ports}", list(&plain)),
+            ("{tls_ports}", list(&secure)),
+            ("{ca}", directory.file.ca.as_ref().map(|file| quote(file.display()))),
+        ];
+        let addresses = plain.into_iter().chain(secure).chain(others);
         Self {
             dir_option: format!("--dir {}", quote(directory.path.display())),
-            addresses: [
-                ("{mqtt}", format!("mqtt://{}", node.mqtt)),
-                ("{ws}", format!("ws://{}/mqtt", node.ws)),
-                ("{http}", format!("http://{}", node.http)),
-                (
-                    "{mqtts}",
-                    node.tls.map_or_else(no_tls, |tls| format!("mqtts://{}", tls.mqtts)),
-                ),
-                (
-                    "{wss}",
-                    node.tls.map_or_else(no_tls, |tls| format!("wss://{}/mqtt", tls.wss)),
-                ),
-                (
-                    "{https}",
-                    node.tls.map_or_else(no_tls, |tls| format!("https://{}", tls.https)),
-                ),
-                ("{ca}", ca.unwrap_or_else(|| "the node's CA".to_owned())),
-            ],
+            addresses: addresses
+                .map(|(name, value)| (name, value.unwrap_or_else(|| "(not enabled)".to_owned())))
+                .collect(),
         }
     }
 
@@ -126,6 +137,7 @@ impl RejectionFormatter {
             RejectedOperation::Session => "closed a connection",
             RejectedOperation::Subscription => "rejected a subscription",
             RejectedOperation::Message => "rejected a message",
+            RejectedOperation::Request => "rejected a request",
         }
         .to_owned();
         for (word, value) in [("from", &rejection.client), ("on", &rejection.subject)] {

@@ -29,6 +29,8 @@ pub enum RejectedOperation {
     Session,
     Subscription,
     Message,
+    /// Any other request, such as a registration or an upload.
+    Request,
 }
 
 /// The texts come from clients and are not escaped. They contain no password, token or payload.
@@ -67,6 +69,15 @@ impl ClientRejection {
         Self::new(RejectedOperation::Connection, reason)
     }
 
+    /// A client that does not speak the protocol of the port. `first_bytes` are the first that it sent.
+    pub fn wrong_protocol(first_bytes: &[u8]) -> Self {
+        match ClientProtocol::detect(first_bytes) {
+            Some(ClientProtocol::Tls) => Self::connection("tls_on_plain_port"),
+            Some(protocol) => Self::connection("wrong_protocol").detail(format!("it sent {}", protocol.name())),
+            None => Self::connection("wrong_protocol"),
+        }
+    }
+
     #[must_use]
     pub fn over(self, protocol: &'static str, peer: impl Into<Option<SocketAddr>>) -> Self {
         let peer = peer.into();
@@ -89,5 +100,40 @@ impl ClientRejection {
     pub fn detail(self, detail: impl Display) -> Self {
         let detail = detail.to_string();
         Self { detail, ..self }
+    }
+}
+
+/// A protocol that the first bytes of a connection identify.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientProtocol {
+    Tls,
+    Mqtt,
+    Http,
+    Amqp,
+    /// Both start with a 32-bit size.
+    KafkaOrPostgres,
+}
+
+impl ClientProtocol {
+    pub fn detect(first_bytes: &[u8]) -> Option<Self> {
+        const METHODS: [&[u8]; 7] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"PATC", b"DELE", b"OPTI"];
+        match first_bytes {
+            [0x16, ..] => Some(Self::Tls),
+            [0x10, ..] => Some(Self::Mqtt),
+            [0, ..] => Some(Self::KafkaOrPostgres),
+            [b'A', b'M', b'Q', b'P', ..] => Some(Self::Amqp),
+            _ if METHODS.iter().any(|method| first_bytes.starts_with(method)) => Some(Self::Http),
+            _ => None,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Tls => "TLS",
+            Self::Mqtt => "MQTT",
+            Self::Http => "HTTP",
+            Self::Amqp => "AMQP",
+            Self::KafkaOrPostgres => "the Kafka or PostgreSQL protocol",
+        }
     }
 }

@@ -79,15 +79,16 @@ impl TlsHandshakeLimiter {
         stream: TcpStream,
         listener: TlsListenerKind,
     ) -> Option<(TlsStream, Option<usize>)> {
+        let peer = stream.peer_addr().ok();
         let (result, accepted) = match tokio::time::timeout(self.timeout, self.handshake(config, stream)).await {
-            Err(_) => ("timeout", None),
+            Err(_) => {
+                report(|| ClientRejection::connection("tls_timeout").over(listener.name(), peer));
+                ("timeout", None)
+            }
             Ok(Err(TlsHandshakeFailure { error, stream })) => {
                 tracing::debug!(listener = listener.name(), %error, "TLS handshake failed");
-                if !is_disconnect(&error) {
-                    let peer = || stream.as_ref()?.peer_addr().ok();
-                    report(|| describe_failure(&error).over(listener.name(), peer()));
-                }
                 if let Some(stream) = stream {
+                    report(|| describe_failure(&error).over(listener.name(), peer));
                     let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_gracefully(stream)).await;
                 }
                 (if is_disconnect(&error) { "closed" } else { "failed" }, None)
@@ -107,7 +108,9 @@ impl TlsHandshakeLimiter {
         stream: TcpStream,
     ) -> Result<(TlsStream, Option<usize>), TlsHandshakeFailure> {
         // Allocate no buffers until the client sends data.
-        if let Err(error) = stream.readable().await {
+        let peeked = stream.peek(&mut [0]).await;
+        if !matches!(peeked, Ok(1)) {
+            let error = peeked.err().unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into());
             return Err(TlsHandshakeFailure { error, stream: None });
         }
         let _permit = self.permits.acquire().await;
@@ -128,6 +131,7 @@ impl TlsHandshakeLimiter {
 
 struct TlsHandshakeFailure {
     error: io::Error,
+    /// `None` if the client left before the handshake began, as port probes do.
     stream: Option<TcpStream>,
 }
 
@@ -135,6 +139,10 @@ fn describe_failure(error: &io::Error) -> ClientRejection {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             ClientRejection::connection("plain_on_tls_port")
+        }
+        // Some clients send no alert if they do not trust the certificate.
+        None if is_disconnect(error) => {
+            ClientRejection::connection("tls_failed").detail("the client closed the connection")
         }
         _ => ClientRejection::connection("tls_failed").detail(error),
     }

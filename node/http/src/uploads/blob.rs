@@ -19,6 +19,7 @@ use crate::body::{self, BodyLimit};
 use crate::context::{params, HttpAppState};
 use crate::middleware::OtherDialect;
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
+use crate::rejected_requests::RejectionDetail;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const BLOCK_LIST: BodyLimit = BodyLimit {
@@ -91,6 +92,9 @@ fn error_response(problem: &HttpProblem) -> HttpResponse {
         .insert_header(("x-ms-error-code", code))
         .body(body);
     response.extensions_mut().insert(OtherDialect);
+    response
+        .extensions_mut()
+        .insert(RejectionDetail(problem.detail.clone()));
     response
 }
 

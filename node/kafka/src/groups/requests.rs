@@ -84,7 +84,10 @@ pub async fn join(
         Ok(response) => response
             .await
             .unwrap_or_else(|_| failed(KafkaErrorCode::NotCoordinator)),
-        Err(code) => failed(code),
+        Err(code) => {
+            client.report_group_error(&key.name, code);
+            failed(code)
+        }
     };
     let mut out = start_response(version, 2);
     out.i16(joined.code.unwrap_or(0));

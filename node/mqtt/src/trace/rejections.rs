@@ -4,7 +4,7 @@ use actors::device::Refusal;
 use actors::id::TenantId;
 use actors::wire::topic::TopicError;
 use node_base::client_address::ClientAddress;
-use node_trace::rejections::{report, ClientRejection, RejectedOperation};
+use node_trace::rejections::{report, ClientProtocol, ClientRejection, RejectedOperation};
 
 use crate::connect::{ConnectReadError, MqttConnectRequest};
 use crate::connection::MqttConnection;
@@ -14,21 +14,16 @@ use crate::shared::GatewayContext;
 use crate::socket::Socket;
 use crate::stream::ClientStream;
 
-/// The first byte of a TLS handshake record.
-pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
-
 /// Reports a first packet that is no valid CONNECT. A client that closes without sending one was not rejected.
 pub(crate) fn unreadable_connect<S>(error: &ConnectReadError, socket: &Socket<S>, peer: ClientAddress) {
     let input = &socket.input[..];
-    let is_http = || {
-        ["GET ", "POST ", "PUT "]
-            .iter()
-            .any(|it| input.starts_with(it.as_bytes()))
-    };
+    let protocol = ClientProtocol::detect(input);
     let reason = match error {
         ConnectReadError::Silent("closed_before_connect") => return,
-        ConnectReadError::Silent(_) if input.first() == Some(&TLS_HANDSHAKE) => "tls_on_plain_port",
-        ConnectReadError::Silent(_) if is_http() => "http_on_mqtt_port",
+        ConnectReadError::Silent(_) if protocol == Some(ClientProtocol::Http) => "http_on_mqtt_port",
+        ConnectReadError::Silent(_) if protocol.is_some_and(|it| it != ClientProtocol::Mqtt) => {
+            return report(|| ClientRejection::wrong_protocol(input).over(socket.trace.protocol(), peer.socket()));
+        }
         ConnectReadError::Silent(reason) => *reason,
         // The codec rejects only an empty id.
         ConnectReadError::WithConnack(_, ConnectRejection::BadClientId) => "no_client_id",
@@ -64,7 +59,7 @@ pub(crate) fn device_connect(
     });
 }
 
-/// Whether the node closed the connection because of something that the client can change.
+/// Whether the node closed the connection, other than to stop or for a protocol violation, which is reported earlier.
 pub(crate) fn is_rejection(end: &DisconnectCause) -> bool {
     matches!(
         end,
@@ -73,6 +68,11 @@ pub(crate) fn is_rejection(end: &DisconnectCause) -> bool {
             | DisconnectCause::BuffersFull
             | DisconnectCause::TakenOver
             | DisconnectCause::NotAuthorised
+            | DisconnectCause::Unavailable
+            | DisconnectCause::Unanswered { .. }
+            | DisconnectCause::TenantInactive
+            | DisconnectCause::Missed
+            | DisconnectCause::Broken(_)
     )
 }
 

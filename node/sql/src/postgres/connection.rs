@@ -18,6 +18,7 @@ use node_auth::tls::TlsHandshakeLimiter;
 use node_base::audit::{AuditBuffer, AuditDetails};
 use node_base::clock::now;
 use node_base::observe::metrics::names;
+use node_trace::rejections::RejectedOperation;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::sync::{mpsc, Notify};
 use tokio::time::timeout;
@@ -26,7 +27,7 @@ use super::error::{PostgresError, Result, IDLE_SESSION_TIMEOUT, INVALID_CATALOG_
 use super::request::{malformed, CancelKey, FrontendMessage, StartupRequest, MESSAGE_BYTES_MAX, STARTUP_BYTES_MAX};
 use super::response::ResponseWriter;
 use super::session::PostgresSession;
-use super::SessionVariables;
+use super::{rejections, SessionVariables};
 use crate::service::SqlContext;
 
 /// For each step before authentication.
@@ -63,6 +64,7 @@ impl PostgresServer {
     ) -> Result<()> {
         let (reader, mut writer) = tokio::io::split(socket);
         let mut out = ResponseWriter::new(&mut writer);
+        let mut operation = RejectedOperation::Connection;
         let result = match request {
             StartupRequest::Cancel(key) => {
                 if let Some(cancellation) = self.cancellations.borrow().get(&key) {
@@ -75,23 +77,27 @@ impl PostgresServer {
                 if minor_version > 0 || !extensions.is_empty() {
                     out.negotiate_version(&extensions);
                 }
-                self.log_in(&mut BufReader::new(reader), &mut out, peer, &options).await
+                let reader = &mut BufReader::new(reader);
+                self.log_in(reader, &mut out, peer, &options, &mut operation).await
             }
             StartupRequest::Tls | StartupRequest::Gss => Err(malformed()),
         };
         if let Err(error) = &result {
+            rejections::fatal(operation, peer, error);
             out.fatal(error).await;
         }
         let _ = timeout(CLOSE_TIMEOUT, writer.shutdown()).await;
         result
     }
 
+    /// Sets `operation` to what an error would end: the connection attempt, or the session.
     async fn log_in(
         &self,
         mut reader: SocketReader<'_>,
         out: &mut ResponseWriter<'_>,
         peer: SocketAddr,
         options: &BTreeMap<String, String>,
+        operation: &mut RejectedOperation,
     ) -> Result<()> {
         out.request_password();
         out.flush().await?;
@@ -109,6 +115,7 @@ impl PostgresServer {
         node_base::random::fill(&mut key).map_err(io::Error::other)?;
         key[0] &= 0x7f; // a process id is positive
         out.authenticated(&key);
+        *operation = RejectedOperation::Session;
         let mut variables = SessionVariables::new(user);
         variables.apply_startup_options(options);
         let session = PostgresSession::new(&self.context, principal.tenant, variables, out);

@@ -12,11 +12,14 @@ pub const INVALID_PARAMETER_VALUE: &str = "22023";
 pub const IN_FAILED_TRANSACTION: &str = "25P02";
 pub const INVALID_STATEMENT_NAME: &str = "26000";
 pub const INVALID_AUTHORIZATION: &str = "28000";
+pub const INVALID_PASSWORD: &str = "28P01";
 pub const INVALID_CURSOR_NAME: &str = "34000";
 pub const INVALID_CATALOG_NAME: &str = "3D000";
 pub const SYNTAX_ERROR: &str = "42601";
 pub const UNDEFINED_OBJECT: &str = "42704";
+pub const TOO_MANY_CONNECTIONS: &str = "53300";
 pub const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
+pub const CANNOT_CONNECT_NOW: &str = "57P03";
 pub const IDLE_SESSION_TIMEOUT: &str = "57P05";
 
 pub type Result<T> = std::result::Result<T, PostgresError>;
@@ -72,9 +75,9 @@ impl From<SqlError> for PostgresError {
 impl From<ConsumerRejection> for PostgresError {
     fn from(rejection: ConsumerRejection) -> Self {
         let code = match rejection {
-            ConsumerRejection::Unavailable => "57P03",
-            ConsumerRejection::TooManyConnections => "53300",
-            ConsumerRejection::Denied(_) => "28P01",
+            ConsumerRejection::Unavailable => CANNOT_CONNECT_NOW,
+            ConsumerRejection::TooManyConnections => TOO_MANY_CONNECTIONS,
+            ConsumerRejection::Denied(_) => INVALID_PASSWORD,
         };
         Self::new(code, rejection)
     }

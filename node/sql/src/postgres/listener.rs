@@ -15,12 +15,14 @@ use node_auth::proxy::TrustedProxies;
 use node_auth::tls::{ServerTls, TlsHandshakeLimiter, TlsListenerKind};
 use node_base::audit::AuditBuffer;
 use node_base::listener::accept_connections;
+use node_trace::rejections::RejectedOperation;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::connection::{before_login, PostgresServer};
 use super::error::{PostgresError, Result, INVALID_AUTHORIZATION};
+use super::rejections;
 use super::request::StartupRequest;
 use super::response::ResponseWriter;
 use crate::service::SqlContext;
@@ -98,15 +100,21 @@ async fn negotiate(
     tls: Option<&ServerTls>,
 ) -> Result<()> {
     socket.set_nodelay(true)?;
+    let (mut first_bytes, mut is_tls_declined) = ([0; 4], false);
     let first_supported = before_login(async {
+        socket.peek(&mut first_bytes).await?;
         loop {
             match (StartupRequest::read(&mut socket).await?, tls) {
-                (StartupRequest::Gss, _) | (StartupRequest::Tls, None) => socket.write_all(b"N").await?,
+                (StartupRequest::Gss, _) => {}
+                (StartupRequest::Tls, None) => is_tls_declined = true,
                 (request, _) => return Ok(request),
             }
+            socket.write_all(b"N").await?;
         }
-    });
-    match (first_supported.await?, tls) {
+    })
+    .await;
+    let report = |error: &PostgresError| rejections::startup_failed(peer, error, &first_bytes, is_tls_declined);
+    match (first_supported.inspect_err(report)?, tls) {
         (StartupRequest::Tls, Some(tls)) => {
             socket.write_all(b"S").await?;
             // Like Kafka, the protocol needs no ALPN.
@@ -124,6 +132,7 @@ async fn negotiate(
         (request @ StartupRequest::Cancel(_), _) | (request, None) => server.serve(socket, peer, request).await,
         (_, Some(_)) => {
             let error = PostgresError::new(INVALID_AUTHORIZATION, "this port requires TLS; set sslmode=verify-full");
+            rejections::fatal(RejectedOperation::Connection, peer, &error);
             ResponseWriter::new(&mut socket).fatal(&error).await;
             Err(error)
         }

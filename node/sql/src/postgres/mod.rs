@@ -7,6 +7,7 @@ mod error;
 mod lexer;
 mod listener;
 mod portal;
+mod rejections;
 mod request;
 mod response;
 mod session;
