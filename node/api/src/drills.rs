@@ -136,7 +136,7 @@ pub struct RunPoint {
     pub sent_per_sec: f64,
     pub acknowledged_per_sec: f64,
     pub connected: u32,
-    /// Null if no message was acknowledged.
+    /// Messages that are still waiting count with their age. Null if no message was acknowledged or waiting.
     pub p50_ms: Option<f64>,
     pub p99_ms: Option<f64>,
 }
