@@ -81,6 +81,11 @@ impl DiskGuard {
     pub fn new(dir: PathBuf, space: Arc<dyn DiskSpace>, faults: Option<Arc<dyn DiskFaults>>) -> Self {
         let mut guard = Self::without_reserve(dir, space);
         guard.faults = faults;
+        #[cfg(feature = "planted")]
+        if actors::planted::is(actors::planted::Planted::NoDiskReserve) {
+            guard.poll(0);
+            return guard;
+        }
         {
             let state = guard.state.get_mut().unwrap_or_else(PoisonError::into_inner);
             state.reserve = Some(DiskReserve::new(&guard.dir, guard.watermarks.reserve()));

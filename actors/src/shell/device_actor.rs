@@ -161,6 +161,8 @@ impl DeviceActor {
         self.renumber_after_failover(&queued.command);
         let rules = &self.shared.rules;
         let at = rules.clock.now();
+        #[cfg(feature = "planted")]
+        let at = crate::planted::own_time_if(crate::planted::Planted::OrderByOwnClock, at);
         let prev_version = self.head.version;
         let mut policy = rules.policy.get();
         policy.clock_steps = rules.clock.steps();

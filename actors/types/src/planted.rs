@@ -4,7 +4,10 @@
 //! startup. Each bug is placed where a developer could plausibly make the mistake; find them with `grep -rn
 //! 'planted::is'`.
 
-use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
+use crate::time::{Clock, Timestamp};
 
 macro_rules! planted {
     ($( $(#[$doc:meta])* $name:ident = $text:literal; )*) => {
@@ -75,9 +78,26 @@ planted! {
     EdgeRetryDuplicates = "edge-retry-duplicates";
     /// An edge may act for the devices of any gateway.
     EdgeScopeIgnored = "edge-scope-ignored";
+    /// Telemetry expires by the clock of the leader's machine.
+    ExpiryByOwnClock = "expiry-by-own-clock";
+    /// Messages get the time of the leader's machine, and one that is older than its predecessor counts as a duplicate.
+    OrderByOwnClock = "order-by-own-clock";
+    /// A message that a device sends again is stored again.
+    NoDeduplication = "no-deduplication";
+    /// A device cannot connect within 30 s of its last message.
+    ReconnectRefused = "reconnect-refused";
+    /// A candidate raises its term without a pre-vote.
+    NoPreVote = "no-pre-vote";
+    /// A node allocates no disk reserve.
+    NoDiskReserve = "no-disk-reserve";
+    /// After one of its links has failed, a node ignores changes of jobs, but still counts as current.
+    CatalogChangeMissed = "catalog-change-missed";
 }
 
 static CHOSEN: OnceLock<Planted> = OnceLock::new();
+static MACHINE_CLOCK: OnceLock<Arc<dyn Clock>> = OnceLock::new();
+/// Set once a peer has connected for the second time.
+pub static HAS_LINK_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// The environment variable that selects the bug.
 pub const ENV_VAR: &str = "HOLDFAST_PLANTED";
@@ -105,6 +125,19 @@ pub fn choose(name: Option<&str>) -> Result<&'static str, String> {
 /// Whether this bug is active.
 pub fn is(planted: Planted) -> bool {
     CHOSEN.get() == Some(&planted)
+}
+
+/// Provides the clock for [`own_time_if`].
+pub fn set_machine_clock(clock: &Arc<dyn Clock>) {
+    MACHINE_CLOCK.get_or_init(|| Arc::clone(clock));
+}
+
+/// The time of this machine if the bug is active, and otherwise `cluster_time`.
+pub fn own_time_if(planted: Planted, cluster_time: Timestamp) -> Timestamp {
+    match MACHINE_CLOCK.get() {
+        Some(clock) if is(planted) => clock.now(),
+        _ => cluster_time,
+    }
 }
 
 #[cfg(test)]

@@ -72,6 +72,8 @@ struct PeerClockReading {
 impl ClusterClock {
     /// Resumes from the clock state persisted in `dir`.
     pub fn new(machine: Arc<dyn Clock>, dir: &Path) -> Self {
+        #[cfg(feature = "planted")]
+        actors::planted::set_machine_clock(&machine);
         let persisted = persisted::read(dir);
         let estimator = ClockEstimator::new(persisted, &*machine);
         let clock = Self {

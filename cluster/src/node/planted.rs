@@ -1,12 +1,13 @@
 //! The planted bug `drop-on-reconnect`: the first message that a peer forwards after reconnecting is acknowledged but
-//! dropped.
+//! dropped. Reconnects also trigger `catalog-change-missed`.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 
 use actors::device::{Command, CommandResponse, WriteOrigin};
 use actors::id::NodeId;
-use actors::planted::{is, Planted};
+use actors::planted::{is, Planted, HAS_LINK_FAILED};
 use actors::ports::{CallReply, CallResult};
 
 use crate::router::protocol::ForwardedCall;
@@ -24,7 +25,9 @@ struct ReconnectState {
 impl DropOnReconnect {
     pub fn connected(&self, peer: NodeId) {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !peers.seen.insert(peer) && is(Planted::DropOnReconnect) {
+        let is_known = !peers.seen.insert(peer);
+        HAS_LINK_FAILED.fetch_or(is_known, Ordering::Relaxed);
+        if is_known && is(Planted::DropOnReconnect) {
             peers.reconnected.insert(peer);
         }
     }
@@ -47,6 +50,11 @@ impl DropOnReconnect {
         }
         reconnected
     }
+}
+
+/// Whether this node ignores changes of jobs.
+pub fn misses_catalog_changes() -> bool {
+    is(Planted::CatalogChangeMissed) && HAS_LINK_FAILED.load(Ordering::Relaxed)
 }
 
 /// Fakes the reply for a recorded message.

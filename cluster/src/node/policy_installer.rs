@@ -121,6 +121,10 @@ impl PolicyInstaller {
         self.freshness.install(version, || {
             self.policy.update_retention(|retention| retention.confirmed = settings);
             self.policy.update_edges(|directory| directory.edges = edges);
+            #[cfg(feature = "planted")]
+            if super::planted::misses_catalog_changes() {
+                return;
+            }
             self.policy.set_jobs(Arc::new(active_jobs));
             self.policy.set_rules(Arc::new(rule_set));
         });

@@ -159,7 +159,10 @@ impl RaftGroup {
             if wake_at <= Instant::now() {
                 self.election.timer().start_campaign();
                 self.drop_lease(vote).await;
-                let _ = self.raft.trigger().elect(true).await;
+                let is_pre_vote = true;
+                #[cfg(feature = "planted")]
+                let is_pre_vote = is_pre_vote && !actors::planted::is(actors::planted::Planted::NoPreVote);
+                let _ = self.raft.trigger().elect(is_pre_vote).await;
                 wake_at = Instant::now() + pause + self.transport.round_trip_max();
                 pause = (pause * 2).min(self.quiescence.timing.election_min);
             }

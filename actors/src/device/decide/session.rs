@@ -37,6 +37,12 @@ impl DecisionContext<'_> {
         }
         let proven = self.authenticate(open)?;
         self.check_may_connect()?;
+        #[cfg(feature = "planted")]
+        if crate::planted::is(crate::planted::Planted::ReconnectRefused)
+            && self.state.telemetry.last_at > Some(self.now.minus_millis(30_000))
+        {
+            return Err(Refusal::Quarantined);
+        }
         if let Some(will) = &open.will {
             check_telemetry(&will.telemetry)?;
         }

@@ -173,6 +173,17 @@ impl DecisionContext<'_> {
     }
 
     fn is_stored(&self, telemetry: &TelemetryMessage, delivery: Option<PublishDelivery>) -> bool {
+        #[cfg(feature = "planted")]
+        {
+            use crate::planted::{is, Planted};
+            if is(Planted::NoDeduplication) {
+                return false;
+            }
+            let is_older = self.state.telemetry.last_at > Some(self.now.plus_millis(1_000));
+            if is(Planted::OrderByOwnClock) && is_older && telemetry.message_id.is_some() {
+                return true;
+            }
+        }
         let windows = &self.state.windows;
         match (&telemetry.message_id, delivery) {
             (Some(id), _) => windows.message(id).is_some(),

@@ -112,6 +112,10 @@ impl ShardRuntime {
         let clock = &self.env.clock;
         let mut due = Vec::new();
         if let Some(mut expiry) = TelemetryExpiry::current(&**clock, &config.policy) {
+            #[cfg(feature = "planted")]
+            {
+                expiry.now = actors::planted::own_time_if(actors::planted::Planted::ExpiryByOwnClock, expiry.now);
+            }
             // A node with a full disk gives up leadership, but depends on the leader to trim.
             if self.group.voters().into_iter().any(&*self.env.is_disk_low_on) {
                 expiry = expiry.without_delay();
