@@ -31,11 +31,10 @@ const NO_PIPELINING: Defect = Settings(&[("LIMITS_RECEIVE_MAXIMUM", "1")]);
 const NO_LOG_RETENTION: Defect = Settings(&[("STORAGE_LOG_RETENTION_BYTES", "0"), ("STORAGE_FLUSH_INTERVAL", "1s")]);
 const NO_LOG_FSYNC: Defect = Settings(&[("ALLOW_UNSAFE", "1"), ("STORAGE_UNSAFE_SKIP_LOG_FSYNC", "true")]);
 const RARE_BACKUPS: Defect = Settings(&[("BACKUP_INTERVAL", "10m")]);
-const EARLY_EXPIRY: Defect = Settings(&[("RETENTION_TELEMETRY_AGE", "1s")]);
 const NO_RELAYS: Defect = Planted("five-voter-deadlock");
 const INCOMPLETE_COPIES: Defect = Planted("short-snapshot");
 const LOST_MESSAGES: Defect = Planted("drop-on-reconnect");
-const DUPLICATES: Defect = Planted("apply-twice");
+const WALL_CLOCK_ORDER: Defect = Planted("order-by-own-clock");
 
 /// The drill with its arguments, its claim, the defect, and the invariant that must be violated.
 type Claim = (&'static str, &'static str, Defect, &'static str);
@@ -43,7 +42,7 @@ type Claim = (&'static str, &'static str, Defect, &'static str);
 #[rustfmt::skip]
 const CLAIMS: &[Claim] = &[
     ("leader-churn --brief --devices 20", "shards fail over", ONE_REPLICA, "majority_survives"),
-    ("rolling-restart --brief", "shards serve while a node restarts", ONE_REPLICA, "majority_survives"),
+    ("rolling-restart", "shards serve while a node restarts", ONE_REPLICA, "majority_survives"),
     ("rolling-upgrade", "an upgrade loses no message", LOST_MESSAGES, "acked_survive"),
     ("restart-catch-up --aged 1GB", "a node receives only what it missed", NO_LOG_RETENTION, "writes_bounded"),
     ("node-replacement --aged 100MB", "the new node copies every shard", INCOMPLETE_COPIES, "replicas_agree"),
@@ -55,29 +54,29 @@ const CLAIMS: &[Claim] = &[
     ("distant-nodes", "writes keep up with long round trips", NO_PIPELINING, "hypothesis_during"),
     ("stretched-cluster", "the other regions take over", SLOW_ELECTIONS, "shards_available"),
     ("lone-leader", "an isolated leader serves no reads", Planted("stale-read"), "no_stale_read"),
-    ("flapping-link", "shards serve without the flapping node", TWO_REPLICAS, "majority_survives"),
+    ("flapping-link", "a node that rejoins deposes no leader", Planted("no-pre-vote"), "leaders_stay"),
     ("lost-packets", "failed connections lose no message", LOST_MESSAGES, "acked_survive"),
-    ("slow-disk --brief", "a quorum commits without the slow disk", TWO_REPLICAS, "majority_survives"),
+    ("slow-disk", "a quorum commits without the slow disk", TWO_REPLICAS, "majority_survives"),
     ("hung-disk", "shards commit on the other disks", TWO_REPLICAS, "hypothesis_during"),
-    ("full-disk", "every accepted write is stored once", DUPLICATES, "stored_once"),
+    ("full-disk", "shards commit in the reserved space", Planted("no-disk-reserve"), "shards_available"),
     ("power-cut --brief", "acknowledged writes were synced", NO_LOG_FSYNC, "acked_survive"),
-    ("lying-disk", "the node is restored from the others", INCOMPLETE_COPIES, "replicas_agree"),
+    ("lying-disk --aged 100MB", "the node is restored from the others", INCOMPLETE_COPIES, "replicas_agree"),
     ("restore-after-disaster", "only the last seconds are lost", RARE_BACKUPS, "lost_is_recent"),
-    ("damaged-backup", "missing backups are replaced in time", RARE_BACKUPS, "faults_healed"),
-    ("bit-rot", "the state is rebuilt from the others", INCOMPLETE_COPIES, "replicas_agree"),
+    ("damaged-backup", "missing backups are replaced in time", RARE_BACKUPS, "lost_is_recent"),
+    ("bit-rot --aged 100MB", "the state is rebuilt from the others", INCOMPLETE_COPIES, "replicas_agree"),
     ("late-return", "snapshots restore the state", INCOMPLETE_COPIES, "replicas_agree"),
     ("forgotten-vote", "a vote survives a crash", Planted("vote-not-synced"), "one_owner_per_term"),
-    ("clock-strobe", "leader changes keep the order", Planted("reuse-seq"), "device_order"),
-    ("wrong-clock", "no message expires early", EARLY_EXPIRY, "acked_survive"),
-    ("wrong-clock-at-start --brief", "shards serve without that node", ONE_REPLICA, "majority_survives"),
-    ("reconnect-storm --brief", "messages are stored once", DUPLICATES, "stored_once"),
+    ("clock-strobe", "safety does not depend on wall clocks", WALL_CLOCK_ORDER, "acked_survive"),
+    ("wrong-clock", "no message expires early", Planted("expiry-by-own-clock"), "no_early_expiry"),
+    ("wrong-clock-at-start", "a wrong clock loses no message", WALL_CLOCK_ORDER, "acked_survive"),
+    ("reconnect-storm --brief", "devices reconnect within seconds", Planted("reconnect-refused"), "hypothesis_during"),
     ("stolen-ids --brief", "a client id has one session", Planted("two-sessions"), "one_session"),
     ("certificate-rotation", "shards serve without the untrusted node", ONE_REPLICA, "majority_survives"),
     ("membership-under-fire --aged 100MB", "moved replicas are complete", INCOMPLETE_COPIES, "replicas_agree"),
     ("job-under-fire --brief", "each device receives the change once", Planted("job-twice"), "at_most_once"),
-    ("stale-catalog", "devices are served while a link is broken", NO_RELAYS, "hypothesis_during"),
+    ("stale-catalog", "a node catches up with the catalog", Planted("catalog-change-missed"), "every_share_ends"),
     ("alarms-under-fire", "each crossing raises one alarm", Planted("alarm-twice"), "one_alarm"),
-    ("rough-clients --brief", "messages are stored once", DUPLICATES, "stored_once"),
+    ("rough-clients", "retransmitted messages are stored once", Planted("no-deduplication"), "stored_once"),
     ("kitchen-sink", "no fault loses a message", LOST_MESSAGES, "acked_survive"),
     ("long-haul", "no fault loses a message", LOST_MESSAGES, "acked_survive"),
     ("stamp-switchover --brief", "a switchover loses nothing", Planted("switchover-early"), "acked_survive"),
@@ -128,7 +127,9 @@ fn disprove(claim: &Claim) -> Result<(), String> {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let result = std::fs::read(out.join("result.json")).map_err(|error| format!("no result: {error}"))?;
     let result: DrillResult = serde_json::from_slice(&result).unwrap();
-    if output.status.code() == Some(1) && result.violated().any(|it| it.invariant == invariant) {
+    // The model alone can violate `majority_survives`, so the outage must also have been measured.
+    let is_measured = invariant != "majority_survives" || !result.impacts.measured.majority_survives;
+    if output.status.code() == Some(1) && is_measured && result.violated().any(|it| it.invariant == invariant) {
         println!("{name}: {}", stdout.lines().last().unwrap_or_default());
         return Ok(());
     }

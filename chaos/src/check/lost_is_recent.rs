@@ -6,6 +6,17 @@ use super::{DrillEvidence, InvariantResult, InvariantViolation};
 pub const NAME: &str = "lost_is_recent";
 const DESCRIPTION: &str = "a restored cluster loses only writes acknowledged in the last seconds before the disaster";
 
+/// The result for a cluster that was lost at `at_us`, and whose restore failed.
+pub fn not_restored(error: &str, at_us: u64) -> InvariantResult {
+    let violation = InvariantViolation {
+        what: format!("failed to restore the cluster from its backup: {error}"),
+        at_us,
+        file: "faults.jsonl".into(),
+        ..Default::default()
+    };
+    InvariantResult::of(NAME, DESCRIPTION, "every write was lost".into(), 1, vec![violation])
+}
+
 pub fn check_lost_is_recent(evidence: &DrillEvidence) -> InvariantResult {
     if evidence.restored.is_empty() {
         return InvariantResult::not_checked(NAME, DESCRIPTION, "nothing was restored from a backup");

@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use simulator::audit::{AuditFindings, AuditInvariant, RestoreEvent};
 
 pub use facts::{AckedPosition, HistoryStats, TrafficBucket, BUCKET_US, SERVED_US};
+pub use lost_is_recent::not_restored;
 pub use memory_bounded::MemoryPeak;
 pub use one_alarm::{AlarmEffects, AlarmEvidence};
 pub use shards_available::{ServiceTimeline, ShardService, OUTAGE_ALLOWANCE_US};

@@ -48,14 +48,20 @@ impl ServiceTimeline {
         ends.map_or(0..0, |((first, _), (last, _))| first.start..last.end)
     }
 
-    /// Whether a shard was down and acknowledged nothing during the whole interval, excused or not.
+    /// Whether a shard acknowledged nothing during the whole interval, excused or not: it was reported as down, or it
+    /// had lost its majority and left messages waiting.
     pub fn has_outage_throughout(&self, interval_us: &Range<u64>, facts: &HistoryStats) -> bool {
         let covers = |gap: &Range<u64>| gap.start <= interval_us.start && interval_us.end <= gap.end;
         self.0.keys().any(|shard| {
-            let down = self.intervals(*shard, |state| state.is_down);
-            down.into_iter()
-                .flat_map(|it| ack_gaps(*shard, it, facts))
-                .any(|gap| covers(&gap))
+            let gap_while = |matches: fn(&ShardService) -> bool| {
+                let intervals = self.intervals(*shard, matches).into_iter();
+                intervals.flat_map(|it| ack_gaps(*shard, it, facts)).find(covers)
+            };
+            let has_waited = |gap: Range<u64>| match shard {
+                ShardName::Data(id) => facts.unserved_seconds(*id, gap.start / BUCKET_US..gap.end / BUCKET_US) > 0,
+                ShardName::Catalog => false,
+            };
+            gap_while(|state| state.is_down).is_some() || gap_while(|state| state.is_excused).is_some_and(has_waited)
         })
     }
 

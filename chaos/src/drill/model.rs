@@ -260,6 +260,9 @@ pub struct CheckSettings {
     pub memory_mib_max: Option<u64>,
     /// Maximum disk writes of any local node from the first fault until service has resumed, in MB.
     pub written_mb_max: Option<u64>,
+    /// Maximum number of elections, during one fault, in a shard whose leader no fault targets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub elections_max: Option<u32>,
     /// Maximum gap between acknowledgements on a shard that no fault affects.
     pub unaffected_gap_max: HumanDuration,
     /// Maximum duration of an operator request. The nodes' own deadline is 10 s, and the simulated operator times out
@@ -277,6 +280,7 @@ impl Default for CheckSettings {
             require_all_faults: false,
             memory_mib_max: None,
             written_mb_max: None,
+            elections_max: None,
             unaffected_gap_max: HumanDuration::secs(10),
             request_max: HumanDuration::secs(13),
             lost_age_max: HumanDuration::secs(20),

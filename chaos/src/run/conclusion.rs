@@ -18,7 +18,7 @@ use super::observe::observe;
 use super::result::{DrillResult, FaultRecord};
 use super::runner::{copy_logs, DrillRunner};
 use super::verdict::{self, VerdictInput};
-use super::{cost, effectiveness, expectation, hypothesis, measure, workload, DrillError};
+use super::{cost, effectiveness, elections, expectation, expiry, hypothesis, measure, workload, DrillError};
 use crate::check::{
     self, DrillEvidence, FaultInterval, HistoryStats, InvariantLimits, InvariantResult, InvariantViolation,
     LeaderObservation, MemoryPeak, ReplicaDigests,
@@ -129,6 +129,10 @@ pub(super) fn conclude(
         facts,
     };
     let mut results = check::check_all(&evidence, &runner.drill.checks.without);
+    if let Some(failed) = failed_restore(&runner) {
+        let checked = results.iter_mut().filter(|it| it.invariant == failed.invariant);
+        checked.for_each(|result| result.clone_from(&failed));
+    }
     results.extend(run_invariants(&runner, &evidence, report.as_ref()));
     let (probes, mut alerts) = (runner.probes.probes(), runner.probes.alerts(&evidence.faults));
     if runner.aborted.is_some() {
@@ -216,6 +220,14 @@ pub(super) fn conclude(
     crate::report::write(&out, &result, &evidence.facts)
         .map_err(|source| DrillError::OutputDir { path: out, source })?;
     Ok(result)
+}
+
+/// If a lost cluster could not be restored from its backup, there is nothing to audit, and every write is lost.
+fn failed_restore(runner: &DrillRunner<'_>) -> Option<InvariantResult> {
+    let is_loss = |record: &&FaultRecord| record.kind == "cluster.lost" && record.outcome == "installed";
+    let restored = disaster::restores(&runner.environment.site).len();
+    let record = runner.records.iter().filter(is_loss).nth(restored)?;
+    Some(check::not_restored(record.problem.as_deref()?, record.from_us))
 }
 
 /// Failures of the drill's own faults and workload, which prevent a pass.
@@ -367,6 +379,10 @@ fn run_invariants(
     if let (Some(writes), Some(mb_max)) = (&runner.writes, runner.drill.checks.written_mb_max) {
         results.push(writes.check(mb_max));
     }
+    if let Some(max) = runner.drill.checks.elections_max {
+        results.push(elections::check(&runner.records, &evidence.leader_observations, max));
+    }
+    results.extend(expiry::check(runner, evidence));
     results.extend(expectation::evaluate(
         runner.drill.expect.majority_survives,
         runner.majority_loss.as_deref(),

@@ -21,18 +21,17 @@ pub fn evaluate(
         InvariantResult::of(name, description, evidence.into(), count, Vec::from_iter(violation))
     };
     let evidence = loss.unwrap_or("no fault took a majority");
+    let has_outage = |record: &&FaultRecord| record.measured.as_ref().is_some_and(|it| !it.impact.majority_survives);
     if majority_survives? {
         let description = "every shard keeps its majority, as the drill expects";
-        return Some(result(
-            "majority_survives",
-            description,
-            evidence,
-            loss.map(str::to_owned),
-        ));
+        let violation = loss.map(|loss| match records.iter().find(has_outage) {
+            Some(record) => format!("{loss}; a shard did not serve during {}", record.id),
+            None => loss.to_owned(),
+        });
+        return Some(result("majority_survives", description, evidence, violation));
     }
     let (name, description) = ("majority_lost", "a shard loses its majority, as the drill expects");
     // Only the measurement shows the effect of a command.
-    let has_outage = |record: &&FaultRecord| record.measured.as_ref().is_some_and(|it| !it.impact.majority_survives);
     let is_unmeasured_command = |record: &FaultRecord| {
         record.kind == "command" && !record.measured.as_ref().is_some_and(|it| it.is_majority_seen)
     };

@@ -87,7 +87,7 @@ pub(super) struct DrillRunner<'a> {
     /// The fraction of the expected devices that were connected when the drill ended the load.
     pub final_connected_share: f64,
     load: Option<LoadThread>,
-    devices: DrillDevices,
+    pub devices: DrillDevices,
     pub test_run: Option<TestDevicesGuard>,
     observer: Option<LeaderObserver>,
     pub plan: Vec<PlannedFault>,
@@ -126,7 +126,7 @@ pub(super) struct DrillRunner<'a> {
     pub writes: Option<DiskWriteMeter>,
     abort: Option<AbortTracker>,
     pub probes: ProbeMonitor,
-    started_unix_us: u64,
+    pub started_unix_us: u64,
     last_progress: Instant,
 }
 
