@@ -113,6 +113,7 @@ pub fn failures(report: &SimulatorReport) -> Vec<String> {
         .chain(report.jobs.iter().filter_map(JobResults::failures))
         .chain(messages)
         .chain(report.qos0_shortfall())
+        .chain(report.audit.iter().flat_map(|audit| audit.decoding.shortfalls()))
         .collect()
 }
 

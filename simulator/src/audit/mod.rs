@@ -17,7 +17,7 @@ mod source;
 mod telemetry;
 mod twin;
 
-pub use decoding::DecodingFindings;
+pub use decoding::{DecodingFindings, ReadBackDecoding};
 pub use findings::{AuditFindings, AuditInvariant, AuditViolation, REPORTED_VIOLATIONS_MAX};
 pub use jobs::jobs;
 pub use qos0::{Qos0Counts, Qos0Findings};

@@ -13,8 +13,10 @@ use super::source::{AuditSource, AuditedDevice, FinalTwin, CLOCK_SKEW_US};
 use super::telemetry::TelemetryChecker;
 use super::twin::{self, FinalSection};
 use crate::history::{self, HistoryPartEnd, HistoryReadError, HistoryRecord, HistorySegmentHeader, HistoryWriter};
+use crate::payloads::SimPayloadFormat;
 use crate::plan::LoadPlan;
 use crate::run::api::SimApiError;
+use crate::scenario::messages::MessageSettings;
 use crate::target::audit_scope::auditable_parts;
 
 /// Maximum number of operations held in memory at a time.
@@ -267,22 +269,27 @@ async fn check_subject(
 ) -> Result<AuditFindings, AuditError> {
     ledger.sort_and_merge();
     let (id, _) = input.plan.roster.subject_id(&input.plan.loaded, subject);
+    let (loaded, fleet) = (&input.plan.loaded, input.plan.roster.fleet_of_subject(subject));
+    let mut streams = MessageSettings::of_fleet(&loaded.scenario.fleet[fleet], loaded.profile(fleet));
+    streams.retain(|it| matches!(it.format, SimPayloadFormat::Cbor | SimPayloadFormat::Protobuf));
+    let encoded_types: Vec<_> = streams.iter().map(|it| it.content_type).collect();
     let device = AuditedDevice {
-        tenant: input.plan.tenant(input.plan.roster.fleet_of_subject(subject)),
+        tenant: input.plan.tenant(fleet),
         id: &id,
     };
     let phases = input.plan.curve.spans().iter();
-    let phase_starts_us: Vec<u64> = phases.map(|phase| input.plan.loaded.real_us(phase.start_us)).collect();
+    let phase_starts_us: Vec<u64> = phases.map(|phase| loaded.real_us(phase.start_us)).collect();
     let scope = AuditScope {
         runs: input.runs,
         phase_starts_us: &phase_starts_us,
+        encoded_types: &encoded_types,
         restored: input.restored,
         read: input.read,
         is_complete,
         is_final,
     };
     let mut findings = compare_device(&scope, source, device, &ledger).await?;
-    findings.qos0.set_fleet(input.plan.roster.fleet_of_subject(subject));
+    findings.qos0.set_fleet(fleet);
     if is_final {
         check_desired_delivery(input, subject, &device.to_string(), &ledger, &mut findings);
     }
@@ -302,6 +309,7 @@ pub async fn audit_device(
     let scope = AuditScope {
         runs: &[run],
         phase_starts_us: &[],
+        encoded_types: &[],
         restored: &[],
         read: &AtomicU64::default(),
         is_complete: true,
@@ -314,6 +322,8 @@ pub async fn audit_device(
 struct AuditScope<'a> {
     runs: &'a [u32],
     phase_starts_us: &'a [u64],
+    /// The content type of each CBOR or Protobuf stream.
+    encoded_types: &'a [Option<&'a str>],
     restored: &'a [RestoreEvent],
     /// Messages read back so far.
     read: &'a AtomicU64,
@@ -357,7 +367,8 @@ async fn compare_device(
     let name = device_ref.to_string();
     let mut comparison = TelemetryChecker::new(&name, ledger, scope.runs, scope.is_complete, first_seq)
         .restored(scope.restored)
-        .phases(scope.phase_starts_us);
+        .phases(scope.phase_starts_us)
+        .encoded(scope.encoded_types);
     let mut after = first_seq - 1;
     loop {
         scope.read.fetch_add(page.len() as u64, Ordering::Relaxed);

@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
 
+use super::decoding::ReadBackDecoding;
 use super::telemetry::ReadBackMessage;
 use super::twin::FinalSection;
 use crate::drive::ingest::escape;
@@ -140,6 +141,8 @@ struct StoredTelemetryItem {
     #[serde(default)]
     body_base64: Option<String>,
     #[serde(default)]
+    content_type: Option<String>,
+    #[serde(default)]
     format: Option<String>,
     #[serde(default)]
     decode_error: Option<String>,
@@ -173,11 +176,17 @@ impl StoredTelemetryItem {
         let enqueued_us = unix_us(&self.enqueued_at);
         let (begin_us, skew_us) = (i128::from(start_unix_us), i128::from(CLOCK_SKEW_US));
         let run_window = begin_us + skew_us..begin_us + i128::from(duration_us) - skew_us;
+        let content_type = self.content_type;
+        let decoding = match (self.format, self.decode_error) {
+            (Some(_), None) => Some(ReadBackDecoding::Decoded),
+            (Some(_), Some(error)) => Some(ReadBackDecoding::Failed(error)),
+            (None, _) => self.body_base64.map(|_| ReadBackDecoding::NoDecoder { content_type }),
+        };
         ReadBackMessage {
             seq: self.seq,
             message_id: self.message_id,
             digest,
-            decoding: self.format.map(|_| self.decode_error.map_or(Ok(()), Err)),
+            decoding,
             is_earlier: enqueued_us.is_some_and(|at| at + skew_us < begin_us),
             is_during_run: enqueued_us.is_some_and(|at| run_window.contains(&at)),
         }

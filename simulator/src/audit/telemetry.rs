@@ -1,6 +1,7 @@
 //! Telemetry checker: compares the messages that one subject sent with the stored messages, page by page.
 
 use super::anonymous::{AnonymousMatcher, StoredMessageOrigin};
+use super::decoding::ReadBackDecoding;
 use super::findings::{AuditFindings, AuditInvariant, AuditViolation};
 use super::ledger::{
     LedgerMessage, SubjectLedger, ACKED, ACKED_OUT_OF_ORDER, NEVER_SENT, QOS0, REFUSED, RESENT, UNKNOWN,
@@ -18,8 +19,8 @@ pub struct ReadBackMessage {
     pub is_earlier: bool,
     /// The message was definitely stored during the run.
     pub is_during_run: bool,
-    /// The result of decoding the payload; `None` if no decoder applies.
-    pub decoding: Option<Result<(), String>>,
+    /// `None` for plain JSON.
+    pub decoding: Option<ReadBackDecoding>,
 }
 
 /// Checks one subject. Pass it the stored messages in `seq` order, then call `finish`.
@@ -45,6 +46,7 @@ pub struct TelemetryChecker<'a> {
     eras: SequenceEras,
     /// In real µs.
     phase_starts_us: &'a [u64],
+    encoded_types: &'a [Option<&'a str>],
     /// QoS 0 messages that retention may have removed.
     expired_qos0: u64,
     pub findings: AuditFindings,
@@ -68,6 +70,7 @@ impl<'a> TelemetryChecker<'a> {
             restored: &[],
             eras: SequenceEras::default(),
             phase_starts_us: &[],
+            encoded_types: &[],
             expired_qos0: 0,
             findings: AuditFindings::default(),
         }
@@ -82,6 +85,12 @@ impl<'a> TelemetryChecker<'a> {
     /// Sets the start times of the phases, by which QoS 0 messages are counted.
     pub fn phases(mut self, starts_us: &'a [u64]) -> Self {
         self.phase_starts_us = starts_us;
+        self
+    }
+
+    /// Sets the content type of each stream whose messages the cluster is expected to decode.
+    pub fn encoded(mut self, content_types: &'a [Option<&'a str>]) -> Self {
+        self.encoded_types = content_types;
         self
     }
 
@@ -107,7 +116,7 @@ impl<'a> TelemetryChecker<'a> {
             },
         }
         if let Some(outcome) = &stored.decoding {
-            self.findings.decoding.record(outcome);
+            self.findings.decoding.record(outcome, self.encoded_types);
         }
     }
 

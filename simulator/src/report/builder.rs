@@ -92,7 +92,7 @@ impl SimReportBuilder<'_> {
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
         let is_unserved = counts.subscriptions > 0 && counts.received == counts.received_retained;
         caveats.extend(is_unserved.then(|| "the subscribed devices received no new message".to_owned()));
-        caveats.extend(audit.as_ref().and_then(|audit| audit.decoding.failure()));
+        caveats.extend(audit.iter().flat_map(|audit| audit.decoding.shortfalls()));
         caveats.extend((!self.scenario.audit.enabled).then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
             run: &run,

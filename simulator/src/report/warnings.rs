@@ -90,9 +90,9 @@ pub fn for_operator(operator: &OperatorSettings, requests: &RequestStats) -> Vec
         .collect()
 }
 
-/// Warnings about other senders and expired messages that the audit found.
+/// Warnings about undecoded messages, other senders and expired messages that the audit found.
 pub fn for_audit(audit: &AuditFindings) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut found = audit.decoding.shortfalls();
     if audit.stored_during_run > 0 {
         found.push(format!(
             "{} messages from another sender were stored for this fleet's devices during the run: probably a second \

@@ -8,7 +8,7 @@ mod restores;
 use std::collections::BTreeMap;
 
 use fixture::{plan_with, stored, twin_op, AuditFixture, MESSAGES, RUN};
-use simulator::audit::{AuditInvariant, FinalSection, ReadBackMessage};
+use simulator::audit::{AuditInvariant, FinalSection, ReadBackDecoding, ReadBackMessage};
 use simulator::history::{HistoryRecord, SimOpKind, SimOpOutcome};
 
 #[test]
@@ -354,5 +354,24 @@ fn desired_changes_reach_a_device_until_it_leaves() {
             .retain(|r| !matches!(r, HistoryRecord::Op(op) if op.kind == SimOpKind::DesiredSeen));
         let findings = fixture.audit_as(&plan, true);
         assert_eq!(findings.count(AuditInvariant::DesiredReaches), unseen, "{leaves}");
+    }
+}
+
+/// Each row has the keys of the fleet, the stored content type, and whether a decoder was expected.
+#[test]
+fn encoded_messages_without_a_decoder_are_reported() {
+    for (keys, content_type, is_expected) in [
+        ("format = 'cbor'\ncontent_type = 'a/b'", Some("a/b"), true),
+        ("format = 'cbor'", None, true),
+        ("format = 'cbor'", Some("application/octet-stream"), false),
+        ("format = 'bytes'\npayload = '00'", None, false),
+    ] {
+        let mut fixture = AuditFixture::valid();
+        fixture.device("d-1")[0].decoding = Some(ReadBackDecoding::Decoded);
+        let content_type = content_type.map(str::to_owned);
+        fixture.device("d-1")[1].decoding = Some(ReadBackDecoding::NoDecoder { content_type });
+        let decoding = fixture.audit_as(&plan_with("constant", 3, keys), true).decoding;
+        let found = (decoding.decoded, decoding.without_decoder, decoding.shortfalls().len());
+        assert_eq!(found, (1, u64::from(is_expected), usize::from(is_expected)), "{keys}");
     }
 }
