@@ -182,6 +182,20 @@ fn run_without_audit_does_not_pass() {
     }
 }
 
+#[test]
+fn later_audit_replaces_the_caveat_of_a_disabled_one() {
+    let dir = run("", "[audit]\nenabled = false", false);
+    let has_caveat = || concluded(dir.path()).reasons[0].contains("the audit was disabled");
+    assert!(has_caveat());
+    let findings = AuditFindings {
+        acked: MESSAGES,
+        ..Default::default()
+    };
+    let files = RunDir(dir.path().to_owned());
+    files.write_json("audit.json", &findings).unwrap();
+    assert!(!has_caveat());
+}
+
 /// A run of thermostats with ten further operations. Their times are intended time and end, in seconds.
 fn run_with(thresholds: [&str; 3], kind: SimOpKind, outcome: SimOpOutcome, (due, done): (u64, u64)) -> TempDir {
     let [overall, fleet, phase] = thresholds;

@@ -93,7 +93,8 @@ impl SimReportBuilder<'_> {
         let is_unserved = counts.subscriptions > 0 && counts.received == counts.received_retained;
         caveats.extend(is_unserved.then(|| "the subscribed devices received no new message".to_owned()));
         caveats.extend(audit.iter().flat_map(|audit| audit.decoding.shortfalls()));
-        caveats.extend((!self.scenario.audit.enabled).then(|| "the audit was disabled".to_owned()));
+        let is_unaudited = !self.scenario.audit.enabled && audit.is_none();
+        caveats.extend(is_unaudited.then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {
             run: &run,
             counts: &counts,
