@@ -50,11 +50,12 @@ impl SimDevice {
             SimMqttVersion::V311
         };
         self.codec = SimMqttCodec::new(version);
+        let authority = cx.endpoints.authority(&endpoint);
+        if self.plan.protocol == DeviceProtocol::Http {
+            self.http_host = authority.as_str().into();
+        }
         match DeviceSocket::connect(
-            (
-                cx.dns.current(endpoint.address, turn),
-                &cx.endpoints.authority(&endpoint),
-            ),
+            (cx.dns.current(endpoint.address, turn), &authority),
             source,
             (framing, tls_session),
             &cx.registry,
@@ -70,7 +71,7 @@ impl SimDevice {
 
     /// Selects one of the fleet's endpoints, and returns it with the turn that selects one of its addresses. The device
     /// moves on after each failure.
-    pub fn endpoint<'a>(&self, cx: &'a DriveContext) -> Option<(&'a Endpoint, usize)> {
+    fn endpoint<'a>(&self, cx: &'a DriveContext) -> Option<(&'a Endpoint, usize)> {
         let all = cx.endpoints.of(self.plan.protocol);
         let chosen = &self.fleet.spec.endpoints;
         let (at, choices) = match chosen.len() {

@@ -112,6 +112,8 @@ pub struct SimDevice {
     pub socket: Option<DeviceSocket>,
     /// The TLS configuration and the server it was last used with. TLS sessions cannot be resumed on another server.
     pub tls_config: Option<(SocketAddr, Arc<ClientConfig>)>,
+    /// The `Host` header of the current connection; empty for MQTT.
+    pub http_host: Box<str>,
     pub codec: SimMqttCodec,
     pub session: SimSession,
     pub in_flight: InFlightWindow,
@@ -178,6 +180,7 @@ impl SimDevice {
             state: SimDeviceState::Waiting,
             socket: None,
             tls_config: None,
+            http_host: Box::default(),
             codec: SimMqttCodec::new(version),
             session: SimSession::new(&plan, &fleet),
             in_flight: InFlightWindow::default(),

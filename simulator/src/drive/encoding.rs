@@ -34,12 +34,8 @@ impl SimDevice {
         let mut bytes = Vec::with_capacity(payload.len() + 128);
         if self.plan.protocol == DeviceProtocol::Http {
             let message_id = std::str::from_utf8(&cx.text).unwrap_or_default();
-            let host = self
-                .endpoint(cx)
-                .map(|(endpoint, _)| cx.endpoints.authority(endpoint))
-                .unwrap_or_default();
             let request = ingest::SimIngestRequest {
-                host: &host,
+                host: &self.http_host,
                 device: id,
                 stream,
                 token: cx.endpoints.token.as_deref(),

@@ -8,6 +8,7 @@ use super::context::DriveContext;
 use super::device::SimDevice;
 use super::errors::SimConnectionError;
 use super::packet::Qos2Packet;
+use crate::plan::topic::TopicTemplate;
 use crate::protocol::SimProtocolError;
 
 /// The packet ID of the SUBSCRIBE for the fleet's first filter. Publishes use lower IDs.
@@ -134,9 +135,16 @@ impl SimDevice {
     /// Counts a message if it matches one of the fleet's filters.
     pub fn count_received(&mut self, topic: &str, payload: &[u8], is_retained: bool, cx: &mut DriveContext) {
         let inputs = self.topic_inputs(&self.plan.id);
-        // On another broker, the device has no other subscriptions.
-        let mut filters = self.fleet.subscriptions.iter();
-        if filters.any(|filter| !cx.is_holdfast() || filter_matches(&filter.render(inputs), topic)) {
+        let is_match = |filter: &TopicTemplate| {
+            // On another broker, the device has no other subscriptions.
+            if !cx.is_holdfast() {
+                return true;
+            }
+            cx.topic.clear();
+            filter.write(inputs, &mut cx.topic);
+            std::str::from_utf8(&cx.topic).is_ok_and(|filter| filter_matches(filter, topic))
+        };
+        if self.fleet.subscriptions.iter().any(is_match) {
             self.session.received_us = cx.now_us;
             cx.tally.counts.received += 1;
             cx.tally.counts.received_retained += u64::from(is_retained);

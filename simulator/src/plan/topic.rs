@@ -8,8 +8,8 @@ enum TopicPart {
     Text(String),
     Device,
     ClientId,
-    /// With the fleet's `username`, for devices whose credentials have none.
-    Username(Option<String>),
+    /// With the fleet's `username`, split at each `${device}`, for devices whose credentials have none.
+    Username(Option<Vec<String>>),
 }
 
 #[derive(Clone, Debug)]
@@ -28,13 +28,14 @@ impl TopicTemplate {
     /// Unknown placeholders are kept as text.
     pub fn new(text: &str, fleet: &ScenarioFleet, stream: &str) -> Self {
         let text = text.replace("${fleet}", &fleet.name).replace("${stream}", stream);
+        let split_name = |name: &str| name.split("${device}").map(str::to_owned).collect::<Vec<_>>();
         let mut pieces = text.split("${");
         let mut parts = Vec::from_iter(pieces.next().map(|first| TopicPart::Text(first.into())));
         for piece in pieces {
             let (part, rest) = match piece.split_once('}') {
                 Some(("device", rest)) => (TopicPart::Device, rest),
                 Some(("client_id", rest)) => (TopicPart::ClientId, rest),
-                Some(("username", rest)) => (TopicPart::Username(fleet.username.clone()), rest),
+                Some(("username", rest)) => (TopicPart::Username(fleet.username.as_deref().map(split_name)), rest),
                 _ => (TopicPart::Text("${".into()), piece),
             };
             parts.extend([part, TopicPart::Text(rest.into())]);
@@ -53,7 +54,12 @@ impl TopicTemplate {
                 TopicPart::ClientId => out.extend_from_slice(client_id().as_bytes()),
                 TopicPart::Username(of_fleet) => match (of_login(|login| &login.username), of_fleet) {
                     (Some(name), _) => out.extend_from_slice(name.as_bytes()),
-                    (None, Some(name)) => out.extend_from_slice(name.replace("${device}", inputs.connected).as_bytes()),
+                    (None, Some(pieces)) => {
+                        for (at, piece) in pieces.iter().enumerate() {
+                            out.extend_from_slice(if at > 0 { inputs.connected } else { "" }.as_bytes());
+                            out.extend_from_slice(piece.as_bytes());
+                        }
+                    }
                     (None, None) => out.extend_from_slice(client_id().as_bytes()),
                 },
             }
