@@ -6,13 +6,15 @@
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{ClientSessionMemoryCache, Resumption};
+use rustls::client::{ClientSessionMemoryCache, ResolvesClientCert, Resumption};
 use rustls::crypto::{ring, verify_tls12_signature, verify_tls13_signature, CryptoProvider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 use serde::{Deserialize, Serialize};
 
@@ -128,14 +130,19 @@ impl TlsClientFactory {
         let mut socket = TcpStream::connect_timeout(address, timeout)?;
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
-        let config = Arc::new(self.client(None, None)?);
-        let mut connection = ClientConnection::new(config, server_name(name)?)?;
+        let (mut config, request) = (self.client(None, None)?, Arc::new(ClientCertificateRequest::default()));
+        config.client_auth_cert_resolver = request.clone();
+        let mut connection = ClientConnection::new(Arc::new(config), server_name(name)?)?;
         while connection.is_handshaking() {
-            let done = connection.complete_io(&mut socket).map(drop);
-            done.map_err(|error| match tls_session::rustls_error(&error) {
-                Some(tls) => EndpointProbeError::Tls(tls.clone()),
-                None => EndpointProbeError::Io(error),
-            })?;
+            let Err(error) = connection.complete_io(&mut socket) else {
+                continue;
+            };
+            return match tls_session::rustls_error(&error) {
+                // With TLS 1.2, the server rejects a client without a certificate during the handshake.
+                Some(Error::AlertReceived(_)) | None if request.0.load(Ordering::Relaxed) => Ok(()),
+                Some(tls) => Err(EndpointProbeError::Tls(tls.clone())),
+                None => Err(EndpointProbeError::Io(error)),
+            };
         }
         connection.send_close_notify();
         let _ = connection.write_tls(&mut socket).and_then(|_| socket.flush());
@@ -175,6 +182,21 @@ pub fn describe_error(error: &Error) -> String {
         Error::PeerIncompatible(_) => "TLS: no common protocol version or cipher suite".into(),
         Error::DecryptError => "TLS: failed to decrypt a record".into(),
         _ => "TLS: the handshake failed".into(),
+    }
+}
+
+/// Presents no certificate, and records whether the server asked for one.
+#[derive(Debug, Default)]
+struct ClientCertificateRequest(AtomicBool);
+
+impl ResolvesClientCert for ClientCertificateRequest {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.0.store(true, Ordering::Relaxed);
+        None
+    }
+
+    fn has_certs(&self) -> bool {
+        false
     }
 }
 
@@ -230,5 +252,50 @@ impl ServerCertVerifier for SimServerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use rustls::server::WebPkiClientVerifier;
+    use rustls::version::{TLS12, TLS13};
+    use rustls::{RootCertStore, ServerConfig, ServerConnection};
+
+    use super::*;
+
+    #[test]
+    fn probe_verifies_a_server_that_requires_a_client_certificate() {
+        let issued = rcgen::generate_simple_self_signed(vec!["broker".to_owned()]).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), issued.cert.pem()).unwrap();
+        let spec = TlsSpec {
+            roots_file: Some(file.path().to_owned()),
+            ..TlsSpec::default()
+        };
+        let trust = TlsClientFactory::new(&spec).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(issued.cert.der().clone()).unwrap();
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), trust.provider.clone());
+        let verifier = verifier.build().unwrap();
+        for (version, name) in [(&TLS12, "broker"), (&TLS13, "broker"), (&TLS12, "other")] {
+            let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
+            let config = ServerConfig::builder_with_provider(trust.provider.clone())
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_client_cert_verifier(verifier.clone())
+                .with_single_cert(vec![issued.cert.der().clone()], key)
+                .unwrap();
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            let server = std::thread::spawn(move || {
+                let mut connection = ServerConnection::new(Arc::new(config)).unwrap();
+                connection.complete_io(&mut listener.accept().unwrap().0).is_ok()
+            });
+            let probed = trust.try_handshake(&address, name, Duration::from_secs(60));
+            assert_eq!(probed.is_ok(), name == "broker", "{version:?}: {probed:?}");
+            assert!(!server.join().unwrap());
+        }
     }
 }
