@@ -15,6 +15,7 @@ use holdfast_tests::clients::dev::{expect_exit, free_ports, holdfast};
 use holdfast_tests::clients::mosquitto::TestMosquitto;
 use holdfast_tests::harness::TestCluster;
 use serde_json::Value;
+use simulator::audit::AuditInvariant;
 use simulator::report::SimulatorReport;
 
 const DESCRIPTOR: &[u8] = include_bytes!("../../simulator/tests/data/meter.pb");
@@ -82,6 +83,37 @@ fn interrupting_proxy(broker: SocketAddr) -> SocketAddr {
                     if left > 0 || number % 2 == 0 {
                         let _ = server.write_all(&packet);
                     }
+                }
+                server.shutdown(Shutdown::Write)
+            });
+        }
+    });
+    address
+}
+
+/// A proxy for QoS 1 that alters the last byte of each client's first PUBLISH, and acknowledges the second without
+/// forwarding it.
+fn damaging_proxy(node: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut server = TcpStream::connect(node).unwrap();
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            std::thread::spawn(move || io::copy(&mut from, &mut to));
+            std::thread::spawn(move || {
+                let mut publishes = 0;
+                while let Ok(mut packet) = read_packet(&client) {
+                    let is_publish = packet[0] >> 4 == 3;
+                    publishes += usize::from(is_publish);
+                    if is_publish && publishes == 2 {
+                        let topic = packet[1..].iter().position(|byte| *byte < 0x80).unwrap() + 2;
+                        let id = topic + 2 + usize::from(packet[topic + 1]);
+                        client.write_all(&[0x40, 2, packet[id], packet[id + 1]])?;
+                        continue;
+                    }
+                    *packet.last_mut().unwrap() ^= u8::from(is_publish && publishes == 1);
+                    server.write_all(&packet)?;
                 }
                 server.shutdown(Shutdown::Write)
             });
@@ -254,6 +286,7 @@ fn holdfast_stores_and_decodes_binary_payloads_and_unsupported_settings_do_not_p
         (report.counts.sent, encoded),
         "{output}"
     );
+    assert!(audit.decoding.shortfalls().is_empty(), "{output}");
     assert_eq!(report.consumers[0].counts.received, report.counts.acked, "{output}");
     let first = |device: &str| {
         let page: Value = cluster
@@ -278,4 +311,33 @@ fn holdfast_stores_and_decodes_binary_payloads_and_unsupported_settings_do_not_p
         let (report, output) = run(dir.path(), &fleet("no", keys), &target, 75);
         assert!(report.reasons[0].contains(expected), "{output}");
     }
+}
+
+#[test]
+fn lost_altered_and_undecoded_binary_messages_are_reported() {
+    let (cluster, dir) = (TestCluster::up(1), tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("meter.pb"), DESCRIPTOR).unwrap();
+    // With one message in flight, the proxy's acknowledgement cannot overtake one from the node.
+    let both = "window = 1\nprotocols = { mqtt5 = 1, mqtt311 = 1 }";
+    let json = format!("{both}\npayload = '{{\"n\":${{n}}}}'");
+    let text = [
+        format!(
+            "target = {{ cluster = '{}', mqtt = ['{}'] }}\n",
+            cluster.dir().display(),
+            damaging_proxy(cluster.mqtt()[0])
+        ),
+        fleet("cbor", &format!("{json}\nformat = 'cbor'")),
+        fleet(
+            "proto",
+            &format!("{json}\nformat = 'protobuf'\ndescriptor = 'meter.pb'\nmessage = 'Reading'"),
+        ),
+        fleet("raw", &format!("{both}\nformat = 'bytes'\npayload = '0a ${{n:u16}}'")),
+    ];
+    let (report, output) = run(dir.path(), &text.concat(), &[], 1);
+    let audit = report.audit.unwrap();
+    let expected = [(AuditInvariant::AckedSurvive, 9), (AuditInvariant::PayloadIntact, 9)];
+    assert_eq!(Vec::from_iter(audit.counts), expected, "{output}");
+    let stored = report.fleets[1].counts.acked - 3;
+    assert_eq!(audit.decoding.without_decoder, stored, "{output}");
+    assert!(output.contains("no decoder of their tenant"), "{output}");
 }
