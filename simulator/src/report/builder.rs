@@ -51,7 +51,16 @@ impl SimReportBuilder<'_> {
         let (counts, latency) = (totals.counts, LatencyPercentiles::from(&totals.latency));
         let sending_us = sending::sending_us(&run, &self.series.windows);
         let seconds = sending_us.max(1) as f64 / 1e6;
-        let qos0 = audit.as_ref().map(|audit| audit.qos0.clone()).unwrap_or_default();
+        let (fleets, phases) = (self.fleets(&run), self.phases(&run));
+        let consumed = self.consumed_qos0(counts.unconfirmed, &fleets, &phases);
+        // Each consumer states its own shortfall.
+        let (qos0, qos0_shortfall) = match consumed.filter(|_| audit.is_none() && run.is_complete()) {
+            Some(consumed) => (consumed, None),
+            None => (
+                audit.as_ref().map(|audit| audit.qos0.clone()).unwrap_or_default(),
+                super::qos0::shortfall(counts.unconfirmed, audit.as_ref()),
+            ),
+        };
         let acked_per_second = counts.acked.saturating_sub(summary.late_acks) as f64 / seconds;
         let lag = LatencyPercentiles::from(&live.lag);
         let growth = leak_detection::findings(&self.series.nodes, &self.series.windows);
@@ -74,7 +83,6 @@ impl SimReportBuilder<'_> {
         };
         let mut checks = verdict::limits(&thresholds.limits(), &overall, &conditions);
         checks.extend(verdict::check_run_thresholds(thresholds, &counts, &run_data));
-        let (fleets, phases) = (self.fleets(&run), self.phases(&run));
         checks.extend(self.check_fleets_and_phases(&run, &fleets, &phases, &qos0, &conditions));
         checks.extend(jobs::checks(&self.jobs, thresholds, self.end_us));
         let requests = RequestResults::all(&totals.requests);
@@ -88,7 +96,8 @@ impl SimReportBuilder<'_> {
                 check.mark_not_evaluated("an agent was lost");
             }
         }
-        let mut caveats = warnings::for_operator(&self.scenario.operator, &totals.requests);
+        let mut caveats = Vec::from_iter(qos0_shortfall.clone());
+        caveats.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
         let is_unserved = counts.subscriptions > 0 && counts.received == counts.received_retained;
         caveats.extend(is_unserved.then(|| "the subscribed devices received no new message".to_owned()));
@@ -103,6 +112,7 @@ impl SimReportBuilder<'_> {
             requests: &requests,
             jobs: &self.jobs,
             audit: audit.as_ref(),
+            qos0: qos0.total,
             conditions: &conditions,
             harness_failures: &count_mismatches(&run, summary, &live),
             caveats: &caveats,
@@ -110,7 +120,7 @@ impl SimReportBuilder<'_> {
         });
         let mut warnings = warnings::for_run(&run, thresholds, &counts, &latency, &conditions, &growth);
         warnings.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
-        warnings.extend(super::qos0::shortfall(counts.unconfirmed, audit.as_ref()));
+        warnings.extend(qos0_shortfall);
         warnings.extend(audit.as_ref().map(warnings::for_audit).unwrap_or_default());
         warnings.extend(self.consumers.iter().flat_map(consumer::output::warnings));
         let mut consumers = self.consumers.clone();

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::attribution::{ProblemCause, RunConditions};
 use super::jobs::JobResults;
-use super::qos0::{self, Qos0Measurement};
+use super::qos0::Qos0Measurement;
 use super::requests::{self, RequestResults};
-use crate::audit::{AuditFindings, AuditInvariant};
+use crate::audit::{AuditFindings, AuditInvariant, Qos0Counts};
 use crate::drive::backlog::Backlog;
 use crate::drive::requests::RequestStats;
 use crate::drive::stats::LoadCounters;
@@ -207,7 +207,7 @@ pub fn limits(
         if completed == 0 && qos0.lost_share().is_none() {
             let reason = match counts.unconfirmed {
                 0 => no_data_reason,
-                _ => "QoS 0 messages are not acknowledged, and no audit checked them",
+                _ => "QoS 0 messages are not acknowledged, and no audit or consumer counted them here",
             };
             found.push(ThresholdCheck::not_evaluated(&name, allowed, reason));
             continue;
@@ -336,6 +336,7 @@ pub struct VerdictInputs<'a> {
     pub requests: &'a [RequestResults],
     pub jobs: &'a [JobResults],
     pub audit: Option<&'a AuditFindings>,
+    pub qos0: Qos0Counts,
     pub conditions: &'a RunConditions,
     /// Failures of the simulator itself.
     pub harness_failures: &'a [String],
@@ -370,9 +371,6 @@ pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
             "; {} messages were refused, which the thresholds allow",
             grouped(case.counts.refused)
         );
-    }
-    if let Some(shortfall) = qos0::shortfall(case.counts.unconfirmed, case.audit) {
-        summary += &format!("; {shortfall}");
     }
     let failures = case.requests.iter().filter_map(RequestResults::failures);
     for failure in failures.chain(case.jobs.iter().filter_map(JobResults::failures)) {
@@ -443,9 +441,8 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
     if counts.sent > 0 && counts.acked == 0 && counts.unconfirmed < counts.sent {
         reasons.push("nothing was acknowledged, so nothing was tested".into());
     }
-    let qos0 = case.audit.map(|audit| audit.qos0.total).unwrap_or_default();
-    if counts.acked == 0 && qos0.lost > 0 && qos0.stored == 0 {
-        reasons.push("none of the QoS 0 messages was stored, so nothing was tested".into());
+    if counts.acked == 0 && case.qos0.lost > 0 && case.qos0.stored == 0 {
+        reasons.push("none of the QoS 0 messages arrived, so nothing was tested".into());
     }
     if counts.connects == 0 {
         reasons.push("no device ever connected, so nothing was tested".into());
@@ -555,7 +552,7 @@ mod tests {
                 unserved: 0,
                 latency: &LatencyPercentiles::default(),
                 per_second: Some(0.0),
-                qos0: Qos0Measurement::new(100, 1_000_000, Some(&crate::audit::Qos0Counts { stored, lost })),
+                qos0: Qos0Measurement::new(100, 1_000_000, Some(&Qos0Counts { stored, lost })),
                 requests: &RequestStats::default(),
                 backlog: &Backlog::default(),
             };
