@@ -341,3 +341,28 @@ fn lost_altered_and_undecoded_binary_messages_are_reported() {
     assert_eq!(audit.decoding.without_decoder, stored, "{output}");
     assert!(output.contains("no decoder of their tenant"), "{output}");
 }
+
+#[test]
+fn messages_that_a_broker_withholds_fail_the_thresholds() {
+    let dir = tempfile::tempdir().unwrap();
+    let acl = dir.path().join("acl");
+    fs::write(&acl, "topic write up/#\ntopic read up/a-1\n").unwrap();
+    for path in [dir.path(), &acl] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let settings = format!("allow_anonymous true\nacl_file {}", acl.display());
+    let broker = TestMosquitto::start_with(free_ports(1), &settings);
+    let text = [
+        "consumer = [{ protocol = 'mqtt' }]\nrun = { drain = '3s' }\n\
+         thresholds = { unknown_share_max = 0.5, received_share_min = 0.5 }\n",
+        &fleet("a", "qos = 0\ntopic = 'up/${device}'\nsubscribe = ['up/+']"),
+    ];
+    let (report, output) = run_on_broker(dir.path(), &text.concat(), broker.address, 1);
+    let failed = report.checks.iter().filter(|check| check.is_failed());
+    let names = Vec::from_iter(failed.map(|check| check.name.as_str()));
+    assert_eq!(names, ["share unknown", "share received by subscribers"], "{output}");
+    assert!(
+        report.run.fan_out == [3] && !output.contains("no audit checked"),
+        "{output}"
+    );
+}

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::bottleneck::{self, Bottleneck};
 use crate::consumer::{ConsumerProtocol, ConsumerResults};
-use crate::report::{ProblemCause, SimulatorReport, SimulatorVerdict, ThresholdCheck};
+use crate::report::{ProblemCause, SimulatorReport, SimulatorVerdict, SubscriberDeliveries, ThresholdCheck};
 use crate::run::directory::read_lines;
 
 /// Fraction of the due messages that must be acknowledged before a step ends. Below it, the backlog grows, and a longer
@@ -159,6 +159,12 @@ fn outcome(report: &SimulatorReport, served_share: Option<f64>) -> (CapacityStep
             share * 100.0,
             SERVED_SHARE_MIN * 100.0
         ));
+    }
+    // A threshold for the subscribers alone decides how many deliveries may be missing.
+    if report.checks.iter().all(|it| it.name != SubscriberDeliveries::CHECK) {
+        let deliveries = SubscriberDeliveries::new(&report.run, &report.fleets, &report.counts);
+        let check = deliveries.check(SERVED_SHARE_MIN, ProblemCause::Product);
+        reasons.extend(check.is_failed().then(|| check.violation()));
     }
     match report.verdict {
         _ if !reasons.is_empty() => (Failed, reasons),

@@ -3,6 +3,7 @@
 
 pub mod cursor;
 pub mod curve;
+mod fan_out;
 pub mod names;
 pub mod presence;
 pub mod publication;

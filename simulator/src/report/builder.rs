@@ -6,6 +6,7 @@ use node_formats::numbers::LatencyPercentiles;
 use super::qos0::Qos0Measurement;
 use super::{
     jobs, sending, verdict, warnings, JobResults, ReportSeries, RequestResults, RunConditions, SimulatorReport,
+    SubscriberDeliveries,
 };
 use crate::audit::AuditFindings;
 use crate::consumer::{self, ConsumerResults};
@@ -85,6 +86,9 @@ impl SimReportBuilder<'_> {
         checks.extend(verdict::check_run_thresholds(thresholds, &counts, &run_data));
         checks.extend(self.check_fleets_and_phases(&run, &fleets, &phases, &qos0, &conditions));
         checks.extend(jobs::checks(&self.jobs, thresholds, self.end_us));
+        let deliveries = SubscriberDeliveries::new(&run, &fleets, &counts);
+        let received_share_min = thresholds.received_share_min.filter(|_| run.is_complete());
+        checks.extend(received_share_min.map(|limit| deliveries.check(limit, conditions.likely_cause())));
         let requests = RequestResults::all(&totals.requests);
         checks.extend(
             self.consumers
@@ -99,8 +103,7 @@ impl SimReportBuilder<'_> {
         let mut caveats = Vec::from_iter(qos0_shortfall.clone());
         caveats.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
-        let is_unserved = counts.subscriptions > 0 && counts.received == counts.received_retained;
-        caveats.extend(is_unserved.then(|| "the subscribed devices received no new message".to_owned()));
+        caveats.extend(deliveries.shortfall());
         caveats.extend(audit.iter().flat_map(|audit| audit.decoding.shortfalls()));
         let is_unaudited = !self.scenario.audit.enabled && audit.is_none();
         caveats.extend(is_unaudited.then(|| "the audit was disabled".to_owned()));
@@ -121,6 +124,7 @@ impl SimReportBuilder<'_> {
         let mut warnings = warnings::for_run(&run, thresholds, &counts, &latency, &conditions, &growth);
         warnings.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
         warnings.extend(qos0_shortfall);
+        warnings.extend(deliveries.shortfall());
         warnings.extend(audit.as_ref().map(warnings::for_audit).unwrap_or_default());
         warnings.extend(self.consumers.iter().flat_map(consumer::output::warnings));
         let mut consumers = self.consumers.clone();

@@ -20,6 +20,7 @@ mod page;
 mod qos0;
 mod requests;
 mod sending;
+mod subscribers;
 mod verdict;
 mod warnings;
 
@@ -43,6 +44,7 @@ pub use attribution::{ProblemCause, RunConditions};
 pub use jobs::JobResults;
 pub use model::{FleetResults, PhaseResults, ReportSeries, SimulatorReport};
 pub use requests::RequestResults;
+pub use subscribers::SubscriberDeliveries;
 pub use verdict::{SimulatorVerdict, ThresholdCheck};
 
 /// Send lag, in ms, above which the generator is reported as the bottleneck, provided that the lag also exceeds

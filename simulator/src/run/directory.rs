@@ -60,6 +60,9 @@ pub struct RunFile {
     pub threads: u16,
     /// Number of devices connected when sending ended.
     pub connected_at_end: u32,
+    /// For each fleet, the lowest number of subscribed devices that must receive each of its messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fan_out: Vec<u32>,
     /// Events during the run: stops, failures and reported faults.
     pub notes: Vec<RunNote>,
     /// Warnings about the scenario, such as keys that had no effect.

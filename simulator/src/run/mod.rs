@@ -236,7 +236,10 @@ fn target_version(endpoints: &Endpoints) -> String {
 fn describe(plan: &LoadPlan, endpoints: &Endpoints, options: &SimRunOptions, previous: Option<RunFile>) -> RunFile {
     let scenario = &plan.loaded.scenario;
     let planned_us = plan.loaded.real_us(plan.curve.end_us());
+    // This can take a while, so it precedes the choice of the start time.
+    let fan_out = plan.fan_out();
     let mut file = previous.unwrap_or_else(|| RunFile {
+        fan_out,
         begin_unix_us: clock::unix_us()
             + if scenario.run.workers > 1 || !options.agents.is_empty() {
                 1_500_000

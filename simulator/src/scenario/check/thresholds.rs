@@ -15,6 +15,9 @@ pub fn ineffective_thresholds(scenario: &LoadScenario) -> Vec<String> {
     if (limits.job_duration_max.is_some() || limits.job_failed_share_max.is_some()) && scenario.job.is_empty() {
         found.push("job thresholds need a [[job]]; the run will have no verdict".into());
     }
+    if limits.received_share_min.is_some() && scenario.fleet.iter().all(|fleet| fleet.subscribe.is_empty()) {
+        found.push("thresholds.received_share_min needs a fleet with subscribe; the run will have no verdict".into());
+    }
     let secs: f64 = scenario.phase.iter().map(|phase| phase.duration.as_secs_f64()).sum();
     if limits
         .abort_after
@@ -29,12 +32,12 @@ impl ScenarioValidator {
     pub fn thresholds(&mut self, scenario: &LoadScenario) {
         let overall = &scenario.thresholds;
         self.limits("thresholds", &overall.limits());
-        self.range(
-            "thresholds.job_failed_share_max",
-            overall.job_failed_share_max.unwrap_or(0.0),
-            0.0,
-            1.0,
-        );
+        for (key, share) in [
+            ("thresholds.job_failed_share_max", overall.job_failed_share_max),
+            ("thresholds.received_share_min", overall.received_share_min),
+        ] {
+            self.range(key, share.unwrap_or(0.0), 0.0, 1.0);
+        }
         for (at, fleet) in scenario.fleet.iter().enumerate() {
             if let Some(limits) = &fleet.thresholds {
                 self.limits(&format!("fleet[{at}].thresholds"), limits);

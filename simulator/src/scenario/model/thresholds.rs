@@ -48,6 +48,9 @@ pub struct RunThresholds {
     pub job_duration_max: Option<HumanDuration>,
     /// Minimum fraction of devices that are connected when sending ends.
     pub connected_share_min: Option<f64>,
+    /// Minimum fraction of the matching messages that subscribed devices receive from a broker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub received_share_min: Option<f64>,
     /// Maximum number of lost connections, excluding those caused by a phase or profile.
     pub disconnects_max: Option<u64>,
     /// Maximum p99 time from a message's intended send time to its first delivery, for each consumer.
