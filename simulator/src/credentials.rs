@@ -28,6 +28,7 @@ use crate::drive::tls::SimClientIdentity;
 use crate::scenario::{CredentialsSpec, KeyPresentation, ScenarioFleet};
 
 pub(crate) use export::ExportedCredentials;
+pub(crate) use logins::login_problems;
 pub use logins::DeviceLogin;
 use logins::FleetLogins;
 
@@ -143,8 +144,8 @@ impl FleetCredentials {
     /// Returns the key path within the fleet's table, such as `.password_env`, and the reason.
     pub fn of_fleet(fleet: &ScenarioFleet, base: &Path) -> Result<Option<Self>, (String, String)> {
         let logins = match (&fleet.credentials, &fleet.password_env) {
-            (None, None) => return Ok(None),
-            (None, Some(name)) => FleetLogins::from_env(name, fleet.username_env.as_deref())
+            (None, None) if fleet.username_env.is_none() => return Ok(None),
+            (None, name) => FleetLogins::from_env(name.as_deref(), fleet.username_env.as_deref())
                 .map_err(|(key, reason)| (key.to_owned(), reason))?,
             (Some(spec), _) => {
                 let others = [

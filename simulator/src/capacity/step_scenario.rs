@@ -24,7 +24,7 @@ pub enum CapacityScenarioError {
         "no fleet has a rate to raise: idle devices, replayed traces and streams aligned to the clock do not scale; use --grow devices"
     )]
     FixedLoad,
-    #[error("the fleet {0:?} uses QoS 0, so its throughput cannot be verified; set qos = 1")]
+    #[error("the fleet {0:?} uses QoS 0, but a search needs the latency of acknowledgements; set qos = 1")]
     Unacknowledged(String),
     #[error("no threshold limits the load; add one to [thresholds], such as latency_p99 = \"500ms\"")]
     NoThreshold,
@@ -36,6 +36,8 @@ pub struct StepScenario {
     grow: CapacityDimension,
     /// Real duration of each step's load.
     pub duration: Duration,
+    /// The number of devices for which the passwords files have rows, if that limits the search.
+    logins_max: Option<u32>,
 }
 
 impl StepScenario {
@@ -53,7 +55,8 @@ impl StepScenario {
             return Err(CapacityScenarioError::ClosedLoop);
         }
         for (at, fleet) in scenario.fleet.iter().enumerate() {
-            if fleet.qos.unwrap_or(loaded.profile(at).qos) == 0 {
+            let sends = fleet.replay.is_some() || !loaded.profile(at).stream.is_empty();
+            if sends && !loaded.is_acknowledged(at) {
                 return Err(CapacityScenarioError::Unacknowledged(fleet.name.clone()));
             }
         }
@@ -84,9 +87,39 @@ impl StepScenario {
             loaded,
             grow,
             duration: duration.unwrap_or(Duration::from_secs_f64(seconds)),
+            logins_max: None,
         };
         steps.loaded = steps.unvalidated(1.0);
+        steps.logins_max = steps.devices_with_logins();
+        if let Some(devices) = steps.logins_max {
+            let text = format!("limits the search to {devices} devices");
+            let ignored = IgnoredKey::adjusted("credentials.passwords_file", text);
+            steps.loaded.ignored.push(ignored);
+        }
         Ok(steps)
+    }
+
+    /// Bisects, because the rows that a step needs depend on how its devices are divided among the fleets.
+    fn devices_with_logins(&self) -> Option<u32> {
+        let scenario = &self.loaded.scenario;
+        let mut credentials = scenario.fleet.iter().filter_map(|fleet| fleet.credentials.as_ref());
+        if self.grow != CapacityDimension::Devices || credentials.all(|with| with.passwords_file.is_none()) {
+            return None;
+        }
+        let is_valid = |devices: u32| self.at(f64::from(devices) / f64::from(scenario.devices())).is_ok();
+        let (mut low, mut high) = (scenario.devices(), scenario.devices() * 2);
+        while is_valid(high) {
+            (low, high) = (high, high * 2);
+        }
+        while low + 1 < high {
+            let middle = low + (high - low) / 2;
+            (low, high) = if is_valid(middle) {
+                (middle, high)
+            } else {
+                (low, middle)
+            };
+        }
+        (low < self.devices(self.factor_max())).then_some(low)
     }
 
     /// The highest factor within the limits of a scenario.
@@ -96,9 +129,10 @@ impl StepScenario {
         // The rate of an idle fleet is an empty sum, which is negative zero.
         let by_rate = (RATE_MAX / rate.abs()).min(FACTOR_MAX);
         let subjects = crate::plan::roster::FleetRoster::new(&self.loaded).subjects();
+        let by_logins = f64::from(self.logins_max.unwrap_or(u32::MAX)) / f64::from(self.loaded.scenario.devices());
         match self.grow {
             CapacityDimension::Rate => by_rate,
-            CapacityDimension::Devices => by_rate.min(DEVICES_MAX as f64 / f64::from(subjects)),
+            CapacityDimension::Devices => by_rate.min(by_logins).min(DEVICES_MAX as f64 / f64::from(subjects)),
         }
     }
 

@@ -1,15 +1,16 @@
 //! User names and passwords of devices, from a CSV file or from the environment. Errors never quote a cell.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{env, fmt};
 
 use node_formats::csv::{words, CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 use serde::{Deserialize, Serialize};
 
-use super::KEYS_MAX;
+use super::{FleetCredentials, FleetSecretSource, KEYS_MAX};
 use crate::plan::names;
-use crate::scenario::ScenarioFleet;
+use crate::scenario::check::KeyedError;
+use crate::scenario::{LoadScenario, ScenarioFleet};
 
 const PASSWORD: CsvColumnSpec = CsvColumnSpec {
     name: "password",
@@ -41,7 +42,8 @@ const DEVICE: CsvColumnSpec = CsvColumnSpec {
 pub struct DeviceLogin {
     pub client_id: Option<String>,
     pub username: Option<String>,
-    pub password: String,
+    /// `None` if the user name is the secret.
+    pub password: Option<String>,
 }
 
 impl fmt::Debug for DeviceLogin {
@@ -55,8 +57,11 @@ pub(super) enum FleetLogins {
     /// One login for all devices, in which `${device}` is substituted.
     Shared(DeviceLogin),
     ByDevice(BTreeMap<String, DeviceLogin>),
-    /// By the device's index in its fleet.
-    InOrder(Vec<DeviceLogin>),
+    /// Device number N gets row N, so that fleets can share a file by setting `first`.
+    InOrder {
+        rows: Vec<DeviceLogin>,
+        skipped: usize,
+    },
 }
 
 struct LoginRow {
@@ -75,15 +80,15 @@ impl FleetLogins {
             Self::Shared(login) => Some(DeviceLogin {
                 client_id: None,
                 username: login.username.as_ref().map(|name| name.replace("${device}", device)),
-                password: login.password.replace("${device}", device),
+                password: login.password.as_ref().map(|text| text.replace("${device}", device)),
             }),
             Self::ByDevice(logins) => logins.get(device).cloned(),
-            Self::InOrder(logins) => logins.get(at as usize).cloned(),
+            Self::InOrder { rows, skipped } => rows.get(skipped + at as usize).cloned(),
         }
     }
 
     /// Returns the key and the reason if a variable is not set.
-    pub fn from_env(password: &str, username: Option<&str>) -> Result<Self, (&'static str, String)> {
+    pub fn from_env(password: Option<&str>, username: Option<&str>) -> Result<Self, (&'static str, String)> {
         let read = |key, name: &str| {
             let value = env::var(name).ok().filter(|value| !value.is_empty());
             // A name that no shell accepts is probably the secret itself.
@@ -96,11 +101,11 @@ impl FleetLogins {
         Ok(Self::Shared(DeviceLogin {
             client_id: None,
             username: username.map(|name| read(".username_env", name)).transpose()?,
-            password: read(".password_env", password)?,
+            password: password.map(|name| read(".password_env", name)).transpose()?,
         }))
     }
 
-    /// Reads a passwords file and checks that it has a row for every device of the fleet.
+    /// Reads a passwords file. Options may still change the number of devices, so rows may be missing.
     pub fn read(path: &Path, fleet: &ScenarioFleet) -> Result<Self, CsvTableError> {
         let rows = read_rows(path)?;
         let cells: [(&str, LoginCell); 3] = [
@@ -108,51 +113,80 @@ impl FleetLogins {
             ("client_id", |row| &row.login.client_id),
             ("username", |row| &row.login.username),
         ];
-        let first_id = Some(names::device(fleet, fleet.first));
+        let ids: BTreeSet<String> = device_ids(fleet).collect();
         if fleet.username.is_some() && rows[0].login.username.is_some() {
             return Err(CsvTableError::new(
                 "has a column username; remove it, or the fleet's username",
             ));
         }
-        let has_ids = |cell: LoginCell| rows[0].device.is_some() || rows.iter().any(|row| *cell(row) == first_id);
+        let has_ids = |cell: LoginCell| {
+            rows[0].device.is_some()
+                || rows
+                    .iter()
+                    .filter_map(|row| cell(row).as_ref())
+                    .any(|it| ids.contains(it))
+        };
         index(&rows, cells[1])?;
         let Some(key) = cells.into_iter().find(|(_, cell)| has_ids(*cell)) else {
-            return Self::in_order(rows, fleet);
+            return Ok(Self::InOrder {
+                rows: rows.into_iter().map(|row| row.login).collect(),
+                skipped: fleet.first.saturating_sub(1) as usize,
+            });
         };
-        let by_device = index(&rows, key)?;
-        let mut ids = (0..fleet.count).map(|at| names::device(fleet, fleet.first.saturating_add(at)));
-        if let Some(id) = ids.find(|id| !by_device.contains_key(id.as_str())) {
-            let advice = match rows[0].device {
-                Some(_) => ", or rename the column to client_id to assign the rows in order",
-                None => "",
-            };
-            let column = key.0;
-            return Err(CsvTableError::new(format!(
-                "has no row whose {column} is {id}; add it, or change the fleet's id or count{advice}"
-            )));
-        }
-        let logins = by_device
-            .into_iter()
-            .map(|(id, row)| (id.to_owned(), row.login.clone()));
+        let by_device = index(&rows, key)?.into_iter();
+        let logins = by_device.map(|(id, row)| (id.to_owned(), row.login.clone()));
         Ok(Self::ByDevice(logins.collect()))
     }
 
-    /// Device number N gets row N, so that fleets can share a file by setting `first`.
-    fn in_order(rows: Vec<LoginRow>, fleet: &ScenarioFleet) -> Result<Self, CsvTableError> {
-        let skipped = fleet.first.saturating_sub(1) as usize;
-        let needed = skipped + fleet.count as usize;
-        if rows.len() < needed {
-            let reason = format!(
-                "has {} rows, but the fleet needs rows {} to {needed}",
-                rows.len(),
-                skipped + 1
-            );
-            return Err(CsvTableError::new(reason));
+    /// Describes the first device of the fleet that has no row.
+    fn missing_row(&self, fleet: &ScenarioFleet) -> Option<String> {
+        match self {
+            Self::Shared(_) => None,
+            Self::ByDevice(logins) => device_ids(fleet).find(|id| !logins.contains_key(id)).map(|id| {
+                format!(
+                    "has no row for {id}; add it, or change the fleet's id or count. Rows are assigned in order only \
+                     if no column is named device or contains the fleet's IDs"
+                )
+            }),
+            Self::InOrder { rows, skipped } => {
+                let (found, first, last) = (rows.len(), skipped + 1, skipped + fleet.count as usize);
+                (found < last).then(|| format!("has {found} rows, but the fleet needs rows {first} to {last}"))
+            }
         }
-        Ok(Self::InOrder(
-            rows.into_iter().skip(skipped).map(|row| row.login).collect(),
-        ))
     }
+}
+
+/// Checks that the passwords files give every device a row, and no two devices the same client ID.
+pub(crate) fn login_problems(
+    scenario: &LoadScenario,
+    credentials: &BTreeMap<usize, FleetCredentials>,
+) -> Vec<KeyedError> {
+    let (mut found, mut owners) = (Vec::new(), BTreeMap::new());
+    for (at, credentials) in credentials {
+        let fleet = &scenario.fleet[*at];
+        let file = fleet.credentials.as_ref().and_then(|with| with.passwords_file.as_ref());
+        let (Some(file), FleetSecretSource::Logins(logins)) = (file, &credentials.source) else {
+            continue;
+        };
+        let reason = logins.missing_row(fleet).or_else(|| {
+            let other: &ScenarioFleet = (0..).zip(device_ids(fleet)).find_map(|(index, id)| {
+                owners.insert((scenario.tenant(fleet), logins.get(&id, index)?.client_id?), fleet)
+            })?;
+            Some(format!(
+                "gives devices of this fleet and of {:?} the same client ID; to use later rows, set first = {}",
+                other.name,
+                other.first.saturating_add(other.count)
+            ))
+        });
+        let key = format!("fleet[{at}].credentials.passwords_file");
+        found.extend(reason.map(|reason| (key, format!("{file}: {reason}"))));
+    }
+    found
+}
+
+fn device_ids(fleet: &ScenarioFleet) -> impl Iterator<Item = String> + '_ {
+    let count = fleet.count.min(KEYS_MAX as u32);
+    (0..count).map(|at| names::device(fleet, fleet.first.saturating_add(at)))
 }
 
 /// Maps the values of a column to their rows. Fails if a value is repeated.
@@ -175,7 +209,10 @@ fn index<'a>(
 /// Returns at least one row.
 fn read_rows(path: &Path) -> Result<Vec<LoginRow>, CsvTableError> {
     let open = |other| CsvTable::open(path, &[other, PASSWORD]);
-    let table = open(USERNAME).or_else(|error| open(DEVICE).or_else(|_| open(CLIENT_ID)).map_err(|_| error))?;
+    let table = open(USERNAME).or_else(|error| {
+        let other = open(DEVICE).or_else(|_| open(CLIENT_ID)).ok();
+        other.or_else(|| without_passwords(path)).ok_or(error)
+    })?;
     let (device, client_id, username) = (
         column(&table, DEVICE)?,
         column(&table, CLIENT_ID)?,
@@ -200,7 +237,7 @@ fn read_rows(path: &Path) -> Result<Vec<LoginRow>, CsvTableError> {
             login: DeviceLogin {
                 client_id: client_id.map(cell).transpose()?,
                 username: username.map(cell).transpose()?,
-                password: cell(table.columns[1])?,
+                password: table.columns.get(1).copied().map(cell).transpose()?,
             },
         });
         if found.len() > KEYS_MAX {
@@ -211,6 +248,13 @@ fn read_rows(path: &Path) -> Result<Vec<LoginRow>, CsvTableError> {
         return Err(CsvTableError::new("has no rows after the header"));
     }
     Ok(found)
+}
+
+/// Opens a file of user names. An unknown column is not accepted, because it may hold the passwords.
+fn without_passwords(path: &Path) -> Option<CsvTable> {
+    let table = CsvTable::open(path, &[USERNAME]).ok()?;
+    let known = [USERNAME, DEVICE, CLIENT_ID].map(|spec| column(&table, spec).ok().flatten());
+    (known.iter().flatten().count() == table.names.len()).then_some(table)
 }
 
 fn cell_problem(text: &str) -> Option<&'static str> {
@@ -254,13 +298,13 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
         let fleet = toml::from_str("name = 'lamp'\nprofile = 'p'\ncount = 2").unwrap();
-        match FleetLogins::read(file.path(), &fleet).map(|logins| logins.get("lamp-2", 1).unwrap()) {
-            Ok(it) => [
-                it.client_id.unwrap_or_default(),
-                it.username.unwrap_or_default(),
-                it.password,
-            ]
-            .join("/"),
+        match FleetLogins::read(file.path(), &fleet) {
+            Ok(logins) => logins.missing_row(&fleet).unwrap_or_else(|| {
+                let it = logins.get("lamp-2", 1).unwrap();
+                [it.client_id, it.username, it.password]
+                    .map(Option::unwrap_or_default)
+                    .join("/")
+            }),
             Err(error) => error.to_string(),
         }
     }
@@ -276,9 +320,40 @@ mod tests {
             ("password\tDevice ID\ny\tlamp-2\nx\tlamp-1\n", "//y"),
             ("user,pwd\nlamp-2,y\nlamp-1,x\n", "/lamp-2/y"),
             ("client_id,username,password,note\nA7,u,x,\nB3,u,y,spare\n", "B3/u/y"),
+            ("username\nt1\nt2\n", "/t2/"),
+            ("Device;User\nlamp-2;t2\nlamp-1;t1\n", "/t2/"),
         ] {
             assert_eq!(second_login(text), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn fleets_that_share_a_file_never_share_a_row() {
+        use crate::capacity::{CapacityDimension, StepScenario};
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let rows = Vec::from_iter((1..=40).map(|n| format!("c{n},x\n")));
+        std::fs::write(file.path(), format!("client_id,password\n{}", rows.concat())).unwrap();
+        let load = |first: u32, devices: u32| {
+            let keys = format!(
+                "profile = 'constant', count = 50, credentials.passwords_file = '{}'",
+                file.path().display()
+            );
+            let text = format!(
+                "name = 't'\nphase = [{{ kind = 'steady', for = '9s' }}]\n\
+                 fleet = [{{ name = 'a', {keys} }}, {{ name = 'b', first = {first}, {keys} }}]"
+            );
+            let overrides = crate::scenario::ScenarioOverrides {
+                devices: Some(devices),
+                ..Default::default()
+            };
+            let loaded = overrides.apply(crate::scenario::parse("t.toml".as_ref(), text).unwrap());
+            loaded.map_err(|error| error.to_string())
+        };
+        assert!(load(1, 10).unwrap_err().contains("the same client ID"));
+        assert!(load(6, 100).unwrap_err().contains("has 40 rows"));
+        let steps = StepScenario::new(load(6, 10).unwrap(), CapacityDimension::Devices, None).unwrap();
+        let largest = steps.at(steps.factor_max()).unwrap().scenario;
+        assert_eq!((largest.devices(), largest.fleet[1].first), (40, 21));
     }
 
     #[test]
@@ -303,10 +378,9 @@ mod tests {
                 "client_id,password\na,s3cret\na,s3cret\n",
                 "line 3: has the same client_id as line 2",
             ),
-            (
-                "device,password\nlamp-1,s3cret\nlamp-3,x\n",
-                "has no row whose device is lamp-2",
-            ),
+            ("device,password\nlamp-1,s3cret\nlamp-3,x\n", "has no row for lamp-2"),
+            ("user,pwd\nlamp-2,s3cret\nlamp-3,x\n", "has no row for lamp-1"),
+            ("username,kennwort\na,s3cret\nb,x\n", "line 1: has no column password"),
             ("username,password\n", "has no rows"),
         ] {
             let error = second_login(text);

@@ -60,7 +60,7 @@ impl SimDevice {
             .and_then(|login| login.client_id.as_deref())
             .unwrap_or(&self.plan.id);
         let expand = |text: &Option<String>| text.as_ref().map(|text| text.replace("${device}", &self.plan.id));
-        let password = (login.map(|login| login.password.clone()))
+        let password = (login.and_then(|login| login.password.clone()))
             .or_else(|| credentials?.password(&self.plan.id, unix_us() / 1_000_000))
             .or_else(|| expand(&spec.password));
         let of_tenant = || Some(format!("{}@{}", self.plan.id, self.fleet.tenant.as_ref()?));

@@ -134,7 +134,7 @@ pub(crate) fn parse_without_files(text: String) -> Result<LoadedScenario, Scenar
 
 /// Loads a scenario that a program has built. Its paths are relative to `base`.
 pub fn from_typed(scenario: &LoadScenario, base: &Path) -> Result<LoadedScenario, ScenarioLoadError> {
-    assemble(&base.join("scenario"), String::new(), scenario, ReferencedFiles::All)
+    assemble(&base.join("scenario"), String::new(), scenario, ReferencedFiles::All)?.validated()
 }
 
 fn contents(path: &Path) -> Result<String, ScenarioLoadError> {
@@ -323,7 +323,7 @@ impl LoadedScenario {
     /// Validates the scenario after a change. Fleets must keep their indexes, traces and credentials.
     pub fn validated(mut self) -> Result<Self, ScenarioLoadError> {
         let mut found = check::problems(&self.scenario);
-        // A file of passwords must have a row for each device, whose number may have changed.
+        // The rows of a passwords file are assigned by the numbers of the devices, which may have changed.
         for (at, credentials) in &mut self.credentials {
             let fleet = &self.scenario.fleet[*at];
             if found.is_empty()
@@ -338,6 +338,9 @@ impl LoadedScenario {
                     Err((key, reason)) => found.push((format!("fleet[{at}]{key}"), reason)),
                 }
             }
+        }
+        if found.is_empty() {
+            found = crate::credentials::login_problems(&self.scenario, &self.credentials);
         }
         self.finish(found)
     }

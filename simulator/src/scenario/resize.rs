@@ -28,17 +28,23 @@ impl LoadScenario {
             );
             fleet.count = part as u32;
         }
-        // Fleets that share an ID pattern must not grow into each other's numbers.
+        // Fleets that share an ID pattern, or parts of a passwords file, must not grow into each other's numbers.
+        let file = |fleet: &super::ScenarioFleet| fleet.credentials.as_ref()?.passwords_file.clone();
+        let firsts = Vec::from_iter(self.fleet.iter().map(|fleet| fleet.first));
         let mut order: Vec<usize> = (0..fleets).collect();
         order.sort_by_key(|at| self.fleet[*at].first);
         for (position, at) in order.iter().enumerate() {
             let fleet = &self.fleet[*at];
-            let lower = order[..position].iter().map(|other| &self.fleet[*other]);
+            let lower = order[..position]
+                .iter()
+                .map(|other| (&self.fleet[*other], firsts[*other]));
             let end = lower
-                .filter(|other| {
-                    names::pattern(other) == names::pattern(fleet) && self.tenant(other) == self.tenant(fleet)
+                .filter(|(other, first)| {
+                    let shares_ids =
+                        names::pattern(other) == names::pattern(fleet) && self.tenant(other) == self.tenant(fleet);
+                    shares_ids || *first < firsts[*at] && file(fleet).is_some() && file(other) == file(fleet)
                 })
-                .map(|other| other.first.saturating_add(other.count))
+                .map(|(other, _)| other.first.saturating_add(other.count))
                 .max();
             self.fleet[*at].first = self.fleet[*at].first.max(end.unwrap_or(0));
         }

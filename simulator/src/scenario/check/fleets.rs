@@ -130,10 +130,10 @@ impl ScenarioValidator {
                 "cannot be combined with password or credentials",
             );
         }
-        if fleet.username_env.is_some() && (fleet.username.is_some() || fleet.password_env.is_none()) {
+        if fleet.username_env.is_some() && (fleet.username.is_some() || fleet.credentials.is_some()) {
             self.reject(
                 format!("{key}.username_env"),
-                "requires password_env, and cannot be combined with username",
+                "cannot be combined with username or credentials",
             );
         }
         if let Some(with) = &fleet.credentials {

@@ -48,7 +48,7 @@ pub struct ScenarioFleet {
     /// Name of the environment variable that contains the password. `${device}` in its value is substituted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_env: Option<String>,
-    /// Name of the environment variable that contains the user name. Requires `password_env`.
+    /// Name of the environment variable that contains the user name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username_env: Option<String>,
     /// Per-device credentials, instead of a shared password.
@@ -148,7 +148,8 @@ impl ScenarioFleet {
 
     /// Whether the scenario gives the devices no means of authentication.
     pub fn is_anonymous(&self) -> bool {
-        self.credentials.is_none() && self.password.is_none() && self.password_env.is_none()
+        let logins = [&self.password, &self.password_env, &self.username_env];
+        self.credentials.is_none() && logins.into_iter().all(Option::is_none)
     }
 }
 
@@ -167,8 +168,8 @@ pub struct CredentialsSpec {
     /// CSV file with the columns `device` and `key`. Keys are base64.
     #[schemars(extend("x-path" = true))]
     pub keys_file: Option<String>,
-    /// CSV file with the column `password` and at least one of `username`, `client_id` and `device`. Without `device`,
-    /// the rows are assigned in order.
+    /// CSV file with the column `password` and at least one of `username`, `client_id` and `device`, or with `username`
+    /// but no password. Without `device`, the rows are assigned in order.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-path" = true))]
     pub passwords_file: Option<String>,
