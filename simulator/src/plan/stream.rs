@@ -181,16 +181,25 @@ fn prepare_stream(stream: &StreamProfile, fleet: &ScenarioFleet, profile: &Devic
     }
 }
 
-/// Adds a `${pad}` placeholder if the fleet sets a payload size. A JSON object gets a `pad` field.
+/// Adds a `${pad}` placeholder if the fleet sets a payload size. JSON stays valid: an object gets a `pad`
+/// field, as does the last record of an array such as SenML. Other arrays get another item.
 fn padded(payload: &str, wants_size: bool) -> String {
     if !wants_size || payload.contains("${pad}") {
         return payload.to_owned();
     }
     let closes_object = |body: &&str| body.rsplit_once("${").is_none_or(|(_, rest)| rest.contains('}'));
-    match payload.trim_end().strip_suffix('}').filter(closes_object) {
-        Some(open) if open.len() > 1 => format!("{open},\"pad\":\"${{pad}}\"}}"),
-        _ => format!("{payload}${{pad}}"),
-    }
+    let comma = |open: &str| if open.trim_end().ends_with(['{', '[']) { "" } else { "," };
+    let with_field = |text: &str| {
+        let open = text.trim_end().strip_suffix('}').filter(closes_object)?;
+        Some(format!("{open}{}\"pad\":\"${{pad}}\"}}", comma(open)))
+    };
+    let with_item = || {
+        let open = payload.trim().strip_suffix(']').filter(|open| open.starts_with('['))?;
+        let items = with_field(open).unwrap_or_else(|| format!("{open}{}\"${{pad}}\"", comma(open)));
+        Some(items + "]")
+    };
+    let json = with_field(payload).or_else(with_item);
+    json.unwrap_or_else(|| format!("{payload}${{pad}}"))
 }
 
 #[cfg(test)]
@@ -201,5 +210,17 @@ mod tests {
     fn a_final_placeholder_is_not_the_end_of_an_object() {
         assert_eq!(padded("t=${n}", true), "t=${n}${pad}");
         assert_eq!(padded(r#"{"t":${n}}"#, true), r#"{"t":${n},"pad":"${pad}"}"#);
+    }
+
+    #[test]
+    fn padded_json_stays_valid() {
+        for (payload, expected) in [
+            ("{}", r#"{"pad":"${pad}"}"#),
+            ("[]", r#"["${pad}"]"#),
+            ("[1,${n}]", r#"[1,${n},"${pad}"]"#),
+            (r#"[{"v":${n}} ]"#, r#"[{"v":${n},"pad":"${pad}"}]"#),
+        ] {
+            assert_eq!(padded(payload, true), expected);
+        }
     }
 }

@@ -12,6 +12,7 @@ use crate::payloads::SeededRng;
 use crate::payloads::{SimPayloadEncoder, SimPayloadFormat};
 use crate::plan::cursor::{CursorContext, MessageCursor, StreamSender};
 use crate::plan::curve::LoadCurve;
+use crate::plan::stream::StreamPlan;
 use crate::plan::{names, stream};
 use crate::profiles::{DeviceProfile, StreamProfile};
 
@@ -43,9 +44,12 @@ impl<'a> MessageSettings<'a> {
         let content_type = stream
             .filter(|_| format == of_stream)
             .and_then(|it| it.content_type.as_deref());
+        // The stream's text is no template for raw bytes, and a size alone asks for random ones.
+        let is_filler = format == SimPayloadFormat::Bytes && format != of_stream && fleet.payload_bytes.is_some();
+        let of_fleet = fleet.payload.as_deref().or(is_filler.then_some("${pad}"));
         Self {
             stream: stream.map_or("", |stream| &stream.name),
-            template: stream.map(|stream| fleet.payload.as_deref().unwrap_or(&stream.payload)),
+            template: stream.map(|stream| of_fleet.unwrap_or(&stream.payload)),
             format,
             content_type: (fleet.content_type.as_deref().or(content_type))
                 .or(format.default_content_type())
@@ -142,41 +146,84 @@ fn read_descriptor(path: &Path) -> std::io::Result<Vec<u8>> {
 fn encoding_problems(loaded: &LoadedScenario, at: usize) -> Vec<KeyedError> {
     let fleet = &loaded.scenario.fleet[at];
     let streams = stream::prepare(fleet, loaded.profile(at), loaded.traces.get(&at), &loaded.descriptors);
-    let (curve, device) = (
-        LoadCurve::new(&loaded.scenario.phase),
-        names::device(fleet, fleet.first),
-    );
+    let problem = |(index, plan): (usize, &StreamPlan)| match plan.encoder.as_ref()? {
+        SimPayloadEncoder::Unavailable(reason) => {
+            let key = key_of(loaded, at, index, fleet.descriptor.is_some(), "descriptor");
+            Some((key, reason.clone()))
+        }
+        _ => {
+            let reason = find_in_payloads(loaded, fleet, plan, SAMPLED_PAYLOADS, Result::err)?;
+            Some((key_of(loaded, at, index, fleet.payload.is_some(), "payload"), reason))
+        }
+    };
+    streams.iter().enumerate().filter_map(problem).collect()
+}
+
+/// Describes how the first payload of each stream differs from what the fleet's keys ask for.
+pub(super) fn payload_notes(loaded: &LoadedScenario, at: usize) -> Vec<String> {
+    let (fleet, profile) = (&loaded.scenario.fleet[at], loaded.profile(at));
+    if fleet.replay.is_some() {
+        return Vec::new();
+    }
+    let plans = stream::prepare(fleet, profile, None, &loaded.descriptors);
+    let mut notes = Vec::new();
+    for (index, (plan, stream)) in plans.iter().zip(&profile.stream).enumerate() {
+        let is_json = MessageSettings::new(fleet, Some(stream)).format == SimPayloadFormat::Json;
+        let is_unpadded = fleet.payload.as_ref().is_some_and(|text| !text.contains("${pad}"));
+        if is_unpadded && stream.size.is_some() && fleet.payload_bytes.is_none() {
+            notes.push(format!(
+                "fleet[{at}].payload has no ${{pad}}, so the profile's size has no effect"
+            ));
+        }
+        if !is_json && fleet.payload_bytes.is_none() {
+            continue;
+        }
+        let Some(payload) = find_in_payloads(loaded, fleet, plan, 1, Result::ok) else {
+            continue;
+        };
+        if fleet.payload_bytes.is_some_and(|bytes| payload.len() > bytes as usize) {
+            let bytes = payload.len();
+            notes.push(format!(
+                "fleet[{at}].payload_bytes is exceeded: the payload has {bytes} bytes without padding"
+            ));
+        }
+        if let (true, Err(error)) = (is_json, serde_json::from_slice::<serde::de::IgnoredAny>(&payload)) {
+            let key = key_of(loaded, at, index, fleet.payload.is_some(), "payload");
+            notes.push(format!(
+                "{key} gives invalid JSON, although the format is json: {error}"
+            ));
+        }
+    }
+    notes.dedup();
+    notes
+}
+
+/// Applies `find` to the first `count` payloads of a stream of the fleet's first device.
+fn find_in_payloads<T>(
+    loaded: &LoadedScenario,
+    fleet: &ScenarioFleet,
+    plan: &StreamPlan,
+    count: usize,
+    find: impl Fn(Result<Vec<u8>, String>) -> Option<T>,
+) -> Option<T> {
+    let curve = LoadCurve::new(&loaded.scenario.phase);
+    let device = names::device(fleet, fleet.first);
     let sender = StreamSender {
         device: &device,
         fleet: &fleet.name,
         at: 0,
         clock_skew_ms: 0,
     };
-    let mut found = Vec::new();
-    for (index, plan) in streams.iter().enumerate() {
-        match &plan.encoder {
-            None => continue,
-            Some(SimPayloadEncoder::Unavailable(reason)) => {
-                found.push((
-                    key_of(loaded, at, index, fleet.descriptor.is_some(), "descriptor"),
-                    reason.clone(),
-                ));
-                continue;
-            }
-            Some(_) => {}
-        }
-        let context = CursorContext::new(plan, &curve, sender);
-        let mut cursor = MessageCursor::start(0, &context, 0, SeededRng::new(loaded.scenario.seed));
-        // The first message may be due after the end of a short run.
-        cursor.at_us = 0;
-        let error = (0..SAMPLED_PAYLOADS).find_map(|_| {
-            let written = cursor.try_write(&context, &mut Vec::new());
-            cursor.advance_untimed(&context);
-            written.err()
-        });
-        found.extend(error.map(|reason| (key_of(loaded, at, index, fleet.payload.is_some(), "payload"), reason)));
-    }
-    found
+    let context = CursorContext::new(plan, &curve, sender);
+    let mut cursor = MessageCursor::start(0, &context, 0, SeededRng::new(loaded.scenario.seed));
+    // The first message may be due after the end of a short run.
+    cursor.at_us = 0;
+    (0..count).find_map(|_| {
+        let mut payload = Vec::new();
+        let written = cursor.try_write(&context, &mut payload);
+        cursor.advance_untimed(&context);
+        find(written.map(|()| payload))
+    })
 }
 
 #[cfg(test)]
@@ -201,6 +248,8 @@ mod tests {
     fn payload_bytes_is_the_size_on_the_wire() {
         for format in [
             "format = 'cbor'",
+            "format = 'cbor'\npayload = '[{\"v\":${n}}]'",
+            "format = 'bytes'",
             "format = 'bytes'\npayload = '${n:u32}'",
             &format!("{PROTOBUF}\npayload = '{{\"n\":${{n}}}}'"),
         ] {
@@ -263,6 +312,16 @@ mod tests {
     fn settings_that_cannot_be_honoured_are_reported() {
         for (fleet, expected) in [
             ("qos = 2", "qos = 2 is not supported by Holdfast"),
+            ("payload_bytes = 4", "payload_bytes is exceeded"),
+            (
+                "format = 'json'\npayload = '{nope'",
+                "fleet[0].payload gives invalid JSON",
+            ),
+            (
+                "subscribe = ['cmd/${device}']",
+                "Holdfast rejects the subscription to cmd/f-1",
+            ),
+            ("qos = 0\nwindow = 2", "window has no effect"),
             (
                 "topic = 'plant/${device}/up'",
                 "Holdfast rejects telemetry on the topic \"plant/f-1/up\"",
@@ -279,7 +338,7 @@ mod tests {
             let notes = load(fleet).unwrap().notes().join("\n");
             assert!(notes.contains(expected), "{fleet}: {notes}");
         }
-        assert!(load("format = 'cbor'\ntopic = 'devices/${device}/telemetry/a'")
+        assert!(load("format = 'cbor'\ntopic = 'devices/${device}/telemetry/${stream}'")
             .unwrap()
             .notes()
             .is_empty());
