@@ -31,6 +31,10 @@ impl StreamPublication {
             let topic = settings.topic.or(default_topic);
             // A topic with properties cannot name a stream.
             let has_properties = topic.is_none() && (has_ids || settings.stream.is_empty());
+            // Holdfast's topic for the unnamed stream has no final slash.
+            let is_unnamed = settings.stream.is_empty() && target.kind == TargetKind::Holdfast;
+            let shortened = topic.and_then(|text| text.strip_suffix("/${stream}"));
+            let topic = shortened.filter(|_| is_unnamed).or(topic);
             let in_topic = settings.content_type.filter(|_| has_properties);
             Self {
                 topic: topic.map(|text| TopicTemplate::new(text, fleet, settings.stream)),

@@ -85,7 +85,11 @@ fn step_duration(text: &str) -> Result<Duration, String> {
 
 pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
     let mut changes = args.changes.clone();
-    let step_duration = args.step_duration.or(changes.duration.take().map(|given| given.0));
+    let given = changes.duration.take().map(|given| step_duration(&given.to_string()));
+    let given = given
+        .transpose()
+        .map_err(|reason| unsuitable(format!("--duration {reason}")))?;
+    let step_duration = args.step_duration.or(given);
     let mut loaded = plan::load(args.scenario.as_deref(), &changes)?;
     let limit = &mut loaded.scenario.thresholds.latency_p99;
     *limit = args

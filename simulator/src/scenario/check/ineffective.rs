@@ -108,6 +108,7 @@ impl IneffectiveKeyFinder<'_> {
                 ("target.token", target.token.is_some()),
                 ("target.token_env", target.token_env.is_some()),
                 ("target.token_file", target.token_file.is_some()),
+                ("target.temporary_tenant", target.temporary_tenant),
             ],
         );
         for (at, consumer) in scenario.consumer.iter().enumerate() {
@@ -272,17 +273,14 @@ impl IneffectiveKeyFinder<'_> {
         if let Some(with) = &fleet.credentials {
             let is_key = with.present == KeyPresentation::Key;
             let expires = with.token_lifetime != CredentialsSpec::default().token_lifetime;
-            let has_no_token = is_key || with.certificates.is_some();
+            let has_no_key = with.certificates.is_some() || with.passwords_file.is_some();
+            let has_no_token = is_key || has_no_key;
             self.report(
                 expires && has_no_token,
                 "credentials.token_lifetime",
                 "the devices send no token",
             );
-            self.report(
-                is_key && with.certificates.is_some(),
-                "credentials.as",
-                "the devices have no key",
-            );
+            self.report(is_key && has_no_key, "credentials.as", "the devices have no key");
         }
         let features = [
             ("model", profile.model.is_some()),

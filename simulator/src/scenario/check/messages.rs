@@ -1,13 +1,16 @@
 //! Validates how devices publish and subscribe, and reports the settings that a protocol or Holdfast does not support.
 
+use actor_types::id::DeviceId;
+use actor_types::wire::topic::check_filter;
+
 use super::ScenarioValidator;
 use crate::payloads::{PayloadTemplate, SimPayloadFormat};
 use crate::plan::names;
 use crate::plan::publication::StreamPublication;
-use crate::plan::topic::TopicInputs;
+use crate::plan::topic::{TopicInputs, TopicTemplate};
 use crate::profiles::DeviceProfile;
 use crate::scenario::limits::{PAYLOAD_BYTES_MAX, SUBSCRIPTIONS_MAX, TOPIC_BYTES_MAX};
-use crate::scenario::messages::MessageSettings;
+use crate::scenario::messages::{payload_notes, MessageSettings};
 use crate::scenario::{DeviceProtocol, LoadScenario, LoadedScenario, ScenarioFleet, TargetKind};
 
 /// The placeholders of a topic. Those of a filter lack the last one.
@@ -150,7 +153,7 @@ fn fleet_notes(loaded: &LoadedScenario, at: usize) -> Vec<String> {
     );
     let any = |is_match: &dyn Fn(&MessageSettings<'_>) -> bool| streams.iter().any(is_match);
     let (qos, retains) = (fleet.qos.unwrap_or(profile.qos), any(&|it| it.retain));
-    let mut notes = Vec::new();
+    let mut notes = payload_notes(loaded, at);
     let mut report = |keys: &[(&str, bool)], condition: bool, reason: &str| {
         for (name, _) in keys.iter().filter(|(_, is_set)| *is_set && condition) {
             notes.push(format!("fleet[{at}].{name} {reason}"));
@@ -194,6 +197,9 @@ fn fleet_notes(loaded: &LoadedScenario, at: usize) -> Vec<String> {
     ];
     let has_protobuf = any(&|it| it.format == SimPayloadFormat::Protobuf);
     report(&of_protobuf, !has_protobuf, "has no effect: the format is not protobuf");
+    let has_window = fleet.window != ScenarioFleet::new("", "", 1).window;
+    let reason = "has no effect: QoS 0 messages are not acknowledged";
+    report(&[("window", has_window)], qos == 0 && !has_http, reason);
     let has_qos = fleet.subscribe_qos.is_some();
     report(
         &[("subscribe_qos", has_qos)],
@@ -223,13 +229,27 @@ fn fleet_notes(loaded: &LoadedScenario, at: usize) -> Vec<String> {
         ("retain", retains),
     ];
     report(&unsupported, true, "is not supported by Holdfast, so the run will fail");
-    let id = names::device(fleet, fleet.first);
-    let inputs = TopicInputs {
-        subject: &id,
-        connected: &id,
-        login: None,
-    };
-    let rejection = publications.iter().find_map(|it| it.holdfast_rejection(inputs));
+    // A topic without a placeholder can be right for one device.
+    let numbers = [fleet.first, fleet.first.saturating_add(fleet.count.saturating_sub(1))];
+    let rejection = numbers.into_iter().find_map(|number| {
+        let id = names::device(fleet, number);
+        let inputs = TopicInputs {
+            subject: &id,
+            connected: &id,
+            login: None,
+        };
+        let of_filter = |text: &String| {
+            let filter = TopicTemplate::new(text, fleet, "").render(inputs);
+            // Azure's filters and those of a gateway's children are outside the device's own tree.
+            let may_be_allowed = filter.starts_with("$iothub/") || profile.gateway.is_some();
+            let is_rejected = !may_be_allowed && check_filter(&DeviceId::parse(&id).ok()?, &filter).is_err();
+            is_rejected.then(|| {
+                format!("Holdfast rejects the subscription to {filter}; use filters under devices/${{device}}/")
+            })
+        };
+        let of_topics = publications.iter().find_map(|it| it.holdfast_rejection(inputs));
+        of_topics.or_else(|| fleet.subscribe.iter().find_map(of_filter))
+    });
     notes.extend(rejection.map(|reason| format!("fleet[{at}] will fail: {reason}")));
     notes
 }
