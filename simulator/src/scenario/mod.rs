@@ -176,7 +176,13 @@ fn read(path: &Path, text: String, files: ReferencedFiles) -> Result<LoadedScena
     }
     let scenario: LoadScenario =
         toml::from_str(&text).map_err(|error| invalid(vec![syntax_error(&text, &locator, &error)]))?;
-    assemble(path, text, &scenario, files)
+    let mut loaded = assemble(path, text, &scenario, files)?;
+    // Only the file can contradict itself; `--tenant` overrides the key on purpose.
+    if scenario.target.temporary_tenant && !crate::target::tenancy::wants_temporary_tenant(&scenario) {
+        let reason = "every fleet has a tenant, of its own or from target.tenant";
+        loaded.ignored.push(IgnoredKey::new("target.temporary_tenant", reason));
+    }
+    Ok(loaded)
 }
 
 /// Resolves the paths and secrets of a scenario, validates it, and reads its files.

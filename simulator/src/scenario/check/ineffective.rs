@@ -356,7 +356,6 @@ impl IneffectiveKeyFinder<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::scenario::{parse, STARTERS};
 
     /// Each row has top-level keys, keys of the fleet, and the keys that are reported.
@@ -386,6 +385,11 @@ mod tests {
                 "",
                 "audit.sample_interval",
             ),
+            (
+                "target = { temporary_tenant = true, tenant = 'a' }",
+                "",
+                "target.temporary_tenant",
+            ),
             ("target = { tls = {}, mqtt = ['mqtt://h:1'] }", "", "target.tls"),
             (
                 "target.mqtt = ['h:1']\nthresholds.memory_growth_max = 1",
@@ -412,7 +416,7 @@ mod tests {
                 "name = 'x'\n{tables}\nphase = [{{ kind = 'steady', for = '9s' }}]\n\
                  [[fleet]]\nname = 'a'\nprofile = 'constant'\ncount = 2\n{fleet}"
             );
-            let found = ineffective_keys(&parse("x.toml".as_ref(), text).unwrap());
+            let found = parse("x.toml".as_ref(), text).unwrap().ignored_keys();
             assert_eq!(
                 Vec::from_iter(found.into_iter().map(|found| found.key)).join(" "),
                 expected
