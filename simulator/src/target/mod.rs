@@ -7,5 +7,5 @@ pub mod discovery;
 mod node_settings;
 pub(crate) mod registry;
 pub(crate) mod stored_run;
-mod tenancy;
+pub(crate) mod tenancy;
 pub mod test_run;
