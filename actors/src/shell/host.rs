@@ -158,7 +158,7 @@ impl ShardHost {
     /// Fails if the device's state cannot be loaded; `reply` then receives `Unknown`. The caller must stop serving the
     /// shard.
     pub fn deliver(&mut self, key: DeviceKey, command: Command, reply: ReplyTo) -> io::Result<()> {
-        let enabled_tenants = self.shared.rules.policy.enabled_tenants();
+        let enabled_tenants = self.shared.rules.policy.enabled_tenants(key.tenant);
         let Some(reply) = self.admission.admit(key.tenant, enabled_tenants, reply) else {
             self.counts.overloaded += 1;
             return Ok(());

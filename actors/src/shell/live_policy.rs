@@ -83,11 +83,13 @@ impl LivePolicy {
         self.policy.write().expect("no holder of this lock panics").local_edge = Some(Arc::new(edge));
     }
 
-    /// The number of tenants that divide a [`crate::budget::SharedBudget`]; 0 until it is set.
-    pub fn enabled_tenants(&self) -> usize {
-        self.enabled_tenants.load(Ordering::Relaxed)
+    /// The number of tenants that divide a [`crate::budget::SharedBudget`] with `tenant`; 0 until it is set. A
+    /// temporary tenant counts only for its own requests, so nothing is reserved for it.
+    pub fn enabled_tenants(&self, tenant: crate::id::TenantId) -> usize {
+        self.enabled_tenants.load(Ordering::Relaxed) + usize::from(tenant.is_temporary())
     }
 
+    /// `count` excludes temporary tenants.
     pub fn set_enabled_tenants(&self, count: usize) {
         self.enabled_tenants.store(count, Ordering::Relaxed);
     }

@@ -21,6 +21,12 @@ pub struct TenantId(pub u32);
 impl TenantId {
     /// The tenant named `default`, which every cluster has.
     pub const DEFAULT: TenantId = TenantId(1);
+    /// The ids of the temporary tenants of test runs. No other tenant gets one, on any stamp.
+    pub const TEMPORARY: std::ops::Range<u32> = 0x6000_0000..0x8000_0000;
+
+    pub fn is_temporary(self) -> bool {
+        Self::TEMPORARY.contains(&self.0)
+    }
 }
 
 /// Maximum length of a device id, in bytes (all allowed characters are ASCII).

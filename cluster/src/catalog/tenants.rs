@@ -1,7 +1,8 @@
 //! Tenants and the host names that map devices to them.
 //!
 //! Stored separately from the catalog, because every CONNECT reads it and changes do not increment the epoch. Ids are
-//! never reused, so a new tenant cannot inherit old data.
+//! never reused, so a new tenant cannot inherit old data. Those of temporary tenants are random, and their rows are
+//! deleted with them.
 
 use super::stamps::Stamps;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use actors::id::TenantId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of tenants.
+/// Maximum number of tenants. Temporary tenants are counted separately.
 pub const TENANTS_MAX: usize = 1_000;
 /// Maximum number of host names per tenant.
 pub const HOSTS_MAX: usize = 16;
@@ -209,13 +210,13 @@ impl Tenants {
         if let Some(namesake) = self.by_name(&tenant.name).map(|known| known.id) {
             self.unindex(namesake);
         }
-        let displaced = self.unindex(tenant.id);
+        let (id, displaced) = (tenant.id, self.unindex(tenant.id));
         self.store(tenant)?;
         if let Some(displaced) = displaced {
             let id = self.next_id();
             self.store(TenantRecord { id, ..displaced })?;
         }
-        if self.by_id.len() <= TENANTS_MAX {
+        if self.count_like(id) <= TENANTS_MAX {
             Ok(())
         } else {
             Err(TenantRefusal::Taken(format!(
@@ -275,16 +276,11 @@ impl Tenants {
     /// Like [`Self::apply`]. A cluster that is not a stamp yet has no range of ids, and derives a new tenant's id from its
     /// name, so that it can later be linked to a cluster with other tenants.
     pub(super) fn apply_with_unique_id(&mut self, change: &TenantChange) -> bool {
-        self.apply_with_seeded_id(change, 0)
-    }
-
-    /// With another `seed`, a name that is used again gets another id.
-    pub(super) fn apply_with_seeded_id(&mut self, change: &TenantChange, seed: u64) -> bool {
-        /// Above the ranges of stamps.
+        /// Above the ranges of stamps. The ids end below [`TenantId::TEMPORARY`].
         const FIRST: u32 = 1 << 28;
         let next = self.next;
         if let (TenantChange::Create { name, .. }, 0) = (change, self.stamps.version) {
-            self.next = FIRST + (xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), seed) >> 34) as u32;
+            self.next = FIRST + (xxhash_rust::xxh3::xxh3_64(name.as_bytes()) >> 34) as u32;
         }
         let is_accepted = self.apply(change);
         if !is_accepted {
@@ -293,12 +289,31 @@ impl Tenants {
         is_accepted
     }
 
+    /// Returns a copy with the temporary tenant of a test run, which uses none of this stamp's ids.
+    pub fn with_temporary(&self, name: &str, at: Timestamp) -> Result<Self, TenantRefusal> {
+        let (first, count) = (
+            TenantId::TEMPORARY.start,
+            TenantId::TEMPORARY.end - TenantId::TEMPORARY.start,
+        );
+        // A name that is used again gets another id.
+        let mut offset = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), at.0) as u32 % count;
+        while self.by_id.contains_key(&TenantId(first + offset)) {
+            offset = (offset + 1) % count;
+        }
+        let mut after = self.clone();
+        after.version += 1;
+        let mut tenant = self.new_tenant(TenantId(first + offset), name, at)?;
+        tenant.version = after.version;
+        after.put(tenant)?;
+        Ok(after)
+    }
+
     /// Returns a copy with the change applied.
     pub fn with_change(&self, change: &TenantChange) -> Result<Self, TenantRefusal> {
         let mut after = self.clone();
         after.version += 1;
         let (mut tenant, settings) = match change {
-            TenantChange::Create { name, settings, at } => (after.new_tenant(name, *at)?, settings),
+            TenantChange::Create { name, settings, at } => (self.new_tenant(after.next_id(), name, *at)?, settings),
             TenantChange::Set {
                 name,
                 settings,
@@ -325,7 +340,13 @@ impl Tenants {
         Ok(after)
     }
 
-    fn new_tenant(&mut self, name: &str, at: Timestamp) -> Result<TenantRecord, TenantRefusal> {
+    /// The number of tenants that count against the same limit as `id`.
+    fn count_like(&self, id: TenantId) -> usize {
+        let ids = self.by_id.keys();
+        ids.filter(|other| other.is_temporary() == id.is_temporary()).count()
+    }
+
+    fn new_tenant(&self, id: TenantId, name: &str, at: Timestamp) -> Result<TenantRecord, TenantRefusal> {
         if !is_valid_name(name) {
             let rule = "a tenant name must have 1 to 32 characters from a-z, 0-9 and '-', start with a letter and not \
                  end with '-'";
@@ -334,12 +355,12 @@ impl Tenants {
         if self.names.contains_key(name) {
             return Err(TenantRefusal::Taken(format!("tenant {name} already exists")));
         }
-        if self.by_id.len() >= TENANTS_MAX {
+        if self.count_like(id) >= TENANTS_MAX {
             let full = format!("the limit of {TENANTS_MAX} tenants is reached");
             return Err(TenantRefusal::Taken(full));
         }
         Ok(TenantRecord {
-            id: self.next_id(),
+            id,
             name: name.to_owned(),
             hosts: Vec::new(),
             id_scope: None,

@@ -145,3 +145,25 @@ fn tenant_limit_is_enforced() {
     let refused = tenants.with_change(&create("one-more", TenantSettings::default()));
     assert!(matches!(refused, Err(TenantRefusal::Taken(_))));
 }
+
+#[test]
+fn temporary_tenants_use_neither_the_ids_nor_the_limit_of_real_ones() {
+    let mut tenants = Tenants::default();
+    tenants.number_from(10_000);
+    for number in 0..TENANTS_MAX {
+        tenants = tenants.with_temporary(&format!("test-{number}"), Timestamp(7)).unwrap();
+    }
+    assert!(tenants.with_temporary("test-more", Timestamp(7)).is_err());
+    assert!(tenants.apply(&create("acme", TenantSettings::default())));
+    let real: Vec<u32> = tenants
+        .all()
+        .filter(|it| !it.id.is_temporary())
+        .map(|it| it.id.0)
+        .collect();
+    assert_eq!(real, [10_000, TenantId::DEFAULT.0]);
+
+    let first = tenants.by_name("test-0").unwrap().id;
+    tenants.remove(first);
+    let tenants = tenants.with_temporary("test-0", Timestamp(8)).unwrap();
+    assert_ne!(tenants.by_name("test-0").unwrap().id, first);
+}

@@ -7,10 +7,7 @@ use actors::id::NodeId;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Catalog, CatalogApply, CatalogCommand, DefinitionChange, DefinitionKey, DefinitionKind, Definitions, TenantChange,
-    TenantSettings,
-};
+use super::{Catalog, CatalogApply, CatalogCommand, DefinitionChange, DefinitionKey, DefinitionKind, Definitions};
 use crate::audit::CLUSTER;
 use crate::raft::machine::RowWriter;
 
@@ -118,15 +115,10 @@ impl CatalogApply {
         let mut drain = None;
         match &change.effect {
             None => {}
-            Some(TestRunEffect::CreateTenant(name)) => {
-                let (name, settings, at) = (name.clone(), TenantSettings::default(), change.at);
-                if !self
-                    .tenants
-                    .apply_with_seeded_id(&TenantChange::Create { name, settings, at }, at.0)
-                {
-                    return false;
-                }
-            }
+            Some(TestRunEffect::CreateTenant(name)) => match self.tenants.with_temporary(name, change.at) {
+                Ok(tenants) => self.tenants = tenants,
+                Err(_) => return false,
+            },
             Some(TestRunEffect::RemoveTenant(name)) => {
                 let id = self.tenants.by_name(name).map(|tenant| tenant.id);
                 let Some(id) = id.filter(|id| !self.tenants.stamps().tenants.contains_key(id)) else {

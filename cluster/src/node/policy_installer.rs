@@ -96,8 +96,9 @@ impl PolicyInstaller {
             .chain(inactive.iter().copied())
             .collect();
 
-        self.policy
-            .set_enabled_tenants(tenants.all().count().saturating_sub(disabled.len()));
+        let has_reservation = |id: &TenantId| !id.is_temporary() && !disabled.contains(id);
+        let ids = tenants.all().map(|tenant| tenant.id);
+        self.policy.set_enabled_tenants(ids.filter(has_reservation).count());
 
         let mut active_jobs = jobs.standing();
         active_jobs.level = *self.level.borrow();

@@ -1,6 +1,7 @@
 //! Per-tenant shares of the limits that all tenants of a cluster or a node use together.
 //!
 //! Part of each limit is reserved in equal shares for the enabled tenants, and the rest is first come, first served.
+//! Nothing is reserved for a temporary tenant, so that an idle test takes no capacity from the others.
 //! This module only protects the reservations. The owner of a limit enforces the limit itself.
 
 use std::collections::BTreeMap;
@@ -67,7 +68,10 @@ impl SharedLimit {
         for (of, amount) in usage {
             *used.entry(of).or_default() += u128::from(amount);
         }
-        let enabled = || tenants.all().filter(|known| known.enabled).map(|known| known.id);
+        let enabled = || {
+            let ids = tenants.all().filter(|known| known.enabled).map(|known| known.id);
+            ids.filter(move |id| *id == tenant || !id.is_temporary())
+        };
         let count = enabled().count().max(1) as u128;
         let reserved = u128::from(self.reserved);
         if used[&tenant] <= reserved.div_ceil(count) {
@@ -255,6 +259,14 @@ mod tests {
         ] {
             assert_eq!(greedy(limit, &tenants(enabled, disabled)), expected, "{limit:?}");
         }
+    }
+
+    #[test]
+    fn a_temporary_tenant_respects_reservations_and_has_none() {
+        let tenants = tenants(1, 0).with_temporary("test-a", Timestamp(1)).unwrap();
+        let (limit, test) = (SharedLimit::new(120), tenants.by_name("test-a").unwrap().id);
+        assert!(limit.admits(&tenants, (TenantId::DEFAULT, 120), []));
+        assert!(limit.admits(&tenants, (test, 90), []) && !limit.admits(&tenants, (test, 91), []));
     }
 
     #[test]

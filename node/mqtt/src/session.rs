@@ -109,7 +109,7 @@ impl SessionGuard {
     }
 
     fn acquire(&self, bytes: usize) -> bool {
-        let enabled_tenants = self.shared.policy.enabled_tenants();
+        let enabled_tenants = self.shared.policy.enabled_tenants(self.key.tenant);
         self.budget.try_acquire(bytes, enabled_tenants).is_ok()
     }
 

@@ -10,7 +10,6 @@ use actors::ports::CallError;
 use cluster::admin::{AnyAdminResponse, TestLeaseAges, TestLeaseRequest};
 use cluster::api::FeedGroupKey;
 use cluster::catalog::test_runs::TestRunEffect;
-use cluster::catalog::{TenantChange, TenantSettings};
 use cluster::Cluster;
 use node_api::test_runs::{StartTestRunBody, TestRunList, TestRunView};
 use node_archive::Archive;
@@ -104,12 +103,7 @@ impl TestRunService {
                 return Ok((record, None));
             };
             // A rejection by the state machine carries no reason.
-            let creation = TenantChange::Create {
-                name: name.clone(),
-                settings: TenantSettings::default(),
-                at: now,
-            };
-            let checked = self.cluster.tenants().borrow().with_change(&creation);
+            let checked = self.cluster.tenants().borrow().with_temporary(&name, now);
             checked.map_err(|refusal| TestRunError::Conflict(refusal.to_string()))?;
             Ok((record, Some(TestRunEffect::CreateTenant(name))))
         };
