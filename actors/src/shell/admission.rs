@@ -13,7 +13,7 @@ use crate::ports::{CallError, ReplyTo};
 
 pub(super) struct ShardAdmission {
     total: Arc<SharedBudget>,
-    /// One for each tenant that has sent a command.
+    /// One for each tenant that has sent a command since the last sweep, or has one outstanding.
     budgets: BTreeMap<TenantId, Arc<TenantBudget>>,
 }
 
@@ -48,11 +48,14 @@ impl ShardAdmission {
         }))
     }
 
-    pub(super) fn take_share_rejections(&self) -> Vec<(TenantId, u64)> {
-        let budgets = self.budgets.iter();
-        budgets
-            .filter_map(|(tenant, budget)| Some((*tenant, budget.take_rejections()?)))
-            .collect()
+    /// Also drops the idle budgets, because their tenants may have been deleted.
+    pub(super) fn take_share_rejections(&mut self) -> Vec<(TenantId, u64)> {
+        let mut rejections = Vec::new();
+        self.budgets.retain(|tenant, budget| {
+            rejections.extend(budget.take_rejections().map(|count| (*tenant, count)));
+            Arc::strong_count(budget) > 1
+        });
+        rejections
     }
 }
 

@@ -216,7 +216,7 @@ impl ShardHost {
     }
 
     /// The number of commands rejected since the last call because their tenant had used its share of `queue_max`.
-    pub fn take_share_rejections(&self) -> Vec<(TenantId, u64)> {
+    pub fn take_share_rejections(&mut self) -> Vec<(TenantId, u64)> {
         self.admission.take_share_rejections()
     }
 

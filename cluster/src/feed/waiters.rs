@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use actors::feed::FeedId;
 use tokio::sync::Notify;
 
-/// One signal for each feed of a shard that has been read.
+/// One signal for each feed of a shard that is being read. Unused ones are dropped when another is added.
 #[derive(Default)]
 pub struct FeedWaiters(Mutex<BTreeMap<FeedId, Arc<Notify>>>);
 
@@ -14,6 +14,9 @@ impl FeedWaiters {
     /// Notified when records are appended to the feed.
     pub fn signal(&self, feed: FeedId) -> Arc<Notify> {
         let mut signals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !signals.contains_key(&feed) {
+            signals.retain(|_, signal| Arc::strong_count(signal) > 1);
+        }
         signals.entry(feed).or_default().clone()
     }
 

@@ -174,6 +174,9 @@ impl TenantPool {
 
     fn queue(&self, tenant: TenantId) -> Arc<tokio::sync::Mutex<()>> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        if !queues.contains_key(&tenant) {
+            queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        }
         queues.entry(tenant).or_default().clone()
     }
 

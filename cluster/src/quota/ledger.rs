@@ -238,6 +238,8 @@ impl QuotaTracker {
             if limited {
                 self.poll_nodes(now).await;
             }
+            let known = tenants.borrow().clone();
+            self.meters.retain(|tenant| known.get(tenant).is_some());
             self.distribute_rates();
             exported = self.export_metrics(&exported);
         }

@@ -222,6 +222,12 @@ impl Meters {
         known.entry(tenant).or_insert_with(new).clone()
     }
 
+    /// Drops the meters of deleted tenants, once no connection uses them.
+    pub(super) fn retain(&self, exists: impl Fn(TenantId) -> bool) {
+        let mut known = self.by_tenant.write().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|tenant, meter| exists(*tenant) || Arc::strong_count(meter) > 1);
+    }
+
     pub fn uptime(&self) -> Duration {
         tokio::time::Instant::from_std(self.start).elapsed()
     }

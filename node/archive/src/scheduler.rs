@@ -29,6 +29,9 @@ pub async fn run(archive: Archive) {
     let flush = repeat(&archive, "flush", at_most(TICK), async |tenant: &TenantArchive| {
         // The first flush is early, so that frequent restarts cannot postpone it.
         let (due, pending) = (started + at_most(MAINTENANCE_INTERVAL), BTreeMap::new());
+        if !flushes.contains_key(&tenant.id) {
+            flushes.retain(|id, _| tenant.cluster().tenant_name(*id).is_some());
+        }
         flushes
             .entry(tenant.id)
             .or_insert(FlushState { due, pending })

@@ -227,6 +227,9 @@ impl Archive {
             .ok_or_else(|| ArchiveError::NotFound("the tenant does not exist".into()))?;
         let create = || Arc::new(TenantArchive::new(self.context.clone(), id, record.name.clone()));
         let mut tenants = self.tenants.lock().expect("lock is not poisoned");
+        if !tenants.contains_key(&id) {
+            tenants.retain(|id, _| known.get(*id).is_some());
+        }
         Ok(tenants.entry(id).or_insert_with(create).clone())
     }
 

@@ -108,7 +108,7 @@ impl ShardLimiters {
 /// One FIFO queue for each tenant, served round-robin, so that more connections do not win a tenant more turns.
 #[derive(Default)]
 struct FairQueue {
-    /// Empty queues stay, so that waiting allocates nothing.
+    /// Empty queues stay, so that waiting allocates nothing, until there are [`Self::IDLE_QUEUES_MAX`].
     by_tenant: BTreeMap<TenantId, VecDeque<Arc<dyn LimiterWaiter>>>,
     /// The tenants with a non-empty queue, the next one first.
     rotation: VecDeque<TenantId>,
@@ -116,7 +116,12 @@ struct FairQueue {
 }
 
 impl FairQueue {
+    const IDLE_QUEUES_MAX: usize = 64;
+
     fn push(&mut self, tenant: TenantId, waiting: Arc<dyn LimiterWaiter>) {
+        if self.by_tenant.len() > self.rotation.len() + Self::IDLE_QUEUES_MAX {
+            self.by_tenant.retain(|_, queue| !queue.is_empty());
+        }
         let queue = self.by_tenant.entry(tenant).or_default();
         if queue.is_empty() {
             self.rotation.push_back(tenant);

@@ -43,6 +43,8 @@ pub async fn admit(context: &HttpRequestContext, id: &str) -> Result<(), HttpPro
         .is_some_and(|(at, _)| at.elapsed() < COUNT_TTL);
     if !is_current {
         let count = crate::query::count(context, Some(Expr::of_kind(IdentityKind::Enrollment)), Vec::new()).await?;
+        let tenants = context.app.backend.tenants().borrow().clone();
+        counts().retain(|tenant, _| tenants.get(*tenant).is_some());
         counts().insert(context.tenant, (Instant::now(), count.total));
     }
     let mut counts = counts();

@@ -55,10 +55,10 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
     responses((status = 200, description = "Prometheus text format; names in docs/reference/metrics.md",
         content_type = "text/plain", body = String)))]
 pub async fn metrics(app: web::Data<HttpAppState>) -> HttpResponse {
-    let tenants = app.backend.tenants().borrow().clone();
+    crate::server::drop_series_of_deleted_tenants(&app);
     HttpResponse::Ok()
         .content_type("text/plain; version=0.0.4; charset=utf-8")
-        .body(node_test_runs::without_removed_tenants(&app.metrics.render(), &tenants))
+        .body(app.metrics.render())
 }
 
 #[utoipa::path(get, path = "/openapi.json", tag = "probes", operation_id = "openapi",

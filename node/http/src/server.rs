@@ -56,7 +56,6 @@ pub fn serve(
     let addr = listener.local_addr()?;
     let secure = config.tls.as_ref().map(|tls| listen(&config, tls.listen)).transpose()?;
     let tls_addr = secure.as_ref().map(std::net::TcpListener::local_addr).transpose()?;
-    let upkeep = tokio::spawn(report_panic("the metrics upkeep", run_metrics_upkeep(metrics.clone()))).abort_handle();
     let events = LiveEdge::start(source, config.event_subscribers_max);
     let app = web::Data::new(HttpAppState {
         live: ReloadableSettings::new(&config),
@@ -76,6 +75,7 @@ pub fn serve(
         stopping: AtomicBool::new(false),
         shard_count: tokio::sync::OnceCell::new(),
     });
+    let upkeep = tokio::spawn(report_panic("the metrics upkeep", run_metrics_upkeep(app.clone()))).abort_handle();
     let server = worker::server(&config, &app, listener, secure).inspect_err(|_| upkeep.abort())?;
     let handle = server.handle();
     tokio::spawn(report_panic("the HTTP server", async move {
@@ -107,11 +107,23 @@ fn listen(config: &HttpConfig, address: SocketAddr) -> io::Result<std::net::TcpL
     Ok(socket.into())
 }
 
-async fn run_metrics_upkeep(metrics: MetricsExporter) {
+async fn run_metrics_upkeep(app: web::Data<HttpAppState>) {
     let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
     loop {
         ticks.tick().await;
-        metrics.upkeep();
+        app.metrics.upkeep();
+        drop_series_of_deleted_tenants(&app);
+    }
+}
+
+pub(crate) fn drop_series_of_deleted_tenants(app: &HttpAppState) {
+    // An edge labels its series with the tenant that it has upstream.
+    let services = app.config.data_services.as_ref();
+    if services.is_none_or(|it| it.edges.uplink.is_none()) {
+        let tenants = app.backend.tenants().borrow().clone();
+        // Series of the cluster itself have a label that is not a tenant's name.
+        let keeps = |name: &str| tenants.by_name(name).is_some() || !cluster::catalog::tenants::is_valid_name(name);
+        app.metrics.retain_tenants(&keeps);
     }
 }
 

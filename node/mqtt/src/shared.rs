@@ -114,14 +114,16 @@ impl GatewayContext {
         budgets.entry(tenant).or_insert_with(create).clone()
     }
 
-    /// Adds the tenant budgets' rejections since the last call to the metric.
+    /// Adds the tenant budgets' rejections since the last call to the metric, and drops the budgets without sessions.
     pub fn report_share_refusals(&self) {
-        let budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
-        for (tenant, budget) in budgets.iter() {
+        let mut budgets = self.tenant_bytes.lock().unwrap_or_else(PoisonError::into_inner);
+        budgets.retain(|tenant, budget| {
+            let is_used = Arc::strong_count(budget) > 1;
             if let Some(count) = budget.take_rejections() {
                 Resource::InflightBytes.count_refusals(&self.devices.tenants().borrow(), *tenant, count);
             }
-        }
+            is_used
+        });
     }
 
     /// Returns the reason if the gateway has stopped accepting connections.

@@ -163,7 +163,9 @@ impl<'a> QuerySource<'a> {
             _ => snapshot.add_fields(fields).await.map_err(unavailable)?,
         };
         let (feed_ends, columns) = (snapshot.feed_ends(), schema.columns.len());
+        let tenants = self.context.backend.tenants().borrow().clone();
         let mut inspections = self.context.inspections.lock().expect("lock is not poisoned");
+        inspections.retain(|(tenant, _), _| tenants.get(*tenant).is_some());
         for shard in self.inspected.take() {
             let offset = feed_ends.get(&shard).copied().unwrap_or(0);
             inspections.insert(

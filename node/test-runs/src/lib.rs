@@ -10,12 +10,10 @@ mod error;
 mod leases;
 mod readings;
 mod record;
-mod series;
 mod service;
 mod store;
 mod view;
 
 pub use access::TestRunCaller;
 pub use error::TestRunError;
-pub use series::without_removed_tenants;
 pub use service::{TestResource, TestRunService};

@@ -55,6 +55,7 @@ async fn maintain(cluster: &Cluster, replica: LocalShard<'_>) {
 }
 
 async fn record_archive_sizes(cluster: &Cluster, recorded: &mut BTreeMap<TenantId, u64>) {
+    recorded.retain(|tenant, _| cluster.meters().existing(*tenant).is_some());
     for (tenant, meter) in cluster.meters().all() {
         let Some(bytes) = meter
             .slis

@@ -24,6 +24,10 @@ impl RegistrationRateLimiter {
 
     fn try_acquire_at(&self, tenant: TenantId, now: Instant) -> bool {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !buckets.contains_key(&tenant) {
+            // A full bucket equals a new one, and its tenant may have been deleted.
+            buckets.retain(|_, (_, since)| now.saturating_duration_since(*since).as_secs_f64() < BURST / PER_SEC);
+        }
         let bucket = buckets.entry(tenant).or_insert((BURST, now));
         let (tokens, since) = *bucket;
         let gained = now.saturating_duration_since(since).as_secs_f64() * PER_SEC;

@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use metrics::Unit;
-use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
+pub use super::tenant_series::NodeRecorder;
+use super::tenant_series::TenantSeries;
 use super::{mqtt, process};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -462,6 +464,7 @@ pub const ITEMS_BUCKETS: &[f64] = &[
 #[derive(Clone)]
 pub struct MetricsExporter {
     handle: PrometheusHandle,
+    tenants: Arc<TenantSeries>,
     /// The rendered series of gauges that are set with [`MetricsExporter::replace`], by name.
     replaced: Arc<Mutex<BTreeMap<&'static str, String>>>,
 }
@@ -499,17 +502,25 @@ impl MetricsExporter {
     ///
     /// # Errors
     /// Never in practice: the buckets are constant.
-    pub fn detached() -> Result<(Self, PrometheusRecorder), MetricsInstallError> {
+    pub fn detached() -> Result<(Self, NodeRecorder), MetricsInstallError> {
         let builder = PrometheusBuilder::new()
             .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), SECONDS_BUCKETS)?
             .set_buckets_for_metric(Matcher::Suffix("_items".into()), ITEMS_BUCKETS)?;
-        let recorder = builder.build_recorder();
-        let handle = recorder.handle();
-        let replaced = Arc::default();
-        Ok((Self { handle, replaced }, recorder))
+        let (tenants, others) = (Arc::<TenantSeries>::default(), builder.build_recorder());
+        let exporter = Self {
+            handle: others.handle(),
+            tenants: tenants.clone(),
+            replaced: Arc::default(),
+        };
+        Ok((exporter, NodeRecorder { tenants, others }))
     }
 
-    /// Replaces all series of a gauge. For gauges whose series disappear: the recorder never removes a series.
+    /// Removes the series of the tenants for whose name `keeps` returns `false`.
+    pub fn retain_tenants(&self, keeps: &dyn Fn(&str) -> bool) {
+        self.tenants.retain(keeps);
+    }
+
+    /// Replaces all series of a gauge. For gauges whose series disappear while their tenant exists.
     pub fn replace(&self, name: &'static str, samples: &[GaugeSample]) {
         let metric = find(name).expect("names come from the table");
         let mut text = String::new();
@@ -531,6 +542,7 @@ impl MetricsExporter {
     /// Renders all metrics in the Prometheus text format.
     pub fn render(&self) -> String {
         let mut text = self.handle.render();
+        self.tenants.render(&mut text);
         for series in self.replaced.lock().unwrap_or_else(PoisonError::into_inner).values() {
             text.push_str(series);
         }

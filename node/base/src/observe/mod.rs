@@ -8,4 +8,5 @@ pub mod mqtt;
 pub mod process;
 pub mod recent;
 pub mod sampler;
+mod tenant_series;
 pub mod trace;
