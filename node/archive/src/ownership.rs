@@ -82,6 +82,15 @@ impl TenantArchive {
         Err(pause)
     }
 
+    /// Fails with `Paused` if another cluster may be the folder's writer.
+    pub(crate) async fn check_deletable(&self) -> Result<()> {
+        match self.check_ownership().await {
+            // Nothing was archived, or the writer has deleted the folder. Another writer would have a checkpoint.
+            Err(ArchiveError::Paused(_)) if self.checkpoints().await?.is_empty() => Ok(()),
+            checked => checked.map(drop),
+        }
+    }
+
     /// Brings the checkpoint and the Iceberg metadata up to date. Both are at least as new as the returned manifest.
     pub(crate) async fn publish(&self) -> Result<Arc<Manifest>> {
         let manifest = self.claim().await?;

@@ -184,8 +184,20 @@ impl Archive {
             .await
     }
 
-    /// Deletes the folder of a tenant that the catalog no longer has, unless another cluster may be its writer.
-    /// `delete_rows` deletes the tenant from the shards, and with it the manifest that proves the ownership.
+    /// Fails with `Paused` if [`Self::delete_tenant`] would. The pause can only be ended while the tenant exists.
+    pub async fn check_deletable(&self, tenant: TenantId) -> Result<()> {
+        if !self.is_enabled() {
+            return Ok(());
+        }
+        self.run(tenant, |archive| async move { archive.check_deletable().await })
+            .await
+    }
+
+    /// Deletes the folder of a tenant that the catalog no longer has. `delete_rows` deletes the tenant from the shards,
+    /// and with it the manifest that proves the ownership.
+    ///
+    /// # Errors
+    /// Fails with `Paused`, and deletes nothing, if another cluster may be the folder's writer.
     pub async fn delete_tenant(
         &self,
         id: TenantId,
@@ -193,19 +205,14 @@ impl Archive {
         delete_rows: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let archive = TenantArchive::new(self.context.clone(), id, name);
-        match archive.check_ownership().await {
+        match archive.check_deletable().await {
             Err(ArchiveError::Disabled) => return delete_rows.await,
-            // An earlier attempt has deleted the checkpoints. Another writer would have one.
-            Err(ArchiveError::Paused(_)) if archive.checkpoints().await?.is_empty() => {}
             Err(ArchiveError::Paused(_)) => {
                 let folder = archive.url().unwrap_or_default();
-                tracing::warn!(
-                    folder,
-                    "keeping the archive folder of a removed tenant: another cluster may use it"
-                );
-                return delete_rows.await;
+                let reason = format!("another cluster may use {folder}; if none does, delete that folder");
+                return Err(ArchiveError::Paused(reason));
             }
-            checked => drop(checked?),
+            checked => checked?,
         }
         archive.delete_folder().await?;
         delete_rows.await?;
