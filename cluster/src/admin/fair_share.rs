@@ -13,14 +13,15 @@ use crate::catalog::{ApiToken, ApiTokenTable, CatalogLimits, ImageChange, ImageR
 use crate::quota::{Resource, ShareExceeded, SharedLimit};
 
 impl AnyAdminRequest {
-    /// Whether the request may add to a limit that all tenants share.
+    /// Whether the request may add to a limit that all tenants share. The deletion of an image takes the same lock,
+    /// because a concurrent upload can take the image from its test run.
     pub(super) fn uses_shared_limit(&self) -> bool {
         matches!(
             self,
             Self::AddApiToken(_)
                 | Self::PutEnrollment(_)
                 | Self::ChangePolicy(PolicyChange::Create { .. })
-                | Self::ChangeImage(ImageChange::Add { .. })
+                | Self::ChangeImage(_)
         )
     }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{rejected, AdminError, AdminRejectionKind, AdminRequest, CatalogAdmin};
 use crate::catalog::images::ImageRefusal;
+use crate::catalog::test_runs::{run_of_author, CLEANUP_ACTOR_PREFIX};
 use crate::catalog::{CatalogCommand, Image, ImageChange};
 
 /// The result of an [`ImageChange`].
@@ -22,12 +23,21 @@ impl AdminRequest for ImageChange {
     async fn decide(mut self, admin: &CatalogAdmin) -> Result<ImageChanged, AdminError> {
         if let Self::Add { image, .. } = &mut self {
             image.added = admin.clock.now();
-            image.added_by = admin.by.as_ref().map_or_else(String::new, |by| by.who.clone());
+            image.added_by = admin.author()?;
         }
         let (tenant, id) = self.key();
         let images = admin.images.borrow().clone();
         images.validate(&self).map_err(to_admin_error)?;
         if matches!(self, Self::Remove { .. }) {
+            let cleaned_run = admin
+                .by
+                .as_ref()
+                .and_then(|by| by.who.strip_prefix(CLEANUP_ACTOR_PREFIX));
+            if cleaned_run.is_some() && cleaned_run != images.get(tenant, id).and_then(|it| run_of_author(&it.added_by))
+            {
+                let reason = "the image no longer belongs to the test run";
+                return Err(rejected(AdminRejectionKind::Stale, reason));
+            }
             let jobs = admin.jobs.borrow().clone();
             let link = format!("/artifacts/{}?", id.digits());
             let mut active = jobs.for_tenant(tenant).filter(|(_, job)| job.stage.is_active());

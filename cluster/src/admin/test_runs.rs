@@ -1,4 +1,4 @@
-//! Renews the leases of test runs, and attributes rules, routes and jobs to them.
+//! Renews the leases of test runs, and attributes rules, routes, jobs and firmware images to them.
 
 use std::collections::BTreeMap;
 

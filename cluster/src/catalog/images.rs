@@ -9,6 +9,8 @@ use actors::id::{ImageId, TenantId};
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::test_runs::run_of_author;
+
 /// Maximum number of images across all tenants.
 pub const IMAGES_MAX: usize = 1_000;
 /// Maximum size of one image.
@@ -36,7 +38,7 @@ pub struct Image {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageChange {
-    /// A no-op if the tenant already has the image.
+    /// A no-op if the tenant already has the image, unless this takes it from a test run.
     Add {
         tenant: TenantId,
         id: ImageId,
@@ -132,8 +134,16 @@ impl ImageRegistry {
     pub fn apply(&mut self, change: ImageChange) -> Result<(), ImageRefusal> {
         self.validate(&change)?;
         match change {
-            ImageChange::Add { tenant, id, .. } if self.get(tenant, id).is_some() => return Ok(()),
-            ImageChange::Add { tenant, id, image, .. } => drop(self.by_id.insert((tenant, id), image)),
+            ImageChange::Add { tenant, id, image, .. } => {
+                let is_of_run = |image: &Image| run_of_author(&image.added_by).is_some();
+                if self
+                    .get(tenant, id)
+                    .is_some_and(|known| !is_of_run(known) || is_of_run(&image))
+                {
+                    return Ok(());
+                }
+                self.by_id.insert((tenant, id), image);
+            }
             ImageChange::Remove { tenant, id } => drop(self.by_id.remove(&(tenant, id))),
         }
         self.version += 1;
@@ -176,6 +186,27 @@ mod tests {
                 added_by: "config".into(),
             },
             bytes_max: 100,
+        }
+    }
+
+    #[test]
+    fn an_image_belongs_to_a_run_until_an_operator_uploads_it() {
+        let (run, other) = ("t test-run/a", "t test-run/b");
+        for (authors, expected) in [
+            ([run, "t"], "t"),
+            (["t", run], "t"),
+            ([run, other], run),
+            (["t", "u"], "t"),
+        ] {
+            let mut images = ImageRegistry::default();
+            for author in authors {
+                let mut change = add(A, id(1), 60);
+                if let ImageChange::Add { image, .. } = &mut change {
+                    image.added_by = author.to_owned();
+                }
+                images.apply(change).unwrap();
+            }
+            assert_eq!(images.get(A, id(1)).unwrap().added_by, expected, "{authors:?}");
         }
     }
 

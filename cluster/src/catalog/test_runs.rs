@@ -11,6 +11,9 @@ use super::{Catalog, CatalogApply, CatalogCommand, DefinitionChange, DefinitionK
 use crate::audit::CLUSTER;
 use crate::raft::machine::RowWriter;
 
+/// Followed by the run's id, the actor of what the cluster does for a run.
+pub const CLEANUP_ACTOR_PREFIX: &str = "test-run:";
+
 /// Replaces a record by compare-and-swap. If that is rejected, the effect does not take place.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TestRunChange {
@@ -52,7 +55,7 @@ pub fn record_key(id: &str) -> DefinitionKey {
     (CLUSTER, DefinitionKind::TestRun, id.to_owned())
 }
 
-/// The run that the author of a rule, route or job names.
+/// The run that the author of a rule, route, job or firmware image names.
 pub fn run_of_author(author: &str) -> Option<&str> {
     author.rsplit_once(' ')?.1.strip_prefix(TEST_RUN_MARK_PREFIX)
 }

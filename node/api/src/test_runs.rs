@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use crate::health::HealthIssue;
 
-/// Makes the rule, route or job that a request creates belong to the test run with this id.
+/// Makes the rule, route, job or firmware image that a request creates belong to the test run with this id.
 pub const TEST_RUN_HEADER: &str = "Holdfast-Test-Run";
 pub const LEASE_SECS_DEFAULT: u32 = 30;
 pub const LEASE_SECS: RangeInclusive<u32> = 5..=3_600;
@@ -15,6 +15,9 @@ pub const LEASE_SECS: RangeInclusive<u32> = 5..=3_600;
 pub const DRAIN_LEASE_SECS: u32 = 15;
 /// Per request.
 pub const TEST_DEVICES_MAX: usize = 1_000;
+
+/// Per run.
+pub const TEST_FAULTS_MAX: usize = 64;
 
 /// The name of a run's temporary tenant.
 pub fn temporary_tenant_name(run: &str) -> String {
@@ -37,7 +40,7 @@ pub enum TestRunState {
     Running,
     /// The run has ended or expired, and the cluster is removing what it owns.
     Cleaning,
-    /// Only the devices, their jobs and the temporary tenant remain, until the run is ended again or resumed.
+    /// Only the devices, their jobs, the images and the temporary tenant remain, until the run is ended again or resumed.
     Kept,
     /// The run owns nothing.
     Ended,
@@ -71,12 +74,20 @@ pub struct EndTestRunBody {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+pub struct TestFaultsBody {
+    /// The active faults that only the controller can heal. At most 64, each truncated to 200 characters.
+    pub faults: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct CreateTestDevicesBody {
     /// At most 1000.
     pub devices: Vec<TestDeviceSpec>,
 }
 
-/// Keys and thumbprints require `credentials:manage`. A device whose credentials change later leaves the run.
+/// Keys and thumbprints require `credentials:manage`. They replace those of a device that the run owns
+/// already. A device whose credentials change in any other way leaves the run.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestDeviceSpec {
@@ -133,6 +144,13 @@ pub struct TestRunView {
     /// Only unfinished jobs.
     pub jobs: Vec<TestResourceView>,
     pub groups: Vec<TestResourceView>,
+    /// Firmware images, by digest.
+    #[serde(default)]
+    pub images: Vec<TestResourceView>,
+    /// The faults that the controller has injected and not healed, and that the cluster cannot heal. They stay listed
+    /// after the run has ended.
+    #[serde(default)]
+    pub faults: Vec<String>,
     /// Including those of the temporary tenant.
     pub devices_deleted: u64,
     /// Why the last attempt at the cleanup failed. The cluster keeps retrying.
@@ -140,7 +158,7 @@ pub struct TestRunView {
 }
 
 impl TestRunView {
-    /// The run's drains, and the failure of its cleanup.
+    /// The run's drains, the faults that it has left, and the failure of its cleanup.
     pub fn health_issues(&self) -> Vec<HealthIssue> {
         let run = format!("test run {} ({})", self.id, self.name);
         let warning = |what, advice: &str| HealthIssue {
@@ -153,7 +171,11 @@ impl TestRunView {
         let cleanup_advice = "resolve that cause; the cluster keeps retrying (docs/test-runs.md)";
         let failure = self.cleanup_error.iter();
         let failure = failure.map(|error| warning(format!("the cleanup of {run} {error}"), cleanup_advice));
-        drains.map(|what| warning(what, drain_advice)).chain(failure).collect()
+        let fault_advice = format!("heal it, then run `holdfast chaos heal --run {}`", self.id);
+        let faults = self.faults.iter().filter(|_| self.state != TestRunState::Running);
+        let faults = faults.map(|fault| warning(format!("{run} has ended without healing {fault}"), &fault_advice));
+        let drains = drains.map(|what| warning(what, drain_advice));
+        drains.chain(faults).chain(failure).collect()
     }
 }
 

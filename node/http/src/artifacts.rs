@@ -29,6 +29,7 @@ use node_api::artifacts::{ArtifactList, ArtifactUploadParams, ArtifactView, Link
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_images::{DownloadError, ImageDownload, ImageServer, SignedImageLink};
+use node_test_runs::TestResource;
 use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa::IntoParams;
@@ -71,6 +72,7 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
     let content_length = context.headers().get(CONTENT_LENGTH);
     let content_length = content_length.and_then(|value| value.to_str().ok()?.parse().ok());
     check_change(&context, images, (name.as_deref(), expected, content_length))?;
+    let by = crate::test_runs::author(&context, TestResource::RuleOrJob).await?;
     let _share = images.upload_permit(context.tenant).ok_or_else(|| {
         let exceeded = ShareExceeded("this node's concurrent uploads");
         HttpProblem::new(ProblemKind::Overloaded, format!("{exceeded}; retry shortly"))
@@ -94,7 +96,7 @@ pub async fn add(context: HttpRequestContext, payload: web::Payload) -> Result<H
         bytes_max: images.bytes_max(),
     };
     let request = AnyAdminRequest::ChangeImage(change);
-    let added = context.app.backend.admin(Some(context.actor()), request, ADD_DEADLINE);
+    let added = context.app.backend.admin(Some(by), request, ADD_DEADLINE);
     let added = added
         .await
         .map_err(|error| HttpProblem::of_call(error, AccessKind::Write))?;

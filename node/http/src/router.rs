@@ -297,6 +297,7 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/test-runs/{id}" { get AnyToken => test_runs::get, put AnyToken => test_runs::start }
     "/v1/test-runs/{id}/renew" { post AnyToken => test_runs::renew }
     "/v1/test-runs/{id}/end" { post AnyToken => test_runs::end }
+    "/v1/test-runs/{id}/faults" { put AnyToken => test_runs::set_faults }
     "/v1/test-runs/{id}/devices" { post Token(DevicesWrite) => test_runs::create_devices }
     "/v1/test-runs/{id}/groups/{name}" {
         put Token(Operation::DeleteGroup.permission()) => test_runs::reserve_group,

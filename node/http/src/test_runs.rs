@@ -1,4 +1,4 @@
-//! Endpoints for test runs, and the header that makes a rule, route or job belong to one.
+//! Endpoints for test runs, and the header that makes a rule, route, job or firmware image belong to one.
 
 use actix_web::{web, HttpResponse};
 use actors::audit::AuditOrigin;
@@ -9,8 +9,8 @@ use cluster::catalog::test_runs::run_of_author;
 use cluster::catalog::DefinitionKind;
 use futures::future::join_all;
 use node_api::test_runs::{
-    CreateTestDevicesBody, EndTestRunBody, StartTestRunBody, TestDeviceSpec, TestDevicesView, TestRunList, TestRunView,
-    TEST_DEVICES_MAX, TEST_RUN_HEADER,
+    CreateTestDevicesBody, EndTestRunBody, StartTestRunBody, TestDeviceSpec, TestDevicesView, TestFaultsBody,
+    TestRunList, TestRunView, TEST_DEVICES_MAX, TEST_RUN_HEADER,
 };
 use node_auth::access::permission::Permission;
 use node_backend::DefinitionWriter;
@@ -180,7 +180,24 @@ pub async fn undrain(
     release(&context, &id, &TestResource::Drain(node)).await
 }
 
-/// The author of a new rule, route or job. It names the test run in the request's header, if there is one.
+#[utoipa::path(put, path = "/api/v1/test-runs/{id}/faults", tag = "test-runs", operation_id = "setTestFaults",
+    params(("id" = String, Path, description = "Test run")), request_body = TestFaultsBody,
+    responses((status = 200, description = "The list has been replaced, in any state of the run", body = TestRunView),
+        (status = 403, description = "The token does not hold the run, and lacks a permission that the run has used")))]
+pub async fn set_faults(
+    context: HttpRequestContext,
+    id: web::Path<String>,
+    body: HttpRequestBody,
+) -> Result<HttpResponse, HttpProblem> {
+    let body: TestFaultsBody = body.object(&[JSON])?;
+    let stored = service(&context)?
+        .set_faults(&id, &body.faults, &caller(&context))
+        .await;
+    stored.map_err(problem(&context))?;
+    show(&context, &id).await
+}
+
+/// The author of a new rule, route, job or image. It names the test run in the request's header, if there is one.
 pub(super) async fn author(context: &HttpRequestContext, resource: TestResource) -> Result<AuditOrigin, HttpProblem> {
     let mut by = context.actor();
     if let Some(id) = named_run(context)? {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use actors::id::TenantId;
+use actors::id::{ImageId, TenantId};
 use cluster::admin::{AdminRejectionKind, AnyAdminRequest, ControlJob, JobControlAction};
 use cluster::api::{FeedGroupKey, ROUTE_GROUP_PREFIX};
 use cluster::catalog::jobs::JobStage;
 use cluster::catalog::stamps::ReplicationPhase;
 use cluster::catalog::test_runs::TestRunEffect;
-use cluster::catalog::{DefinitionChange, DefinitionKey, DefinitionKind, JobKey};
+use cluster::catalog::{DefinitionChange, DefinitionKey, DefinitionKind, ImageChange, JobKey};
 use node_api::test_runs::TestRunState;
 use node_archive::ArchiveError;
 use node_base::observe::metrics::names::TEST_CLEANUP_FAILURES;
@@ -96,6 +96,11 @@ impl RunCleanup<'_> {
             }
             self.remove_temporary_tenant().await?;
         }
+        // Last, because another job may be installing an image.
+        for (tenant, id) in self.images() {
+            let deleted = self.admin(ImageChange::Remove { tenant, id }.into()).await;
+            deleted.map_err(failed_to(format!("delete firmware image {}", id.digits())))?;
+        }
         let finish = |record: &mut TestRunRecord| {
             // A request may have asked for the removal of the devices meanwhile.
             if record.keep_devices == self.record.keep_devices {
@@ -124,7 +129,7 @@ impl RunCleanup<'_> {
     }
 
     async fn has_leftovers(&self) -> Result<bool, CleanupError> {
-        let mut has_leftovers = !self.definitions().is_empty() || !self.jobs().is_empty();
+        let mut has_leftovers = !(self.definitions().is_empty() && self.jobs().is_empty() && self.images().is_empty());
         for group in self.groups() {
             let found = self.service.cluster.feed_group(group, DEADLINE).await;
             has_leftovers |= found.map_err(failed_to("read a consumer group"))?.is_some();
@@ -174,11 +179,27 @@ impl RunCleanup<'_> {
         owned
     }
 
+    fn images(&self) -> Vec<(TenantId, ImageId)> {
+        let mut owned = self.service.owned_images(self.id);
+        owned.retain(|at| !self.record.keep_devices && self.is_here(at.0));
+        owned
+    }
+
+    /// Omits the group of a route that an operator has stored again.
     fn groups(&self) -> Vec<FeedGroupKey> {
-        let groups = self.record.groups.iter().filter(|(tenant, _)| self.is_here(*tenant));
+        let definitions = self.service.cluster.definitions().borrow().clone();
+        let has_route = |tenant: TenantId, group: &str| {
+            let route = group.strip_prefix(ROUTE_GROUP_PREFIX);
+            route.is_some_and(|name| {
+                definitions
+                    .get(&(tenant, DefinitionKind::Route, name.to_owned()))
+                    .is_some()
+            })
+        };
+        let groups = self.record.groups.iter().cloned();
         groups
-            .cloned()
             .map(|(tenant, name)| FeedGroupKey { tenant, name })
+            .filter(|group| self.is_here(group.tenant) && !has_route(group.tenant, &group.name))
             .collect()
     }
 
@@ -198,15 +219,22 @@ impl RunCleanup<'_> {
         }
     }
 
-    async fn delete_definition(&self, at: DefinitionKey, revision: u64) -> Result<(), CleanupError> {
+    /// Records the group of a route first, because a later attempt no longer finds the route.
+    async fn delete_definition(&mut self, at: DefinitionKey, revision: u64) -> Result<(), CleanupError> {
         let (tenant, kind, name) = at.clone();
+        if kind == DefinitionKind::Route {
+            let add_group = |record: &mut TestRunRecord| {
+                record.groups.insert((tenant, format!("{ROUTE_GROUP_PREFIX}{name}")));
+                None
+            };
+            self.record.groups = self.update(None, &add_group).await?.groups;
+        }
         let removal = Box::new(DefinitionChange::RemoveRevision { at, revision });
         let deleted = self.admin(removal.into()).await;
-        if deleted.map_err(failed_to(format!("delete {} {name}", kind.name())))? && kind == DefinitionKind::Route {
-            let name = format!("{ROUTE_GROUP_PREFIX}{name}");
-            self.delete_group(FeedGroupKey { tenant, name }).await?;
-        }
-        Ok(())
+        deleted.map_err(failed_to(format!("delete {} {name}", kind.name())))?;
+        // `groups` must see that the route is gone.
+        let current = self.service.current_definitions(DEADLINE).await;
+        current.map(drop).map_err(failed_to("read the routes"))
     }
 
     async fn delete_group(&self, group: FeedGroupKey) -> Result<(), CleanupError> {
@@ -225,6 +253,8 @@ impl RunCleanup<'_> {
             (None, Some(tenant)) if !tenants.stamps().tenants.contains_key(&tenant.id) => {
                 // Closes the connections and cancels the timers, which would otherwise write to the deleted rows.
                 self.delete_devices(tenant.id, DeviceSelection::All).await?;
+                let checked = self.service.archive.check_deletable(tenant.id).await;
+                checked.map_err(failed_to(format!("delete tenant {name}")))?;
                 let remove = |record: &mut TestRunRecord| {
                     let is_first = record.removed_tenant.replace(tenant.id).is_none();
                     is_first.then(|| TestRunEffect::RemoveTenant(name.clone()))

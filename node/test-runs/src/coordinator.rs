@@ -90,7 +90,8 @@ impl TestRunService {
     /// The deletion wakes the coordinator for the next one.
     async fn delete_oldest_record(&self, watch: &RecordWatch) {
         let finished = || watch.records.iter().filter(|(_, record)| record.is_finished());
-        let oldest = finished().min_by_key(|(_, record)| record.ended_at);
+        // A record with faults is the only trace of them in the cluster.
+        let oldest = finished().min_by_key(|(_, record)| (!record.faults.is_empty(), record.ended_at));
         let Some((id, _)) = oldest.filter(|_| finished().count() > FINISHED_RUNS_MAX) else {
             return;
         };

@@ -42,7 +42,11 @@ pub(crate) struct TestRunRecord {
     pub removed_tenant: Option<TenantId>,
     /// Written before the first device of a tenant is created.
     pub device_tenants: BTreeSet<TenantId>,
+    /// Includes the group of each route that the cleanup has started to delete.
     pub groups: BTreeSet<(TenantId, String)>,
+    /// The active faults that only the controller can heal.
+    #[serde(default)]
+    pub faults: Vec<String>,
     pub devices_deleted: u64,
     pub cleanup_error: Option<String>,
     /// After the cleanup, the cluster looks for objects that were committed late until this time.
@@ -90,6 +94,7 @@ impl TestRunRecord {
             removed_tenant: None,
             device_tenants: BTreeSet::new(),
             groups: BTreeSet::new(),
+            faults: known.as_ref().map_or_else(Vec::new, |known| known.faults.clone()),
             devices_deleted: 0,
             cleanup_error: None,
             recheck_until: None,
@@ -97,6 +102,7 @@ impl TestRunRecord {
         if let Some(known) = known.filter(|known| known.state != TestRunState::Ended) {
             record.started_at = known.started_at;
             record.permissions = known.permissions;
+            record.erases_data |= known.erases_data;
             record.temporary_tenant = known.temporary_tenant;
             record.device_tenants = known.device_tenants;
             if known.state == TestRunState::Running {
@@ -163,7 +169,7 @@ fn validate(id: &str, body: &StartTestRunBody) -> Result<u32> {
 }
 
 /// Labels are printed on the terminals of other users.
-fn label(text: &str) -> String {
+pub(crate) fn label(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(LABEL_CHARS_MAX).collect()
 }
 

@@ -11,7 +11,7 @@ use cluster::admin::{AnyAdminResponse, TestLeaseAges, TestLeaseRequest};
 use cluster::api::FeedGroupKey;
 use cluster::catalog::test_runs::TestRunEffect;
 use cluster::Cluster;
-use node_api::test_runs::{StartTestRunBody, TestRunList, TestRunView};
+use node_api::test_runs::{StartTestRunBody, TestRunList, TestRunState, TestRunView, TEST_FAULTS_MAX};
 use node_archive::Archive;
 use node_auth::access::operation::Operation;
 use node_auth::access::permission::Permission;
@@ -19,7 +19,7 @@ use node_regions::StampService;
 
 use crate::access::TestRunCaller;
 use crate::error::{Result, TestRunError};
-use crate::record::TestRunRecord;
+use crate::record::{label, TestRunRecord};
 use crate::store::{self, TestRunRecords};
 use crate::{coordinator, leases};
 
@@ -35,6 +35,7 @@ const LEASE_READ_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub enum TestResource {
     Devices(TenantId),
+    /// Also a firmware image.
     RuleOrJob,
     Route,
     Group(FeedGroupKey),
@@ -123,7 +124,25 @@ impl TestRunService {
         let change = |known| {
             let mut record = caller.find(id, known)?;
             caller.check_may_end(&record)?;
+            let has_devices = matches!(record.state, TestRunState::Running | TestRunState::Kept);
+            record.erases_data |= has_devices && caller.permissions.has(Permission::DataErase);
             record.end(keep_devices, self.cluster.clock().now());
+            Ok((record, None))
+        };
+        let updated = self.update(id, (Some(&caller.by), caller.deadline), &change).await;
+        updated.map(drop)
+    }
+
+    /// Replaces the list of the faults that only the controller can heal. They can be healed after the run's end.
+    pub async fn set_faults(&self, id: &str, faults: &[String], caller: &TestRunCaller) -> Result<()> {
+        if faults.len() > TEST_FAULTS_MAX {
+            let reason = format!("a test run lists at most {TEST_FAULTS_MAX} faults");
+            return Err(TestRunError::Invalid(reason));
+        }
+        let change = |known| {
+            let mut record = caller.find(id, known)?;
+            caller.check_may_end(&record)?;
+            record.faults = faults.iter().map(|fault| label(fault)).collect();
             Ok((record, None))
         };
         let updated = self.update(id, (Some(&caller.by), caller.deadline), &change).await;

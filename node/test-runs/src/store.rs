@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use cluster::audit::CLUSTER;
-use cluster::catalog::test_runs::{record_key, TestRunChange, TestRunEffect};
+use cluster::catalog::test_runs::{record_key, TestRunChange, TestRunEffect, CLEANUP_ACTOR_PREFIX};
 use cluster::catalog::{CatalogCommand, DefinitionKind, Definitions};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -120,7 +120,7 @@ impl TestRunService {
     /// The author of what the cluster does for a run.
     pub(crate) fn actor(&self, id: &str, cause: &str) -> AuditOrigin {
         AuditOrigin {
-            who: format!("test-run:{id}"),
+            who: format!("{CLEANUP_ACTOR_PREFIX}{id}"),
             node: self.cluster.gateway().node,
             what: cause.to_owned(),
             ..AuditOrigin::default()

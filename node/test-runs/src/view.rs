@@ -1,6 +1,6 @@
 //! Finds what a test run owns in the catalog, and presents it to the API.
 
-use actors::id::{NodeId, TenantId};
+use actors::id::{ImageId, NodeId, TenantId};
 use cluster::admin::TestLeaseAges;
 use cluster::catalog::test_runs::run_of_author;
 use cluster::catalog::{DefinitionKey, DefinitionKind, JobKey};
@@ -15,7 +15,9 @@ impl TestRunService {
     /// The warnings of this node's copy of the catalog.
     pub fn health_issues(&self) -> Vec<HealthIssue> {
         let records = store::read_all(&self.cluster.definitions().borrow());
-        let unfinished = records.into_iter().filter(|(_, record)| !record.is_finished());
+        let unfinished = records
+            .into_iter()
+            .filter(|(_, it)| !it.is_finished() || !it.faults.is_empty());
         let views = unfinished.map(|(id, record)| self.view(&id, record, &TestLeaseAges::default()));
         views.flat_map(|view| view.health_issues()).collect()
     }
@@ -30,6 +32,7 @@ impl TestRunService {
             owned.filter_map(|(at, _)| resource(at.0, at.2)).collect()
         };
         let jobs = self.owned_jobs(id).into_iter();
+        let images = self.owned_images(id).into_iter();
         let has_groups = matches!(record.state, TestRunState::Running | TestRunState::Cleaning);
         let groups = record.groups.into_iter().filter(|_| has_groups);
         let device_tenants = record.device_tenants.into_iter();
@@ -57,6 +60,8 @@ impl TestRunService {
             routes: definitions(DefinitionKind::Route),
             jobs: jobs.filter_map(|(at, job)| resource(at, job.to_string())).collect(),
             groups: groups.filter_map(|(tenant, name)| resource(tenant, name)).collect(),
+            images: images.filter_map(|(at, image)| resource(at, image.digits())).collect(),
+            faults: record.faults,
             devices_deleted: record.devices_deleted,
             cleanup_error: record.cleanup_error,
         }
@@ -74,6 +79,13 @@ impl TestRunService {
         let all = definitions.all(kind);
         let owned = all.filter(|(_, it)| run_of_author(&it.changed_by) == Some(id));
         owned.map(|(at, it)| (at.clone(), it.revision)).collect()
+    }
+
+    pub(crate) fn owned_images(&self, id: &str) -> Vec<(TenantId, ImageId)> {
+        let images = self.cluster.images().borrow().clone();
+        let all = images.by_id.iter();
+        let owned = all.filter(|(_, image)| run_of_author(&image.added_by) == Some(id));
+        owned.map(|(at, _)| *at).collect()
     }
 
     /// Only unfinished ones.

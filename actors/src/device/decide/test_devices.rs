@@ -17,7 +17,10 @@ pub fn test_run_mark(run: &str) -> String {
 impl DecisionContext<'_> {
     pub(super) fn create_test_device(&self, new: &NewDevice, run: &str) -> Result<Vec<Event>, Refusal> {
         if self.test_run() == Some(run) {
-            return Ok(Vec::new());
+            // A run that is resumed with another token has other keys. Only an operator's change ends the ownership.
+            let mut events = self.patch_device(None, None, &new.credentials, Precondition::None)?;
+            events.retain(|event| !matches!(event, Event::Enrolled { .. }));
+            return Ok(events);
         }
         let mut events = self.put_with_twin(new, Precondition::Absent)?;
         let group = test_run_mark(run);
@@ -70,6 +73,18 @@ mod tests {
             writes: Vec::new(),
         };
         Command::CreateTestDevice(Box::new(new), run.to_owned())
+    }
+
+    #[test]
+    fn a_run_changes_the_credentials_of_its_device_and_keeps_it() {
+        let (mut state, mut again) = (DeviceState::default(), create("a"));
+        execute(&mut state, &again).unwrap();
+        if let Command::CreateTestDevice(new, _) = &mut again {
+            new.credentials = Some(Box::new(DeviceCredentials::Authority));
+        }
+        execute(&mut state, &again).unwrap();
+        assert!(state.registration.as_ref().unwrap().credentials.is_some());
+        execute(&mut state, &Command::RetireTestDevice("a".to_owned())).unwrap();
     }
 
     #[test]

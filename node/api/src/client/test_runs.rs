@@ -4,7 +4,7 @@ use reqwest::Method;
 
 use super::{escape, ApiClient, ApiResponse, ClientError};
 use crate::test_runs::{
-    CreateTestDevicesBody, EndTestRunBody, StartTestRunBody, TestDevicesView, TestRunList, TestRunView,
+    CreateTestDevicesBody, EndTestRunBody, StartTestRunBody, TestDevicesView, TestFaultsBody, TestRunList, TestRunView,
 };
 
 const PATH: &str = "/api/v1/test-runs";
@@ -37,6 +37,11 @@ impl ApiClient {
     /// Starts the cleanup. It is complete once the state is no longer `cleaning`.
     pub async fn end_test_run(&self, id: &str, body: &EndTestRunBody) -> RunResult {
         self.send_as(Method::POST, &path(id, "/end"), Some(body)).await
+    }
+
+    /// Replaces the list of the active faults that only the controller can heal.
+    pub async fn set_test_faults(&self, id: &str, body: &TestFaultsBody) -> RunResult {
+        self.send_as(Method::PUT, &path(id, "/faults"), Some(body)).await
     }
 
     /// Creates devices in the client's tenant.
