@@ -290,6 +290,7 @@ impl DiskGuard {
                 Command::ReadDevice
                     | Command::ReadTwin
                     | Command::DeleteDevice { .. }
+                    | Command::RetireTestDevice(_)
                     | Command::CloseSession { .. }
                     | Command::ExpireSession
                     | Command::TrimTelemetry { .. }
