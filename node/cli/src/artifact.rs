@@ -217,7 +217,7 @@ async fn add(file: &Path, name: Option<String>, target: &ClusterTarget, output: 
     let summary = format!("only {} nodes have the image", replicas(&artifact.body));
     Err(CliError::new(Exit::Unavailable, summary)
         .because("the other nodes fetch it once they are running and have enough disk space")
-        .advise("check `holdfast status`, then `holdfast artifact show NAME`"))
+        .advise(format!("check `holdfast status`, then `holdfast artifact show {id}`")))
 }
 
 /// Whether a majority of the nodes store the image.

@@ -115,7 +115,12 @@ pub async fn run(command: DeviceCaCommand, output: OutputMode) -> Result<(), Cli
                     },
                 )
                 .await?;
-            report(&format!("the credentials of {device} are revoked; to let it enroll again, set new ones with `holdfast device keys {device} --generate`, or accept its factory credentials with `holdfast device keys {device} --none`"), json!({ "revoked": device }));
+            let id = crate::shell::quote(&device);
+            let text = format!(
+                "the credentials of {device} are revoked; to let it enroll again, set new ones with `holdfast device \
+                 keys {id} --generate`, or accept its factory credentials with `holdfast device keys {id} --none`"
+            );
+            report(&text, json!({ "revoked": device }));
             return Ok(());
         }
         DeviceCaCommand::Delete(target) => {

@@ -141,7 +141,8 @@ struct GeneratedListenSection {
     https: SocketAddr,
 }
 
-fn node_urls(dir: &Path) -> Vec<String> {
+/// The HTTPS addresses of the nodes of a production directory.
+pub fn node_urls(dir: &Path) -> Vec<String> {
     let url = |entry: std::fs::DirEntry| {
         let text = node_config::read_text(&entry.path().join("node.toml")).ok()?;
         let file: GeneratedNodeFile = toml::from_str(&text).ok()?;

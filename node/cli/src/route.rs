@@ -65,7 +65,7 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
             let response = client(&target)?.put_route(&name, &route).await?;
             output.print(&response.raw, || {
                 let to = &response.body.to;
-                output::line(&format!(
+                output::advice(&format!(
                     "route {name} sends to {to}; `holdfast route list` shows its progress"
                 ));
             });

@@ -81,7 +81,7 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
             }
             match output {
                 OutputMode::Json => output::json(&response.raw),
-                OutputMode::Table => output::line(&format!(
+                OutputMode::Table => output::advice(&format!(
                     "rule {name} is saved; `holdfast alarm list --rule {name}` shows its alarms"
                 )),
             }

@@ -44,8 +44,8 @@ pub async fn readyz(request: HttpRequest, app: web::Data<HttpAppState>) -> Resul
         return Ok(HttpResponse::Ok().content_type("text/plain").body("ready\n"));
     }
     let advice = match app.backend.quarantine() {
-        Some(_) => "repair it with `holdfast cluster repair ID`",
-        None => "send devices to other nodes and check again later",
+        Some(_) => format!("repair it with `holdfast cluster repair {}`", app.backend.node()),
+        None => "send devices to other nodes and check again later".to_owned(),
     };
     let detail = format!("{}; {advice}", reasons.join("; "));
     Err(HttpProblem::new(ProblemKind::NotReady, detail).with("reasons", json!(reasons)))

@@ -52,8 +52,9 @@ impl ClusterSurvey {
         let urls = crate::access::split_urls(url);
         let (roots, url) = (ca.filter(|_| urls.iter().any(|url| is_https(url))), urls.join(","));
         let roots = roots.map(|file| format!(" --ca {}", node_command::shell::quote(file.display())));
-        // Do not print the token itself.
-        let target_args = format!("--url {url} --token \"$HOLDFAST_TOKEN\"{}", roots.unwrap_or_default());
+        // A later command finds the token in the environment or in the saved login.
+        let url = node_command::shell::quote(url);
+        let target_args = format!("--url {url}{}", roots.unwrap_or_default());
         Self {
             local: Vec::new(),
             cluster_id: view.cluster_id.clone(),
@@ -69,13 +70,13 @@ impl ClusterSurvey {
     /// nodes.
     pub fn of(directory: ClusterDirectory, views: Vec<Option<ClusterView>>, others: Vec<ClusterView>) -> Self {
         let target_args = format!("--dir {}", node_command::shell::quote(directory.path.display()));
-        let token = directory.path.join("token");
+        let token = node_command::shell::quote(directory.path.join("token").display());
         let file = directory.file;
         let answering = file.nodes.iter().zip(&views).find(|(_, view)| view.is_some());
         let address = answering.map(|(node, _)| node.http.to_string());
         let address = address.or_else(|| others.iter().find_map(view::own_address));
         let address = address.map(|http| format!("--url http://{http}"));
-        let address = address.map(|url| format!("{url} --token \"$(cat {})\"", token.display()));
+        let address = address.map(|url| format!("{url} --token \"$(cat {token})\""));
         let answers = file
             .nodes
             .iter()
@@ -307,10 +308,7 @@ mod tests {
         let rows = survey.node_rows(&survey.shard_rows());
         let listed: Vec<(u64, &str, usize)> = rows.iter().map(|row| (row.id, row.state.as_str(), row.leads)).collect();
         assert_eq!(listed, [(1, "down", 0), (2, "up", 1)]);
-        assert_eq!(
-            survey.target_args,
-            r#"--url https://10.0.0.2:8443 --token "$HOLDFAST_TOKEN" --ca ca.pem"#
-        );
+        assert_eq!(survey.target_args, "--url https://10.0.0.2:8443 --ca ca.pem");
     }
 
     /// In a cluster extended by invitations, `cluster.json` lists only the first node.

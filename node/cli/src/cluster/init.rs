@@ -74,7 +74,10 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
             Exit::BadInput,
             format!("{} already contains a cluster", found.path.display()),
         )
-        .advise("start it with `holdfast cluster up`, or choose another --dir"));
+        .advise(format!(
+            "start it with `holdfast cluster up --dir {}`, or choose another --dir",
+            crate::shell::quote(found.path.display())
+        )));
     }
     let directory = ClusterDirectory::plan_new(
         path,

@@ -71,7 +71,7 @@ fn print_host(InvitedHost { id, node_dir, until }: &InvitedHost, host: &str, out
         OutputMode::Json => output::json(&json!({
             "node": id, "host": host, "dir": node_dir, "config": node_dir.join("node.toml"), "expires_at": until,
         })),
-        OutputMode::Table => output::line(&format!(
+        OutputMode::Table => output::advice(&format!(
             "node {id} may join until {until}\n\
              \x20 copy        {} to {host}, and start the node there (docs/production.md)\n\
              \x20 then        holdfast cluster rebalance",

@@ -43,7 +43,7 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
 }
 
 fn print_result(args: &RejoinArgs, aside: Option<&Path>, copy: &Path, output: OutputMode) {
-    let config = args.config.display();
+    let config = crate::shell::quote(args.config.display());
     if output == OutputMode::Json {
         return output::json(&json!({ "config": args.config, "former_config": copy, "data_set_aside": aside }));
     }

@@ -52,6 +52,7 @@ pub struct SimRunArgs {
 
 pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let (loaded, out) = prepare(args)?;
+    crate::suggested_commands::remember_load_test(&loaded.scenario.target, &out);
     let mut runner = ScenarioRunner::new(&loaded, &args.agents, output);
     runner.run_id = args.run_id;
     runner.provisioner.options.resume = args.resume;

@@ -253,13 +253,13 @@ pub fn print(report: &SimulatorReport, dir: &Path, output: OutputMode) {
                 .take(VIOLATIONS_SHOWN)
                 .for_each(|violation| output::line(&format!("VIOLATION {violation}")));
         }
-        (None, Some(reason)) => output::line(&format!("no audit: {reason}")),
+        (None, Some(reason)) => output::advice(&format!("no audit: {reason}")),
         (None, None) => {}
     }
     report
         .warnings
         .iter()
-        .for_each(|warning| output::line(&format!("note: {warning}")));
+        .for_each(|warning| output::advice(&format!("note: {warning}")));
     output::line(&format!("report: {}", dir.join("report.html").display()));
-    output::line(&format!("verdict: {}: {}", report.verdict, report.reasons.join("; ")));
+    output::advice(&format!("verdict: {}: {}", report.verdict, report.reasons.join("; ")));
 }
