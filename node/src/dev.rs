@@ -118,7 +118,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     if config.log.filter == FILTER_DEFAULT {
         config.log.filter = "warn,openraft=error".to_owned();
     }
-    rejections::print_in_background(&directory);
+    let printer = rejections::RejectionPrinter::start(&directory);
     let snapshot = directory.clone();
     let record = Arc::new(OnceLock::new());
     let record_slot = record.clone();
@@ -151,7 +151,7 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
         output::line(&format!("holdfast is starting\n  token      {}", directory.file.token));
     }
     let ended = serve::run(config, events).map_err(to_cli_error);
-    drop(record);
+    drop((record, printer));
     directory.record_process(directory.file.nodes[0].id, None)?;
     ended
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::mpsc::{channel, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,38 +21,63 @@ use super::fixes;
 /// The limits below apply to each period of this length.
 const PERIOD: Duration = Duration::from_secs(10);
 /// Limited by reason, so that a flood does not hide another mistake.
-const PER_REASON_MAX: usize = 20;
+const PER_REASON_MAX: usize = 200;
 /// So that one client does not hide another with the same mistake.
-const PER_CLIENT_AND_REASON_MAX: usize = 5;
+const PER_CLIENT_AND_REASON_MAX: usize = 50;
+/// For one client, reason and topic.
+const REPETITIONS_MAX: usize = 10;
 const PRINT_INTERVAL: Duration = Duration::from_millis(50);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer text from a client is truncated.
 const TEXT_CHARS_MAX: usize = 256;
 
-/// Prints the rejections of this process until it exits.
-pub fn print_in_background(directory: &ClusterDirectory) {
-    let formatter = RejectionFormatter::new(directory);
-    let shared = Arc::new(Mutex::new(RejectionLimiter::default()));
-    let limiter = shared.clone();
-    observe(move |rejection| shared.lock().unwrap_or_else(PoisonError::into_inner).add(rejection));
-    std::thread::spawn(move || {
-        let mut period_start = Instant::now();
-        loop {
-            std::thread::sleep(PRINT_INTERVAL);
-            let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
-            let unprinted = std::mem::take(&mut limiter.unprinted);
-            let mut omitted = Vec::new();
-            if limiter.reasons.is_empty() || period_start.elapsed() >= PERIOD {
-                (omitted, period_start) = (limiter.end_period(), Instant::now());
-            }
-            drop(limiter);
-            for rejection in unprinted {
-                output::warn(&formatter.format(&rejection));
-            }
-            for (reason, count) in omitted {
-                output::warn(&format!("{count} more rejections ({reason}) were not printed"));
-            }
+/// Prints the rejections of this process until it is dropped.
+pub struct RejectionPrinter {
+    stop: Sender<()>,
+    stopped: Receiver<()>,
+}
+
+impl RejectionPrinter {
+    pub fn start(directory: &ClusterDirectory) -> Self {
+        let formatter = RejectionFormatter::new(directory);
+        let shared = Arc::new(Mutex::new(RejectionLimiter::default()));
+        let limiter = shared.clone();
+        observe(move |rejection| shared.lock().unwrap_or_else(PoisonError::into_inner).add(rejection));
+        let ((stop, stopping), (finished, stopped)) = (channel(), channel());
+        std::thread::spawn(move || {
+            print_until(&stopping, &limiter, &formatter);
+            let _ = finished.send(());
+        });
+        Self { stop, stopped }
+    }
+}
+
+impl Drop for RejectionPrinter {
+    /// Prints the rest, unless the terminal does not read.
+    fn drop(&mut self) {
+        let _ = self.stop.send(());
+        let _ = self.stopped.recv_timeout(STOP_TIMEOUT);
+    }
+}
+
+fn print_until(stopping: &Receiver<()>, limiter: &Mutex<RejectionLimiter>, formatter: &RejectionFormatter) {
+    let (mut period_start, mut is_last) = (Instant::now(), false);
+    while !is_last {
+        is_last = stopping.recv_timeout(PRINT_INTERVAL) != Err(RecvTimeoutError::Timeout);
+        let mut limiter = limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let unprinted = std::mem::take(&mut limiter.unprinted);
+        let mut omitted = Vec::new();
+        if is_last || limiter.reasons.is_empty() || period_start.elapsed() >= PERIOD {
+            (omitted, period_start) = (limiter.end_period(), Instant::now());
         }
-    });
+        drop(limiter);
+        for rejection in unprinted {
+            output::warn(&formatter.format(&rejection));
+        }
+        for (reason, count) in omitted {
+            output::warn(&format!("{count} more rejections ({reason}) were not printed"));
+        }
+    }
 }
 
 #[derive(Default)]
@@ -62,19 +88,24 @@ struct RejectionLimiter {
 
 #[derive(Default)]
 struct ReasonUsage {
-    /// The client of each rejection that is printed in this period.
-    clients: Vec<String>,
+    /// The client and the subject of each rejection that is printed in this period.
+    printed: Vec<(String, String)>,
     omitted: u64,
 }
 
 impl RejectionLimiter {
     fn add(&mut self, rejection: ClientRejection) {
         let usage = self.reasons.entry(rejection.reason).or_default();
-        let of_client = usage.clients.iter().filter(|it| **it == rejection.client).count();
-        if usage.clients.len() >= PER_REASON_MAX || of_client >= PER_CLIENT_AND_REASON_MAX {
+        let of_client = || usage.printed.iter().filter(|(client, _)| *client == rejection.client);
+        let is_omitted = usage.printed.len() >= PER_REASON_MAX
+            || of_client().count() >= PER_CLIENT_AND_REASON_MAX
+            || of_client().filter(|(_, subject)| *subject == rejection.subject).count() >= REPETITIONS_MAX;
+        if is_omitted {
             usage.omitted += 1;
         } else {
-            usage.clients.push(rejection.client.clone());
+            usage
+                .printed
+                .push((rejection.client.clone(), rejection.subject.clone()));
             self.unprinted.push(rejection);
         }
     }
@@ -212,10 +243,19 @@ mod tests {
         clients.for_each(|id| limiter.add(ClientRejection::connection("qos2").client(&id.to_string())));
         limiter.add(ClientRejection::connection("no_client_id"));
         assert_eq!(limiter.unprinted.len(), PER_REASON_MAX + 1);
-        assert_eq!(limiter.unprinted[PER_CLIENT_AND_REASON_MAX].client, "1");
-        assert_eq!(limiter.end_period(), [("qos2", 1980)]);
+        assert_eq!(limiter.unprinted[REPETITIONS_MAX].client, "1");
+        assert_eq!(limiter.end_period(), [("qos2", 1800)]);
         limiter.add(ClientRejection::connection("qos2").client("0"));
         assert_eq!(limiter.unprinted.len(), PER_REASON_MAX + 2);
+    }
+
+    #[test]
+    fn each_wrong_topic_of_a_client_is_printed() {
+        let mut limiter = RejectionLimiter::default();
+        for topic in std::iter::repeat_n(0, 1000).chain(1..=20) {
+            limiter.add(ClientRejection::connection("unknown_topic").subject(&topic.to_string()));
+        }
+        assert_eq!(limiter.unprinted.len(), REPETITIONS_MAX + 20);
     }
 
     #[test]
