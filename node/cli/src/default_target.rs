@@ -2,12 +2,13 @@
 //! running `holdfast dev` of this user.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::parser::ValueSource;
 use clap::ArgMatches;
 use node_command::shell::quote;
-use node_local::dev_nodes;
 use node_local::directory::{is_production, ClusterDirectory, FILE};
+use node_local::{dev_nodes, process};
 
 use crate::failure::{CliError, Exit};
 use crate::output;
@@ -35,6 +36,9 @@ const MANAGING_COMMANDS: [&str; 17] = [
     "edge init",
     "logout",
 ];
+
+/// The default directory was selected where a development node would otherwise have been.
+static USES_DEFAULT_DIR: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Debug)]
 pub enum DefaultTarget {
@@ -94,6 +98,23 @@ pub fn select_in_environment(dev_node: &Path) {
     std::env::remove_var("HOLDFAST_TOKEN");
 }
 
+/// Points to the running development nodes if the command has failed because the default cluster is stopped. They do
+/// not replace that cluster, because a command that was meant for it would then change another one.
+pub fn mention_dev_nodes(failure: CliError) -> CliError {
+    if failure.exit != Exit::Unavailable || !USES_DEFAULT_DIR.load(Ordering::Relaxed) {
+        return failure;
+    }
+    let is_stopped = |it: ClusterDirectory| it.file.nodes.iter().all(|node| process::running(node).is_none());
+    let running = dev_nodes::running();
+    if running.is_empty() || !ClusterDirectory::open(Path::new(DEFAULT_DIR)).is_ok_and(is_stopped) {
+        return failure;
+    }
+    failure.advise(format!(
+        "the cluster in {DEFAULT_DIR} is stopped; start it with `holdfast cluster up`, or {}",
+        dev_nodes::advice(&running)
+    ))
+}
+
 fn configured() -> Option<DefaultTarget> {
     let variable = |name| Some(std::env::var(name).ok()?.trim().to_owned()).filter(|text| !text.is_empty());
     if let Some(url) = variable("HOLDFAST_URL") {
@@ -101,8 +122,9 @@ fn configured() -> Option<DefaultTarget> {
     }
     let default = Path::new(DEFAULT_DIR);
     let default = (default.join(FILE).exists() || is_production(default)).then(|| default.to_owned());
-    let dir = variable("HOLDFAST_DIR").map(PathBuf::from).or(default);
-    dir.map(DefaultTarget::Dir)
+    let named = variable("HOLDFAST_DIR").map(PathBuf::from);
+    USES_DEFAULT_DIR.store(named.is_none() && default.is_some(), Ordering::Relaxed);
+    named.or(default).map(DefaultTarget::Dir)
 }
 
 fn running_dev_node() -> Result<Option<PathBuf>, CliError> {

@@ -355,14 +355,14 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, program: NodeEntryPoin
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let cli = match parse(&arguments) {
         Ok(cli) => cli,
-        Err(error) => {
-            let replaced = near_names::unknown_command(&Cli::command(), &arguments, &error);
+        Err(mut error) => {
+            let replaced = near_names::unknown_command(&command(), &arguments, &mut error);
             return replaced.map_or_else(|| usage(error), |failure| fail(&failure));
         }
     };
     match dispatch(cli, program) {
         Ok(exit_code) => ExitCode::from(exit_code),
-        Err(failure) => fail(&failure),
+        Err(failure) => fail(&default_target::mention_dev_nodes(failure)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::Command;
 
 use crate::failure::{CliError, Exit};
@@ -11,6 +11,8 @@ const START: &str = "start a single node with `holdfast dev`, a local cluster wi
      production node with `holdfast node --config FILE`";
 const STOP: &str = "stop a local cluster with `holdfast cluster down`; Ctrl-C stops a development node";
 const LOAD: &str = "create a load test with `holdfast sim init FILE`, or list the drills with `holdfast chaos list`";
+const MQTT: &str = "devices use any MQTT client; `holdfast dev` prints an example. Follow their messages with \
+     `holdfast feed tail`, and see `holdfast device send --help` for messages to a device";
 /// With more commands of the same name, a list of them does not help.
 const LISTED_MAX: usize = 4;
 
@@ -32,28 +34,51 @@ pub fn question<'a>(input: &str, known: impl IntoIterator<Item = &'a str>) -> St
     nearest(input, known).map_or_else(String::new, |name| format!("did you mean {name}? "))
 }
 
-/// Replaces the error for a first word that is no misspelling, for which clap would suggest an unrelated command.
-pub fn unknown_command(root: &Command, arguments: &[OsString], error: &clap::Error) -> Option<CliError> {
+/// Improves the error for an unknown command. clap would suggest any command that shares some letters with it, so
+/// `error` keeps only a near spelling, and the result replaces it if the word names something else.
+pub fn unknown_command(root: &Command, arguments: &[OsString], error: &mut clap::Error) -> Option<CliError> {
     let word = error.get(ContextKind::InvalidSubcommand)?.to_string();
-    if error.kind() != ErrorKind::InvalidSubcommand || arguments.get(1)? != word.as_str() {
+    if error.kind() != ErrorKind::InvalidSubcommand {
         return None;
     }
-    let advice = match word.as_str() {
-        "serve" | "server" | "start" | "run" | "up" | "init" | "broker" => START.to_owned(),
-        "stop" | "down" => STOP.to_owned(),
-        "load" | "test" | "simulate" | "drill" | "drills" => LOAD.to_owned(),
-        "ps" | "info" | "health" => "see `holdfast status`".to_owned(),
-        _ => {
-            let groups = root.get_subcommands().filter(|it| it.find_subcommand(&word).is_some());
-            let help = |group: &Command| format!("`holdfast {} {word} --help`", group.get_name());
-            let found: Vec<String> = groups.map(help).collect();
-            if !(1..=LISTED_MAX).contains(&found.len()) {
-                return None;
-            }
-            format!("see {}", found.join(" or "))
-        }
+    let before = arguments.iter().skip(1).take_while(|it| *it != word.as_str());
+    let parent = before.fold(root, |parent, it| parent.find_subcommand(it).unwrap_or(parent));
+    let is_top_level = std::ptr::eq(parent, root);
+    let equivalent = match word.as_str() {
+        "serve" | "server" | "start" | "run" | "up" | "init" | "broker" => Some(START),
+        "stop" | "down" => Some(STOP),
+        "load" | "test" | "simulate" | "drill" | "drills" => Some(LOAD),
+        "pub" | "publish" | "sub" | "subscribe" => Some(MQTT),
+        "ps" | "info" | "health" => Some("see `holdfast status`"),
+        _ => None,
     };
-    Some(CliError::new(Exit::Usage, format!("unrecognized subcommand '{word}'")).advise(advice))
+    let replacement = |advice: String| {
+        let summary = format!("unrecognized subcommand '{word}'");
+        Some(CliError::new(Exit::Usage, summary).advise(advice))
+    };
+    if let Some(advice) = equivalent.filter(|_| is_top_level) {
+        return replacement(advice.to_owned());
+    }
+    let visible = || parent.get_subcommands().filter(|it| !it.is_hide_set());
+    let lowercase = word.to_lowercase();
+    let near = nearest(&word, visible().map(Command::get_name));
+    let is_spelling = |name: &&str| strsim::damerau_levenshtein(&lowercase, name) <= 1;
+    let groups = visible().filter(|it| is_top_level && it.find_subcommand(&word).is_some());
+    let help = |group: &Command| format!("`holdfast {} {word} --help`", group.get_name());
+    let found: Vec<String> = groups.map(help).collect();
+    if near.filter(is_spelling).is_none() && (1..=LISTED_MAX).contains(&found.len()) {
+        return replacement(format!("see {}", found.join(" or ")));
+    }
+    let mut names: Vec<String> = near.map(str::to_owned).into_iter().collect();
+    if names.is_empty() {
+        let starting = visible().map(Command::get_name).filter(|it| it.starts_with(&lowercase));
+        names.extend(starting.map(str::to_owned));
+    }
+    error.remove(ContextKind::SuggestedSubcommand);
+    if !names.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(names));
+    }
+    None
 }
 
 #[cfg(test)]
@@ -85,15 +110,23 @@ mod tests {
             ("serve", Some("`holdfast dev`")),
             ("up --nodes 3", Some("`holdfast cluster up`")),
             ("telemetry lamp-1", Some("`holdfast device telemetry --help`")),
-            ("stauts", None),
-            ("device serve", None),
+            ("--output json serve", Some("`holdfast dev`")),
+            ("publish", Some("`holdfast feed tail`")),
+            ("stauts", Some("'status'")),
+            ("devices list", Some("'device'")),
+            ("logs", Some("'log'")),
+            ("device telemtry", Some("'telemetry'")),
+            ("dev1ce", Some("'device'")),
+            ("cluster serve", None),
         ] {
             let words = std::iter::once("holdfast").chain(line.split(' '));
             let arguments: Vec<OsString> = words.map(OsString::from).collect();
-            let error = root.clone().try_get_matches_from(&arguments).unwrap_err();
-            match (unknown_command(&root, &arguments, &error), expected) {
-                (Some(found), Some(expected)) => assert!(found.advice.contains(expected), "{found}"),
-                (found, expected) => assert!(found.is_none() && expected.is_none(), "{line}"),
+            let mut error = root.clone().try_get_matches_from(&arguments).unwrap_err();
+            let replaced = unknown_command(&root, &arguments, &mut error);
+            let text = replaced.map_or_else(|| error.to_string(), |failure| failure.advice);
+            match expected {
+                Some(expected) => assert!(text.contains(expected), "{line}: {text}"),
+                None => assert!(!text.contains("similar"), "{line}: {text}"),
             }
         }
     }
