@@ -83,6 +83,46 @@ fn subscribe(id: &str, filter: &str) -> Vec<u8> {
     [connect(4, id), with_length(0x82, &body)].concat()
 }
 
+/// `bytes` after their 32-bit size, which also counts `more` other bytes.
+fn with_size(more: usize, bytes: &[u8]) -> Vec<u8> {
+    let size = u32::try_from(bytes.len() + more).expect("short");
+    [&size.to_be_bytes(), bytes].concat()
+}
+
+fn kafka_request(key: u8, version: u8, body: &[u8]) -> Vec<u8> {
+    with_size(0, &[&[0, key, 0, version, 0, 0, 0, 1][..], b"\0\x03app", body].concat())
+}
+
+fn kafka_login(password: &str) -> Vec<u8> {
+    let plain = with_size(0, format!("\0app\0{password}").as_bytes());
+    [kafka_request(17, 1, b"\0\x05PLAIN"), kafka_request(36, 0, &plain)].concat()
+}
+
+/// A frame of this type whose performative has these encoded fields.
+fn amqp_frame(frame_type: u8, performative: u8, fields: &[&[u8]]) -> Vec<u8> {
+    let count = u8::try_from(fields.len()).expect("few");
+    let list = with_length(0xc0, &[vec![count], fields.concat()].concat());
+    with_size(4, &[vec![2, frame_type, 0, 0, 0, 0x53, performative], list].concat())
+}
+
+fn amqp_sasl(mechanism: &str) -> Vec<u8> {
+    let init = amqp_frame(1, 0x41, &[&with_length(0xa3, mechanism.as_bytes())]);
+    [b"AMQP\x03\x01\0\0".to_vec(), init].concat()
+}
+
+fn amqp_receiver(address: &str) -> Vec<u8> {
+    let (name, null, zero, yes): (&[u8], &[u8], &[u8], &[u8]) = (b"\xa1\x01a", &[0x40], &[0x43], &[0x41]);
+    let fields = [vec![1], with_length(0xa1, address.as_bytes())].concat();
+    let source = [vec![0, 0x53, 0x28], with_length(0xc0, &fields)].concat();
+    [
+        b"AMQP\0\x01\0\0".to_vec(),
+        amqp_frame(0, 0x10, &[name]),
+        amqp_frame(0, 0x11, &[null, zero, zero, zero]),
+        amqp_frame(0, 0x12, &[name, zero, yes, null, null, &source]),
+    ]
+    .concat()
+}
+
 /// Runs the last suggested command of `message` in a shell.
 fn run_suggestion(message: &str) -> String {
     let command = message.rsplit('`').nth(1).expect("a command");
@@ -97,6 +137,8 @@ fn run_suggestion(message: &str) -> String {
 fn dev_explains_what_it_rejects() {
     let node = DevNode::start();
     let post = b"POST /api/v1/devices/a/telemetry HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n";
+    let websocket = b"GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
+    let token = fs::read_to_string(node.root.path().join("my data/token")).expect("readable");
     let hello = b"\x16\x03\x01\x02\x00\x01";
     for (port_offset, bytes, expected) in [
         (0, connect(4, ""), "(no_client_id)"),
@@ -120,6 +162,25 @@ fn dev_explains_what_it_rejects() {
         (1, connect(4, "a"), "(not_http)"),
         (3, connect(4, "a"), "(mqtt_on_websocket_port)"),
         (4, connect(4, "a"), "(plain_on_tls_port)"),
+        (1, websocket.to_vec(), "(websocket_on_http_port)"),
+        (0, b"AMQP\0\x01\0\0".to_vec(), "it sent AMQP (wrong_protocol)"),
+        (7, connect(4, "a"), "it sent MQTT (wrong_protocol)"),
+        (8, post.to_vec(), "it sent HTTP (wrong_protocol)"),
+        (7, kafka_request(3, 0, &[0; 4]), "(kafka_sasl)"),
+        (7, kafka_login("wrong"), "(consumer_not_authorised)"),
+        (
+            7,
+            [kafka_login(&token), kafka_request(3, 0, b"\0\0\0\x01\0\x05lamps")].concat(),
+            "subscription from \"app\" on \"lamps\" (kafka",
+        ),
+        (
+            7,
+            [kafka_login(&token), kafka_request(22, 0, &[])].concat(),
+            "(read_only_feed)",
+        ),
+        (8, b"AMQP\0\0\x09\x01".to_vec(), "(amqp_version)"),
+        (8, amqp_sasl("CRAM-MD5"), "(amqp_unauthorized)"),
+        (8, amqp_receiver("lamps"), "subscription on \"lamps\" (amqp"),
     ] {
         let _connection = node.send(port_offset, &bytes);
         node.await_output(expected);
@@ -136,6 +197,13 @@ fn dev_explains_what_it_rejects() {
     let empty = empty.assert_exit(0, &["sensors/temp"]);
     serde_json::from_str::<serde_json::Value>(&empty.stdout).expect("only JSON");
     assert!(run_suggestion(&empty.stderr).contains("sensors/temp"));
+    holdfast_with(&["device", "telemetry", "lamp-2", "--dir", text(&dir)])
+        .assert_exit(65, &["-i lamp-2", "device rejected"]);
+
+    // The token identifies the node, so the suggestion needs no secret.
+    let url = format!("http://127.0.0.1:{}", node.base_port + 1);
+    let by_url = holdfast_with(&["device", "telemetry", "lamp-1", "--url", &url, "--token", token.trim()]);
+    assert!(run_suggestion(&by_url.stderr).contains("sensors/temp"));
 }
 
 #[test]

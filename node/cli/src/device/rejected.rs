@@ -1,7 +1,7 @@
 //! `holdfast device rejected`: the messages of a device that were permanently rejected.
 
 use clap::Args;
-use node_api::client::ApiClient;
+use node_api::client::{ApiClient, ClientError};
 use node_api::rejections::RejectedMessageItem;
 
 use super::{client, DeviceArgs};
@@ -64,6 +64,20 @@ pub async fn explain_no_telemetry(client: &ApiClient, id: &str, is_filtered: boo
              its id as the client id"
         ),
     });
+}
+
+/// A client that publishes to a device's topic with another client id does not register that device.
+pub fn explain_unknown_device(error: ClientError, id: &str) -> CliError {
+    let is_unknown = matches!(&error, ClientError::Status(response) if response.is("device-not-found"));
+    let mut failure = CliError::from(error);
+    if is_unknown {
+        failure.advice += &format!(
+            "\nan MQTT client must connect with the device id as its client id (mosquitto: -i {}); otherwise its \
+             messages are rejected: `holdfast dev` prints them, and `holdfast device rejected CLIENT_ID` lists them",
+            crate::shell::quote(id)
+        );
+    }
+    failure
 }
 
 fn row(item: RejectedMessageItem) -> Vec<String> {
