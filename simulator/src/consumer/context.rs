@@ -235,6 +235,19 @@ pub fn denied(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, reason)
 }
 
+/// A server that rejects the client's certificate will reject it again.
+fn explain_certificate_alert(error: io::Error) -> io::Error {
+    use rustls::AlertDescription::{BadCertificate, CertificateExpired, CertificateRequired, UnknownCA};
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::AlertReceived(BadCertificate | CertificateExpired | CertificateRequired | UnknownCA)) => {
+            denied(format!(
+                "{error}; set cert_file and key_file to a client certificate that the server trusts"
+            ))
+        }
+        _ => error,
+    }
+}
+
 /// Fails if `operation` takes longer than [`RESPONSE_TIMEOUT`].
 pub async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     crate::clients::within(RESPONSE_TIMEOUT, operation).await
@@ -244,7 +257,7 @@ pub async fn with_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> 
 pub async fn with_retries<T>(mut attempt: impl AsyncFnMut(usize) -> io::Result<T>) -> io::Result<T> {
     let (started, mut number) = (std::time::Instant::now(), 0);
     loop {
-        match attempt(number).await {
+        match attempt(number).await.map_err(explain_certificate_alert) {
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied && started.elapsed() < SETUP_TIMEOUT => {}
             result => return result,
         }
