@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::clients::dev::{expect_exit, free_ports, holdfast};
+use holdfast_tests::clients::dev::{expect_exit, free_ports, holdfast, holdfast_ok, init_ca};
 use holdfast_tests::clients::mosquitto::TestMosquitto;
 use holdfast_tests::harness::TestCluster;
 use serde_json::Value;
@@ -365,4 +365,66 @@ fn messages_that_a_broker_withholds_fail_the_thresholds() {
         report.run.fan_out == [3] && !output.contains("no audit checked"),
         "{output}"
     );
+}
+
+#[test]
+fn devices_use_secure_websockets_and_the_environment_and_a_consumer_its_certificate() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (dir, port) = (scratch.path().to_str().unwrap(), free_ports(2));
+    init_ca("t", &scratch.path().join("ca"));
+    for subject in [&["--node", "1", "--ip", "127.0.0.1"][..], &["--device", "reader"]] {
+        holdfast_ok(&[&["cert", "issue", "--dir", &format!("{dir}/ca")], subject].concat());
+    }
+    let users = format!("{dir}/users");
+    fs::write(&users, "u-a-1:pw-a-1\nu-a-2:pw-a-2\nu-a-3:pw-a-3\n").unwrap();
+    assert!(Command::new("mosquitto_passwd")
+        .args(["-U", &users])
+        .status()
+        .unwrap()
+        .success());
+    let (identity, ws) = (
+        format!("certfile {dir}/ca/node-1.pem\nkeyfile {dir}/ca/node-1.key"),
+        port + 1,
+    );
+    let settings = format!(
+        "user root\npassword_file {users}\n{identity}\ncafile {dir}/ca/ca.pem\nrequire_certificate true\n\
+         use_identity_as_username true\nlistener {ws} 127.0.0.1\nsocket_domain ipv4\nprotocol websockets\n{identity}"
+    );
+    let _broker = TestMosquitto::start_with(port, &settings);
+    test_wait::until("mosquitto accepts WebSockets", Duration::from_secs(60), || {
+        TcpStream::connect(("127.0.0.1", ws)).is_ok()
+    });
+    let keys = "protocols = { mqtt5-ws = 1, mqtt311-ws = 1 }\nusername_env = 'SIM_USER'\npassword_env = 'SIM_PASS'\n\
+                qos = 2\ntopic = 'up/${username}'\nsubscribe = ['up/${username}']\nsubscribe_qos = 2";
+    let run = |out: &str, certificate: &str, expected| {
+        let text = format!(
+            "name = 't'\nphase = [{{ kind = 'steady', for = '2s' }}]\n\
+             consumer = [{{ protocol = 'mqtt'{certificate} }}]\n{}\
+             [target]\nkind = 'mqtt'\nmqtt = ['127.0.0.1:{port}']\nws = ['127.0.0.1:{ws}']\n\
+             tls.roots_file = 'ca/ca.pem'",
+            fleet("a", keys)
+        );
+        fs::write(format!("{dir}/s.toml"), text).unwrap();
+        let mut command = Command::new(holdfast_tests::harness::program());
+        command
+            .args(["sim", "run", "s.toml", "--workers", "2", "--out", out])
+            .current_dir(dir);
+        command.envs([("SIM_USER", "u-${device}"), ("SIM_PASS", "pw-${device}")]);
+        expect_exit(&command.output().unwrap(), expected)
+    };
+    let output = run("anonymous", "", 69);
+    assert!(output.contains("set cert_file and key_file"), "{output}");
+    let output = run(
+        "out",
+        ", cert_file = 'ca/device-reader.pem', key_file = 'ca/device-reader.key'",
+        0,
+    );
+    let report: SimulatorReport = serde_json::from_slice(&fs::read(format!("{dir}/out/report.json")).unwrap()).unwrap();
+    let (counts, consumed) = (report.counts, report.consumers[0].counts.received);
+    assert_eq!(
+        (counts.tls_full, counts.acked, consumed),
+        (3, counts.sent, counts.sent),
+        "{output}"
+    );
+    assert!(counts.received > 0 && report.run.fan_out == [1], "{output}");
 }
