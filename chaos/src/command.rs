@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{killpg, Signal};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
+use simulator::scenario::secrets::REDACTED;
 use simulator::scenario::HumanDuration;
 
 /// Passes the operator token to the drill's load generator. Commands do not inherit it.
@@ -47,6 +48,26 @@ impl CommandLine {
         }
         let has_nul = words.iter().any(|word| word.contains('\0'));
         has_nul.then(|| "the command contains a NUL character".into())
+    }
+
+    /// The command for results, with a placeholder for everything but its program.
+    pub fn without_arguments(&self) -> Self {
+        let (program, arguments) = self.split();
+        let words = program.into_iter().chain((!arguments.is_empty()).then_some(REDACTED));
+        match self {
+            Self::Shell(_) => Self::Shell(Vec::from_iter(words).join(" ")),
+            Self::Arguments(_) => Self::Arguments(words.map(str::to_owned).collect()),
+        }
+    }
+
+    /// The program, unless the line starts with shell syntax, and the rest of the command.
+    fn split(&self) -> (Option<&str>, String) {
+        let words: Vec<&str> = match self {
+            Self::Shell(line) => line.split_whitespace().collect(),
+            Self::Arguments(words) => words.iter().map(String::as_str).collect(),
+        };
+        let program = words.first().copied().filter(|word| is_plain_word(word));
+        (program, words[usize::from(program.is_some())..].join(" "))
     }
 
     /// Returns the reason if the program cannot be started from `dir`.
@@ -130,10 +151,10 @@ impl UserCommand {
         }
         let last_line = output.trim().lines().last();
         let detail = last_line.map_or(String::new(), |line| {
-            format!(
-                ": {}",
-                excerpt(&redact_tokens(&simulator::scenario::secrets::scrub(line)))
-            )
+            let text = |it: std::ffi::OsString| it.to_string_lossy().into_owned();
+            let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+            let line = crate::command_output::redact(line, &self.line.split().1, variables);
+            format!(": {}", excerpt(&line))
         });
         Err(UserCommandError::Failed(format!("failed ({status}){detail}")))
     }
@@ -173,18 +194,12 @@ pub fn excerpt(text: &str) -> String {
     text.chars().filter(is_printable).take(200).collect()
 }
 
-/// A command can inherit `HOLDFAST_TOKEN` and print it, for example in a shell trace.
-fn redact_tokens(text: &str) -> String {
-    let tokens = [TOKEN_ENV, "HOLDFAST_TOKEN"]
-        .into_iter()
-        .filter_map(|name| std::env::var(name).ok());
-    tokens
-        .filter(|token| !token.trim().is_empty())
-        .fold(text.to_owned(), |text, token| text.replace(token.trim(), "<redacted>"))
+fn is_plain_path(word: &str) -> bool {
+    word.contains('/') && is_plain_word(word)
 }
 
-fn is_plain_path(word: &str) -> bool {
-    word.contains('/') && word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c))
+fn is_plain_word(word: &str) -> bool {
+    word.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c))
 }
 
 fn is_executable(path: &Path) -> bool {

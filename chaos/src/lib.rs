@@ -10,6 +10,7 @@ pub mod catalogue;
 pub mod check;
 pub mod clocks;
 pub mod command;
+mod command_output;
 pub mod corruption;
 pub mod drill;
 pub mod edge_site;

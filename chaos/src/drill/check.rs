@@ -155,9 +155,7 @@ fn faults(drill: &Drill, errors: &mut DrillProblems) {
 
 /// Rejects faults that target an undefined fleet, because they would have no effect.
 fn fleets(drill: &Drill, errors: &mut DrillProblems) {
-    let Ok(workload) = scenario::workload(drill) else {
-        return;
-    };
+    let workload = &drill.workload.load;
     let names: Vec<&str> = workload.fleet.iter().map(|fleet| fleet.name.as_str()).collect();
     let mut check_target = |key: String, on: &str| {
         if let Some(name) = on.strip_prefix("fleet:").filter(|name| !names.contains(name)) {

@@ -10,17 +10,20 @@ mod plan;
 mod predict;
 mod redundancy;
 mod scenario;
+mod stored;
 mod targeting;
 mod view;
 mod warnings;
+mod workload;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use simulator::consumer::ConsumerProtocol;
 use simulator::scenario::locate::{line_of, TomlLocator};
-use simulator::scenario::{document, secrets, shape, text, FileValidationError, HumanDuration};
+use simulator::scenario::{shape, text, FileValidationError, HumanDuration};
 
 pub(crate) use check::check_range;
 pub use disruption::{Disruption, Loss};
@@ -28,9 +31,10 @@ pub use feasibility::SkipPredictor;
 pub use model::Drill;
 pub use plan::{plan, single, PlannedFault};
 pub use predict::{predict, FaultImpact};
-pub use scenario::{scenario, temporary_device_count, workload, LoadTarget};
+pub use scenario::{scenario, temporary_device_count, LoadTarget};
 pub use targeting::{candidate_steps, resolve_targets, selected_nodes, TargetedFault};
 pub use view::{ObservedCluster, ObservedNode, ObservedShard, ShardName};
+pub use workload::DrillWorkload;
 
 /// Maximum size of a drill file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -61,13 +65,9 @@ impl LoadedDrill {
             self.drill.warnings.push(text.into());
         }
         // A webhook consumer has no destination on a remote cluster.
-        let (true, Some(toml::Value::Array(consumers))) =
-            (is_builtin && is_remote, self.drill.workload.get_mut("consumer"))
-        else {
-            return;
-        };
+        let consumers = &mut self.drill.workload.load.consumer;
         let count = consumers.len();
-        consumers.retain(|consumer| consumer["protocol"].as_str() != Some("webhook"));
+        consumers.retain(|it| !(is_builtin && is_remote && it.protocol == ConsumerProtocol::Webhook));
         if consumers.len() < count {
             let text = "the webhook consumer is omitted: copy the drill and set its `destination` and `listen`";
             self.drill.warnings.push(text.into());
@@ -114,13 +114,28 @@ pub fn load(path_or_name: &Path) -> Result<LoadedDrill, DrillLoadError> {
         }
     }
     match text::read(path_or_name, FILE_BYTES_MAX) {
-        Ok(text) => parse(path_or_name, text).and_then(check_machine),
+        Ok(text) => parse_or_restore(path_or_name, text).and_then(check_machine),
         Err(error) if error.kind() == std::io::ErrorKind::InvalidData => Err(DrillLoadError::Invalid {
             path: path_or_name.to_owned(),
             problems: vec![FileValidationError::for_file(error.to_string())],
         }),
         Err(error) => Err(unreadable(error)),
     }
+}
+
+/// A copy from the results takes its omitted values and its directory from the original file.
+fn parse_or_restore(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
+    let Some(origin) = stored::origin_of(&text) else {
+        return parse(path, text);
+    };
+    let restored = stored::restore(&text, origin.clone()).map_err(|found| DrillLoadError::Invalid {
+        path: path.to_owned(),
+        problems: TomlLocator::new(&text).problems(found),
+    })?;
+    let source = if origin.is_file() { origin.as_path() } else { path };
+    let mut loaded = parse(source, restored)?;
+    path.clone_into(&mut loaded.path);
+    Ok(loaded)
 }
 
 /// Checks that this machine has the programs, files and environment variables that the drill names.
@@ -148,6 +163,10 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
     if let Some(found) = schema_problems.filter(|found| !found.is_empty()) {
         return Err(invalid(locator.problems(found)));
     }
+    let table = file.as_ref().and_then(|file| file.get("workload")?.as_table());
+    if let Some(Err(found)) = table.cloned().map(DrillWorkload::read) {
+        return Err(invalid(locator.problems(workload::in_drill(found))));
+    }
     let mut drill: Drill = toml::from_str(&text).map_err(|error| {
         let at = error.span().map(|span| span.start);
         invalid(vec![FileValidationError {
@@ -163,10 +182,7 @@ pub fn parse(path: &Path, text: String) -> Result<LoadedDrill, DrillLoadError> {
     drill.dir = std::env::current_dir()
         .unwrap_or_default()
         .join(parent.unwrap_or(Path::new("")));
-    // `[workload.fleet]` is accepted for a single fleet.
-    if let Some(fleet) = drill.workload.get_mut("fleet").filter(|fleet| fleet.is_table()) {
-        *fleet = toml::Value::Array(vec![fleet.clone()]);
-    }
+    drill.file = drill.dir.join(path.file_name().unwrap_or_default());
     let file = file.unwrap_or_default();
     let has_fault_phase = file.get("phases").is_some_and(|phases| phases.get("faults").is_some());
     if !has_fault_phase {
@@ -201,14 +217,7 @@ impl Drill {
         HumanDuration(ends.fold(self.phases.faults.0, Duration::max))
     }
 
-    /// The drill as TOML without its secrets, for the results.
-    pub fn to_public_toml(&self) -> String {
-        let mut public = serde_json::to_value(self).unwrap_or_else(|_| serde_json::json!({}));
-        secrets::scrub_value(&mut public);
-        document::to_toml(public)
-    }
-
-    /// Shortens the drill by scaling down its phases and fault times proportionally.
+    /// Shortens the drill by scaling down its phases, and the times of its faults, jobs and fleets.
     pub fn shorten(&mut self) {
         self.shorten_to(BRIEF_FAULT_PHASE);
     }
@@ -218,7 +227,13 @@ impl Drill {
         let scale = (length.as_secs_f64() / self.phases.faults.as_secs_f64()).min(1.0);
         let shrink = |span: &mut HumanDuration| span.0 = span.0.mul_f64(scale).max(Duration::from_millis(500));
         shrink(&mut self.phases.faults);
-        self.phases.steady.0 = self.phases.steady.0.min(Duration::from_secs(4));
+        let (ramp, steady) = (self.phases.ramp.0, self.phases.steady.0);
+        self.phases.steady.0 = steady.min(Duration::from_secs(4));
+        let steady_scale = self.phases.steady.0.div_duration_f64(steady);
+        self.workload.reschedule(|time| {
+            let in_steady = time.saturating_sub(ramp).min(steady).mul_f64(steady_scale);
+            time.min(ramp) + in_steady + time.saturating_sub(ramp + steady).mul_f64(scale)
+        });
         for fault in &mut self.fault {
             shrink(&mut fault.at);
             fault.spread.0 = fault.spread.0.mul_f64(scale);

@@ -7,10 +7,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use simulator::scenario::HumanDuration;
 
+use super::workload::DrillWorkload;
 use crate::probe::model::{ExpectedAlert, ProbeSpec};
 
 /// A drill: a workload, a schedule of faults, and the conditions that must hold.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Drill {
     pub name: String,
@@ -29,7 +30,7 @@ pub struct Drill {
     #[serde(default)]
     pub cluster: DrillClusterSpec,
     #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
-    pub workload: toml::Table,
+    pub workload: DrillWorkload,
     /// A rule to evaluate on the drill's devices, in the file format of `holdfast rule put`. The drill verifies that
     /// each threshold crossing raises exactly one alarm, and checks the rule's tag patches and its notifications to
     /// `webhook = "drill"`.
@@ -54,6 +55,9 @@ pub struct Drill {
     pub probe: Vec<ProbeSpec>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expect_alert: Vec<ExpectedAlert>,
+    /// The absolute path of the drill file.
+    #[serde(skip)]
+    pub file: std::path::PathBuf,
     /// The absolute directory of the drill file, in which commands run and relative paths start.
     #[serde(skip)]
     pub dir: std::path::PathBuf,

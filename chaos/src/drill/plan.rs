@@ -34,10 +34,10 @@ pub struct PlannedFault {
 }
 
 impl PlannedFault {
-    /// The parameters without the secrets in commands, for results and logs.
+    /// The parameters without the arguments of commands, for results and logs.
     pub fn public_parameters(&self) -> serde_json::Value {
         let mut parameters = serde_json::to_value(&self.with).unwrap_or_default();
-        simulator::scenario::secrets::scrub_value(&mut parameters);
+        super::stored::redact_parameters(&mut parameters);
         parameters
     }
 

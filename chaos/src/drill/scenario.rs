@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use simulator::scenario::check::KeyedError;
 use simulator::scenario::{
-    self, document, shape, DeviceProtocol, HumanDuration, IgnoredKey, LoadPhase, LoadPhaseKind, LoadScenario,
-    LoadedScenario, ScenarioFleet, ScenarioLoadError, ScenarioTls,
+    self, DeviceProtocol, HumanDuration, IgnoredKey, LoadPhase, LoadPhaseKind, LoadScenario, LoadedScenario,
+    ScenarioFleet, ScenarioLoadError, ScenarioTls,
 };
 use toml::Value;
 
@@ -34,49 +34,9 @@ pub struct LoadTarget {
 /// Extra load time while faults heal, because replacing a node can be slow.
 const RECOVERY_ALLOWANCE: Duration = Duration::from_secs(300);
 
-/// The keys of `[workload.target]` that do not say where the cluster is.
-const TARGET_KEYS: [&str; 3] = ["tenant", "temporary_tenant", "topic"];
-
-/// The drill's workload, without a target and phases.
-///
-/// # Errors
-/// Fails only for a drill that has not been validated. The keys are relative to the workload.
-pub fn workload(drill: &Drill) -> Result<LoadScenario, Vec<KeyedError>> {
-    let mut table = drill.workload.clone();
-    table.insert("name".into(), drill.name.clone().into());
-    let found = shape::problems(&table, &scenario::SCHEMA);
-    if !found.is_empty() {
-        return Err(found);
-    }
-    let unreadable = |error: toml::de::Error| vec![(String::new(), error.message().to_owned())];
-    table.try_into().map_err(unreadable)
-}
-
 /// Validates the workload. Reported keys are relative to the drill file.
 pub fn problems(drill: &Drill) -> Vec<KeyedError> {
-    for key in ["name", "seed", "phase", "compression"] {
-        if drill.workload.contains_key(key) {
-            return vec![(
-                format!("workload.{key}"),
-                "not allowed here: the drill sets this key itself".into(),
-            )];
-        }
-    }
-    let target = drill.workload.get("target").and_then(Value::as_table);
-    if target.is_some_and(|target| target.keys().any(|key| !TARGET_KEYS.contains(&key.as_str()))) {
-        let allowed = TARGET_KEYS.join(", ");
-        let reason = format!("may contain only {allowed}: the drill sets the other keys itself");
-        return vec![("workload.target".into(), reason)];
-    }
-    if is_set(drill, "thresholds", "abort_on") {
-        return vec![(
-            "workload.thresholds.abort_on".into(),
-            "not allowed in a drill; use [abort]".into(),
-        )];
-    }
-    let found = preview(drill).err().unwrap_or_default().into_iter();
-    let in_drill = |key: String| format!("workload.{key}").trim_end_matches('.').to_owned();
-    found.map(|(key, reason)| (in_drill(key), reason)).collect()
+    super::workload::in_drill(preview(drill).err().unwrap_or_default())
 }
 
 /// The scenario for a cluster that is not known yet.
@@ -99,7 +59,8 @@ pub fn scenario(
     plan: &[PlannedFault],
     load_target: &LoadTarget,
 ) -> Result<LoadedScenario, Vec<KeyedError>> {
-    let mut load = workload(drill)?;
+    let mut load = drill.workload.load.clone();
+    load.name.clone_from(&drill.name);
     let faults_start = drill.phases.ramp.0 + drill.phases.steady.0;
     let faults_end = HumanDuration(faults_start + drill.phases.faults.0);
     let ignored = adapt(&mut load, plan, faults_end);
@@ -112,7 +73,7 @@ pub fn scenario(
         &mut load,
         plan,
         faults_start,
-        is_set(drill, "operator", "firmware_share"),
+        drill.workload.is_given("operator", "firmware_share"),
     );
     for fleet in &mut load.fleet {
         let id = format!("{}-{}-${{n}}", load_target.prefix, fleet.name);
@@ -128,56 +89,6 @@ pub fn scenario(
         }
         Err(error) => Err(vec![(String::new(), error.to_string())]),
     }
-}
-
-impl Drill {
-    /// Scales the fleets to `devices` in total. A fleet's `rate` and a device's `interval` stay as they are, unless
-    /// `devices` exceeds `slower_beyond`.
-    pub fn scale(&mut self, devices: u32) {
-        let Ok(mut load) = workload(self) else { return };
-        load.set_devices(devices);
-        if load.devices() != devices {
-            let text = format!("--devices was raised to {}: each fleet needs a device", load.devices());
-            self.warnings.push(text);
-        }
-        if let Some(threshold) = self.slower_beyond.filter(|threshold| (1..devices).contains(threshold)) {
-            stretch(&mut load, f64::from(devices) / f64::from(threshold));
-        }
-        let scaled = document::of(&load);
-        for key in ["fleet", "profile"] {
-            if let Some(Ok(value)) = scaled.get(key).map(Value::try_from) {
-                self.workload.insert(key.into(), value);
-            }
-        }
-    }
-
-    /// Sets the tenant of the fleets that name none, and validates the workload again.
-    pub fn set_tenant(&mut self, tenant: &str) -> Result<(), Vec<KeyedError>> {
-        let target = self.workload.entry("target").or_insert(toml::Table::new().into());
-        if let Value::Table(target) = target {
-            target.insert("tenant".into(), tenant.into());
-        }
-        preview(self).map(drop)
-    }
-}
-
-/// Multiplies the time between the messages of every fleet that has no `rate`.
-fn stretch(load: &mut LoadScenario, factor: f64) {
-    let builtin = simulator::profiles::builtin_profiles();
-    for fleet in load
-        .fleet
-        .iter_mut()
-        .filter(|fleet| fleet.rate.is_none() && fleet.replay.is_none())
-    {
-        let profile = load.profile.get(&fleet.profile).or(builtin.get(&fleet.profile));
-        let of_profile = profile.and_then(|profile| profile.stream.first());
-        let interval = fleet.interval.or(of_profile.map(|stream| stream.interval));
-        fleet.interval = interval.map(|interval| HumanDuration::from_secs_f64(interval.as_secs_f64() * factor));
-    }
-}
-
-fn is_set(drill: &Drill, table: &str, key: &str) -> bool {
-    drill.workload.get(table).is_some_and(|table| table.get(key).is_some())
 }
 
 /// Changes and returns the keys that a drill cannot honour as written.
@@ -202,14 +113,21 @@ fn adapt(load: &mut LoadScenario, plan: &[PlannedFault], faults_end: HumanDurati
         );
         ignored.push(IgnoredKey::adjusted("run.workers", text));
     }
+    let mut check_time = |key: String, time: Option<HumanDuration>| {
+        if time > Some(faults_end) {
+            let text = format!("is after the end of the faults at {faults_end}, so the drill may end earlier");
+            ignored.push(IgnoredKey::adjusted(key, text));
+        }
+    };
+    for (at, job) in load.job.iter().enumerate() {
+        check_time(format!("job[{at}].at"), Some(job.at));
+    }
+    for (at, fleet) in load.fleet.iter().enumerate() {
+        check_time(format!("fleet[{at}].joins"), fleet.joins);
+        check_time(format!("fleet[{at}].leaves"), fleet.leaves);
+    }
     let has_client_faults = plan.iter().any(|planned| planned.entry.family == "clients");
     for (at, fleet) in load.fleet.iter().enumerate() {
-        for (key, time) in [("joins", fleet.joins), ("leaves", fleet.leaves)] {
-            if time > Some(faults_end) {
-                let text = format!("is after the end of the faults at {faults_end}, so the drill may end earlier");
-                ignored.push(IgnoredKey::adjusted(format!("fleet[{at}].{key}"), text));
-            }
-        }
         let mut used = fleet.protocols.iter().filter(|(_, weight)| **weight > 0);
         if has_client_faults && used.any(|(protocol, _)| protocol.is_ws() || *protocol == DeviceProtocol::Http) {
             let text = "includes WebSocket or HTTP devices, which client faults do not affect".to_owned();
@@ -246,7 +164,7 @@ fn set_defaults(load: &mut LoadScenario, drill: &Drill, faults_end: HumanDuratio
         ("drain", &mut run.drain, 30),
         ("scrape_interval", &mut run.scrape_interval, 2),
     ] {
-        if !is_set(drill, "run", key) {
+        if !drill.workload.is_given("run", key) {
             *value = HumanDuration::secs(secs);
         }
     }
@@ -260,7 +178,7 @@ fn set_defaults(load: &mut LoadScenario, drill: &Drill, faults_end: HumanDuratio
         run.outages_until.get_or_insert(faults_end);
     }
     // Faults delay desired-property changes; `desired_arrives` checks them after recovery instead.
-    if load.audit.enabled && !is_set(drill, "audit", "desired_deadline") {
+    if load.audit.enabled && !drill.workload.is_given("audit", "desired_deadline") {
         load.audit.desired_deadline = HumanDuration::secs(3_600);
     }
 }

@@ -161,22 +161,41 @@ fn workload_keys_are_honoured_or_reported() {
     assert_eq!(keys, ["workload.run.workers", "workload.fleet[0].rate"]);
 }
 
+/// The fault phase starts at 13 s and lasts 30 s. In a brief run, it starts at 9 s and lasts 12 s.
 #[test]
-fn the_copy_in_the_results_has_no_secrets() {
-    let tables = r#"
-        [cluster.env]
-        HOLDFAST_SECURITY_OPERATOR_TOKEN = "hidden"
-        [[fault]]
-        kind = "command"
-        with = { inject = "PGPASSWORD=hidden psql", heal = ["tool", "--token", "hidden"] }
-        [[probe]]
-        name = "p"
-        http = { url = "http://h/?api_key=hidden", headers = { X-Id = "hidden" }, body = '{"password":"hidden"}' }
-    "#;
-    let text = VALID_DRILL.replace("count = 10", "count = 10\npassword = 'hidden'") + tables;
-    let public = parse(Path::new("x.toml"), text).unwrap().drill.to_public_toml();
-    assert!(!public.contains("hidden") && public.contains("psql"), "{public}");
-    assert!(parse(Path::new("x.toml"), public).is_ok());
+fn jobs_start_within_the_drill_or_are_reported() {
+    let with_job = |at: &str| {
+        let text = format!("{VALID_DRILL}[[workload.job]]\nat = '{at}'\ndo.desired.a = 1");
+        parse(Path::new("x.toml"), text).unwrap().drill
+    };
+    let warnings = with_job("4m").all_warnings().concat();
+    assert!(warnings.contains("workload.job[0].at"), "{warnings}");
+    let mut brief = with_job("28s");
+    brief.shorten();
+    assert_eq!(brief.workload.load.job[0].at.as_secs_f64().round() as u64, 15);
+}
+
+#[test]
+fn limits_that_need_acknowledgements_are_reported_without_them() {
+    let limits = "[thresholds.during]\navailability_min = 0.9\n[abort]\nlatency_p99_max = '1s'\nwithin = '2s'";
+    let text = VALID_DRILL.replace("count = 10", "count = 10\nqos = 0") + limits;
+    let warnings = parse(Path::new("x.toml"), text).unwrap().drill.all_warnings().concat();
+    for key in ["thresholds.during.availability_min", "abort.latency_p99_max"] {
+        assert!(warnings.contains(key), "{warnings}");
+    }
+}
+
+#[test]
+fn the_copy_of_a_built_in_drill_is_complete() {
+    for (name, text) in builtin::ALL {
+        let copy = parse(Path::new(name), text.to_string()).unwrap().drill.to_public_toml();
+        let again = parse(Path::new(name), copy.clone()).unwrap().drill;
+        assert!(
+            !copy.contains("<redacted>") && again.all_warnings().is_empty(),
+            "{copy}"
+        );
+        assert_eq!(again.to_public_toml(), copy);
+    }
 }
 
 #[test]

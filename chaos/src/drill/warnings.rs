@@ -15,11 +15,40 @@ impl Drill {
         if let Ok(loaded) = super::scenario::preview(self) {
             found.extend(of_workload(&loaded));
             let is_measured = (0..loaded.scenario.fleet.len()).any(|at| loaded.is_acknowledged(at));
-            if !is_measured && self.abort.is_some_and(|abort| abort.throughput_share_min.is_some()) {
-                found.push("abort.throughput_share_min has no effect: no fleet sends acknowledged messages".into());
+            if !is_measured {
+                let warn = |key: String| format!("{key} cannot be checked: no fleet sends acknowledged messages");
+                found.extend(self.limits_on_messages().into_iter().map(warn));
             }
         }
         found
+    }
+
+    /// The keys that limit the rate or the latency of acknowledgements.
+    fn limits_on_messages(&self) -> Vec<String> {
+        let abort = self.abort.as_ref();
+        let mut keys = vec![
+            (
+                "abort",
+                "throughput_share_min",
+                abort.is_some_and(|it| it.throughput_share_min.is_some()),
+            ),
+            (
+                "abort",
+                "latency_p99_max",
+                abort.is_some_and(|it| it.latency_p99_max.is_some()),
+            ),
+        ];
+        for (table, limits) in [
+            ("thresholds.before", &self.thresholds.before),
+            ("thresholds.during", &self.thresholds.during),
+            ("thresholds.after", &self.thresholds.after),
+        ] {
+            keys.push((table, "availability_min", limits.availability_min.is_some()));
+            keys.push((table, "latency_p99_max", limits.latency_p99_max.is_some()));
+            keys.push((table, "latency_max", limits.latency_max.is_some()));
+        }
+        let given = keys.into_iter().filter(|(_, _, is_set)| *is_set);
+        given.map(|(table, key, _)| format!("{table}.{key}")).collect()
     }
 }
 

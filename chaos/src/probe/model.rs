@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use simulator::scenario::HumanDuration;
 
 use crate::command::CommandLine;
@@ -95,7 +95,7 @@ pub struct ProbeEndpointSpec {
     pub username: Option<String>,
     pub password_env: Option<String>,
     pub password_file: Option<PathBuf>,
-    #[serde(default, serialize_with = "redact", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
 }
 
@@ -175,11 +175,6 @@ fn default_failure_threshold() -> u32 {
 
 fn default_resolve_within() -> HumanDuration {
     HumanDuration::secs(120)
-}
-
-/// The results contain a copy of the drill, and a header can be a secret.
-fn redact<S: Serializer>(headers: &BTreeMap<String, String>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(headers.keys().map(|name| (name, "<redacted>")))
 }
 
 fn url_or_table<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {

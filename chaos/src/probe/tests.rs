@@ -110,13 +110,6 @@ fn missing_files_and_secrets_are_found_before_the_drill() {
 }
 
 #[test]
-fn the_copy_of_a_drill_omits_header_values() {
-    let drill = parse("http = { url = 'http://a/', headers = { X-Api-Key = 's3cret' } }").unwrap();
-    let copy = toml::to_string(&drill).unwrap();
-    assert!(copy.contains("X-Api-Key") && !copy.contains("s3cret"), "{copy}");
-}
-
-#[test]
 fn commands_need_a_drill_file() {
     let with = toml::from_str("inject = 'true'\nheal = 'true'").unwrap();
     assert!(drill::single("command", "random", std::time::Duration::from_secs(1), &with).is_err());

@@ -107,7 +107,7 @@ pub fn run(
 
 /// Alerts need faults of the planned length, and every job must still start.
 fn can_shorten(drill: &Drill, length: Duration) -> bool {
-    let jobs = crate::drill::workload(drill).map(|load| load.job).unwrap_or_default();
+    let jobs = &drill.workload.load.job;
     drill.expect_alert.is_empty() && jobs.iter().all(|job| job.at.0 <= length / 2)
 }
 

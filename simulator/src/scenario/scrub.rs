@@ -40,6 +40,21 @@ pub fn scrub(text: &str) -> String {
     public
 }
 
+/// Returns the scheme and the host of a URL. Its other parts can be secrets without a name, like the path of a webhook.
+pub fn url_origin(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return REDACTED.to_owned();
+    };
+    let host = rest.split(['/', '?', '#', ' ']).next().unwrap_or_default();
+    if rest.contains('@') {
+        format!("{}://{REDACTED}", scrub(scheme))
+    } else if rest.trim_end_matches('/') == host {
+        scrub(text)
+    } else {
+        format!("{}://{host}/{REDACTED}", scrub(scheme))
+    }
+}
+
 /// Applies [`scrub`] to every string. Also replaces the values of keys, and the arguments after options, whose name
 /// indicates a secret.
 pub fn scrub_value(value: &mut Value) {

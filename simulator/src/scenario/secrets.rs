@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::check::KeyedError;
 use super::document::{self, SECRET};
-pub use super::scrub::{scrub, scrub_value, REDACTED};
+pub use super::scrub::{scrub, scrub_value, url_origin, REDACTED};
 use super::{limits, text, LoadScenario, LoadedScenario};
 
 /// The variable that supplies the token of a stored scenario if the original file no longer does.
@@ -35,7 +35,7 @@ pub fn supply_token(file: &Path, token: &str) {
 }
 
 /// Replaces the secrets of a scenario's document with placeholders, and returns them.
-pub(crate) fn redact(scenario: &mut Value) -> ValuesByKey {
+pub fn redact(scenario: &mut Value) -> ValuesByKey {
     let mut secrets = BTreeMap::new();
     document::visit_strings(scenario, &mut |key, property, text| {
         let name = key.rsplit('.').next().unwrap_or(key);
@@ -43,7 +43,7 @@ pub(crate) fn redact(scenario: &mut Value) -> ValuesByKey {
         let public = if property[SECRET] == true || is_in_job && super::scrub::is_secret_name(name) {
             REDACTED.to_owned()
         } else if is_in_job && text.contains("://") {
-            scrub(text)
+            url_origin(text)
         } else {
             return;
         };

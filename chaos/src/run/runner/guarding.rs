@@ -70,8 +70,8 @@ impl DrillRunner<'_> {
             disruption.possible.nodes.extend(self.view.ids());
         }
         // A fleet with its own endpoints cannot move to another node.
-        let fleets = self.drill.workload.get("fleet").and_then(toml::Value::as_array);
-        disruption.strands_devices |= fleets.into_iter().flatten().any(|it| it.get("endpoints").is_some());
+        let fleets = &self.drill.workload.load.fleet;
+        disruption.strands_devices |= fleets.iter().any(|fleet| !fleet.endpoints.is_empty());
         self.guard.begin(&planned.id, disruption);
     }
 

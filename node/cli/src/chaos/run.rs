@@ -329,7 +329,7 @@ fn without_credentials(url: &str) -> String {
 }
 
 fn devices(loaded: &LoadedDrill) -> u32 {
-    chaos::drill::workload(&loaded.drill).map_or(0, |load| load.devices())
+    loaded.drill.workload.load.devices()
 }
 
 /// Creates the output directory.
