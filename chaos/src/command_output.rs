@@ -8,8 +8,8 @@ const VALUE_BYTES_MIN: usize = 8;
 /// Shorter parts of a word occur in the arguments by chance.
 const PART_BYTES_MIN: usize = 4;
 
-/// Replaces the values of the `variables`, and the words that are derived from the `arguments`. Plain words are retained
-/// if they are separate arguments, so that `echo no volume` is readable.
+/// Replaces the values of the `variables`, and the words that are derived from the `arguments`. Plain words are
+/// retained if they are separate arguments, so that `echo no volume` is readable.
 pub fn redact(line: &str, arguments: &str, variables: impl Iterator<Item = (String, String)>) -> String {
     let mut line = line.to_owned();
     for (name, value) in variables {

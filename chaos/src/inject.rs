@@ -160,6 +160,11 @@ impl InjectionGuard {
             let _ = self.observe();
             match self.guard.admit(disruption, |_| true) {
                 Ok(Admission::Inject) => {
+                    let loss = self.guard.majority_loss(disruption);
+                    if let Some(loss) = loss.filter(|_| self.guard.is_single_failure(disruption)) {
+                        let error = refusal(Exit::Unavailable).because(format!("it would take {loss}"));
+                        return Err(error.advise("add replicas or zones, or pass --force to accept the outage"));
+                    }
                     self.guard.begin(&planned.id, disruption.clone());
                     return Ok(());
                 }

@@ -141,8 +141,25 @@ impl AckedMessage {
 
 impl HistoryStats {
     pub fn read(dir: &Path) -> Result<Self, HistoryReadError> {
-        let mut facts = Self::default();
-        history::read(dir, |record| facts.index_subject(&record))?;
+        Self::read_with(dir, BTreeMap::new)
+    }
+
+    /// Like [`Self::read`]. If a subject's acknowledgements have no receipt, as in MQTT 3.1.1, calls `locate` for the
+    /// shard of each subject.
+    pub fn read_with(dir: &Path, locate: impl FnOnce() -> BTreeMap<u32, u16>) -> Result<Self, HistoryReadError> {
+        let (mut facts, mut unplaced) = (Self::default(), BTreeSet::new());
+        history::read(dir, |record| {
+            facts.index_subject(&record);
+            if let HistoryRecord::Op(op) = &record {
+                let is_acked = op.kind == SimOpKind::Telemetry && op.outcome == SimOpOutcome::Ok;
+                unplaced.extend((is_acked && op.position.is_none()).then_some(op.subject));
+            }
+        })?;
+        unplaced.retain(|subject| !facts.shard_of.contains_key(subject));
+        if !unplaced.is_empty() {
+            let located = locate().into_iter().filter(|(subject, _)| unplaced.contains(subject));
+            facts.shard_of.extend(located);
+        }
         history::read(dir, |record| facts.add(&record))?;
         facts.sort();
         Ok(facts)
@@ -206,6 +223,7 @@ impl HistoryStats {
             HistoryRecord::Op(op) => match op.kind {
                 SimOpKind::Telemetry => {
                     self.due += 1;
+                    self.acked += u64::from(op.outcome == SimOpOutcome::Ok);
                     self.add_telemetry(op);
                 }
                 SimOpKind::DesiredSeen => {
@@ -268,7 +286,6 @@ impl HistoryStats {
             bucket.served += u32::from(is_served);
         });
         if is_ok {
-            self.acked += 1;
             at(op.done_us, &|bucket| {
                 bucket.acked += 1;
                 bucket.worst_us = bucket.worst_us.max(op.latency_us());
@@ -350,5 +367,24 @@ impl HistoryStats {
     pub fn next_ack(&self, shard: u16, from_us: u64) -> Option<u64> {
         let acks = self.acks.get(&shard)?;
         acks.get(acks.partition_point(|at| *at < from_us)).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use simulator::history::{HistorySegmentHeader, HistoryWriter};
+
+    use super::*;
+
+    #[test]
+    fn acknowledgements_without_a_receipt_count_for_the_shard_of_their_device() {
+        let dir = tempfile::tempdir().unwrap();
+        let header = HistorySegmentHeader::new(1, "r0-w0-t0", "t", 1);
+        let mut history = HistoryWriter::create(dir.path(), header, None).unwrap();
+        history.record(&HistoryRecord::Op(HistoryOp::new(0, SimOpKind::Telemetry, 1)));
+        history.close().unwrap();
+        assert_eq!(HistoryStats::read(dir.path()).unwrap().acked, 1);
+        let facts = HistoryStats::read_with(dir.path(), || [(0, 7), (1, 8)].into()).unwrap();
+        assert_eq!((facts.shard_of.len(), facts.acks[&7].len()), (1, 1));
     }
 }

@@ -19,7 +19,7 @@ const RECONNECT_GRACE_US: u64 = 20_000_000;
 /// The state of a shard at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardService {
-    /// No node reports a leader with an in-sync majority.
+    /// No node reports a leader that is in sync and has an in-sync majority.
     pub is_down: bool,
     /// Faults and failures may have taken the majority, so the shard need not serve.
     pub is_excused: bool,

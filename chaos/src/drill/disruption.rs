@@ -70,6 +70,8 @@ pub struct Disruption {
     pub certain: Loss,
     /// `certain`, and the nodes and links that are degraded so much that they may fail.
     pub possible: Loss,
+    /// `possible` without the nodes that are only strained, such as by a wrong clock, and should stay in sync.
+    pub plausible: Loss,
     /// Nodes that may stop answering requests.
     pub may_exit: BTreeSet<u64>,
     /// Nodes that hand over their shards, but still vote.
@@ -85,6 +87,7 @@ pub struct Disruption {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Severity {
     Harmless,
+    Strained,
     Degraded,
     Lost,
 }
@@ -122,6 +125,7 @@ impl Disruption {
     pub fn add(&mut self, other: &Self) {
         self.certain.add(&other.certain);
         self.possible.add(&other.possible);
+        self.plausible.add(&other.plausible);
         self.may_exit.extend(&other.may_exit);
         self.drained.extend(&other.drained);
         self.disconnected.extend(&other.disconnected);
@@ -198,20 +202,22 @@ impl Disruption {
         let delay = Severity::of_delay(number("ms").unwrap_or(0) + number("jitter_ms").unwrap_or(0));
         match fault.get("kind").and_then(Value::as_str).unwrap_or_default() {
             "link.cut" | "link.half_open" => self.impair_links(node, &peers, Severity::Lost),
-            "link.drop" | "link.corrupt" | "link.reset" => {
+            // A corrupt or duplicated frame closes the connection.
+            "link.drop" | "link.corrupt" | "link.duplicate" | "link.reset" => {
                 self.impair_links(node, &peers, Severity::of_loss(number("percent").unwrap_or(100)))
             }
             "link.latency" | "link.reorder" => self.impair_links(node, &peers, delay),
             "link.bandwidth" => self.impair_links(node, &peers, Severity::Degraded),
-            "link.duplicate" | "depot.unreachable" | "depot.slow" | "depot.full" => {}
+            "depot.unreachable" | "depot.slow" | "depot.full" => {}
             "disk.latency" => self.impair(node, delay),
             "disk.stall" => self.impair(node, Severity::Lost),
             "disk.read_only" | "disk.eio" | "disk.sync_fails_once" => self.stop(node),
             "memory.squeeze" | "descriptors.exhaust" | "cpu.hog" => {
-                self.impair(node, Severity::Degraded);
+                self.impair(node, Severity::Strained);
                 self.may_exit.insert(node);
             }
-            // Clock faults, a full disk, and any kind without a more precise model.
+            kind if kind.starts_with("clock.") => self.impair(node, Severity::Strained),
+            // A full disk, and any kind without a more precise model.
             _ => self.impair(node, Severity::Degraded),
         }
     }
@@ -229,15 +235,17 @@ impl Disruption {
         self.possible
             .nodes
             .extend((severity != Severity::Harmless).then_some(node));
+        let may_fail = matches!(severity, Severity::Degraded | Severity::Lost);
+        self.plausible.nodes.extend(may_fail.then_some(node));
     }
 
     fn impair_links(&mut self, node: u64, peers: &[u64], severity: Severity) {
         for peer in peers.iter().filter(|peer| **peer != node) {
             let link = (node.min(*peer), node.max(*peer));
             self.certain.links.extend((severity == Severity::Lost).then_some(link));
-            self.possible
-                .links
-                .extend((severity != Severity::Harmless).then_some(link));
+            for loss in [&mut self.possible, &mut self.plausible] {
+                loss.links.extend((severity != Severity::Harmless).then_some(link));
+            }
         }
     }
 }

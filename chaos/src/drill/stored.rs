@@ -1,5 +1,5 @@
-//! The copy of a drill in its results. Any argument of a command and any part of a request can be a secret, whatever its
-//! name, so the copy retains only programs and hosts. It names the original file, which supplies the rest for a replay.
+//! The copy of a drill in its results. Any argument of a command and any part of a request can be a secret, so the
+//! copy retains only programs and hosts. It names the original file, which supplies the rest for a replay.
 
 use std::path::PathBuf;
 
@@ -138,7 +138,8 @@ mod tests {
         title = "T"
         cluster.env = { HOLDFAST_SECURITY_OPERATOR_TOKEN = "hidden", HOLDFAST_X = "hidden", HOLDFAST_Y = "15m" }
         fault = [{ kind = "command", with = { inject = "mysql -phidden", heal = ["true", "hidden"] } }]
-        nemesis = { mean_between = "1s", fault = [{ kind = "command", with = { inject = "A=hidden x", heal = "true" } }] }
+        nemesis.mean_between = "1s"
+        nemesis.fault = [{ kind = "command", with = { inject = "A=hidden x", heal = "true" } }]
         expect_alert = [{ name = "a", prometheus = "http://h/hidden" }]
         probe = [
             { name = "a", http = { url = "http://h:1/services/hidden", headers = { X = "hidden" }, body = "hidden" } },

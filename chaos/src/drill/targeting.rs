@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{json, Value};
 use simulator::payloads::seeded_rng::SeededRng;
 
+use super::disruption::Loss;
 use super::plan::PlannedFault;
 use super::redundancy;
 use super::view::ObservedCluster;
@@ -22,7 +23,7 @@ pub enum TargetSelector {
     Idlest,
     Random,
     All,
-    /// The largest set of nodes whose loss leaves a quorum.
+    /// The largest set of nodes whose loss leaves every shard its quorum, and at least one node.
     Minority,
     /// The catalog leader.
     Catalog,
@@ -195,11 +196,15 @@ fn targets(on: &str, view: &ObservedCluster, rng: &mut SeededRng) -> Result<Vec<
         TargetSelector::Busiest => by_load().last().copied().into_iter().collect(),
         TargetSelector::Idlest => by_load().first().copied().into_iter().collect(),
         TargetSelector::Minority => {
-            let mut rest = ids.clone();
-            let count = (ids.len() - 1) / 2;
-            (0..count.max(1))
-                .map(|_| rest.remove(rng.below(rest.len() as u64) as usize))
-                .collect()
+            let (mut rest, mut chosen) = (ids.clone(), Vec::new());
+            while !rest.is_empty() && chosen.len() < ((ids.len() - 1) / 2).max(1) {
+                chosen.push(rest.remove(rng.below(rest.len() as u64) as usize));
+                let loss = Loss::default().with_nodes(chosen.iter().copied());
+                if chosen.len() > 1 && !view.groups().all(|(_, it)| loss.leaves_majority(&it.voters, &ids)) {
+                    chosen.pop();
+                }
+            }
+            chosen
         }
         TargetSelector::Catalog => match view.catalog.as_ref().and_then(|catalog| catalog.leader) {
             Some(leader) => vec![leader],

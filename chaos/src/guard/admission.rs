@@ -7,6 +7,8 @@ use crate::drill::{Disruption, Loss, ObservedShard, ShardName};
 
 /// Views that were requested longer than this before a fault became due do not count.
 const VIEW_AGE_MAX_US: u64 = 500_000;
+/// Peers report a node as in sync for less than this after it has died or hung.
+const PEER_DETECTION_US: u64 = 5_000_000;
 /// How long a fault waits for a failed node, which may be restarting.
 const FAILURE_WAIT_US: u64 = 10_000_000;
 /// How long a fault waits for an election, or for a running replica to catch up.
@@ -48,6 +50,8 @@ struct FaultOverlap {
     combined: Disruption,
     /// Earlier faults that should have ended by now.
     ending: Loss,
+    /// Whether the peers' word is enough for a node that has not answered since the next fault became due.
+    trusts_peers: bool,
 }
 
 impl QuorumGuard {
@@ -58,7 +62,7 @@ impl QuorumGuard {
             due_us: self.now_us,
             ..Hold::default()
         });
-        let overlap = self.overlap(next, continues);
+        let overlap = self.overlap(next, continues, hold.due_us);
         let evidence = Evidence::new(&self.reports, hold.due_us.saturating_sub(VIEW_AGE_MAX_US));
         let groups = self.view.groups().zip(&self.shards);
         let obstacles = groups.filter_map(|(group, state)| self.obstacle(group, state, &overlap, &evidence));
@@ -95,7 +99,7 @@ impl QuorumGuard {
         Some((self.now_us.saturating_sub(hold.due_us), hold.reason.clone()))
     }
 
-    fn overlap(&self, next: &Disruption, continues: impl Fn(&str) -> bool) -> FaultOverlap {
+    fn overlap(&self, next: &Disruption, continues: impl Fn(&str) -> bool, due_us: u64) -> FaultOverlap {
         let (mut continuing, mut ending) = (Disruption::default(), Loss::default());
         for fault in &self.faults {
             if continues(&fault.id) {
@@ -112,6 +116,7 @@ impl QuorumGuard {
             continuing,
             combined,
             ending,
+            trusts_peers: self.now_us >= due_us + PEER_DETECTION_US,
         }
     }
 
@@ -146,9 +151,11 @@ impl QuorumGuard {
         }
         let (in_sync, own) = (
             evidence.in_sync(name),
-            overlap.continuing.possible.excluded_nodes(members),
+            overlap.continuing.plausible.excluded_nodes(members),
         );
-        let unconfirmed = voters.iter().filter(|it| !in_sync.contains(it) && !own.contains(it));
+        let is_confirmed =
+            |node: &u64| in_sync.contains(node) && (overlap.trusts_peers || evidence.has_answered(*node));
+        let unconfirmed = voters.iter().filter(|it| !is_confirmed(it) && !own.contains(it));
         let missing: Vec<u64> = unconfirmed
             .chain(failures.iter().map(|(node, _)| node))
             .copied()

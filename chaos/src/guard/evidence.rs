@@ -65,6 +65,10 @@ impl<'a> Evidence<'a> {
         self.led(name).map_or(&[], |shard| &shard.in_sync)
     }
 
+    pub fn has_answered(&self, node: u64) -> bool {
+        self.views.iter().any(|(reporter, _)| *reporter == node)
+    }
+
     /// The node's entry in its own view, or else in the most recent view that reaches it.
     fn entry(&self, node: u64) -> Option<&'a ObservedNode> {
         let own = self.views.iter().filter(|(reporter, _)| *reporter == node);

@@ -62,6 +62,7 @@ struct OwnFault {
     disruption: Disruption,
     /// The majority that the plan gives up with this fault.
     majority_loss: Option<String>,
+    is_single_failure: bool,
 }
 
 /// A node whose fault was healed, but which has not been seen in sync since.
@@ -95,6 +96,7 @@ pub struct QuorumGuard {
     recoveries: BTreeMap<u64, Recovery>,
     recovery_us_max: u64,
     must_survive: bool,
+    has_erratic_devices: bool,
     hold: Option<Hold>,
     /// The earlier faults that are planned to overlap with the admitted one.
     continuing: Loss,
@@ -115,6 +117,7 @@ impl QuorumGuard {
             recoveries: BTreeMap::new(),
             recovery_us_max: recovery_max.max(RECOVERY_MIN).as_micros() as u64,
             must_survive: false,
+            has_erratic_devices: false,
             hold: None,
             continuing: Loss::default(),
             timeline: ServiceTimeline::default(),
@@ -125,6 +128,14 @@ impl QuorumGuard {
     pub fn expecting(self, majority_survives: Option<bool>) -> Self {
         Self {
             must_survive: majority_survives == Some(true),
+            ..self
+        }
+    }
+
+    /// If devices disturb their own connections, their waiting messages say nothing about a shard.
+    pub fn with_erratic_devices(self, has_erratic_devices: bool) -> Self {
+        Self {
+            has_erratic_devices,
             ..self
         }
     }
@@ -150,6 +161,7 @@ impl QuorumGuard {
         self.faults.push(OwnFault {
             id: id.to_owned(),
             majority_loss: self.majority_loss(&disruption),
+            is_single_failure: self.is_single_failure(&disruption),
             disruption,
         });
     }
@@ -198,9 +210,22 @@ impl QuorumGuard {
         ))
     }
 
+    /// Whether the fault that was just admitted is one that a cluster should survive: it takes a minority of the nodes,
+    /// and no earlier fault adds another node. If that costs a majority, the placement is the cause, and not the plan.
+    pub fn is_single_failure(&self, next: &Disruption) -> bool {
+        let taken = next.certain.excluded_nodes(&self.members);
+        let is_alone = self.continuing == Loss::default() || self.continuing.excluded_nodes(&self.members) == taken;
+        is_alone && 2 * taken.len() < self.members.len()
+    }
+
     /// [`QuorumGuard::majority_loss`] of an active fault, at the time when it began.
     pub fn majority_taken_by(&self, id: &str) -> Option<String> {
         self.faults.iter().find(|fault| fault.id == id)?.majority_loss.clone()
+    }
+
+    /// [`QuorumGuard::is_single_failure`] of an active fault, at the time when it began.
+    pub fn was_single_failure(&self, id: &str) -> bool {
+        self.faults.iter().any(|it| it.id == id && it.is_single_failure)
     }
 
     /// Assesses every shard with the latest reports. Call this several times a second.
@@ -241,13 +266,19 @@ impl QuorumGuard {
     ) -> ShardService {
         let (voters, members) = (&shard.voters, &self.members);
         let recovering = || members.iter().copied().filter(|node| self.is_recovering(*node));
-        let own = active.possible.with_nodes(recovering());
+        // A strained replica that fails while another one is taken out could hide a real failure.
+        let explained = if active.certain.touches(voters) {
+            &active.plausible
+        } else {
+            &active.possible
+        };
+        let own = explained.with_nodes(recovering());
         let failure_of = |node: u64| {
             let is_restarting = self.is_recovering(node) && self.recoveries.get(&node).is_some_and(|it| it.may_exit);
             // An overloaded node may stop responding, but its exit is a failure.
             let must_run = !active.certain.nodes.contains(&node) && !active.is_opaque;
-            let is_unplanned =
-                |it: &ReplicaFailure| !active.may_exit.contains(&node) || (must_run && *it == ReplicaFailure::Down);
+            let may_exit = active.may_exit.contains(&node) && explained.nodes.contains(&node);
+            let is_unplanned = |it: &ReplicaFailure| !may_exit || (must_run && *it == ReplicaFailure::Down);
             let absence = evidence.absence(node).filter(|it| is_unplanned(it) && !is_restarting);
             let of_replica = || evidence.failure(node, name, voters, &own);
             Some((node, absence.or_else(|| voters.contains(&node).then(of_replica)?)?))
@@ -266,10 +297,11 @@ impl QuorumGuard {
         } else {
             own
         };
+        let is_stalled = |node: &u64| voters.contains(node) && !shard.in_sync.contains(node);
         let service = ShardService {
-            is_down: 2 * shard.in_sync.len() <= voters.len(),
+            is_down: 2 * shard.in_sync.len() <= voters.len() || shard.leader.is_some_and(|it| is_stalled(&it)),
             is_excused: !excusing.with_nodes(failed()).leaves_majority(voters, members),
-            has_stranded_devices: active.strands_devices || !state.failures.is_empty(),
+            has_stranded_devices: self.has_erratic_devices || active.strands_devices || !state.failures.is_empty(),
         };
         let extend = |us: u64, continues: bool| if continues { us + self.step_us } else { 0 };
         state.is_at_risk = is_at_risk;

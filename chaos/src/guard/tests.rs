@@ -179,7 +179,7 @@ fn any_failure_stops_a_fault_before_and_after_its_start() {
 /// Node 3 is dead. A new kind of fault is refused here until it is known to leave every replica in service.
 #[test]
 fn only_harmless_kinds_start_on_the_last_majority() {
-    let harmless = "process.double_start link.latency link.duplicate link.reorder packet.delay packet.duplicate \
+    let harmless = "process.double_start link.latency link.reorder packet.delay packet.duplicate \
         packet.reorder disk.latency certificate.rotate backup.objects_lost operator.drain operator.leader_shuffle \
         operator.add_node operator.two_changes operator.scrub operator.snapshot_purge";
     for entry in crate::catalogue::all() {
@@ -335,6 +335,63 @@ fn a_degrading_fault_does_not_hide_the_exit_of_its_node() {
     fixture.inject("cpu.hog all", &[]);
     fixture.inject("process.kill node:2", &[(2, Health::Dead), (3, Health::Dead)]);
     assert_blames(fixture.run(2), 3, "cpu.hog");
+}
+
+#[test]
+fn a_strained_node_does_not_hide_its_real_failure() {
+    for fault in ["cpu.hog all", "clock.drift node:3"] {
+        for failure in FAILURES {
+            let (case, mut during) = (format!("{fault}, {failure:?}"), GuardFixture::new(3));
+            during.inject(fault, &[]);
+            during.inject("process.kill node:2", &[(2, Health::Dead), (3, failure)]);
+            assert_blames(during.run(6), 3, &case);
+        }
+        let mut before = GuardFixture::new(3);
+        before.inject(fault, &[(3, Health::Isolated)]);
+        assert_ne!(before.try_inject("process.kill node:2", 40), Ok(true), "{fault}");
+    }
+}
+
+/// Node 3 has just hung, so its peers still report it as in sync. Later, their word is enough.
+#[test]
+fn a_fault_waits_for_the_answer_of_a_node_that_it_needs() {
+    let mut fixture = GuardFixture::new(3);
+    let (kill, view) = (
+        fixture.disruption("process.kill node:2"),
+        Arc::new(fixture.layout.clone()),
+    );
+    let is_admitted = |step: &u64| {
+        let requested_us = fixture.now_us + step * STEP_US;
+        let report = |node| NodeReport {
+            node,
+            requested_us,
+            view: Some(view.clone()),
+        };
+        fixture.guard.observe(requested_us, vec![report(1), report(2)]).unwrap();
+        fixture.guard.admit(&kill, |_| true) == Ok(Admission::Inject)
+    };
+    assert_eq!((0..40).find(is_admitted), Some(25));
+}
+
+#[test]
+fn only_the_plan_takes_a_majority_on_purpose() {
+    for (nodes, faults, is_single_failure) in [
+        (3, &["process.kill node:2"][..], true),
+        (5, &["process.kill minority"], true),
+        (3, &["process.kill all"], false),
+        (1, &["process.kill node:1"], false),
+        (5, &["process.kill node:1", "process.kill node:2"], false),
+    ] {
+        let mut fixture = GuardFixture::new(nodes);
+        faults.iter().for_each(|fault| fixture.inject(fault, &[]));
+        let last = faults.last().unwrap();
+        assert_eq!(fixture.guard.was_single_failure(last), is_single_failure, "{last}");
+        assert_eq!(
+            fixture.guard.majority_taken_by(last).is_none(),
+            is_single_failure,
+            "{last}"
+        );
+    }
 }
 
 #[test]

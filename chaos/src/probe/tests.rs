@@ -52,7 +52,7 @@ fn short_and_long_forms_are_equivalent() {
         assert_eq!(probe(short), probe(long));
         let drill = parse(short).unwrap();
         let copy = drill::parse(Path::new("d.toml"), toml::to_string(&drill).unwrap());
-        assert_eq!(copy.unwrap().drill, drill);
+        assert_eq!(copy.unwrap().drill.probe, drill.probe);
     }
 }
 

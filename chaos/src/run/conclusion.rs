@@ -82,7 +82,8 @@ pub(super) fn conclude(
         None => Vec::new(),
     };
     let _ = RunDir(out.clone()).write_json("digests.json", &digests);
-    let mut facts = HistoryStats::read(&run_dir.join("history")).unwrap_or_default();
+    let locate = || runner.devices.shards(&runner.http, &nodes);
+    let mut facts = HistoryStats::read_with(&run_dir.join("history"), locate).unwrap_or_default();
     if let Some(reason) = run.incomplete.clone().filter(|_| run.has_lost_agent()) {
         // The lost agent's devices may have received calls and changes whose records never arrived.
         facts.calls.retain(|_, call| call.deliveries > 0);
@@ -236,6 +237,7 @@ fn harness_failures(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<VerdictCause
         effectiveness::command_failures(&runner.records, runner.aborted.is_some()).collect();
     if runner.drill.checks.require_all_faults {
         failures.extend(effectiveness::shortfall(&runner.records));
+        failures.extend(runner.cut_short.clone());
         let cancelled = runner.plan.len().saturating_sub(runner.records.len());
         let is_explained = runner.aborted.is_some() || runner.guard_stop.is_some() || runner.fault_phase.is_none();
         if cancelled > 0 && !is_explained {
@@ -262,7 +264,8 @@ fn harness_failures(runner: &DrillRunner<'_>, run: &RunFile) -> Vec<VerdictCause
 fn caveats(runner: &DrillRunner<'_>, probes: &[ProbeRecord], report: Option<&SimulatorReport>) -> Vec<String> {
     let mut caveats = Vec::from_iter(effectiveness::shortfall(&runner.records));
     caveats.extend(runner.guard_stop.clone());
-    if runner.drill.expect.majority_survives.is_none() {
+    caveats.extend(runner.cut_short.clone());
+    if runner.majority_survives.is_none() {
         caveats.extend(runner.majority_loss.clone());
     }
     let (planned, started) = (runner.plan.len(), runner.records.len());
@@ -384,7 +387,7 @@ fn run_invariants(
     }
     results.extend(expiry::check(runner, evidence));
     results.extend(expectation::evaluate(
-        runner.drill.expect.majority_survives,
+        runner.majority_survives,
         runner.majority_loss.as_deref(),
         runner.plan.len(),
         &runner.records,

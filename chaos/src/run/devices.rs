@@ -68,6 +68,8 @@ pub struct TenantDevices {
     /// `None` means the tenant of the token.
     pub tenant: Option<String>,
     pub ids: BTreeSet<String>,
+    /// The number of each ID in the history.
+    subjects: BTreeMap<String, u32>,
     /// The fixed start of each fleet's IDs.
     prefixes: BTreeSet<String>,
 }
@@ -82,12 +84,14 @@ impl DrillDevices {
             let devices = tenants.entry(tenant).or_insert_with(|| TenantDevices {
                 tenant: tenant.map(str::to_owned),
                 ids: BTreeSet::new(),
+                subjects: BTreeMap::new(),
                 prefixes: BTreeSet::new(),
             });
-            let subjects = roster.subjects_of(at);
-            devices
-                .ids
-                .extend(subjects.map(|subject| roster.subject_id(loaded, subject).0));
+            for subject in roster.subjects_of(at) {
+                let id = roster.subject_id(loaded, subject).0;
+                devices.subjects.insert(id.clone(), subject);
+                devices.ids.insert(id);
+            }
             let fixed = pattern.split("${").next().unwrap_or_default();
             let fixed = if fixed.starts_with(prefix) { prefix } else { fixed };
             devices.prefixes.insert(fixed.to_owned());
@@ -125,9 +129,20 @@ impl DrillDevices {
     pub fn connected(&self, http: &NodeHttpClient, nodes: &[TargetNode]) -> Option<u32> {
         let count = |devices: &TenantDevices| {
             let http = http.for_tenant(devices.tenant.as_deref()).ok()?;
-            nodes.iter().find_map(|node| devices.connected(&http, &node.http))
+            let mut nodes = nodes.iter();
+            let listed = nodes.find_map(|node| devices.list(&http, &node.http, "connected AND "))?;
+            Some(listed.len() as u32)
         };
         self.tenants.iter().map(count).sum()
+    }
+
+    /// The shard of each subject that the cluster lists.
+    pub fn shards(&self, http: &NodeHttpClient, nodes: &[TargetNode]) -> BTreeMap<u32, u16> {
+        let list = |devices: &TenantDevices| {
+            let http = http.for_tenant(devices.tenant.as_deref()).ok()?;
+            nodes.iter().find_map(|node| devices.list(&http, &node.http, ""))
+        };
+        self.tenants.iter().filter_map(list).flatten().collect()
     }
 
     /// Polls until no device is listed as connected or the timeout expires, and returns the last count.
@@ -162,17 +177,23 @@ impl TenantDevices {
         format!("({})", ranges.join(" OR "))
     }
 
-    fn connected(&self, http: &NodeHttpClient, node: &str) -> Option<u32> {
-        let condition = escape(&format!("connected AND {}", self.condition()));
-        let (mut total, mut cursor) = (0, String::new());
+    /// The subject and shard of each of these devices that matches. `filter` is empty or ends with `AND`.
+    fn list(&self, http: &NodeHttpClient, node: &str, filter: &str) -> Option<Vec<(u32, u16)>> {
+        let condition = escape(&format!("{filter}{}", self.condition()));
+        let (mut found, mut cursor) = (Vec::new(), String::new());
+        let locate = |item: &Value| {
+            Some((
+                *self.subjects.get(item["id"].as_str()?)?,
+                item["shard"].as_u64()? as u16,
+            ))
+        };
         for _ in 0..PAGES_MAX {
             let path = format!("/api/v1/devices?where={condition}&limit={PAGE_SIZE}{cursor}");
             let page: Value = http.get(node, &path).ok()?;
-            let ids = page["items"].as_array()?.iter().filter_map(|item| item["id"].as_str());
-            total += ids.filter(|id| self.ids.contains(*id)).count() as u32;
+            found.extend(page["items"].as_array()?.iter().filter_map(locate));
             match page["next"].as_str() {
                 Some(next) => cursor = format!("&cursor={next}"),
-                None => return Some(total),
+                None => return Some(found),
             }
         }
         None

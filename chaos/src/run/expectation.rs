@@ -23,7 +23,7 @@ pub fn evaluate(
     let evidence = loss.unwrap_or("no fault took a majority");
     let has_outage = |record: &&FaultRecord| record.measured.as_ref().is_some_and(|it| !it.impact.majority_survives);
     if majority_survives? {
-        let description = "every shard keeps its majority, as the drill expects";
+        let description = "every shard keeps its majority";
         let violation = loss.map(|loss| match records.iter().find(has_outage) {
             Some(record) => format!("{loss}; a shard did not serve during {}", record.id),
             None => loss.to_owned(),

@@ -60,7 +60,7 @@ impl DrillRunner<'_> {
             let extension_us = if is_busy { EXTENSION_US_MAX } else { late_us };
             let end_us = phases.faults.micros() + extension_us + held_us.min(HOLD_EXTENSION_US_MAX);
             let is_over = elapsed_us >= end_us;
-            let is_overtime = elapsed_us < end_us + OVERTIME_US_MAX && self.has_unfinished_fault();
+            let is_overtime = elapsed_us < end_us + OVERTIME_US_MAX && self.unfinished_fault().is_some();
             match overdue_us.and(ordering::next_ready(&self.plan, &self.records)).cloned() {
                 Some(planned) => {
                     if !self.inject(&planned)? {
@@ -76,6 +76,10 @@ impl DrillRunner<'_> {
             }
             self.poll_faults()?;
         }
+        if self.aborted.is_none() && self.guard_stop.is_none() {
+            let describe = |it: &FaultRecord| format!("{} started so late that it was cut short", it.id);
+            self.cut_short = self.unfinished_fault().map(describe);
+        }
         let load = self.stage.phase_load();
         self.fault_phase = Some(PhaseMeasurement {
             from_us,
@@ -85,10 +89,10 @@ impl DrillRunner<'_> {
         Ok(())
     }
 
-    /// Whether a fault is installed and has not had its duration yet.
-    fn has_unfinished_fault(&self) -> bool {
+    /// A fault that is installed and has not had its duration yet.
+    fn unfinished_fault(&self) -> Option<&FaultRecord> {
         let mut installed = self.records.iter().filter(|record| record.outcome == "installed");
-        installed.any(|record| record.healed_by.is_none() && record.to_us == record.from_us)
+        installed.find(|record| record.healed_by.is_none() && record.to_us == record.from_us)
     }
 
     /// Requests the fault and adds its record. Returns false if the fault must wait, or the drill has ended.

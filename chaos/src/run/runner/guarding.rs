@@ -1,6 +1,7 @@
 //! Connects the fault phase with the quorum guard, and turns its decisions into the end of the drill.
 
 use super::{cause, Attribution, DrillRunner, VerdictCause};
+use crate::check::OUTAGE_ALLOWANCE_US;
 use crate::drill::{Disruption, PlannedFault};
 use crate::guard::{Admission, GuardStop};
 use crate::run::FaultRecord;
@@ -50,7 +51,7 @@ impl DrillRunner<'_> {
             self.notes.push(note);
         }
         // A temporary cluster shows the outage. On an existing one, the prediction is enough to fail the drill.
-        let must_survive = self.drill.expect.majority_survives == Some(true) && !self.environment.is_temporary;
+        let must_survive = self.must_survive(disruption) && !self.environment.is_temporary;
         let Some(loss) = self.guard.majority_loss(disruption).filter(|_| must_survive) else {
             return Ok(true);
         };
@@ -60,7 +61,14 @@ impl DrillRunner<'_> {
         );
         self.reporter.event(&reason);
         (self.majority_loss, self.guard_stop) = (Some(reason.clone()), Some(reason));
+        self.majority_survives = Some(true);
         Ok(false)
+    }
+
+    /// Whether the drill expects every majority to survive the fault that was just admitted.
+    fn must_survive(&self, disruption: &Disruption) -> bool {
+        let stated = self.drill.expect.majority_survives;
+        stated.unwrap_or_else(|| self.guard.is_single_failure(disruption))
     }
 
     /// Registers a fault that is about to be requested.
@@ -68,19 +76,23 @@ impl DrillRunner<'_> {
         if disruption.is_opaque && self.drill.expect.majority_survives == Some(false) {
             disruption.may_exit.extend(self.view.ids());
             disruption.possible.nodes.extend(self.view.ids());
+            disruption.plausible.nodes.extend(self.view.ids());
         }
-        // A fleet with its own endpoints cannot move to another node.
-        let fleets = &self.drill.workload.load.fleet;
-        disruption.strands_devices |= fleets.iter().any(|fleet| !fleet.endpoints.is_empty());
+        // A fleet with its own endpoints cannot move to another node, and one with a long backoff does so late.
+        let load = &self.drill.workload.load;
+        disruption.strands_devices |= load.fleet.iter().any(|fleet| !fleet.endpoints.is_empty());
+        disruption.strands_devices |= load.run.backoff.micros() > OUTAGE_ALLOWANCE_US / 2;
         self.guard.begin(&planned.id, disruption);
     }
 
     pub(super) fn guard_outcome(&mut self, record: &FaultRecord) {
         if record.outcome == "skipped" {
             self.guard.cancel(&record.id);
-        } else if self.majority_loss.is_none() {
-            let loss = self.guard.majority_taken_by(&record.id);
-            self.majority_loss = loss.map(|loss| format!("{} took {loss}", record.id));
+        } else if let Some(loss) = self.guard.majority_taken_by(&record.id) {
+            if self.majority_survives.is_none() && self.guard.was_single_failure(&record.id) {
+                (self.majority_survives, self.majority_loss) = (Some(true), None);
+            }
+            self.majority_loss.get_or_insert(format!("{} took {loss}", record.id));
         }
     }
 

@@ -116,6 +116,10 @@ pub(super) struct DrillRunner<'a> {
     pub guard_stop: Option<String>,
     /// Describes the first fault that took a majority, or would have taken one.
     pub majority_loss: Option<String>,
+    /// The drill's expectation. Without one, a single failure that takes a majority sets this to true.
+    pub majority_survives: Option<bool>,
+    /// Describes a fault that was healed early because the fault phase could not be extended further.
+    pub cut_short: Option<String>,
     /// Nodes that synced their log during the steady phase.
     writers: BTreeSet<u64>,
     steady_rate: f64,
@@ -180,9 +184,13 @@ impl<'a> DrillRunner<'a> {
             .map_err(failed)?;
         Ok(Self {
             notes: [drill.all_warnings(), environment.notes.clone()].concat(),
-            guard: QuorumGuard::new(view.clone(), drill.phases.settle.0).expecting(drill.expect.majority_survives),
+            guard: QuorumGuard::new(view.clone(), drill.phases.settle.0)
+                .expecting(drill.expect.majority_survives)
+                .with_erratic_devices(fleet.is_erratic),
             guard_stop: None,
             majority_loss: None,
+            majority_survives: drill.expect.majority_survives,
+            cut_short: None,
             drill,
             options,
             environment,
