@@ -39,7 +39,7 @@ pub fn inject_fault(
     if planned.entry.family == "load" {
         return Err(CliError::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
             .because("load faults need simulated devices, which only a drill has")
-            .advise("run a drill that includes it: holdfast chaos run reconnect-storm --dir …"));
+            .advise("run a drill that includes it: holdfast chaos run reconnect-storm"));
     }
     let log = std::env::temp_dir().join(format!("holdfast-warden-{}.log", std::process::id()));
     let owner = FaultOwner::current(format!("fault {}", planned.kind), false);

@@ -113,7 +113,10 @@ impl TestDevices {
                     .as_ref()
                     .is_some_and(|it| it.keep && !it.deleted && it.test_run.is_some())
             {
-                let reason = format!("{0} has undeleted devices; run `holdfast sim clean {0}`", dir.display());
+                let reason = format!(
+                    "{0} has undeleted devices; run `holdfast sim clean {0}`",
+                    quote(dir.display())
+                );
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason).into());
             }
             files.remove(STATE_FILE)?;

@@ -114,12 +114,12 @@ fn print_result(
                 output::line(&format!("{fault}: healed"));
             }
             let remaining = cluster.flatten().map_or_else(Vec::new, ClusterLeftovers::lines);
-            remaining.iter().for_each(|line| output::line(line));
+            remaining.iter().for_each(|line| output::advice(line));
             if healed.is_empty() && problems.is_empty() {
                 cluster
                     .and_then(nothing_left)
                     .iter()
-                    .for_each(|line| output::line(line));
+                    .for_each(|line| output::advice(line));
             }
         }
     }

@@ -53,14 +53,14 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
             faults(other)
         ));
     }
-    left.iter().for_each(|left| output::line(&leftover_line(left)));
+    left.iter().for_each(|left| output::advice(&leftover_line(left)));
     leases.iter().for_each(|lease| output::line(lease));
     for name in &policies {
         output::line(&format!("NetworkPolicy {name} isolates a pod"));
     }
     agents.print();
     let lines = found.map_or_else(Vec::new, ClusterLeftovers::lines);
-    lines.iter().for_each(|line| output::line(line));
+    lines.iter().for_each(|line| output::advice(line));
     if cluster.is_ok()
         && policies.is_empty()
         && agents.is_free_of_faults()

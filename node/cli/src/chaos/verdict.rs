@@ -85,7 +85,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
     result
         .notes
         .iter()
-        .for_each(|note| output::line(&format!("note: {note}")));
+        .for_each(|note| output::advice(&format!("note: {note}")));
     let impacts = &result.impacts;
     let score = impacts.score.map_or(String::new(), |score| {
         format!(", {:.0} % predicted correctly", score * 100.0)
@@ -115,7 +115,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
         result.seed, result.version, result.rerun
     ));
     output::line(&format!("report: {}", dir.join("report.html").display()));
-    output::line(&format!("verdict: {}: {}", result.verdict, result.reasons.join("; ")));
+    output::advice(&format!("verdict: {}: {}", result.verdict, result.reasons.join("; ")));
 }
 
 fn table(results: &[InvariantResult]) {

@@ -81,5 +81,7 @@ pub fn provision_error(error: TestDevicesError, out: &Path) -> CliError {
 pub fn foreign_device_error(error: &SimApiError) -> CliError {
     CliError::new(Exit::BadInput, "failed to create the run's devices")
         .because(error)
-        .advise("give the fleet another `id` pattern, or delete an earlier run's devices: holdfast sim clean DIR")
+        .advise(
+            "give the fleet another `id` pattern, or delete an earlier run's devices: holdfast sim clean EARLIER_DIR",
+        )
 }

@@ -117,7 +117,7 @@ fn missing_options(root: &Command, selection: &Selection, line: &str) -> String 
     }
     let has_target = ["dir", "url", "config"].into_iter().any(has) || name.starts_with("backup ") && has("from");
     // These take their target from a file.
-    if has_target || name.starts_with("sim ") || name == "chaos run" {
+    if has_target || name.starts_with("sim ") {
         return String::new();
     }
     let is_for_tenant = !matches!(name.split(' ').next(), Some("tenant" | "cluster" | "status" | "login"));
@@ -176,6 +176,11 @@ mod tests {
                 "status --url http://h --token secret",
                 "`holdfast cluster undrain 1 --url http://h|`",
                 " --token TOKEN",
+            ),
+            (
+                "chaos inject kill --dir d",
+                "run a drill: holdfast chaos run reconnect-storm|",
+                " --dir d",
             ),
             ("job show 1", "run `holdfast job list|`", ""),
             (

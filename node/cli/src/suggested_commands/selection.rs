@@ -37,7 +37,8 @@ const SAME_SUBJECT: [(&str, &[&str]); 6] = [
     ("sim ", &RUN_SUGGESTIONS),
     ("tenant ", &["tenant failover NAME", "tenant replicate NAME"]),
 ];
-const RUN_SUGGESTIONS: [&str; 2] = ["sim audit DIR", "sim run DIR"];
+const RUN_SUGGESTIONS: [&str; 3] = ["sim audit DIR", "sim clean DIR", "sim run DIR"];
+const AGENT_SUGGESTIONS: [&str; 2] = ["agent status --agents FILE", "chaos heal --agents FILE"];
 const TENANT_SUGGESTIONS: [&str; 2] = ["tenant show NAME", "tenant update NAME"];
 
 /// What an option selects. Options with the same name select different things in different commands.
@@ -80,8 +81,10 @@ impl Selection {
             let Some(((long, subject), value)) = subject_of(name, option).zip(raw(option)) else {
                 continue;
             };
-            if long == "tenant" && !value.is_empty() {
-                selection.fill(&TENANT_SUGGESTIONS, &value);
+            match long {
+                "tenant" if !value.is_empty() => selection.fill(&TENANT_SUGGESTIONS, &value),
+                "agents" => selection.fill(&AGENT_SUGGESTIONS, &value),
+                _ => {}
             }
             let is_typed = arguments.value_source(option.get_id().as_str()) == Some(ValueSource::CommandLine);
             if !is_typed || name.starts_with("edge init") {
