@@ -97,10 +97,10 @@ fn tenants(context: &HttpRequestContext) -> Vec<TenantId> {
 pub async fn chains(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let params: ChainsParams = params(&context.request)?;
     let node = node(params.node.as_deref())?;
-    let call = context
-        .app
-        .backend
-        .audit_heads(tenants(&context), node, context.remaining());
+    let mut tenants = tenants(&context);
+    // The chains of a temporary tenant are deleted with it, which a verification would report as tampering.
+    tenants.retain(|tenant| !tenant.is_temporary() || context.principal.selected_tenant.is_some());
+    let call = context.app.backend.audit_heads(tenants, node, context.remaining());
     let heads = context.finish(call, AccessKind::Read).await?;
     let chains = heads.iter().map(|(chain, head)| head_view(*chain, head)).collect();
     Ok(HttpResponse::Ok().json(ChainList { chains }))
