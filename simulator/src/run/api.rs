@@ -70,6 +70,8 @@ pub enum SimApiError {
     ForeignDevice(String),
     #[error("the target has no HTTP endpoint")]
     NoEndpoint,
+    #[error("the creation of devices was interrupted")]
+    Interrupted,
 }
 
 /// Sends requests to the nodes round-robin and skips unresponsive ones.
@@ -190,7 +192,7 @@ impl<'a> TenantApi<'a> {
         }
     }
 
-    /// Makes the rules, routes and jobs that the requests create belong to the scenario's test run, if it has one.
+    /// Makes the rules, routes, jobs and images that the requests create belong to the scenario's test run, if it has one.
     #[must_use]
     pub fn in_test_run(self, loaded: &'a LoadedScenario) -> Self {
         Self {
@@ -366,6 +368,23 @@ impl<'a> TenantApi<'a> {
 /// Creates a single-threaded runtime for callers that have none.
 pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Runs `requests`, and abandons them with [`SimApiError::Interrupted`] as soon as `is_cancelled` returns `true`.
+pub async fn unless_cancelled<T, E: From<SimApiError>>(
+    requests: impl std::future::Future<Output = Result<T, E>>,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<T, E> {
+    let cancelled = async {
+        while !is_cancelled() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = cancelled => Err(SimApiError::Interrupted.into()),
+        result = requests => result,
+    }
 }
 
 #[cfg(test)]

@@ -320,7 +320,15 @@ impl SimJobTask {
     /// Uploads a generated firmware image and returns its artifact ID.
     async fn upload_image(&self, number: usize, api: TenantApi<'_>) -> io::Result<String> {
         let mut image = vec![0; IMAGE_BYTES];
-        SeededRng::fork(self.plan.loaded.scenario.seed, &[salt("image"), number as u64]).fill_bytes(&mut image);
+        // An image is identified by its content, and belongs to one test run.
+        let owner = self
+            .plan
+            .loaded
+            .test_run
+            .as_ref()
+            .map_or("image", |run| run.id.as_str());
+        SeededRng::fork(self.plan.loaded.scenario.seed, &[salt(owner), number as u64]).fill_bytes(&mut image);
+        let api = api.in_test_run(&self.plan.loaded);
         let started = Instant::now();
         loop {
             let reason = match api.upload("/api/v1/artifacts?name=simulated", image.clone()).await {

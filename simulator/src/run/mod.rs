@@ -211,14 +211,18 @@ fn prepare(plan: &LoadPlan, endpoints: &Endpoints, observer: &mut dyn RunObserve
     let api = SimApiClient::new(endpoints).map_err(SimRunError::Provision)?;
     let runtime = api::runtime().map_err(SimRunError::Start)?;
     let done = AtomicU64::new(0);
-    let prepared = runtime.block_on(async {
+    if provision::is_needed(plan) {
+        observer.prepared("registering devices that CONNECT does not register automatically");
+    }
+    let requests = async {
         provision::check_tenants(plan, &api).await?;
         if provision::is_needed(plan) {
-            observer.prepared("registering devices that CONNECT does not register automatically");
             provision::provision(plan, &api, &done).await?;
         }
-        Ok(())
-    });
+        Ok::<_, SimApiError>(())
+    };
+    let is_cancelled = || matches!(observer.control(), RunControl::Stop | RunControl::Abort);
+    let prepared = runtime.block_on(api::unless_cancelled(requests, &is_cancelled));
     prepared.map_err(SimRunError::Provision)
 }
 

@@ -38,7 +38,7 @@ pub fn is_needed(plan: &LoadPlan) -> bool {
 }
 
 /// Whether the fleet's credentials must be registered with the cluster.
-fn registers_credentials(fleet: &ScenarioFleet) -> bool {
+pub(crate) fn registers_credentials(fleet: &ScenarioFleet) -> bool {
     fleet.credentials.as_ref().is_some_and(|with| with.register)
 }
 
@@ -107,6 +107,15 @@ async fn register_subject(
     };
     let fleet = plan.roster.fleet_of_subject(subject);
     let tenant_api = api.for_tenant(plan.tenant(fleet));
+    let test_run = plan.loaded.test_run.as_ref();
+    if let Some(run) = test_run.filter(|_| registers_credentials(&plan.loaded.scenario.fleet[fleet])) {
+        // The test run has created the device. Setting its credentials again would take it from the run.
+        let device = read(tenant_api, &path).await?;
+        if device["enrollment"].as_str().is_some_and(|it| it.ends_with(&run.id)) {
+            done.fetch_add(1, Ordering::Relaxed);
+            return Ok(());
+        }
+    }
     let create = if is_protected {
         tenant_api.with_precondition("If-None-Match", "*")
     } else {

@@ -2,15 +2,14 @@
 //!
 //! The cluster removes what the test run owns. For a cluster that records no test runs, see `registry`.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use node_api::test_runs::{
-    temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState, TestRunView,
+    temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState, TestRunView, LEASE_SECS_DEFAULT,
 };
 use node_command::shell::quote;
 use node_formats::numbers::grouped;
@@ -20,16 +19,18 @@ use super::registry;
 use super::stored_run::{self, StoredTestRun, TestDevicesState, KEY_FILE, STATE_FILE};
 use super::tenancy;
 use super::test_run::{TestRun, TestRunClient, TestRunError, TestRunRef};
-use crate::credentials::SimDeviceKey;
+use crate::credentials::{RegisteredCredential, SimDeviceKey};
 use crate::drive::clock::unix_us;
 use crate::drive::endpoints::EndpointsError;
 use crate::drive::Endpoints;
 use crate::plan::LoadPlan;
-use crate::report::conclude::{conclude, AuditMode};
-use crate::run::api::{runtime, SimApiClient, SimApiError};
+use crate::run::api::{runtime, unless_cancelled, SimApiClient, SimApiError};
 use crate::run::directory::{GeneratorMachine, RunDir, RunFile};
-use crate::run::provision::check_tenants;
+use crate::run::provision::{check_tenants, registers_credentials};
 use crate::scenario::{LoadedScenario, ScenarioLoadError, TargetKind};
+
+/// How long a run whose audit has failed waits for the cluster, which would otherwise delete the evidence.
+const KEEP_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TestDevicesError {
@@ -176,12 +177,13 @@ impl TestDevices {
             None => Some(SimDeviceKey::read(&self.dir.file(KEY_FILE))?),
         };
         let plan = LoadPlan::new(Arc::new(loaded.clone()));
-        runtime()?.block_on(check_tenants(&plan, &SimApiClient::new(&self.endpoints)?))?;
+        let (api, is_cancelled) = (SimApiClient::new(&self.endpoints)?, || observer.is_cancelled());
+        runtime()?.block_on(unless_cancelled(check_tenants(&plan, &api), &is_cancelled))?;
         if !self.state.is_keyless {
             observer.notice("the cluster requires credentials; creating the run's devices");
         }
         if self.state.uses_key_file() {
-            registry::create(&plan, &self.endpoints, &self.dir)?;
+            registry::create(&plan, &self.endpoints, &self.dir, &is_cancelled)?;
         }
         match self.create_leased(&plan, observer) {
             // They are registered when they are first used instead.
@@ -223,13 +225,20 @@ impl TestDevices {
         let (owns_devices, path) = (self.state.owns_devices(), self.dir.0.display().to_string());
         let advice = format!("delete them with: holdfast sim clean {}", quote(&path));
         let deleted = match self.run.take() {
-            Some(run) => run
-                .end(is_kept, &|| observer.is_cancelled())
-                .map_err(Into::into)
-                .map(|run| {
-                    let is_kept = run.state == TestRunState::Kept;
-                    (!is_kept).then_some(run.devices_deleted)
-                }),
+            Some(run) => {
+                if is_kept && is_audit_pending && !self.state.keep && !keep_for_audit(&run, observer) {
+                    self.state.keep = true;
+                    let _ = self.state.write(&self.dir);
+                    return observer.notice(&format!(
+                        "failed to tell the cluster to keep the run's devices; it deletes them {LEASE_SECS_DEFAULT} s \
+                         after it has recovered, unless you run `holdfast sim audit {}` by then",
+                        quote(&path)
+                    ));
+                }
+                let ended = run.end(is_kept, &|| observer.is_cancelled());
+                let deleted = |run: TestRunView| (run.state != TestRunState::Kept).then_some(run.devices_deleted);
+                ended.map(deleted).map_err(TestDevicesError::from)
+            }
             None if is_kept => Ok(None),
             None => registry::remove(&self.dir, &mut self.state, self.endpoints.token.as_deref(), false)
                 .map(|counts| Some(counts.deleted)),
@@ -286,12 +295,14 @@ impl TestDevices {
                 return Err(TestDevicesError::UnscopedJob(at));
             }
             match client.start(&id, &self.start_body(loaded, is_temporary)) {
-                Err(error @ (TestRunError::Unsupported | TestRunError::Refused { .. })) if is_temporary => {
+                Err(error @ (TestRunError::Unsupported | TestRunError::Refused { status: 401 | 403, .. }))
+                    if is_temporary =>
+                {
                     obstacle = Some(error.to_string());
                 }
-                Err(error @ TestRunError::Unanswered(_)) if is_temporary || !self.state.is_keyless => {
-                    return Err(error.into())
-                }
+                // A limit or a failure must not move the load into a real tenant.
+                Err(error) if is_temporary => return Err(error.into()),
+                Err(error @ TestRunError::Unanswered(_)) if !self.state.is_keyless => return Err(error.into()),
                 // The drains of a drill need the lease. A token that may not start a run cannot drain either.
                 Err(error @ (TestRunError::Unanswered(_) | TestRunError::Refused { status: 409, .. }))
                     if self.options.kind == TestRunKind::Drill =>
@@ -358,13 +369,7 @@ impl TestDevices {
             return Ok(());
         };
         let client = stored_run::client(&self.endpoints)?;
-        let mut record = stored.find(&self.endpoints)?;
-        let has_other_keys = !self.state.is_keyless && stored.token_check != stored.token_check(&self.endpoints);
-        if has_other_keys && record.as_ref().is_some_and(|run| run.state != TestRunState::Ended) {
-            observer.notice("the token has changed; auditing the run's devices and creating them again");
-            let _ = conclude(&self.dir.0, AuditMode::Now, &AtomicU64::new(0));
-            record = Some(client.end(&stored.id, Some(false))?);
-        }
+        let record = stored.find(&self.endpoints)?;
         let record = record.map(|run| client.await_cleanup(run, &|| observer.is_cancelled()));
         if record.transpose()?.is_none_or(|run| run.state == TestRunState::Ended) && self.state.owns_devices() {
             self.state.start_over(&self.dir, &previous);
@@ -375,40 +380,32 @@ impl TestDevices {
         Ok(self.state.write(&self.dir)?)
     }
 
-    /// Creates the devices of the fleets without credentials, gateways before their children.
+    /// Creates the devices that the run would otherwise register without an owner, gateways before their children.
     fn create_leased(&mut self, plan: &LoadPlan, observer: &dyn TestDevicesObserver) -> Result<(), TestDevicesError> {
         let (Some(run), Some(stored)) = (&self.run, &mut self.state.test_run) else {
             return Ok(());
         };
-        let (loaded, key) = (&*plan.loaded, plan.loaded.generated_key.as_ref());
-        let fleets = (0..loaded.scenario.fleet.len()).filter(|at| loaded.scenario.fleet[*at].is_anonymous());
-        let tenants: BTreeSet<_> = fleets.clone().map(|at| plan.tenant(at)).collect();
-        for tenant in tenants {
+        for (at, fleet) in plan.loaded.scenario.fleet.iter().enumerate() {
+            let (tenant, key) = (
+                plan.tenant(at),
+                plan.loaded.generated_key.as_ref().filter(|_| fleet.is_anonymous()),
+            );
             // Everything in the temporary tenant belongs to the run, including the devices that CONNECT registers.
             let is_temporary = tenant.is_some() && tenant == stored.temporary_tenant.as_deref();
             if is_temporary && key.is_none() {
                 continue;
             }
             for are_children in [false, true] {
-                let own = fleets.clone().filter(|at| plan.tenant(*at) == tenant);
-                let devices = own
-                    .flat_map(|at| plan.roster.subjects_of(at))
-                    .map(|subject| plan.roster.subject_id(loaded, subject))
-                    .filter(|(_, gateway)| gateway.is_some() == are_children)
-                    .map(|(id, gateway)| TestDeviceSpec {
-                        primary_key: key.map(|key| key.derive(&id).expose()),
-                        primary_thumbprint: None,
-                        id,
-                        gateway,
-                    });
-                let created = run.create_devices(tenant, devices, |count, mut foreign| {
+                let subjects = plan.roster.subjects_of(at);
+                let devices = subjects.filter_map(|subject| leased_device(plan, subject, are_children));
+                let on_batch = |count: usize, mut foreign: Vec<String>| {
                     stored.has_devices |= !is_temporary && foreign.len() < count;
                     match foreign.pop() {
-                        Some(id) if key.is_some() => Err(SimApiError::ForeignDevice(id).into()),
-                        _ if observer.is_cancelled() => Err(TestRunError::Interrupted),
+                        Some(id) if key.is_some() => Err(TestRunError::Client(SimApiError::ForeignDevice(id))),
                         _ => Ok(()),
                     }
-                });
+                };
+                let created = run.create_devices(tenant, devices, on_batch, &|| observer.is_cancelled());
                 // A request that failed may have created some of its devices.
                 stored.has_devices |= created.is_err() && !is_temporary;
                 created.map_err(|error| match error {
@@ -420,4 +417,45 @@ impl TestDevices {
         }
         Ok(())
     }
+}
+
+/// Returns `false` if no node has answered.
+fn keep_for_audit(run: &TestRun, observer: &dyn TestDevicesObserver) -> bool {
+    let (started, mut is_first) = (Instant::now(), true);
+    while matches!(run.keep(), Err(TestRunError::Unanswered(_))) {
+        if observer.is_cancelled() || started.elapsed() >= KEEP_TIMEOUT {
+            return false;
+        }
+        if std::mem::take(&mut is_first) {
+            observer.notice("waiting for the cluster, so that it keeps the run's devices for a later audit");
+        }
+    }
+    true
+}
+
+/// `None` if the run expects the device to exist, or if it is not of the requested kind.
+fn leased_device(plan: &LoadPlan, subject: u32, is_child: bool) -> Option<TestDeviceSpec> {
+    let (loaded, at) = (&*plan.loaded, plan.roster.fleet_of_subject(subject));
+    let (fleet, (id, gateway)) = (&loaded.scenario.fleet[at], plan.roster.subject_id(loaded, subject));
+    if gateway.is_some() != is_child {
+        return None;
+    }
+    let (mut primary_key, mut primary_thumbprint) = (None, None);
+    if fleet.is_anonymous() {
+        primary_key = loaded.generated_key.as_ref().map(|key| key.derive(&id).expose());
+    } else if !registers_credentials(fleet) {
+        return None;
+    } else if !is_child {
+        // The registration of the fleet reports a missing credential.
+        match loaded.credentials.get(&at)?.registered_credential(&id).ok()? {
+            RegisteredCredential::SimDeviceKey(key) => primary_key = Some(key),
+            RegisteredCredential::Thumbprint(digest) => primary_thumbprint = Some(digest),
+        }
+    }
+    Some(TestDeviceSpec {
+        id,
+        gateway,
+        primary_key,
+        primary_thumbprint,
+    })
 }

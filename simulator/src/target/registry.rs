@@ -19,7 +19,7 @@ use crate::credentials::SimDeviceKey;
 use crate::drive::ingest::escape;
 use crate::drive::Endpoints;
 use crate::plan::LoadPlan;
-use crate::run::api::{runtime, SimApiClient, SimApiError, TenantApi};
+use crate::run::api::{runtime, unless_cancelled, SimApiClient, SimApiError, TenantApi};
 use crate::run::clean::RunCleanupCounts;
 use crate::run::directory::RunDir;
 
@@ -28,12 +28,18 @@ const CONCURRENCY: usize = 16;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Creates the devices with the key in `dir`. Idempotent.
-pub fn create(plan: &LoadPlan, endpoints: &Endpoints, dir: &RunDir) -> Result<(), TestDevicesError> {
+pub fn create(
+    plan: &LoadPlan,
+    endpoints: &Endpoints,
+    dir: &RunDir,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<(), TestDevicesError> {
     let (api, group_key) = (
         &SimApiClient::new(endpoints)?,
         &SimDeviceKey::read(&dir.file(KEY_FILE))?,
     );
-    Ok(runtime()?.block_on(TestDeviceRegistry { plan, api, group_key }.create())?)
+    let registry = TestDeviceRegistry { plan, api, group_key };
+    Ok(runtime()?.block_on(unless_cancelled(registry.create(), is_cancelled))?)
 }
 
 /// Deletes the rule and the devices of the run in `dir`, and then its key. Idempotent. `token` overrides that of the

@@ -138,7 +138,13 @@ impl TestDevicesState {
         let Some(run) = self.test_run.as_ref().filter(|_| self.owns_devices() && !self.deleted) else {
             return Ok(());
         };
-        self.deleted = run.find(endpoints)?.is_none_or(|run| match run.state {
+        let mut record = run.find(endpoints)?;
+        let expires = |record: &TestRunView| record.state == TestRunState::Running && !record.keep_devices;
+        if self.keep && record.as_ref().is_some_and(expires) {
+            // The cluster was unavailable when the run ended.
+            record = Some(client(endpoints)?.end(&run.id, Some(true))?);
+        }
+        self.deleted = record.is_none_or(|run| match run.state {
             TestRunState::Running | TestRunState::Kept => false,
             TestRunState::Cleaning => !run.keep_devices,
             TestRunState::Ended => true,

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt};
 use node_api::test_runs::{
-    CreateTestDevicesBody, EndTestRunBody, StartTestRunBody, TestDeviceSpec, TestDevicesView, TestRunList,
-    TestRunState, TestRunView,
+    CreateTestDevicesBody, EndTestRunBody, StartTestRunBody, TestDeviceSpec, TestDevicesView, TestFaultsBody,
+    TestRunList, TestRunState, TestRunView,
 };
 use rand::{Rng as _, SeedableRng as _};
 use reqwest::Method;
@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{json, Value};
 use tokio::runtime::Runtime;
 
-use crate::run::api::{SimApiClient, SimApiError, SimApiReply, TenantApi, REQUEST_TIMEOUT};
+use crate::run::api::{unless_cancelled, SimApiClient, SimApiError, SimApiReply, TenantApi, REQUEST_TIMEOUT};
 
 const PATH: &str = "/api/v1/test-runs";
 const ID_LENGTH: usize = 12;
@@ -46,8 +46,6 @@ pub enum TestRunError {
     Unanswered(String),
     #[error("the cluster has not finished its cleanup, and continues it{}", .0.as_ref().map_or(String::new(), |error| format!(": {error}")))]
     StillCleaning(Option<String>),
-    #[error("the creation of devices was interrupted")]
-    Interrupted,
     #[error("failed to start a runtime: {0}")]
     Runtime(#[from] std::io::Error),
     #[error(transparent)]
@@ -96,6 +94,9 @@ impl TestRunClient {
             {
                 Err(TestRunError::Unsupported)
             }
+            Err(TestRunError::Refused { status: 409, message }) if message.contains("is an edge") => {
+                Err(TestRunError::Refused { status: 403, message })
+            }
             result => result,
         }
     }
@@ -139,6 +140,12 @@ impl TestRunClient {
         let run: TestRunView = self.call(method, &format!("{PATH}/{id}/drains/{node}"), None)?;
         let host_of = actor_types::id::host_of;
         Ok(run.drains.iter().any(|drained| host_of(*drained) == host_of(node)))
+    }
+
+    /// Replaces the list of the run's faults that only its controller can heal.
+    pub fn set_faults(&self, id: &str, faults: Vec<String>) -> Result<TestRunView, TestRunError> {
+        let body = json!(TestFaultsBody { faults });
+        self.call(Method::PUT, &format!("{PATH}/{id}/faults"), Some(body))
     }
 
     fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: Option<Value>) -> Result<T, TestRunError> {
@@ -206,6 +213,7 @@ impl TestRun {
         tenant: Option<&str>,
         mut devices: impl Iterator<Item = TestDeviceSpec>,
         mut on_batch: impl FnMut(usize, Vec<String>) -> Result<(), TestRunError>,
+        is_cancelled: &dyn Fn() -> bool,
     ) -> Result<(), TestRunError> {
         let path = &format!("{PATH}/{}/devices", self.reference.id);
         let api = self.client.api.for_tenant(tenant);
@@ -219,14 +227,28 @@ impl TestRun {
             let created = send::<TestDevicesView>(api, Method::POST, path, Some(body), limits).await;
             created.map(|view| (count, view.foreign))
         });
-        self.client.runtime.block_on(async {
+        let creation = async {
             let mut requests = requests.buffer_unordered(CREATE_CONCURRENCY);
             while let Some(created) = requests.next().await {
                 let (count, foreign) = created?;
                 on_batch(count, foreign)?;
             }
-            Ok(())
-        })
+            Ok::<_, TestRunError>(())
+        };
+        self.client.runtime.block_on(unless_cancelled(creation, is_cancelled))
+    }
+
+    /// Ends the run so that its devices remain. It tries each node only briefly.
+    pub fn keep(&self) -> Result<TestRunView, TestRunError> {
+        let body = json!(EndTestRunBody {
+            keep_devices: Some(true)
+        });
+        let (api, path) = (
+            self.client.api.for_tenant(None),
+            format!("{PATH}/{}/end", self.reference.id),
+        );
+        let request = send(api, Method::POST, &path, Some(body), (NODE_TIMEOUT, RENEW_INTERVAL));
+        self.client.runtime.block_on(request)
     }
 
     /// Ends the run and waits for the cluster's cleanup. After a failure, the lease expires.
@@ -320,6 +342,23 @@ mod tests {
             }
         });
         (address, requests)
+    }
+
+    #[test]
+    fn a_signal_ends_the_retries_of_a_creation() {
+        let (address, requests) = node(503);
+        let endpoints = Endpoints {
+            http: vec![address.into()],
+            ..Default::default()
+        };
+        let client = TestRunClient::new(SimApiClient::new(&endpoints).unwrap(), Duration::ZERO).unwrap();
+        let (run, devices) = (TestRun::hold(client, TestRun::new_id()), [TestDeviceSpec::default()]);
+        let is_cancelled = || requests.load(Ordering::Relaxed) > 1;
+        let created = run.create_devices(None, devices.into_iter(), |_, _| Ok(()), &is_cancelled);
+        assert!(
+            matches!(created, Err(TestRunError::Client(SimApiError::Interrupted))),
+            "{created:?}"
+        );
     }
 
     #[test]
