@@ -6,21 +6,24 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use node_api::leases::LeasesView;
-use node_api::test_runs::{TestRunKind, TestRunState};
+use node_api::test_runs::{TestRunKind, TestRunState, TestRunView};
 use node_command::failure::CliError;
 use node_command::progress;
-use simulator::target::test_run::TestRunError;
+use simulator::target::test_run::{TestRunClient, TestRunError};
 
 use crate::agent::{finish, pending_cleanups, state_dir, PendingCleanup};
 use crate::host_agent::config::AgentEndpoint;
 use crate::host_agent::controller;
 use crate::process::ProcessHandle;
 use crate::target_cluster::{HttpError, NodeHttpClient, TargetCluster};
-use crate::test_runs::{self, ObservedRun};
+use crate::test_runs::{self, ControllerState, ObservedRun};
 use crate::{permissions, setup};
 
 /// Time allowed for a running fault agent to clean up.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Time allowed for a controller on another machine to heal its faults.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeout for deleting a node's leases; they also expire on their own.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,22 +109,30 @@ pub fn heal_test_runs(site: &TargetCluster, healed: &mut Vec<String>, problems: 
     let mut heal = || -> Result<(), TestRunError> {
         let client = test_runs::client(site, test_runs::DEADLINE)?;
         let mut ended = Vec::new();
-        for ObservedRun { run, is_alive } in test_runs::observe(site, &client, |_| true)? {
+        for ObservedRun { run, controller } in test_runs::observe(site, &client, |_| true)? {
+            let (title, is_alive) = (test_runs::title(&run), controller == ControllerState::Renewing);
             let ends_itself = run.kind == TestRunKind::LoadTest || (is_drill_stopping && run.drains.is_empty());
             if is_alive && ends_itself {
-                progress::warn(&format!(
-                    "{} is still running, and is cleaned up when it ends",
-                    test_runs::title(&run)
-                ));
-            } else if run.state == TestRunState::Cleaning {
-                ended.push((test_runs::title(&run), Ok(run)));
+                progress::warn(&format!("{title} is still running, and is cleaned up when it ends"));
+            } else if controller == ControllerState::Unknown && run.kind == TestRunKind::LoadTest {
+                let reason = format!(
+                    "it has stopped renewing its lease, but may still reach a node that is down; wait until it expires, \
+                     or remove it with `holdfast chaos heal --run {}`",
+                    run.id
+                );
+                problems.push((title, reason));
+            } else if run.state == TestRunState::Running {
+                ended.push((title, is_alive, client.end(&run.id, None)));
             } else {
-                ended.push((test_runs::title(&run), client.end(&run.id, None)));
+                ended.push((title, is_alive, Ok(run)));
             }
         }
-        for (title, run) in ended {
-            match run.and_then(|run| client.await_cleanup(run, &|| false)) {
-                Ok(_) => healed.push(title),
+        for (title, is_alive, run) in ended {
+            let run = run.and_then(|run| client.await_cleanup(run, &|| false));
+            let run = run.and_then(|run| if is_alive { await_healing(&client, run) } else { Ok(run) });
+            match run.map(|run| test_runs::unhealed_faults(&run)) {
+                Ok(None) => healed.push(title),
+                Ok(Some(faults)) => problems.push((title, faults)),
                 Err(error) => problems.push((title, error.to_string())),
             }
         }
@@ -132,10 +143,25 @@ pub fn heal_test_runs(site: &TargetCluster, healed: &mut Vec<String>, problems: 
     }
 }
 
-/// Ends one test run in any state, and removes even the devices that it has kept.
+/// A controller heals its faults when it notices that its run has ended.
+fn await_healing(client: &TestRunClient, mut run: TestRunView) -> Result<TestRunView, TestRunError> {
+    let deadline = Instant::now() + CONTROLLER_TIMEOUT;
+    while !run.faults.is_empty() && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(400));
+        run = client.get(&run.id)?.unwrap_or(run);
+    }
+    Ok(run)
+}
+
+/// Ends one test run in any state, removes even the devices that it has kept, and forgets its faults.
 pub fn remove_test_run(site: &TargetCluster, id: &str) -> Result<String, TestRunError> {
     let client = test_runs::client(site, test_runs::DEADLINE)?;
     let run = client.end(&simulator::drive::ingest::escape(id), Some(false))?;
+    if !run.faults.is_empty() {
+        let faults = run.faults.join(" and ");
+        progress::warn(&format!("warning: forgetting {faults}; this command has not healed it"));
+        client.set_faults(&run.id, Vec::new())?;
+    }
     Ok(test_runs::title(&client.await_cleanup(run, &|| false)?))
 }
 

@@ -61,7 +61,7 @@ pub struct TargetCluster {
     /// The cluster ID; empty until it is known. Prevents acting on a different cluster that has replaced this one.
     #[serde(default)]
     pub cluster: String,
-    /// The test run that owns the drains of new faults, if the cluster records one.
+    /// The test run that owns the drains of new faults and lists the others, if the cluster records one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test_run: Option<String>,
 }

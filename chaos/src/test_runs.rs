@@ -18,8 +18,8 @@ use crate::target_cluster::{url, NodeHttpClient, TargetCluster};
 
 /// Deadline of one request across all nodes.
 pub const DEADLINE: Duration = Duration::from_secs(10);
-/// A controller that has missed the renewals of this many seconds is considered lost.
-pub const SILENT_SECS: u32 = 10;
+/// A controller is considered lost after a third of its lease without a renewal, but not before this time.
+const SILENT_SECS: u32 = 10;
 /// The feature level from which a cluster records test runs.
 const FEATURE_LEVEL: u16 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -127,14 +127,14 @@ impl Drop for FaultRun {
     }
 }
 
-/// The runs that own something; `None` if the cluster cannot record runs.
+/// The runs that own something or have left a fault; `None` if the cluster cannot record runs.
 pub fn unfinished(site: &TargetCluster) -> Result<Option<Vec<TestRunView>>, TestRunError> {
     let level = || cluster_view(site)?.feature_level;
     match client(site, DEADLINE)?.list() {
         Ok(runs) if runs.is_empty() && level().is_some_and(|level| level.used < FEATURE_LEVEL) => Ok(None),
         Ok(runs) => Ok(Some(
             runs.into_iter()
-                .filter(|run| run.state != TestRunState::Ended)
+                .filter(|run| run.state != TestRunState::Ended || !run.faults.is_empty())
                 .collect(),
         )),
         Err(TestRunError::Unsupported) => Ok(None),
@@ -142,14 +142,40 @@ pub fn unfinished(site: &TargetCluster) -> Result<Option<Vec<TestRunView>>, Test
     }
 }
 
+/// Whether the controller of a running run has missed so many renewals that it may be lost.
+pub fn is_silent(run: &TestRunView) -> bool {
+    run.idle_secs >= Some(SILENT_SECS.max(run.lease_secs / 3))
+}
+
+/// Describes the faults that nothing will heal, because the run has ended or its controller is lost.
+pub fn unhealed_faults(run: &TestRunView) -> Option<String> {
+    let is_abandoned = run.state != TestRunState::Running || is_silent(run);
+    (is_abandoned && !run.faults.is_empty()).then(|| {
+        format!(
+            "{} was not healed, and the cluster cannot heal it; run `holdfast chaos heal` on the machine of the run, or \
+             heal it yourself and then run `holdfast chaos heal --run {}`",
+            run.faults.join(" and "),
+            run.id
+        )
+    })
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ControllerState {
+    Renewing,
+    /// It is silent, but may reach only a node that is down.
+    Unknown,
+    /// It is silent, or its run has ended.
+    Gone,
+}
+
 /// A run that is not finished, and whether its controller still renews the lease.
 pub struct ObservedRun {
     pub run: TestRunView,
-    pub is_alive: bool,
+    pub controller: ControllerState,
 }
 
-/// Watches the selected runs until each has been renewed, or has been silent for [`SILENT_SECS`]. Omits kept runs.
-/// While a node is down, a silent run counts as alive, because its controller may reach only that node.
+/// Watches the selected runs until each has been renewed or is silent. Omits the kept and ended runs without faults.
 pub fn observe(
     site: &TargetCluster,
     client: &TestRunClient,
@@ -162,7 +188,6 @@ pub fn observe(
     let deadline = Instant::now() + Duration::from_secs(u64::from(SILENT_SECS) + 2);
     let mut observed = Vec::new();
     for mut run in runs.into_iter().filter(select) {
-        let is_silent = |run: &TestRunView| run.idle_secs >= Some(SILENT_SECS);
         // A single reset of the idle time can also be a failover.
         let mut resets = 0;
         while run.state == TestRunState::Running && resets < 2 && !is_silent(&run) && Instant::now() < deadline {
@@ -175,11 +200,14 @@ pub fn observe(
             run = now;
             resets += u8::from(is_renewed);
         }
-        if matches!(run.state, TestRunState::Running | TestRunState::Cleaning) {
-            let is_whole = || node_states(site).is_some_and(|all| all.iter().all(|(_, state)| state != "down"));
-            let is_alive = run.state == TestRunState::Running && !(is_silent(&run) && is_whole());
-            observed.push(ObservedRun { run, is_alive });
-        }
+        let is_whole = || node_states(site).is_some_and(|all| all.iter().all(|(_, state)| state != "down"));
+        let controller = match run.state {
+            TestRunState::Running if !is_silent(&run) => ControllerState::Renewing,
+            TestRunState::Running if !is_whole() => ControllerState::Unknown,
+            TestRunState::Kept | TestRunState::Ended if run.faults.is_empty() => continue,
+            _ => ControllerState::Gone,
+        };
+        observed.push(ObservedRun { run, controller });
     }
     Ok(observed)
 }
@@ -190,6 +218,8 @@ pub struct EarlierRuns {
     pub alive: Vec<TestRunView>,
     /// Whether there was one whose controller is gone.
     pub has_lost: bool,
+    /// One whose controller may be gone and that could not be ended, or that has left a fault.
+    pub unresolved: Option<TestRunView>,
 }
 
 /// Ends the drills and faults whose controller is gone, and waits until their drains have ended.
@@ -201,9 +231,18 @@ pub fn end_lost(site: &TargetCluster) -> Result<EarlierRuns, CliError> {
             Err(TestRunError::Unanswered(_)) => Vec::new(),
             observed => observed?,
         };
-        for ObservedRun { run, is_alive } in observed {
-            if is_alive {
+        for ObservedRun { run, controller } in observed {
+            let faults = unhealed_faults(&run);
+            if let Some(faults) = &faults {
+                progress::warn(&format!("warning: {}: {faults}", title(&run)));
+            }
+            if faults.is_some() || controller == ControllerState::Unknown {
+                found.unresolved = Some(run.clone());
+            }
+            if controller == ControllerState::Renewing {
                 found.alive.push(run);
+            } else if controller == ControllerState::Unknown {
+                progress::warn(&format!("{} has stopped renewing its lease", title(&run)));
             } else if run.state == TestRunState::Running || !run.drains.is_empty() {
                 progress::warn(&format!("{} has lost its controller; ending it first", title(&run)));
                 let deadline = Instant::now() + DEADLINE;
@@ -232,6 +271,14 @@ pub fn other_drains(site: &TargetCluster, runs: &[TestRunView]) -> Vec<u64> {
     let states = node_states(site).unwrap_or_default().into_iter();
     let drained = states.filter(|(node, state)| state == "draining" && !is_owned(*node));
     drained.map(|(node, _)| node).collect()
+}
+
+pub fn down_nodes(site: &TargetCluster) -> Vec<u64> {
+    let states = node_states(site).unwrap_or_default().into_iter();
+    states
+        .filter(|(_, state)| state == "down")
+        .map(|(node, _)| node)
+        .collect()
 }
 
 /// The ID and the state of each node; `None` if no node responds.

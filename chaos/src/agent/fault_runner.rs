@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::journal::{FaultJournal, OpenFault};
 use super::recovery::run_cleanup;
+use super::run_faults::RECORD_TIMEOUT;
 use super::{AgentMessage, HealReport, HealTrigger, InjectionRequest};
 use crate::fault_step::{process_resource, ActiveStep, CleanupAction, FaultStep, InjectionOutcome, StepContext};
 
@@ -70,6 +71,10 @@ pub fn run_fault(
         journal.release(&request.fault, false);
         let _ = journal.record_healed(&request.fault);
         return report(InjectionOutcome::Skipped(reason));
+    }
+    let listed = lock(journal).list_in_test_run();
+    if let Some(listed) = listed {
+        let _ = listed.recv_timeout(RECORD_TIMEOUT);
     }
     let (outcome, touched) = inject_all(&mut steps, &|| heal.try_recv().is_ok());
     let is_installed = matches!(outcome, InjectionOutcome::Installed(_));

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::recovery::{self, PendingCleanup};
+use super::run_faults::RunFaultList;
 use super::FaultOwner;
 use crate::fault_step::{resources_overlap, CleanupAction, ALL_PROCESSES};
 use crate::process::{boot_id, ProcessHandle};
@@ -68,6 +69,7 @@ pub struct FaultJournal {
     open: BTreeMap<String, OpenFault>,
     /// The file is never truncated below this length, which includes the newest `Begin` line.
     length_min: u64,
+    listed: RunFaultList,
 }
 
 /// The directory for this user's journals: `HOLDFAST_WARDEN_STATE`, or else the user's state directory.
@@ -118,6 +120,7 @@ impl FaultJournal {
             owner: who.clone(),
             open: BTreeMap::new(),
             length_min: 0,
+            listed: RunFaultList::default(),
         };
         let written = journal.site(site).and_then(|()| File::open(dir)?.sync_all());
         if let Err(error) = written {
@@ -130,6 +133,7 @@ impl FaultJournal {
     /// Resumes the journal of a dead agent. The caller holds its lock.
     pub(super) fn resume(leftover: PendingCleanup, file: File) -> Self {
         Self {
+            listed: RunFaultList::resume(&leftover.site, leftover.open.iter()),
             path: leftover.journal,
             file,
             site: leftover.site,
@@ -186,6 +190,11 @@ impl FaultJournal {
         entry.own_count = entry.cleanup.len();
         self.open.insert(fault.to_owned(), entry);
         Ok(())
+    }
+
+    /// Updates the test run's list of faults. The result disconnects when the cluster has the list.
+    pub(super) fn list_in_test_run(&mut self) -> Option<std::sync::mpsc::Receiver<()>> {
+        self.listed.update(&self.site, self.open.iter())
     }
 
     /// Healing a power cut restarts all nodes, so it conflicts with any other fault that holds a node's process.
@@ -267,6 +276,7 @@ impl FaultJournal {
         let Some(open) = self.open.remove(fault) else {
             return Ok(());
         };
+        self.list_in_test_run();
         let mut healed_line = serde_json::to_vec(&JournalLine::Healed {
             fault: fault.to_owned(),
         })?;

@@ -18,6 +18,7 @@ mod journal;
 pub mod process;
 mod recovery;
 pub mod remote;
+mod run_faults;
 mod serve;
 mod standby;
 

@@ -146,9 +146,8 @@ impl FaultAgent {
             AgentRequest::Proxies => self.open_proxies(),
             AgentRequest::Site(site) => self.site(*site),
             AgentRequest::TestRun(test_run) => {
-                let (site, proxies) = (self.context.site.clone(), self.context.proxies.clone());
-                let site = TargetCluster { test_run, ..site };
-                self.context = Arc::new(StepContext { site, proxies });
+                let site = self.context.site.clone();
+                self.site(TargetCluster { test_run, ..site });
             }
             AgentRequest::Heal { fault } => match self.faults.get(&fault) {
                 Some(found) => drop(found.heal.send(HealTrigger::Asked)),

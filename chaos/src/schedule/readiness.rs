@@ -48,7 +48,18 @@ pub fn cluster_skip_reason(
         .find_map(|node| http.get::<ClusterView>(&node.http, "/api/v1/cluster").ok());
     let view = view.ok_or_else(unreachable)?;
     let versions = view.nodes.into_iter().map(|node| NodeRow::from(node).version);
-    if let Some(reason) = upgrade_reason(versions.collect(), view.feature_level.as_ref()) {
+    let versions: BTreeSet<String> = versions.filter(|version| !version.is_empty()).collect();
+    // Exit code 0 would hide for ever that no drill runs. A rolling upgrade also drains nodes.
+    if versions.len() <= 1 && matches!(test_runs::unfinished(&site), Ok(None)) {
+        if let Some(node) = test_runs::other_drains(&site, &[]).first() {
+            return Err(CliError::new(Exit::Unavailable, format!("node {node} is drained"))
+                .because("below feature level 3, the cluster does not record whether a lost drill has drained it")
+                .advise(format!(
+                    "unless it is in maintenance, run `holdfast cluster undrain {node}`"
+                )));
+        }
+    }
+    if let Some(reason) = upgrade_reason(versions, view.feature_level.as_ref()) {
         return Ok(Some(format!("an upgrade is in progress: {reason}")));
     }
     if issues.is_empty() {
@@ -60,7 +71,14 @@ pub fn cluster_skip_reason(
         );
     }
     if !issues.is_empty() || view.healthy == Some(false) {
-        return Ok(Some(format!("the cluster is unhealthy: {}", issues.join("; "))));
+        let reason = format!("the cluster is unhealthy: {}", issues.join("; "));
+        let Some(run) = &earlier.unresolved else {
+            return Ok(Some(reason));
+        };
+        let message = format!("the cluster has not recovered from {}", test_runs::title(run));
+        return Err(CliError::new(Exit::Unavailable, message)
+            .because(reason)
+            .advise("see `holdfast chaos status`"));
     }
     if view.feature_level.is_some_and(|level| level.used >= Level::METERING.0) {
         let slos = site

@@ -18,7 +18,7 @@ use crate::output::{self, OutputMode};
 pub struct HealArgs {
     #[command(flatten)]
     pub(super) reach: DrillTargetArgs,
-    /// Only end this test run, as listed by `chaos status`, and remove even the devices that it has kept
+    /// Only end this test run, as listed by `chaos status`, remove even the devices that it has kept, and forget its faults
     #[arg(long, value_name = "ID")]
     run: Option<String>,
 }

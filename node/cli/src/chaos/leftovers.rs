@@ -1,16 +1,17 @@
-//! What the cluster itself knows about tests, for `chaos status` and `chaos heal`: its test runs and its drained nodes.
+//! What the cluster itself knows about tests, for `chaos status` and `chaos heal`: its test runs, and its nodes that are drained or down.
 
 use chaos::target_cluster::TargetCluster;
-use chaos::test_runs::{self, title, SILENT_SECS};
+use chaos::test_runs::{self, is_silent, title, unhealed_faults};
 use node_api::test_runs::{TestRunKind, TestRunState, TestRunView};
 
 use crate::failure::{CliError, Exit};
 
 pub struct ClusterLeftovers {
-    /// The runs that are not finished.
+    /// The runs that are not finished, or have left a fault.
     pub runs: Vec<TestRunView>,
     /// The drained nodes that no run owns.
     pub other_drains: Vec<u64>,
+    down_nodes: Vec<u64>,
     /// Whether the cluster can tell a drill's drain from an operator's.
     records_runs: bool,
 }
@@ -22,6 +23,7 @@ impl ClusterLeftovers {
         let (records_runs, runs) = (runs.is_some(), runs.unwrap_or_default());
         Ok(Self {
             other_drains: test_runs::other_drains(site, &runs),
+            down_nodes: test_runs::down_nodes(site),
             runs,
             records_runs,
         })
@@ -36,7 +38,11 @@ impl ClusterLeftovers {
         let drain =
             |node| format!("node {node} is drained, {origin}; to end that, run `holdfast cluster undrain {node}`");
         let drains = self.other_drains.iter().map(drain);
-        self.runs.iter().map(run_line).chain(drains).collect()
+        let down = self.down_nodes.iter().map(|node| format!("node {node} is down"));
+        let runs = self.runs.iter().filter(|run| run.state != TestRunState::Ended);
+        let fault = |run: &TestRunView| Some(format!("left behind by {}: {}", title(run), unhealed_faults(run)?));
+        let faults = self.runs.iter().filter_map(fault);
+        runs.map(run_line).chain(faults).chain(drains).chain(down).collect()
     }
 }
 
@@ -45,15 +51,21 @@ pub fn nothing_left(cluster: Option<&ClusterLeftovers>) -> Option<&'static str> 
     let Some(cluster) = cluster else {
         return Some("nothing was left behind on this machine; to check a cluster, pass --url or --dir");
     };
+    if !cluster.records_runs {
+        let line = "no node is drained or down; below feature level 3, only the machine of a test knows its devices, \
+             rules and other faults";
+        return (cluster.other_drains.is_empty() && cluster.down_nodes.is_empty()).then_some(line);
+    }
     let is_harmless = |run: &TestRunView| match run.state {
-        TestRunState::Kept | TestRunState::Ended => true,
-        TestRunState::Running => {
-            run.kind == TestRunKind::LoadTest && run.idle_secs.is_some_and(|secs| secs < SILENT_SECS)
-        }
+        TestRunState::Kept | TestRunState::Ended => run.faults.is_empty(),
+        TestRunState::Running => run.kind == TestRunKind::LoadTest && run.idle_secs.is_some() && !is_silent(run),
         TestRunState::Cleaning => false,
     };
-    let is_clean = cluster.runs.iter().all(is_harmless) && (cluster.records_runs || cluster.other_drains.is_empty());
-    is_clean.then_some("nothing was left behind")
+    cluster
+        .runs
+        .iter()
+        .all(is_harmless)
+        .then_some("nothing was left behind")
 }
 
 fn run_line(run: &TestRunView) -> String {
@@ -73,9 +85,11 @@ fn run_line(run: &TestRunView) -> String {
         ("route", &run.routes),
         ("job", &run.jobs),
         ("group", &run.groups),
+        ("image", &run.images),
     ] {
         owned.extend(all.iter().map(|it| format!("{kind} {}", it.name)));
     }
+    owned.extend(run.faults.iter().filter(|_| unhealed_faults(run).is_none()).cloned());
     let owned = if owned.is_empty() {
         String::new()
     } else {
@@ -83,7 +97,7 @@ fn run_line(run: &TestRunView) -> String {
     };
     let title = title(run);
     match (run.state, run.idle_secs) {
-        (TestRunState::Running, Some(secs @ SILENT_SECS..)) => format!(
+        (TestRunState::Running, Some(secs)) if is_silent(run) => format!(
             "left behind by {title}{owned}; its controller has been silent for {secs} s; it expires, or heal it with \
              `holdfast chaos heal`"
         ),
@@ -101,6 +115,51 @@ fn run_line(run: &TestRunView) -> String {
                 "kept by {title}{owned}; remove them with `holdfast chaos heal --run {}`",
                 run.id
             )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn run(state: &str, (idle_secs, lease_secs): (u32, u32), faults: &[&str]) -> TestRunView {
+        let run = json!({
+            "id": "run12345", "kind": "load_test", "name": "n", "state": state, "started_by": "", "started_by_name": "",
+            "host": "ci", "address": "", "started_at": "", "expired": false, "lease_secs": lease_secs,
+            "idle_secs": idle_secs, "keep_devices": false, "device_tenants": [], "erases_data": true, "drains": [],
+            "rules": [], "routes": [], "jobs": [], "groups": [], "faults": faults, "devices_deleted": 0,
+        });
+        serde_json::from_value(run).unwrap()
+    }
+
+    #[test]
+    fn nothing_was_left_only_if_the_cluster_knows_it() {
+        for (runs, records_runs, other_drains, is_clean) in [
+            (vec![], true, vec![2], true),
+            (vec![], false, vec![2], false),
+            (vec![], false, vec![], false),
+            (vec![run("running", (12, 30), &[])], true, vec![], false),
+            (vec![run("running", (60, 600), &[])], true, vec![], true),
+            (
+                vec![run("ended", (0, 30), &["fault kill on node 2"])],
+                true,
+                vec![],
+                false,
+            ),
+        ] {
+            let cluster = ClusterLeftovers {
+                runs,
+                other_drains,
+                down_nodes: Vec::new(),
+                records_runs,
+            };
+            let (summary, lines) = (nothing_left(Some(&cluster)), cluster.lines());
+            let claims_clean = summary.is_some_and(|line| line.contains("nothing was left"));
+            assert_eq!(claims_clean, is_clean, "{lines:?}");
+            assert!(summary.is_some() || !lines.is_empty());
         }
     }
 }
