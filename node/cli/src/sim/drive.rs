@@ -233,6 +233,9 @@ pub(super) fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
         SimRunError::Provision(SimApiError::Quota(_)) => CliError::new(Exit::BadInput, OVER_QUOTA)
             .because(&error)
             .advise("use fewer devices, or raise the quota with `holdfast tenant update NAME --max-devices N`"),
+        SimRunError::Provision(error @ SimApiError::Interrupted) => {
+            CliError::new(Exit::Harness, "failed to start the run").because(error)
+        }
         SimRunError::Provision(_) => CliError::new(Exit::Unavailable, "failed to start the run")
             .because(&error)
             .advise("check the HTTP endpoints and the token in [target]"),
