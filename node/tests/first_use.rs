@@ -158,6 +158,7 @@ fn dev_explains_what_it_rejects() {
             subscribe("e", "devices/b/#"),
             "subscription from \"e\" on \"devices/b/#\"",
         ),
+        (0, subscribe("f", "devices/f/telemetry"), "(own_telemetry_filter)"),
         (1, post.to_vec(), "(http_unauthenticated)"),
         (1, connect(4, "a"), "(not_http)"),
         (3, connect(4, "a"), "(mqtt_on_websocket_port)"),

@@ -37,7 +37,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Base port: MQTT on +0, HTTP on +1, peers on +2, WebSocket on +3; with TLS, MQTT on +4, HTTPS on +5, WebSocket on
-    /// +6 [default: 18830]
+    /// +6; Kafka on +7, AMQP on +8, and PostgreSQL on the free port that is printed [default: 18830]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..=65_526))]
     pub base_port: Option<u16>,
     /// Override the MQTT listen address, such as 127.0.0.1:1883

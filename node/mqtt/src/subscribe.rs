@@ -104,6 +104,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     code
                 }
                 Ok(None) => {
+                    if filter.split('/').nth(2) == Some("telemetry") {
+                        self.report_rejection(RejectedOperation::Subscription, "own_telemetry_filter", filter);
+                    }
                     own.push((at, subscription));
                     code
                 }

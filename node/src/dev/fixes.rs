@@ -1,13 +1,17 @@
 //! Maps the reason code of a rejection to its explanation and its fix.
 //!
-//! The texts contain placeholders for the node's addresses, `{id}` for the client's device id, `{device}` for that id
-//! with the options that select its node and tenant, `{target}` for these options, `{dir}` for the first, and `{detail}`.
+//! The texts contain placeholders for the node's addresses, `{token}` for a shell word that reads its token, `{id}` for
+//! the client's device id, `{device}` for that id with the options that select its node and tenant, `{target}` for these
+//! options, `{dir}` for the first, and `{detail}`.
 
 pub struct RejectionFix {
     pub reasons: &'static [&'static str],
     pub cause: &'static str,
     pub advice: &'static str,
 }
+
+/// The reasons for subscriptions that MQTT grants, although no message can match them.
+pub const GRANTED_FILTERS: [&str; 2] = ["own_telemetry_filter", "unmatchable_filter"];
 
 /// The entry for `reason`, or a general one.
 pub fn find(reason: &str) -> &'static RejectionFix {
@@ -56,7 +60,7 @@ static FIXES: &[RejectionFix] = &[
         "use MQTT 3.1.1 or 5 (mosquitto: -V 311 or -V 5)"),
     fix(&["no_client_id"], "the client has neither a client id, which names a device, nor a valid API token",
         "set a client id (mosquitto: -i lamp-1); to read the messages of all devices, pass any user name and the \
-         token as password (-u app -P TOKEN)"),
+         current token as password (-u app -P {token})"),
     fix(&["bad_client_id"], "the client id is not a valid device id, or the user name names another device",
         "use at most 128 letters, digits and - . _ : as the client id, such as lamp-1"),
     fix(&["bad_auth_method"], "MQTT 5 enhanced authentication is not supported", "remove the authentication method"),
@@ -92,9 +96,15 @@ static FIXES: &[RejectionFix] = &[
     fix(&["registration_topic"], "a provisioning connection can use only the topics under $dps/registrations/",
         "after the registration, connect again as the device"),
     // Subscriptions.
-    fix(&["wildcard_filter", "shared_subscription"], "a device can subscribe only to its own topics",
+    fix(&["wildcard_filter", "shared_subscription", "foreign_filter"],
+        "without this node's current token as its password, a client is a device, and can read only its own topics",
         "subscribe under devices/{id}/; to read the messages of all devices, connect with any user name and the token \
-         as password (mosquitto: -u app -P TOKEN), or run `holdfast feed tail {target}`"),
+         as password (mosquitto: -u app -P {token}), or run `holdfast feed tail {target}`"),
+    fix(&["own_telemetry_filter"], "telemetry goes to applications, and is never sent back to a device",
+        "connect with any user name and the token as password (mosquitto: -u app -P {token}), or run \
+         `holdfast feed tail {target}`"),
+    fix(&["unmatchable_filter"], "the filter matches no topic that this node publishes",
+        "subscribe to devices/+/telemetry/# or devices/+/changes/#"),
     fix(&["unknown_filter"], "the filter is outside the topics of this device",
         "subscribe under devices/{id}/, such as devices/{id}/messages/#; with an Azure user name, use Azure's filters"),
     fix(&["invalid_filter"], "the topic filter is malformed or too long",
@@ -124,7 +134,8 @@ static FIXES: &[RejectionFix] = &[
         "check the limits in docs/reference/limits.md, and `holdfast device twin {device}`"),
     fix(&["no_response_topic", "response_topic", "foreign_response_topic"],
         "the request has no request id and no valid response topic",
-        "append a request id, as in devices/{id}/twin/get/1, or set a Response Topic under devices/{id}/"),
+        "append a request id to the topic, as in devices/{id}/twin/get/1 or devices/{id}/twin/reported/1, or set a \
+         Response Topic under devices/{id}/"),
     fix(&["correlation_too_large"], "the correlation data exceeds 4 KiB", "shorten it"),
     fix(&["method_response_ignored"], "no method call waits for this response{detail}",
         "respond with the request id of the call, before the call times out"),

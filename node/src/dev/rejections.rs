@@ -150,6 +150,10 @@ impl RejectionFormatter {
         };
         let others = [
             ("{ports}", list(&plain)),
+            (
+                "{token}",
+                Some(format!("\"$(cat {})\"", quote(directory.path.join("token").display()))),
+            ),
             ("{tls_ports}", list(&secure)),
             ("{ca}", directory.file.ca.as_ref().map(|file| quote(file.display()))),
         ];
@@ -166,6 +170,9 @@ impl RejectionFormatter {
         let mut text = match rejection.operation {
             RejectedOperation::Connection => "rejected a connection",
             RejectedOperation::Session => "closed a connection",
+            RejectedOperation::Subscription if fixes::GRANTED_FILTERS.contains(&rejection.reason) => {
+                "nothing will arrive for a subscription"
+            }
             RejectedOperation::Subscription => "rejected a subscription",
             RejectedOperation::Message => "rejected a message",
             RejectedOperation::Request => "rejected a request",

@@ -61,7 +61,9 @@ pub async fn explain_no_telemetry(client: &ApiClient, id: &str, is_filtered: boo
         None if is_filtered => return,
         None => format!(
             "no telemetry found, and no rejected messages; the device must publish to devices/{id}/telemetry with \
-             its id as the client id"
+             its id as the client id, and with QoS 0 or 1\nif the node closes its connection, `holdfast dev` prints \
+             why, and so does `holdfast device trace {}`",
+            crate::shell::quote(id)
         ),
     });
 }

@@ -14,6 +14,8 @@ use crate::shared::GatewayContext;
 use crate::socket::Socket;
 use crate::stream::ClientStream;
 
+const FOREIGN_FILTER: &str = "foreign_filter";
+
 /// Reports a first packet that is no valid CONNECT. A client that closes without sending one was not rejected.
 pub(crate) fn unreadable_connect<S>(error: &ConnectReadError, socket: &Socket<S>, peer: ClientAddress) {
     let input = &socket.input[..];
@@ -79,7 +81,7 @@ pub(crate) fn is_rejection(end: &DisconnectCause) -> bool {
 pub(crate) fn filter_reason(error: TopicError) -> &'static str {
     match error {
         TopicError::Wildcard => "wildcard_filter",
-        TopicError::Foreign => FOREIGN,
+        TopicError::Foreign => FOREIGN_FILTER,
         TopicError::Unknown => "unknown_filter",
         TopicError::Invalid => "invalid_filter",
         TopicError::Shared => "shared_subscription",
@@ -102,10 +104,12 @@ impl<S> MqttConnection<S> {
     #[cold]
     pub(crate) fn report_refusal(&self, operation: RejectedOperation, refusal: &Refusal, topic: &str) {
         report(|| {
-            let reason = refusal_label(refusal);
+            let label = refusal_label(refusal);
+            let is_foreign_filter = label == FOREIGN && operation == RejectedOperation::Subscription;
+            let reason = if is_foreign_filter { FOREIGN_FILTER } else { label };
             let rejection = self.describe_rejection(operation, reason).subject(topic);
             // The refusal of a foreign topic describes gateways, which most clients are not.
-            if reason == FOREIGN {
+            if label == FOREIGN {
                 rejection
             } else {
                 rejection.detail(refusal)

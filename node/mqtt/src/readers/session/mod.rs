@@ -137,6 +137,8 @@ impl MqttFeedReader {
         let end = session.run(socket).await;
         metrics::ended(end.label());
         let reason = match &end {
+            // The rejected publish is reported, and has closed the connection.
+            DisconnectCause::NotAuthorised if session.has_logged_publish && !session.reading.protocol.is_v5() => None,
             DisconnectCause::NotAuthorised => Some("application_not_authorised"),
             DisconnectCause::ProtocolViolation(violation) => Some(violation.label()),
             other => crate::trace::rejections::is_rejection(other).then(|| other.label()),

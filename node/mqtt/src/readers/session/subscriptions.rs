@@ -112,6 +112,10 @@ impl SubscriberSession<'_> {
             self.authorize_session().await?;
         }
         let needed = self.partitions_of(&requested);
+        if needed.is_empty() {
+            self.reading
+                .report_rejection(RejectedOperation::Subscription, "unmatchable_filter", text);
+        }
         match share {
             Some(_) => self.join_group(&name, &needed).await,
             None => self.init_offsets(&needed).await,
