@@ -228,7 +228,9 @@ fn no_fault_starts_without_a_steady_state() {
     let (dir, cluster) = (DrillDirectory::new(), TestCluster::up(1));
     // The slow probe delays the check beyond the planned start of the fleet fault.
     let tables = "[[fault]]\nkind = 'load.chatty'\nat = '0s'\n[thresholds.before]\nlatency_p99_max = '0s'\n\
-         [[probe]]\nname = '<shop>'\ncommand = 'sleep 60'\ntimeout = '1s'\n";
+         [[probe]]\nname = '<shop>'\ncommand = 'sleep 60'\ntimeout = '1s'\n\
+         [[workload.job]]\nat = '1s'\nmust_finish = ['lamp']\ndo.desired.a = 1\n\
+         until = '1m'\nwaves = [{ share = '100%', rate = '1/min' }]\n";
     dir.write_drill("5s", &format!("{SHORT_FAULT}{tables}"));
     dir.run(
         &cluster,

@@ -1,7 +1,6 @@
 //! The final stage of a drill: audits the data, collects digests and presence, checks the invariants, decides the
 //! verdict and writes the result files.
 
-use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use actor_types::id::ShardMap;
@@ -9,7 +8,6 @@ use node_formats::numbers::millis;
 use serde::Deserialize;
 use simulator::audit::RestoreEvent;
 use simulator::leak_detection::NodeSample;
-use simulator::report::conclude::{conclude as audit, AuditMode};
 use simulator::report::SimulatorReport;
 use simulator::run::directory::{read_lines, JsonLinesWriter, RunDir, RunFile};
 
@@ -18,7 +16,7 @@ use super::observe::observe;
 use super::result::{DrillResult, FaultRecord};
 use super::runner::{copy_logs, DrillRunner};
 use super::verdict::{self, VerdictInput};
-use super::{cost, effectiveness, elections, expectation, expiry, hypothesis, measure, workload, DrillError};
+use super::{audit, cost, effectiveness, elections, expectation, expiry, hypothesis, measure, workload, DrillError};
 use crate::check::{
     self, DrillEvidence, FaultInterval, HistoryStats, InvariantLimits, InvariantResult, InvariantViolation,
     LeaderObservation, MemoryPeak, ReplicaDigests,
@@ -58,13 +56,7 @@ pub(super) fn conclude(
             let log_file = JsonLinesWriter::append(&run_dir.join("restored.jsonl"));
             let _ = log_file.and_then(|mut lines| restored.iter().try_for_each(|restore| lines.write_line(restore)));
             runner.reporter.event("auditing the stored data");
-            match audit(&run_dir, AuditMode::Now, &AtomicU64::new(0)) {
-                Ok((found, problem)) => {
-                    audit_skip_reason = problem.map_or_else(String::new, |error| error.to_string());
-                    report = Some(found);
-                }
-                Err(error) => audit_skip_reason = error.to_string(),
-            }
+            (report, audit_skip_reason) = audit::run(&runner, &run_dir);
             file
         }
     };
@@ -130,6 +122,13 @@ pub(super) fn conclude(
         facts,
     };
     let mut results = check::check_all(&evidence, &runner.drill.checks.without);
+    if runner.has_ended_early() {
+        // The drill has disconnected its devices without waiting for their jobs.
+        if let Some(result) = results.iter_mut().find(|it| it.invariant == "every_share_ends") {
+            let reason = "the drill ended before its jobs could finish";
+            *result = InvariantResult::not_checked(&result.invariant, &result.sentence, reason);
+        }
+    }
     if let Some(failed) = failed_restore(&runner) {
         let checked = results.iter_mut().filter(|it| it.invariant == failed.invariant);
         checked.for_each(|result| result.clone_from(&failed));

@@ -4,6 +4,7 @@
 //! leadership, and the fault agent injects the faults. The calling thread only drives the schedule.
 
 mod abort;
+mod audit;
 mod conclusion;
 mod cost;
 mod devices;

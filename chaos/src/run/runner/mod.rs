@@ -230,6 +230,11 @@ impl<'a> DrillRunner<'a> {
         })
     }
 
+    /// Whether the drill ended before it had waited for service to resume.
+    pub fn has_ended_early(&self) -> bool {
+        self.times.liveness_us.is_none() && self.not_serving_reason.is_none()
+    }
+
     fn now(&self) -> u64 {
         self.stage.now_us().unwrap_or(0)
     }
