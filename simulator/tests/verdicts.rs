@@ -182,6 +182,22 @@ fn run_without_audit_does_not_pass() {
     }
 }
 
+/// The last message is acknowledged after 10 s.
+#[test]
+fn pass_states_a_rate_that_was_not_reached() {
+    for (end_us, is_behind) in [(30_000_000, false), (8_000_000, true)] {
+        let dir = run("", "[audit]\nenabled = false", false);
+        let files = RunDir(dir.path().to_owned());
+        let mut file: RunFile = files.read_json("run.json").unwrap();
+        file.phases.retain(|phase| phase.start_us < end_us);
+        file.phases[0].end_us = end_us.min(10_000_000);
+        (file.planned_us, file.sending_ended_us) = (end_us, Some(end_us));
+        files.write_json("run.json", &file).unwrap();
+        let reasons = concluded(dir.path()).reasons;
+        assert_eq!(reasons[0].contains("before the load ended"), is_behind, "{reasons:?}");
+    }
+}
+
 #[test]
 fn later_audit_replaces_the_caveat_of_a_disabled_one() {
     let dir = run("", "[audit]\nenabled = false", false);

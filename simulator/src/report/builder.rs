@@ -1,7 +1,7 @@
 //! Computes the totals of a run from its history and live metrics, and assembles the report.
 
 use hdrhistogram::Histogram;
-use node_formats::numbers::LatencyPercentiles;
+use node_formats::numbers::{rate, LatencyPercentiles};
 
 use super::qos0::Qos0Measurement;
 use super::{
@@ -27,6 +27,8 @@ const SATURATED_BUSY_FRACTION: f64 = 0.95;
 /// `SILENT_MESSAGES` messages, or 1% of all messages, become due.
 const SILENT_US: u64 = 1_000_000;
 const SILENT_MESSAGES: u64 = 20;
+/// The verdict states the rate that was reached if more than this fraction is acknowledged only after the load.
+const LATE_SHARE_MAX: f64 = 0.05;
 
 /// The inputs from which a report is built.
 pub(super) struct SimReportBuilder<'a> {
@@ -103,6 +105,12 @@ impl SimReportBuilder<'_> {
         let mut caveats = Vec::from_iter(qos0_shortfall.clone());
         caveats.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
+        let is_behind = summary.late_acks as f64 > counts.acked as f64 * LATE_SHARE_MAX && run.loop_mode != "closed";
+        caveats.extend(is_behind.then(|| {
+            let due = counts.acked + counts.refused + totals.unserved;
+            let (reached, offered) = (rate(acked_per_second), rate(due as f64 / seconds));
+            format!("only {reached} of the {offered} messages due per second were acknowledged before the load ended")
+        }));
         caveats.extend(deliveries.shortfall());
         caveats.extend(audit.iter().flat_map(|audit| audit.decoding.shortfalls()));
         let is_unaudited = !self.scenario.audit.enabled && audit.is_none();
