@@ -57,8 +57,8 @@ fn read_packet(mut stream: &TcpStream) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-/// A proxy that closes each client's first connection at its ninth PUBLISH or PUBREL, alternately before and after
-/// forwarding it.
+/// A proxy that closes each client's first connection at its ninth PUBLISH or PUBREL, or a consumer's at its ninth
+/// PUBREC, alternately before and after forwarding it.
 fn interrupting_proxy(broker: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -69,6 +69,8 @@ fn interrupting_proxy(broker: SocketAddr) -> SocketAddr {
             // The packet ends with the client ID.
             let is_first = known.insert(connect[connect.len() - 5..].to_vec());
             let number = known.len();
+            let is_consumer = connect.windows(4).any(|text| text == b"sim-");
+            let counted: &[u8] = if is_consumer { &[5] } else { &[3, 6] };
             let mut server = TcpStream::connect(broker).unwrap();
             server.write_all(&connect).unwrap();
             let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
@@ -76,7 +78,7 @@ fn interrupting_proxy(broker: SocketAddr) -> SocketAddr {
             std::thread::spawn(move || {
                 let mut left = if is_first { 9 } else { usize::MAX };
                 while let (Ok(packet), true) = (read_packet(&client), left > 0) {
-                    left -= usize::from(matches!(packet[0] >> 4, 3 | 6));
+                    left -= usize::from(counted.contains(&(packet[0] >> 4)));
                     if left == 0 {
                         let _ = client.shutdown(Shutdown::Both);
                     }
@@ -160,6 +162,7 @@ fn qos2_delivers_once_across_reconnects_and_leaves_no_session() {
     let counts = report.counts;
     assert!(counts.lost >= 6 && counts.acked == counts.sent, "{output}");
     assert_eq!(report.consumers[0].counts.received, counts.acked, "{output}");
+    assert!(report.consumers[0].counts.errors > 0, "{output}");
     assert!((1..=counts.acked).contains(&counts.received), "{output}");
     assert!(has_session(broker.address, "new-1") && !has_session(broker.address, "old-1"));
 }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::drive::packet::{self, SimPublishHeader};
+use crate::drive::packet::{self, Qos2Packet, SimPublishHeader};
 use crate::protocol::{SimConnectOptions, SimIncomingPacket, SimMqttCodec, SimMqttVersion};
 
 /// Never used for a publish.
@@ -54,7 +54,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SimMqttClient<S> {
 
     /// Queues a subscription with QoS 1.
     pub fn subscribe(&mut self, filter: &str) -> io::Result<()> {
-        Ok(self.codec.subscribe(SUBSCRIBE_PACKET_ID, filter, 1, &mut self.output)?)
+        self.subscribe_with_qos(filter, 1)
+    }
+
+    /// With QoS 2, the caller must ignore a repeated packet ID until [`SimIncomingPacket::Released`].
+    pub fn subscribe_with_qos(&mut self, filter: &str, qos: u8) -> io::Result<()> {
+        Ok(self
+            .codec
+            .subscribe(SUBSCRIBE_PACKET_ID, filter, qos, &mut self.output)?)
     }
 
     /// Subscribes on a connection that has nothing in flight, and waits for the SUBACK.
@@ -99,11 +106,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SimMqttClient<S> {
     /// [`io::ErrorKind::InvalidData`].
     pub fn next_buffered(&mut self) -> io::Result<Option<SimIncomingPacket>> {
         let packet = self.codec.read(&mut self.input)?;
-        if let Some(SimIncomingPacket::Message {
-            packet_id: Some(id), ..
-        }) = &packet
-        {
-            self.codec.acknowledge(*id, &mut self.output)?;
+        match &packet {
+            Some(SimIncomingPacket::Message {
+                packet_id: Some(id),
+                is_qos2: true,
+                ..
+            }) => {
+                self.send(&Qos2Packet::Received.encode(id.get()));
+            }
+            Some(SimIncomingPacket::Message {
+                packet_id: Some(id), ..
+            }) => self.codec.acknowledge(*id, &mut self.output)?,
+            Some(SimIncomingPacket::Released(id)) => self.send(&Qos2Packet::Complete.encode(id.get())),
+            _ => {}
         }
         Ok(packet)
     }

@@ -1,8 +1,9 @@
 //! State that the clients of one consumer group share with the run loop.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
+use std::num::NonZeroU16;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -56,6 +57,7 @@ pub struct ConsumerContext {
     subjects: HashMap<u64, u32>,
     tracker: Mutex<DeliveryTracker>,
     last_error: Mutex<Option<String>>,
+    unreleased: Mutex<BTreeSet<(u16, NonZeroU16)>>,
 }
 
 impl ConsumerContext {
@@ -96,6 +98,7 @@ impl ConsumerContext {
             shared_topic,
             tracker: Mutex::new(DeliveryTracker::new(UNMATCHED_MAX)),
             last_error: Mutex::default(),
+            unreleased: Mutex::default(),
         }
     }
 
@@ -132,6 +135,11 @@ impl ConsumerContext {
 
     pub fn last_error(&self) -> MutexGuard<'_, Option<String>> {
         self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The members and packet IDs of the QoS 2 messages that await their PUBREL, also on a later connection.
+    pub fn unreleased(&self) -> MutexGuard<'_, BTreeSet<(u16, NonZeroU16)>> {
+        self.unreleased.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn record_error(&self, error: &io::Error) {

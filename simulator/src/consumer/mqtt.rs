@@ -1,4 +1,4 @@
-//! MQTT consumers: one persistent session, or several members of a shared subscription, with QoS 1.
+//! MQTT consumers: one persistent session, or several members of a shared subscription.
 
 use std::io;
 use std::sync::Arc;
@@ -80,6 +80,13 @@ fn filters(context: &ConsumerContext) -> Vec<String> {
     filters.into_iter().map(shared).collect()
 }
 
+/// QoS 2 if a fleet uses it on a broker, because QoS 1 would permit duplicates.
+fn qos(context: &ConsumerContext) -> u8 {
+    let loaded = &context.plan.loaded;
+    let is_qos2 = |at: &usize| loaded.scenario.fleet[*at].qos.unwrap_or(loaded.profile(*at).qos) == 2;
+    1 + u8::from(context.is_broker() && context.fleets.iter().any(is_qos2))
+}
+
 /// MQTT 5 carries message IDs, but a broker whose devices all use 3.1.1 may not support it.
 fn version(context: &ConsumerContext) -> SimMqttVersion {
     let mut protocols = context.scenario().fleet.iter().flat_map(|fleet| &fleet.protocols);
@@ -155,7 +162,12 @@ impl MqttSubscriber {
             pinged_at: Instant::now(),
         };
         match with_timeout(client.next_control_packet()).await? {
-            SimIncomingPacket::Connected { .. } => Ok(client),
+            SimIncomingPacket::Connected { session_present, .. } => {
+                context
+                    .unreleased()
+                    .retain(|(owner, _)| session_present || *owner != member);
+                Ok(client)
+            }
             SimIncomingPacket::ConnectRefused { code, is_final, .. } => {
                 let reason = format!("{address} rejected CONNECT with code {code:#04x}");
                 Err(if is_final {
@@ -171,7 +183,7 @@ impl MqttSubscriber {
     async fn subscribe(context: &Arc<ConsumerContext>, member: u16, attempt: usize) -> io::Result<Self> {
         let mut client = Self::connect(context, member, attempt, !is_holdfast_group(context)).await?;
         for filter in filters(context) {
-            client.connection.subscribe(&filter)?;
+            client.connection.subscribe_with_qos(&filter, qos(context))?;
             let reason = match with_timeout(client.next_control_packet()).await {
                 Ok(SimIncomingPacket::Subscribed { refused: false, .. }) => continue,
                 Ok(_) => "the server rejected it".to_owned(),
@@ -189,6 +201,14 @@ impl MqttSubscriber {
         loop {
             match self.connection.next_buffered()? {
                 None => self.fill().await?,
+                Some(SimIncomingPacket::Message {
+                    packet_id: Some(id),
+                    is_qos2: true,
+                    ..
+                }) if !self.context.unreleased().insert((self.member, id)) => {}
+                Some(SimIncomingPacket::Released(id)) => {
+                    self.context.unreleased().remove(&(self.member, id));
+                }
                 // Each SUBSCRIBE repeats the retained messages, which is no duplicate delivery.
                 Some(SimIncomingPacket::Message { is_retained: true, .. }) => {}
                 Some(SimIncomingPacket::Message {

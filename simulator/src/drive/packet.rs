@@ -32,9 +32,13 @@ pub enum Qos2Packet {
 }
 
 impl Qos2Packet {
-    pub fn write(self, packet_id: u16, out: &mut Vec<u8>) {
+    pub fn encode(self, packet_id: u16) -> [u8; 4] {
         let [high, low] = packet_id.to_be_bytes();
-        out.extend_from_slice(&[self as u8, 2, high, low]);
+        [self as u8, 2, high, low]
+    }
+
+    pub fn write(self, packet_id: u16, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.encode(packet_id));
     }
 }
 
