@@ -116,7 +116,6 @@ enum FleetSecretSource {
     Group(SimDeviceKey),
     PerDevice(Arc<BTreeMap<String, SimDeviceKey>>),
     Certificates(PathBuf),
-    Logins(Arc<FleetLogins>),
     /// Certificates that a load agent received from its controller.
     Received(Arc<BTreeMap<String, export::ExportedCertificate>>),
 }
@@ -125,6 +124,8 @@ enum FleetSecretSource {
 #[derive(Clone, Debug)]
 pub struct FleetCredentials {
     source: FleetSecretSource,
+    /// A broker may require them in addition to a certificate.
+    logins: Option<Arc<FleetLogins>>,
     present: KeyPresentation,
     lifetime_secs: u64,
 }
@@ -143,34 +144,35 @@ impl FleetCredentials {
     /// # Errors
     /// Returns the key path within the fleet's table, such as `.password_env`, and the reason.
     pub fn of_fleet(fleet: &ScenarioFleet, base: &Path) -> Result<Option<Self>, (String, String)> {
-        let logins = match (&fleet.credentials, &fleet.password_env) {
-            (None, None) if fleet.username_env.is_none() => return Ok(None),
-            (None, name) => FleetLogins::from_env(name.as_deref(), fleet.username_env.as_deref())
-                .map_err(|(key, reason)| (key.to_owned(), reason))?,
-            (Some(spec), _) => {
-                let others = [
-                    &spec.group_key_file,
-                    &spec.group_key_env,
-                    &spec.keys_file,
-                    &spec.certificates,
-                ];
-                let is_only_source = others.into_iter().all(Option::is_none);
-                let Some(file) = spec.passwords_file.as_ref().filter(|_| is_only_source) else {
-                    let loaded = Self::load(spec, base).map_err(|(key, reason)| (format!(".credentials{key}"), reason));
-                    return loaded.map(Some);
-                };
+        let spec = fleet.credentials.as_ref();
+        let file = spec
+            .filter(|spec| !spec.has_keys())
+            .and_then(|spec| spec.passwords_file.as_ref());
+        let logins = match (file, fleet.password_env.as_deref(), fleet.username_env.as_deref()) {
+            (None, None, None) => None,
+            (None, password, username) => {
+                Some(FleetLogins::from_env(password, username).map_err(|(key, reason)| (key.to_owned(), reason))?)
+            }
+            (Some(file), ..) => {
                 let (path, failed) = (base.join(file), |reason| {
                     (".credentials.passwords_file".to_owned(), reason)
                 });
                 check_permissions(&path).map_err(failed)?;
-                FleetLogins::read(&path, fleet).map_err(|error| failed(format!("{file}: {error}")))?
+                Some(FleetLogins::read(&path, fleet).map_err(|error| failed(format!("{file}: {error}")))?)
             }
         };
-        Ok(Some(Self {
-            source: FleetSecretSource::Logins(Arc::new(logins)),
-            present: KeyPresentation::Key,
-            lifetime_secs: 0,
-        }))
+        let mut credentials = match spec.filter(|spec| file.is_none() || spec.certificates.is_some()) {
+            Some(spec) => Self::load(spec, base).map_err(|(key, reason)| (format!(".credentials{key}"), reason))?,
+            None if logins.is_none() => return Ok(None),
+            None => Self {
+                source: FleetSecretSource::PerDevice(Arc::default()),
+                logins: None,
+                present: KeyPresentation::Key,
+                lifetime_secs: 0,
+            },
+        };
+        credentials.logins = logins.map(Arc::new);
+        Ok(Some(credentials))
     }
 
     /// # Errors
@@ -204,7 +206,7 @@ impl FleetCredentials {
                     keys(&path).map_err(|reason| (".keys_file", format!("{file}: {reason}")))?,
                 ))
             }
-            (None, None, None, Some(dir), None) => {
+            (None, None, None, Some(dir), _) => {
                 let dir = base.join(dir);
                 if !dir.is_dir() {
                     return Err((".certificates", format!("{} is not a directory", dir.display())));
@@ -219,6 +221,7 @@ impl FleetCredentials {
         };
         Ok(Self {
             source,
+            logins: None,
             present: spec.present,
             lifetime_secs: spec.token_lifetime.0.as_secs(),
         })
@@ -228,6 +231,7 @@ impl FleetCredentials {
     pub fn generated(group_key: &SimDeviceKey) -> Self {
         Self {
             source: FleetSecretSource::Group(group_key.clone()),
+            logins: None,
             present: KeyPresentation::Token,
             lifetime_secs: GENERATED_TOKEN_SECS,
         }
@@ -238,21 +242,18 @@ impl FleetCredentials {
         match &self.source {
             FleetSecretSource::Group(key) => Some(key.derive(device)),
             FleetSecretSource::PerDevice(keys) => keys.get(device).cloned(),
-            FleetSecretSource::Certificates(_) | FleetSecretSource::Received(_) | FleetSecretSource::Logins(_) => None,
+            FleetSecretSource::Certificates(_) | FleetSecretSource::Received(_) => None,
         }
     }
 
     /// Whether every device needs a [`DeviceLogin`].
     pub fn has_logins(&self) -> bool {
-        matches!(self.source, FleetSecretSource::Logins(_))
+        self.logins.is_some()
     }
 
     /// Returns the user name and password of the device with the index `at` in its fleet.
     pub fn login(&self, device: &str, at: u32) -> Option<DeviceLogin> {
-        match &self.source {
-            FleetSecretSource::Logins(logins) => logins.get(device, at),
-            _ => None,
-        }
+        self.logins.as_ref()?.get(device, at)
     }
 
     /// Returns the password for a device that connects now.
@@ -405,6 +406,7 @@ mod tests {
         );
         assert!(token.ends_with("&se=4600"), "{token}");
         let plain = FleetCredentials {
+            logins: None,
             present: KeyPresentation::Key,
             ..credentials
         };

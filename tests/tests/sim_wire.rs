@@ -375,8 +375,10 @@ fn devices_use_secure_websockets_and_the_environment_and_a_consumer_its_certific
     let scratch = tempfile::tempdir().unwrap();
     let (dir, port) = (scratch.path().to_str().unwrap(), free_ports(2));
     init_ca("t", &scratch.path().join("ca"));
-    for subject in [&["--node", "1", "--ip", "127.0.0.1"][..], &["--device", "reader"]] {
-        holdfast_ok(&[&["cert", "issue", "--dir", &format!("{dir}/ca")], subject].concat());
+    let issue = |subject: &[&str]| holdfast_ok(&[&["cert", "issue", "--dir", &format!("{dir}/ca")], subject].concat());
+    issue(&["--node", "1", "--ip", "127.0.0.1"]);
+    for device in ["reader", "a-1", "a-2", "a-3"] {
+        issue(&["--device", device]);
     }
     let users = format!("{dir}/users");
     fs::write(&users, "u-a-1:pw-a-1\nu-a-2:pw-a-2\nu-a-3:pw-a-3\n").unwrap();
@@ -386,19 +388,21 @@ fn devices_use_secure_websockets_and_the_environment_and_a_consumer_its_certific
         .unwrap()
         .success());
     let (identity, ws) = (
-        format!("certfile {dir}/ca/node-1.pem\nkeyfile {dir}/ca/node-1.key"),
+        format!("certfile {dir}/ca/node-1.pem\nkeyfile {dir}/ca/node-1.key\ncafile {dir}/ca/ca.pem"),
         port + 1,
     );
     let settings = format!(
-        "user root\npassword_file {users}\n{identity}\ncafile {dir}/ca/ca.pem\nrequire_certificate true\n\
-         use_identity_as_username true\nlistener {ws} 127.0.0.1\nsocket_domain ipv4\nprotocol websockets\n{identity}"
+        "user root\npassword_file {users}\n{identity}\nrequire_certificate true\n\
+         use_identity_as_username true\nlistener {ws} 127.0.0.1\nsocket_domain ipv4\nprotocol websockets\n{identity}\n\
+         require_certificate true"
     );
     let _broker = TestMosquitto::start_with(port, &settings);
     test_wait::until("mosquitto accepts WebSockets", Duration::from_secs(60), || {
         TcpStream::connect(("127.0.0.1", ws)).is_ok()
     });
     let keys = "protocols = { mqtt5-ws = 1, mqtt311-ws = 1 }\nusername_env = 'SIM_USER'\npassword_env = 'SIM_PASS'\n\
-                qos = 2\ntopic = 'up/${username}'\nsubscribe = ['up/${username}']\nsubscribe_qos = 2";
+                qos = 2\ntopic = 'up/${username}'\nsubscribe = ['up/${username}']\nsubscribe_qos = 2\n\
+                credentials.certificates = 'ca'";
     let run = |out: &str, certificate: &str, expected| {
         let text = format!(
             "name = 't'\nphase = [{{ kind = 'steady', for = '2s' }}]\n\

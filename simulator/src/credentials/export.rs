@@ -92,9 +92,8 @@ impl TryFrom<ExportedCredentials> for FleetCredentials {
             .collect::<Result<_, _>>()
             .map_err(|reason| format!("a device key {reason}"))?;
         Ok(Self {
-            source: if let Some(logins) = exported.logins {
-                FleetSecretSource::Logins(Arc::new(FleetLogins::ByDevice(logins)))
-            } else if exported.certificates.is_empty() {
+            logins: exported.logins.map(|logins| Arc::new(FleetLogins::ByDevice(logins))),
+            source: if exported.certificates.is_empty() {
                 FleetSecretSource::PerDevice(Arc::new(keys))
             } else {
                 FleetSecretSource::Received(Arc::new(exported.certificates))

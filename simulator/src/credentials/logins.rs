@@ -7,7 +7,7 @@ use std::{env, fmt};
 use node_formats::csv::{words, CsvColumnSpec, CsvTable, CsvTableError, CsvTableRow};
 use serde::{Deserialize, Serialize};
 
-use super::{FleetCredentials, FleetSecretSource, KEYS_MAX};
+use super::{FleetCredentials, KEYS_MAX};
 use crate::plan::names;
 use crate::scenario::check::KeyedError;
 use crate::scenario::{LoadScenario, ScenarioFleet};
@@ -165,7 +165,7 @@ pub(crate) fn login_problems(
     for (at, credentials) in credentials {
         let fleet = &scenario.fleet[*at];
         let file = fleet.credentials.as_ref().and_then(|with| with.passwords_file.as_ref());
-        let (Some(file), FleetSecretSource::Logins(logins)) = (file, &credentials.source) else {
+        let (Some(file), Some(logins)) = (file, &credentials.logins) else {
             continue;
         };
         let reason = logins.missing_row(fleet).or_else(|| {

@@ -124,16 +124,18 @@ impl ScenarioValidator {
         if fleet.leaves.is_some_and(|leaves| leaves.micros() <= joins) {
             self.reject(format!("{key}.leaves"), "must be after joins");
         }
-        if fleet.password_env.is_some() && (fleet.password.is_some() || fleet.credentials.is_some()) {
+        let credentials = fleet.credentials.as_ref();
+        let has_passwords = credentials.is_some_and(|with| with.has_keys() || with.passwords_file.is_some());
+        if fleet.password_env.is_some() && (fleet.password.is_some() || has_passwords) {
             self.reject(
                 format!("{key}.password_env"),
-                "cannot be combined with password or credentials",
+                "cannot be combined with password, or with credentials other than certificates",
             );
         }
-        if fleet.username_env.is_some() && (fleet.username.is_some() || fleet.credentials.is_some()) {
+        if fleet.username_env.is_some() && (fleet.username.is_some() || has_passwords) {
             self.reject(
                 format!("{key}.username_env"),
-                "cannot be combined with username or credentials",
+                "cannot be combined with username, or with credentials other than certificates",
             );
         }
         if let Some(with) = &fleet.credentials {
@@ -144,7 +146,7 @@ impl ScenarioValidator {
                 60.0,
                 366.0 * 86_400.0,
             );
-            if fleet.password.is_some() {
+            if fleet.password.is_some() && has_passwords {
                 self.reject(key.clone(), "and password are mutually exclusive");
             }
             if with.register && with.passwords_file.is_some() {

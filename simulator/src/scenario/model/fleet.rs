@@ -154,8 +154,8 @@ impl ScenarioFleet {
 }
 
 /// The source of a fleet's device credentials: exactly one of `group_key_file`, `group_key_env`, `keys_file`,
-/// `passwords_file` and `certificates`. Paths are relative to the scenario. Secret files that other users can read are
-/// rejected.
+/// `passwords_file` and `certificates`, or the last two together. Paths are relative to the scenario. Secret files that
+/// other users can read are rejected.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct CredentialsSpec {
@@ -183,6 +183,13 @@ pub struct CredentialsSpec {
     pub token_lifetime: HumanDuration,
     /// Register every device and its key or certificate over HTTP before the run.
     pub register: bool,
+}
+
+impl CredentialsSpec {
+    /// Whether the devices derive their passwords from keys.
+    pub fn has_keys(&self) -> bool {
+        self.group_key_file.is_some() || self.group_key_env.is_some() || self.keys_file.is_some()
+    }
 }
 
 impl Default for CredentialsSpec {
