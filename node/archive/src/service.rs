@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_rt::{Arbiter, ArbiterHandle};
+use actors::feed::TelemetryRecord;
 use actors::id::TenantId;
 use cluster::Cluster;
 use node_api::archive::{ArchiveStatus, ArchiveVerification, ArchiveWork};
@@ -153,6 +154,18 @@ impl Archive {
         Ok(self.tenant(tenant)?.policies()?.event_time_rules())
     }
 
+    /// The event times of the records' rows, in milliseconds. Empty if there is no archive.
+    pub fn event_times(&self, tenant: TenantId, records: Vec<TelemetryRecord>) -> Result<Vec<i64>> {
+        let mut times = Vec::new();
+        if self.is_enabled() {
+            let policies = self.tenant(tenant)?.policies()?;
+            for record in records {
+                policies.expand(record, |message| times.push(message.row.time));
+            }
+        }
+        Ok(times)
+    }
+
     /// All telemetry that was acknowledged before the call.
     pub async fn snapshot(&self, tenant: TenantId) -> Result<TableSnapshot> {
         TableSnapshot::take(self.tenant(tenant)?).await
@@ -177,7 +190,7 @@ impl Archive {
             .await
     }
 
-    /// Like [`Self::erase`], for whole messages that arrived within `scope.time`. The replaced files expire as after a
+    /// Like [`Self::erase`], for whole messages that arrived after the start of `scope.time`. The replaced files expire as after a
     /// compaction, so running queries are not affected.
     pub async fn remove_messages(&self, tenant: TenantId, scope: ErasureScope) -> Result<()> {
         self.run(tenant, |archive| async move { archive.remove_messages(&scope).await })

@@ -34,7 +34,7 @@ impl RunCleanup<'_> {
             let (mut batch, next) = self.find_devices(tenant, selection, after, BATCH_DEVICES).await?;
             if selection == DeviceSelection::Owned && self.record.erases_data {
                 batch = self.retire(tenant, batch).await?;
-                self.service.erase_readings(tenant, &batch).await?;
+                self.erase_readings(tenant, &batch).await?;
             }
             self.delete(tenant, &batch).await?;
             after = next;

@@ -1,20 +1,21 @@
 //! Erases the readings of retired test devices from the telemetry feed and the archive, and thereby from SQL.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actors::device::DeviceView;
-use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic};
+use actors::feed::{DecodedFeedRecord, FeedId, FeedTopic, TelemetryRecord};
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec::FieldReader;
 use cluster::api::{ErasureStep, FeedPage, FeedQuery, FeedStart};
 use node_archive::ErasureScope;
 
+use crate::cleanup::RunCleanup;
 use crate::error::{failed_to, CleanupError, Result};
-use crate::TestRunService;
+use crate::record::TestRunRecord;
 
 /// Bytes that one step rewrites. The shard applies no other entry meanwhile.
 const PAGE_BYTES_MAX: u64 = 256 << 10;
@@ -37,19 +38,25 @@ impl DeviceLifetimes {
         Some(start..=self.0.values().map(|time| *time.end()).max()?)
     }
 
-    fn offsets_in(&self, page: &FeedPage) -> Vec<u64> {
-        let matches = |bytes: &[u8]| {
+    /// The offsets and the records of the devices' readings.
+    fn readings_in(&self, page: &FeedPage) -> (Vec<u64>, Vec<TelemetryRecord>) {
+        let reading = |(offset, bytes): (u64, &[u8])| {
             // A record starts with its device, so most need not be decoded.
-            FieldReader(bytes).text().is_some_and(|id| self.0.contains_key(id))
-                && DecodedFeedRecord::decode(FeedTopic::Telemetry, bytes)
-                    .is_ok_and(|record| self.contains(record.device().as_str(), record.at()))
+            FieldReader(bytes).text().filter(|id| self.0.contains_key(*id))?;
+            match DecodedFeedRecord::decode(FeedTopic::Telemetry, bytes) {
+                Ok(DecodedFeedRecord::Telemetry(it)) if self.contains(it.device.as_str(), it.at) => Some((offset, *it)),
+                _ => None,
+            }
         };
-        let records = page.records().filter(|(_, bytes)| matches(bytes));
-        records.map(|(offset, _)| offset).collect()
+        page.records().filter_map(reading).unzip()
     }
 }
 
-impl TestRunService {
+fn hull(a: Range<i64>, b: Option<Range<i64>>) -> Range<i64> {
+    b.map_or(a.clone(), |b| a.start.min(b.start)..a.end.max(b.end))
+}
+
+impl RunCleanup<'_> {
     pub(crate) async fn erase_readings(&self, tenant: TenantId, retired: &[DeviceView]) -> Result<(), CleanupError> {
         let senders = || retired.iter().filter(|device| device.last_seq > 0);
         let lifetime = |device: &DeviceView| {
@@ -58,40 +65,71 @@ impl TestRunService {
         };
         let lifetimes = DeviceLifetimes(senders().map(lifetime).collect());
         let Some(span) = lifetimes.span() else { return Ok(()) };
-        let shard_of = |device: &DeviceView| self.cluster.shard_of(&DeviceKey::new(tenant, device.id.clone()));
+        let shard_of = |device: &DeviceView| {
+            self.service
+                .cluster
+                .shard_of(&DeviceKey::new(tenant, device.id.clone()))
+        };
+        let arrivals = span.start().0 as i64..span.end().0 as i64 + 1;
+        let mut time = hull(arrivals, self.record.event_times.clone());
         for shard in senders().map(shard_of).collect::<BTreeSet<_>>() {
-            self.erase_from_feed((tenant, shard), &lifetimes, *span.start()).await?;
+            self.erase_from_feed((tenant, shard), &lifetimes, *span.start(), &mut time)
+                .await?;
         }
         // After the feed, from which a flush would archive the readings again.
         let scope = ErasureScope {
             devices: lifetimes.0.keys().cloned().collect(),
-            time: span.start().0 as i64..span.end().0 as i64 + 1,
+            time,
             has_condition: false,
             matches: Arc::new(move |row| lifetimes.contains(&row.device, Timestamp(row.enqueued_at.max(0) as u64))),
         };
-        let removed = self.archive.remove_messages(tenant, scope).await;
+        let removed = self.service.archive.remove_messages(tenant, scope).await;
         removed.map_err(failed_to("remove the readings from the archive"))
     }
 
+    /// Extends `time` to the event times of the readings. A rollup may be all that the archive still has of them.
     async fn erase_from_feed(
         &self,
         (tenant, shard): (TenantId, ShardId),
         lifetimes: &DeviceLifetimes,
         since: Timestamp,
+        time: &mut Range<i64>,
     ) -> Result<(), CleanupError> {
         let step = format!("erase the readings from the feed of shard {shard}");
-        let extent = self.cluster.telemetry_extent(tenant, shard).await;
+        let extent = self.service.cluster.telemetry_extent(tenant, shard).await;
         let end = extent.map_err(failed_to(&step))?.end;
         let topic = FeedTopic::Telemetry;
         let feed = FeedId { tenant, topic };
         let mut query = FeedQuery::new(shard, feed, FeedStart::Time(since), PAGE_BYTES_MAX);
         let mut position = 0;
         while position < end {
-            let page = self.cluster.feed(query.clone(), 0).await.map_err(failed_to(&step))?;
-            let offsets = lifetimes.offsets_in(&page);
+            let page = self
+                .service
+                .cluster
+                .feed(query.clone(), 0)
+                .await
+                .map_err(failed_to(&step))?;
+            let (offsets, readings) = lifetimes.readings_in(&page);
             if !offsets.is_empty() {
+                let times = self
+                    .service
+                    .archive
+                    .event_times(tenant, readings)
+                    .map_err(failed_to(&step))?;
+                let extended = times
+                    .into_iter()
+                    .fold(time.clone(), |all, at| hull(all, Some(at..at + 1)));
+                if extended != *time {
+                    // The next attempt cannot read the erased records.
+                    let store = |record: &mut TestRunRecord| {
+                        record.event_times = Some(hull(extended.clone(), record.event_times.take()));
+                        None
+                    };
+                    self.update(None, &store).await?;
+                    *time = extended;
+                }
                 let erasure = ErasureStep::FeedRecords(feed, offsets);
-                let erased = self.cluster.apply_erasure_step(shard, erasure).await;
+                let erased = self.service.cluster.apply_erasure_step(shard, erasure).await;
                 erased.map_err(failed_to(&step))?;
                 tokio::time::sleep(STEP_PAUSE).await;
             }
@@ -108,7 +146,7 @@ impl TestRunService {
 #[cfg(test)]
 mod tests {
     use actors::device::TelemetryMessage;
-    use actors::feed::{append, TelemetryRecord};
+    use actors::feed::append;
     use actors::id::DeviceId;
     use actors::wire::codec;
     use cluster::api::FeedRun;
@@ -135,6 +173,6 @@ mod tests {
             runs: vec![FeedRun { first: 100, records }],
             ..FeedPage::default()
         };
-        assert_eq!(lifetimes.offsets_in(&page), [101, 103]);
+        assert_eq!(lifetimes.readings_in(&page).0, [101, 103]);
     }
 }

@@ -1,6 +1,7 @@
 //! The stored record of a test run, and its transitions. This module performs no I/O.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
@@ -47,6 +48,9 @@ pub(crate) struct TestRunRecord {
     /// The active faults that only the controller can heal.
     #[serde(default)]
     pub faults: Vec<String>,
+    /// The event times of the erased readings in milliseconds, once one lies outside the lifetime of the devices.
+    #[serde(default)]
+    pub event_times: Option<Range<i64>>,
     pub devices_deleted: u64,
     pub cleanup_error: Option<String>,
     /// After the cleanup, the cluster looks for objects that were committed late until this time.
@@ -95,6 +99,7 @@ impl TestRunRecord {
             device_tenants: BTreeSet::new(),
             groups: BTreeSet::new(),
             faults: known.as_ref().map_or_else(Vec::new, |known| known.faults.clone()),
+            event_times: None,
             devices_deleted: 0,
             cleanup_error: None,
             recheck_until: None,
