@@ -5,6 +5,7 @@ Usage: test_runs.py SCENARIO BINARY DIRECTORY BASE_PORT
 
 import json
 import os
+import shutil
 import signal
 import sys
 import time
@@ -65,6 +66,8 @@ def shared_tenant(cluster: TestCluster) -> None:
         config.write(f'\n[destinations.hook]\nurl = "http://127.0.0.1:{start_webhook(lambda _: 204)}/"\n')
     cluster.api("POST", "node/reload")
     cluster.api("PUT", "retention-policies/default", {"rollups": [{"every": "1d"}]})
+    only_rollups = {"where": "body.t > 0", "time_field": "body.t", "keep": "0s", "rollups": [{"every": "1m"}]}
+    cluster.api("PUT", "retention-policies/late?confirm=true", only_rollups)
     cluster.register("real", "b-reused")
     for device in ("real", "b-reused"):
         cluster.send(device, b'{"v": 1}')
@@ -90,6 +93,10 @@ def shared_tenant(cluster: TestCluster) -> None:
     cluster.api("DELETE", "devices/recreated")
     cluster.register("recreated")
     cluster.send("recreated", b'{"v": 1}')
+    for image in ("test", "adopted"):
+        cluster.api("POST", f"artifacts?name={image}", image, Holdfast_Test_Run=RUN)
+    cluster.api("POST", "artifacts?name=adopted", "adopted")
+    cluster.send("a", json.dumps({"t": int(time.time() * 1000) - 7_200_000}).encode())
     for is_archived in (True, False):
         for device in ("a", "b-reused", "c"):
             cluster.send(device, b'{"v": 100}')
@@ -97,6 +104,7 @@ def shared_tenant(cluster: TestCluster) -> None:
             cluster.api("POST", "archive/flush")
             cluster.api("POST", "archive/compact")
 
+    assert cluster.sql("SELECT DISTINCT device FROM telemetry_1m") == [["a"]]
     cluster.api("PUT", PATH, START | {"lease_secs": 5})
     run = cluster.wait_for("ended")
     assert (run["expired"], run["devices_deleted"]) == (True, 3), run
@@ -111,6 +119,8 @@ def shared_tenant(cluster: TestCluster) -> None:
     real = [["b-reused", 1], ["real", 1], ["recreated", 1]]
     assert cluster.sql("SELECT device, v FROM telemetry ORDER BY 1") == real
     assert cluster.sql('SELECT device, sum("sum") FROM telemetry_1d GROUP BY 1 ORDER BY 1') == real
+    assert cluster.sql("SELECT device FROM telemetry_1m") == []
+    assert cluster.names("artifacts") == ["adopted"]
     cluster.run("audit", "verify")
 
     # There is nothing to keep if all ids were taken.
@@ -138,6 +148,8 @@ def temporary_tenant(cluster: TestCluster) -> None:
     cluster.create_devices("a", "b", Holdfast_Tenant=tenant)
     cluster.api("POST", "devices/a/telemetry", {"v": 1}, Holdfast_Tenant=tenant)
     cluster.api("POST", "archive/flush", Holdfast_Tenant=tenant)
+    heads = str(cluster.directory.with_name("heads.json"))
+    cluster.run("audit", "verify", "--save-heads", heads)
     cluster.api("POST", f"{PATH}/end")
     cluster.wait_for("kept")
     cluster.api("PUT", PATH, start)
@@ -146,12 +158,14 @@ def temporary_tenant(cluster: TestCluster) -> None:
     point = json.loads(cluster.run("backup", "create", "--output", "json"))["restorable"]
 
     def remove() -> None:
-        cluster.api("POST", f"{PATH}/end", {"keep_devices": False})
+        cluster.run("chaos", "heal", "--run", RUN)
         assert cluster.wait_for("ended")["devices_deleted"] == 3
         assert cluster.names("tenants") == ["acme", "default"]
 
     assert list((archive / tenant).rglob("*.parquet"))
+    shutil.copytree(archive, archive.with_name("archive-copy"))
     remove()
+    cluster.run("audit", "verify", "--heads", heads)
     with urllib.request.urlopen(f"http://{cluster.file()['nodes'][0]['http']}/metrics", timeout=90) as metrics:
         assert tenant not in metrics.read().decode()
     assert not [path for path in (archive / tenant).rglob("*") if path.is_file()]
@@ -164,8 +178,14 @@ def temporary_tenant(cluster: TestCluster) -> None:
     source += ["--root-key-file", str(next(cluster.directory.rglob("root_key")))]
     cluster.directory, cluster.environment = cluster.directory.with_name("restored"), dict(os.environ)
     cluster.run("backup", "restore", *source, "--nodes", "1", "--base-port", str(cluster.port))
+    cluster.environment["HOLDFAST_ARCHIVE_URL"] = str(archive.with_name("archive-copy"))
     cluster.up()
+    # The archive is paused, because the original cluster may still use it.
+    cluster.api("POST", f"{PATH}/end", {"keep_devices": False})
+    eventually("the cleanup fails", lambda: "archive adopt" in (cluster.api("GET", PATH)["cleanup_error"] or ""))
+    cluster.run("archive", "adopt", "--tenant", tenant)
     remove()
+    assert not list((archive.with_name("archive-copy") / tenant).rglob("*.parquet"))
 
 
 def drains_and_quorum(cluster: TestCluster) -> None:

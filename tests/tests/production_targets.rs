@@ -110,6 +110,11 @@ fn load_test_creates_and_deletes_only_its_own_devices() {
     let mut run = cluster.command(&format!("sim run own.toml {target}"));
     let run = run.env("KEY", "A".repeat(32)).output().unwrap();
     assert_eq!((run.status.code(), real_device()), (Some(65), before));
+    assert_eq!(
+        cluster.devices().len(),
+        1,
+        "the run deletes the devices that it has registered"
+    );
 }
 
 /// Four controllers vanish at once, so that their leases expire together.
@@ -164,6 +169,21 @@ fn cluster_removes_what_a_lost_controller_created_and_nothing_else() {
     assert!(cluster
         .expect(75, &format!("sim audit temporary {token}"))
         .contains("deleted before"));
+    // Another token continues with the same device.
+    let created = cluster.expect(
+        0,
+        &format!("token create --name ci --role operator --output json {target}"),
+    );
+    let created = serde_json::Deserializer::from_str(&created).into_iter::<Value>().next();
+    let other = created.unwrap().unwrap()["token"].as_str().unwrap().to_owned();
+    let device = || cluster.http().get_json("/api/v1/devices/kept-1");
+    let last_seq = |device: &Value| device["telemetry"]["last_seq"].as_u64();
+    let before = device();
+    let mut resumed = cluster.spawn(&format!("sim run kept --resume --token {other}"));
+    wait_until("the device sends again", || last_seq(&device()) > last_seq(&before));
+    kill(Pid::from_raw(resumed.0.id() as i32), Signal::SIGHUP).unwrap();
+    assert_eq!(resumed.0.wait().unwrap().code(), Some(75));
+    assert_eq!(device()["created_at"], before["created_at"]);
     assert!(cluster
         .expect(0, &format!("sim clean kept {token}"))
         .contains("1 devices deleted"));
@@ -185,7 +205,8 @@ fn heal_ends_the_drain_of_a_lost_drill_but_not_that_of_an_operator() {
     cluster.expect(0, &format!("cluster drain 3 {target}"));
     cluster.expect(0, &format!("chaos inject operator.leader_shuffle --for 1s {target}"));
     // A run that nothing renews and no journal lists, like that of a removed container.
-    for (path, body) in [("", r#"{"kind":"drill","name":"lost"}"#), ("/drains/2", "")] {
+    let fault = ("/faults", r#"{"faults":["fault detach"]}"#);
+    for (path, body) in [("", r#"{"kind":"drill","name":"lost"}"#), ("/drains/2", ""), fault] {
         let path = format!("/api/v1/test-runs/0123456789ab{path}");
         assert!(cluster.http().send("PUT", &path, &[], body).status < 300);
     }
@@ -194,14 +215,20 @@ fn heal_ends_the_drain_of_a_lost_drill_but_not_that_of_an_operator() {
         status.contains("the drain of node 2") && !status.contains("nothing"),
         "{status}"
     );
-    let healed = cluster.expect(0, &format!("chaos heal {target}"));
+    let healed = cluster.expect(75, &format!("chaos heal {target}"));
     assert!(
-        healed.contains("drill lost") && healed.contains("node 3 is drained"),
+        healed.contains("fault detach was not healed") && healed.contains("node 3 is drained"),
         "{healed}"
     );
     wait_until("only node 3 is drained", || {
         [1, 2, 3].map(state) == ["up", "up", "draining"]
     });
+    let schedule = format!("chaos schedule drill.toml --once {target}");
+    assert!(cluster
+        .expect(69, &schedule)
+        .contains("has not recovered from drill lost"));
+    cluster.expect(0, &format!("chaos heal --run 0123456789ab {target}"));
+    assert!(cluster.expect(0, &schedule).contains("skipped"));
 }
 
 #[test]
@@ -215,10 +242,22 @@ fn drill_injects_faults_and_deletes_its_devices_even_if_it_is_killed() {
     }
 
     let drain = "[[fault]]\nkind = \"operator.drain\"\non = \"node:3\"\nat = \"0s\"\nfor = \"4m\"\n";
-    fs::write(cluster.path("drill.toml"), DRILL.replace("\"4s\"", "\"5m\"") + drain).unwrap();
+    let command = "[[fault]]\nkind = 'command'\nat = '0s'\nfor = '4m'\nwith = { inject = ['true'], heal = ['true'] }\n";
+    fs::write(
+        cluster.path("drill.toml"),
+        DRILL.replace("\"4s\"", "\"5m\"") + drain + command,
+    )
+    .unwrap();
     let drill = cluster.spawn("chaos run drill.toml --dir plant --out killed");
     let has_state = |state: &str| cluster.http().get("/api/v1/cluster").json()["nodes"][2]["state"] == state;
-    wait_until("node 3 is drained", || has_state("draining"));
+    let listed = || {
+        cluster.http().get_json("/api/v1/test-runs")["items"][0]["faults"]
+            .as_array()
+            .map(Vec::len)
+    };
+    wait_until("node 3 is drained, and the run lists the command", || {
+        has_state("draining") && listed() == Some(1)
+    });
     let status = cluster.expect(0, &format!("chaos status {target} --output json"));
     let status: Value = serde_json::from_str(&status).unwrap();
     assert!(status["leases"][0].is_string(), "{status}");
@@ -228,7 +267,7 @@ fn drill_injects_faults_and_deletes_its_devices_even_if_it_is_killed() {
     drop(drill);
     kill(agent, Signal::SIGKILL).unwrap();
     wait_until("the cleanup is complete", || {
-        has_state("up") && cluster.devices().is_empty()
+        has_state("up") && cluster.devices().is_empty() && listed() == Some(0)
     });
     cluster.expect(0, &format!("chaos heal {target}"));
     cluster.expect(0, &format!("chaos inject link.latency --with ms=5 --for 1s {target}"));
