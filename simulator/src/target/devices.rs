@@ -312,6 +312,9 @@ impl TestDevices {
                 result => break result,
             }
         };
+        if !is_temporary {
+            tenancy::use_tenant_of_token(&mut loaded.scenario, &self.endpoints);
+        }
         match started {
             Ok(view) => {
                 let temporary_tenant = is_temporary.then(|| temporary_tenant_name(&id));

@@ -1,12 +1,18 @@
 //! Decides whether a run can use a temporary tenant, and warns about the real tenants that it uses.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use node_api::session::SessionView;
 use node_api::test_runs::temporary_tenant_name;
 
 use super::devices::TestDevicesObserver;
 use super::test_run::TestRun;
+use crate::drive::Endpoints;
+use crate::run::api::{runtime, SimApiClient};
 use crate::scenario::{LoadScenario, ScenarioFleet};
+
+const SESSION_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The stored scenario of a run names its temporary tenant. A new run of that file gets a new one.
 pub fn wants_temporary_tenant(scenario: &LoadScenario) -> bool {
@@ -38,6 +44,23 @@ pub fn obstacle(scenario: &LoadScenario) -> Option<String> {
     let mut consumers = scenario.consumer.iter().filter(|consumer| consumer.tenant.is_none());
     let destination = consumers.find_map(|consumer| consumer.destination.as_ref())?;
     Some(format!("a consumer uses the configured destination {destination:?}"))
+}
+
+/// A tenant token creates devices in its own tenant, so they must also connect to that one.
+pub fn use_tenant_of_token(scenario: &mut LoadScenario, endpoints: &Endpoints) {
+    let mut fleets = scenario.fleet.iter().filter(|fleet| fleet.tenant.is_none());
+    if scenario.target.tenant.is_some() || !fleets.all(|fleet| fleet.is_anonymous() && fleet.username.is_none()) {
+        return;
+    }
+    let (Ok(api), Ok(runtime)) = (SimApiClient::new(endpoints), runtime()) else {
+        return;
+    };
+    let session = runtime.block_on(
+        api.for_tenant(None)
+            .get::<SessionView>("/api/v1/session", SESSION_DEADLINE),
+    );
+    let tenant = session.ok().flatten().and_then(|session| session.tenant);
+    scenario.target.tenant = tenant.filter(|name| name != "default");
 }
 
 pub fn fallback_notice(reason: &str) -> String {
