@@ -13,6 +13,7 @@ use simulator::drive::endpoints::EndpointsError;
 use simulator::report::conclude::{conclude, AuditMode};
 use simulator::report::SimulatorReport;
 use simulator::run::api::SimApiError;
+use simulator::run::directory::{RunDir, RunFile};
 use simulator::run::{self, RunControl, RunObserver, SimRunError, SimRunOptions};
 use simulator::scenario::{self, LoadedScenario};
 
@@ -242,8 +243,14 @@ pub(super) fn to_cli_error(error: SimRunError, out: &Path) -> CliError {
         SimRunError::Consumer(_) => CliError::new(Exit::Unavailable, "failed to start the run").because(&error),
         SimRunError::Preflight(_) => CliError::new(Exit::Harness, OVER_MACHINE_LIMITS).because(&error),
         SimRunError::Disk(source) if source.kind() == std::io::ErrorKind::AlreadyExists => {
-            CliError::new(Exit::BadInput, source.to_string())
-                .advise("specify another --out, or resume the run: holdfast sim run DIR --resume")
+            let earlier = RunDir(out.to_owned()).read_json::<RunFile>("run.json");
+            let advice = if earlier.is_ok_and(|run| !run.is_complete() && !run.has_lost_agent()) {
+                let dir = crate::shell::quote(out.display());
+                format!("specify another --out, or resume the run: holdfast sim run {dir} --resume")
+            } else {
+                "specify another --out".to_owned()
+            };
+            CliError::new(Exit::BadInput, source.to_string()).advise(advice)
         }
         SimRunError::Disk(source) => {
             CliError::disk(format!("I/O error in the run directory {}", out.display()), source)

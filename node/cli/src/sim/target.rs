@@ -52,6 +52,7 @@ pub fn resolve(args: &ScenarioOverrideArgs, file: &ScenarioTarget) -> Result<Sce
     let has_url = args.url.is_some();
     let args = &with_default_target(args.clone(), file)?;
     let mut overrides = args.overrides();
+    warn_about_ignored_tenant(args.tenant.as_ref().or(file.tenant.as_ref()));
     let from_environment = || Some(trim_token(&std::env::var(TOKEN_ENV).ok()?).to_owned());
     let takes_environment = has_url || args.url.is_some() && !file.has_token() || is_configured_cluster(args, file);
     let token = args.token.token.clone();
@@ -93,6 +94,17 @@ pub fn resolve(args: &ScenarioOverrideArgs, file: &ScenarioTarget) -> Result<Sce
     fill(&mut overrides.ws, |node| node.ws.as_ref());
     (overrides.cluster, overrides.replaces_target, overrides.roots) = (None, true, remote.ca);
     Ok(overrides)
+}
+
+/// Other commands act on `HOLDFAST_TENANT`, but a load test writes to an existing tenant only if it names one.
+fn warn_about_ignored_tenant(named: Option<&String>) {
+    let tenant = std::env::var("HOLDFAST_TENANT").unwrap_or_default();
+    if named.is_none() && !tenant.trim().is_empty() {
+        crate::output::warn(&format!(
+            "warning: load tests ignore HOLDFAST_TENANT; to run in that tenant, add --tenant {}",
+            quote(tenant.trim())
+        ));
+    }
 }
 
 /// Selects the default cluster if neither the options nor the scenario name a target.
