@@ -50,8 +50,8 @@ struct FaultOverlap {
     combined: Disruption,
     /// Earlier faults that should have ended by now.
     ending: Loss,
-    /// Whether the peers' word is enough for a node that has not answered since the next fault became due.
-    trusts_peers: bool,
+    /// When the next fault became due.
+    due_us: u64,
 }
 
 impl QuorumGuard {
@@ -116,7 +116,7 @@ impl QuorumGuard {
             continuing,
             combined,
             ending,
-            trusts_peers: self.now_us >= due_us + PEER_DETECTION_US,
+            due_us,
         }
     }
 
@@ -153,8 +153,10 @@ impl QuorumGuard {
             evidence.in_sync(name),
             overlap.continuing.plausible.excluded_nodes(members),
         );
-        let is_confirmed =
-            |node: &u64| in_sync.contains(node) && (overlap.trusts_peers || evidence.has_answered(*node));
+        // A node must answer after the fault became due, unless its peers would have noticed its failure by now.
+        let answers = Evidence::new(&self.reports, overlap.due_us);
+        let trusts_peers = self.now_us >= overlap.due_us + PEER_DETECTION_US;
+        let is_confirmed = |node: &u64| in_sync.contains(node) && (trusts_peers || answers.has_answered(*node));
         let unconfirmed = voters.iter().filter(|it| !is_confirmed(it) && !own.contains(it));
         let missing: Vec<u64> = unconfirmed
             .chain(failures.iter().map(|(node, _)| node))

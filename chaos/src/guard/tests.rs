@@ -367,7 +367,12 @@ fn a_fault_waits_for_the_answer_of_a_node_that_it_needs() {
             requested_us,
             view: Some(view.clone()),
         };
-        fixture.guard.observe(requested_us, vec![report(1), report(2)]).unwrap();
+        let last_answer = NodeReport {
+            requested_us: fixture.now_us - 1,
+            ..report(3)
+        };
+        let reports = vec![report(1), report(2), last_answer];
+        fixture.guard.observe(requested_us, reports).unwrap();
         fixture.guard.admit(&kill, |_| true) == Ok(Admission::Inject)
     };
     assert_eq!((0..40).find(is_admitted), Some(25));
