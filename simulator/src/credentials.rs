@@ -406,7 +406,6 @@ mod tests {
         );
         assert!(token.ends_with("&se=4600"), "{token}");
         let plain = FleetCredentials {
-            logins: None,
             present: KeyPresentation::Key,
             ..credentials
         };
