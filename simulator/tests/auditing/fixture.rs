@@ -11,7 +11,7 @@ use simulator::audit::{
 };
 use simulator::history::{
     ConnectionEventKind, ConnectionEventRecord, HistoryOp, HistoryRecord, HistorySegmentHeader, HistoryWriter,
-    ReceiptPosition, SimOpKind, SimOpOutcome,
+    ReceiptPosition, SimOpKind,
 };
 use simulator::plan::LoadPlan;
 use simulator::run::api::SimApiError;
