@@ -66,6 +66,9 @@ impl QuorumGuard {
         let evidence = Evidence::new(&self.reports, hold.due_us.saturating_sub(VIEW_AGE_MAX_US));
         let groups = self.view.groups().zip(&self.shards);
         let obstacles = groups.filter_map(|(group, state)| self.obstacle(group, state, &overlap, &evidence));
+        // Healing an earlier fault can restart its node, which would end this fault too.
+        let healing = Vec::from_iter(overlap.ending.nodes.intersection(&next.certain.nodes).copied());
+        let obstacles = obstacles.chain((!healing.is_empty()).then_some(Obstacle::Recovering(healing)));
         let worst = obstacles.min_by_key(|it| std::cmp::Reverse(it.rank()));
         let Some(obstacle) = worst else {
             self.continuing = overlap.continuing.certain;

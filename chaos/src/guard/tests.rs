@@ -248,6 +248,15 @@ fn a_fault_waits_for_the_recovery_from_the_previous_one() {
 }
 
 #[test]
+fn a_fault_waits_until_the_previous_one_on_its_node_is_healed() {
+    let mut fixture = GuardFixture::new(3);
+    fixture.inject("process.slow_start node:3", &[]);
+    assert_eq!(fixture.try_inject("process.kill node:3", 40), Ok(false));
+    fixture.guard.end("process.slow_start node:3", fixture.now_us);
+    assert_eq!(fixture.try_inject("process.kill node:3", 1), Ok(true));
+}
+
+#[test]
 fn a_node_that_fails_after_its_recovery_is_unplanned() {
     let mut fixture = GuardFixture::new(3);
     fixture.inject("process.kill node:3", &[]);

@@ -62,7 +62,9 @@ fn cause(by: Attribution, message: String) -> VerdictCause {
 
 /// Describes a violated check. The user's own checks can fail without a defect, so the product is not blamed for them.
 fn violation_cause(result: &InvariantResult, by: Attribution) -> VerdictCause {
-    let example = result.breaches.first().map(|violation| violation.what.clone());
+    // The verdict is one line, but an error of a command has several.
+    let one_line = |text: &str| Vec::from_iter(text.lines().map(str::trim)).join("; ");
+    let example = result.breaches.first().map(|violation| one_line(&violation.what));
     match (result.invariant.split(':').next(), example) {
         (Some("probe" | "alert" | "workload" | "not_aborted" | "majority_lost"), Some(what)) => {
             cause(Attribution::Unknown, what)
