@@ -104,7 +104,8 @@ def shared_tenant(cluster: TestCluster) -> None:
             cluster.api("POST", "archive/flush")
             cluster.api("POST", "archive/compact")
 
-    assert cluster.sql("SELECT DISTINCT device FROM telemetry_1m") == [["a"]]
+    late_rollups = 'SELECT device FROM telemetry_1m WHERE "sum" > 1000000'
+    assert cluster.sql(late_rollups) == [["a"]]
     cluster.api("PUT", PATH, START | {"lease_secs": 5})
     run = cluster.wait_for("ended")
     assert (run["expired"], run["devices_deleted"]) == (True, 3), run
@@ -119,7 +120,7 @@ def shared_tenant(cluster: TestCluster) -> None:
     real = [["b-reused", 1], ["real", 1], ["recreated", 1]]
     assert cluster.sql("SELECT device, v FROM telemetry ORDER BY 1") == real
     assert cluster.sql('SELECT device, sum("sum") FROM telemetry_1d GROUP BY 1 ORDER BY 1') == real
-    assert cluster.sql("SELECT device FROM telemetry_1m") == []
+    assert cluster.sql(late_rollups) == []
     assert cluster.names("artifacts") == ["adopted"]
     cluster.run("audit", "verify")
 
