@@ -24,6 +24,7 @@ use simulator::scenario::secrets::{scrub, REDACTED};
 use super::{agents, environment, plan, verdict, DrillTargetArgs};
 use crate::failure::{CliError, Exit};
 use crate::output::{OutputMode, Spinner};
+use crate::shell::quote;
 use crate::value_parsers;
 
 #[derive(Args, Clone, Debug, Default)]
@@ -292,33 +293,38 @@ fn drill(
 fn rerun(args: &ChaosRunArgs, seed: u64) -> String {
     let mut words = vec![
         "holdfast chaos run".to_owned(),
-        args.drill.display().to_string(),
+        quote(args.drill.display()),
         format!("--seed {seed}"),
     ];
     words.extend(args.devices.map(|devices| format!("--devices {devices}")));
     words.extend(
         args.former
             .iter()
-            .map(|file| format!("--old-binary {}", file.display())),
+            .map(|file| format!("--old-binary {}", quote(file.display()))),
     );
     words.extend(args.aged.map(|bytes| format!("--aged {}MB", bytes as f64 / 1e6)));
     words.extend(args.tenant.as_ref().map(|tenant| format!("--tenant {tenant}")));
     words.extend(args.brief.then(|| "--brief".to_owned()));
-    words.extend(args.reach.dir.as_ref().map(|dir| format!("--dir {}", dir.display())));
+    words.extend(
+        args.reach
+            .dir
+            .as_ref()
+            .map(|dir| format!("--dir {}", quote(dir.display()))),
+    );
     words.extend(
         args.reach
             .url
             .as_ref()
-            .map(|url| format!("--url {}", without_credentials(url))),
+            .map(|url| format!("--url {}", quote(without_credentials(url)))),
     );
-    words.extend(args.reach.ca.as_ref().map(|ca| format!("--ca {}", ca.display())));
+    words.extend(args.reach.ca.as_ref().map(|ca| format!("--ca {}", quote(ca.display()))));
     words.extend(args.reach.kubernetes.as_ref().map(|set| format!("--kubernetes {set}")));
     words.extend(
         args.reach
             .agents
             .file
             .iter()
-            .map(|file| format!("--agents {}", file.display())),
+            .map(|file| format!("--agents {}", quote(file.display()))),
     );
     words.join(" ")
 }

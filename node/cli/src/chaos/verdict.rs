@@ -110,7 +110,7 @@ pub fn print(result: &DrillResult, dir: &Path, output: OutputMode) {
             .liveness_us
             .map_or(unmeasured.to_owned(), |us| millis(us as f64 / 1e3))
     ));
-    output::line(&format!(
+    output::advice(&format!(
         "seed {}, {}; rerun: {}",
         result.seed, result.version, result.rerun
     ));
