@@ -261,12 +261,18 @@ impl VerdictInput<'_> {
     }
 }
 
-/// The longest total outage in the fault phase, unless it is short enough to be an election.
+/// The longest total outage that begins in the fault phase, unless it is short enough to be an election.
 pub fn outage(phases: &[PhaseRecord], facts: &HistoryStats) -> Option<TotalOutage> {
     let faults = phases.iter().find(|phase| phase.name == "faults")?;
     let inside = |at: &u64| (faults.from_us..faults.to_us).contains(at);
     let mut acks: Vec<u64> = facts.acks.values().flatten().copied().filter(inside).collect();
-    acks.push(faults.to_us);
+    let later = facts.acks.values().flatten().copied().filter(|at| *at >= faults.to_us);
+    let liveness = phases.iter().find(|phase| phase.name == "liveness");
+    acks.push(
+        later
+            .min()
+            .unwrap_or(liveness.unwrap_or(faults).to_us.max(faults.to_us)),
+    );
     acks.sort_unstable();
     let mut longest = TotalOutage::default();
     let mut from_us = faults.from_us;

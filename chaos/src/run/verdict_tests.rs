@@ -213,7 +213,7 @@ fn drill_without_an_injected_fault_never_passes() {
     }
 }
 
-/// Each row has the acknowledgement times in a ten-second fault phase and the expected outage.
+/// Each row has the acknowledgement times in and after a ten-second fault phase, and the expected outage.
 #[test]
 fn total_outage_is_reported_first() {
     let phases = [PhaseRecord {
@@ -225,6 +225,7 @@ fn total_outage_is_reported_first() {
     for (acks, secs) in [
         (vec![], Some(10.0)),
         (vec![11, 12, 18, 19], Some(6.0)),
+        (vec![11, 12, 27, 28], Some(15.0)),
         ((11..20).collect(), None),
     ] {
         let mut facts = HistoryStats::default();
