@@ -52,8 +52,20 @@ pub async fn adopt(context: HttpRequestContext) -> Result<HttpResponse, HttpProb
     let ArchiveAdoptParams { confirm, .. } = params(&context.request)?;
     let services = context.data_services()?;
     context.audit_request("archive", &json!({ "requested": "adopt", "confirm": confirm }));
-    let status = services.archive.adopt(context.tenant, confirm).await?;
-    services.erasures.repeat_in_archive(context.tenant).await?;
+    let adoption = async {
+        let status = services.archive.adopt(context.tenant, confirm).await?;
+        services.erasures.repeat_in_archive(context.tenant).await?;
+        Ok::<_, HttpProblem>(status)
+    };
+    let is_deleted = || context.app.backend.tenants().borrow().get(context.tenant).is_none();
+    let status = match adoption.await {
+        // A test run's cleanup deletes its tenant as soon as the pause ends, which can be before this response.
+        Err(_) if context.tenant.is_temporary() && is_deleted() => ArchiveStatus {
+            reason: Some("the test run's cleanup has deleted the tenant".to_owned()),
+            ..ArchiveStatus::default()
+        },
+        status => status?,
+    };
     Ok(HttpResponse::Ok().json(status))
 }
 
