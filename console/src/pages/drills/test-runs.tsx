@@ -9,7 +9,8 @@ import { Table } from '../../ui/table';
 const TONES: Record<TestRun['state'], Tone> = { running: 'busy', cleaning: 'busy', kept: 'warn', ended: 'plain' };
 
 function owned(run: TestRun): string {
-  if (run.state === 'ended') return run.faults.join(', ') || 'nothing';
+  const { faults = [], images = [] } = run;
+  if (run.state === 'ended') return faults.join(', ') || 'nothing';
   const objects = [
     ...run.drains.map((node) => `drain of node ${node}`),
     ...(run.temporary_tenant ? [`tenant ${run.temporary_tenant}`] : []),
@@ -18,8 +19,8 @@ function owned(run: TestRun): string {
     ...run.routes.map(({ name }) => `route ${name}`),
     ...run.jobs.map(({ name }) => `job ${name}`),
     ...run.groups.map(({ name }) => `consumer group ${name}`),
-    ...run.images.map(({ name }) => `image ${name.slice(0, 12)}`),
-    ...run.faults,
+    ...images.map(({ name }) => `image ${name.slice(0, 12)}`),
+    ...faults,
   ];
   return objects.join(', ') || 'nothing';
 }
