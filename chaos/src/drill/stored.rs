@@ -90,7 +90,7 @@ fn public(drill: &Drill) -> Value {
     document
 }
 
-/// Calls `change` for each value at `path`, in which `*` stands for every item of a list or a table.
+/// Calls `change` for each value at `path`, in which `*` matches every item of a list or a table.
 fn visit(value: &mut Value, path: &str, change: &dyn Fn(&mut Value)) {
     let (first, rest) = path.split_once("/*").map_or((path, None), |(a, b)| (a, Some(b)));
     match (value.pointer_mut(first), rest) {

@@ -49,7 +49,7 @@ pub fn cluster_skip_reason(
     let view = view.ok_or_else(unreachable)?;
     let versions = view.nodes.into_iter().map(|node| NodeRow::from(node).version);
     let versions: BTreeSet<String> = versions.filter(|version| !version.is_empty()).collect();
-    // Exit code 0 would hide for ever that no drill runs. A rolling upgrade also drains nodes.
+    // Exit code 0 would hide forever that no drill runs. A rolling upgrade also drains nodes.
     if versions.len() <= 1 && matches!(test_runs::unfinished(&site), Ok(None)) {
         if let Some(node) = test_runs::other_drains(&site, &[]).first() {
             return Err(CliError::new(Exit::Unavailable, format!("node {node} is drained"))

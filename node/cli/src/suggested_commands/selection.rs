@@ -13,12 +13,12 @@ use simulator::scenario::ScenarioTarget;
 use crate::default_target::DEFAULT_DIR;
 use crate::remote_cluster::{is_production_dir, node_urls};
 
-/// Stands for a token that was typed, because a token is never printed.
+/// Represents a token that was typed, because a token is never printed.
 pub const TOKEN_PLACEHOLDER: &str = "TOKEN";
 /// Besides the test tools, only these accept the directory of `cluster init --production`.
 const PRODUCTION_DIR_COMMANDS: [&str; 3] = ["cluster install", "cluster invite", "cluster replace"];
 
-/// For the commands with this prefix, the suggestions whose last word stands for the command's first argument.
+/// For the commands with this prefix, the suggestions whose last word represents the command's first argument.
 const SAME_SUBJECT: [(&str, &[&str]); 6] = [
     (
         "device ",
