@@ -10,7 +10,7 @@ use crate::launcher::{tail, LaunchError, LaunchFailure};
 /// Exit code for a [`HarnessError`].
 pub const EXIT_HARNESS: u8 = 75;
 
-/// Provides the program and the ports of a temporary cluster. Implemented by the CLI.
+/// Provides the program of a temporary cluster. Implemented by the CLI.
 pub trait ClusterLauncher: Sync {
     /// A `holdfast` command without arguments, whose environment does not refer to another deployment.
     fn command(&self) -> Command;
@@ -30,9 +30,6 @@ pub trait ClusterLauncher: Sync {
     fn supports_archive(&self) -> bool {
         true
     }
-
-    /// A base port from which all ports of `nodes` nodes are free.
-    fn free_base_port(&self, nodes: u16) -> Result<u16, HarnessError>;
 }
 
 /// Failure of the harness itself, which implies nothing about the cluster.

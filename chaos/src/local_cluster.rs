@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::launcher::{NewCluster, NodeLauncher, TemporaryCluster};
+use crate::ports::PortReservation;
 use crate::process::ProcessHandle;
 use crate::target_cluster::{aged_retention, cluster_file};
 
@@ -22,6 +23,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 pub struct LocalCluster {
     pub file: LocalClusterFile,
     nodes: TemporaryCluster,
+    _ports: PortReservation,
     clients: Vec<ApiClient>,
     runtime: tokio::runtime::Runtime,
 }
@@ -55,6 +57,17 @@ impl LocalCluster {
         plan: LocalClusterOptions,
         interrupt: &Interrupt,
     ) -> Result<Self, HarnessError> {
+        let ports = PortReservation::for_cluster(plan.base_port, plan.nodes)?;
+        Self::up_on(ports, launcher, plan, interrupt)
+    }
+
+    /// Like [`Self::up`], for a caller that needs to know the ports first.
+    pub fn up_on(
+        ports: PortReservation,
+        launcher: &'static dyn ClusterLauncher,
+        plan: LocalClusterOptions,
+        interrupt: &Interrupt,
+    ) -> Result<Self, HarnessError> {
         // Cleanup identifies the nodes by the absolute paths in their command lines.
         let parent = std::path::absolute(plan.parent.unwrap_or_else(std::env::temp_dir))
             .map_err(|e| HarnessError::new("failed to resolve the cluster directory", e))?;
@@ -62,7 +75,7 @@ impl LocalCluster {
         let mut root = TempDir::with_prefix_in("holdfast-", parent).map_err(|e| HarnessError::new(context, e))?;
         root.disable_cleanup(plan.keep);
         let dir = root.path().to_owned();
-        let base_port = plan.base_port.map_or_else(|| launcher.free_base_port(plan.nodes), Ok)?;
+        let base_port = ports.base;
         let launcher_of = |binary: &dyn ClusterLauncher| {
             let env = plan.aged.and(aged_retention()).into_iter().chain(plan.env.clone());
             let mut launcher = NodeLauncher::new(binary.command().envs(env), &dir.join("cluster"));
@@ -75,6 +88,7 @@ impl LocalCluster {
                 launcher: launcher_of(launcher),
                 root,
             },
+            _ports: ports,
             clients: Vec::new(),
             runtime: runtime()?,
         };

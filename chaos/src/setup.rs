@@ -14,9 +14,9 @@ use crate::agent::{
 };
 use crate::drill::model::DrillClusterSpec;
 use crate::fault_step::{FaultStep, InjectionOutcome};
-use crate::free_ports::free_base_ports;
 use crate::host_agent::controller::DrillAgents;
 use crate::launcher::NewCluster;
+use crate::ports::PortReservation;
 use crate::preload::PreloadError;
 use crate::run::{observe_each, DrillEnvironment};
 use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetClusterError};
@@ -25,8 +25,6 @@ use crate::target_cluster::{NodeHttpClient, TargetCluster, TargetClusterError};
 const DRILL_RESOURCE_TTL: Duration = crate::soak::DURATION_MAX.saturating_mul(2);
 /// Time after a fault agent's death until its leases have expired.
 const LEASE_EXPIRY: Duration = Duration::from_secs(12);
-/// Number of port ranges to try if another process takes the ports first.
-const PORT_ATTEMPTS: u32 = 8;
 /// Time allowed for the cluster to become healthy, for example after a recent start.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -101,6 +99,7 @@ pub fn existing(site: TargetCluster, log: &Path, owner: &FaultOwner) -> Result<D
         site,
         agent,
         is_temporary: false,
+        ports: None,
         notes: Vec::new(),
         receiver: None,
         hosts: None,
@@ -165,6 +164,8 @@ pub fn temporary(
     let harness = |summary: &str, reason: &dyn std::fmt::Display| {
         CliError::new(Exit::Harness, summary.to_owned()).because(reason)
     };
+    let ports = PortReservation::for_cluster(options.base_port, spec.nodes)
+        .map_err(|error| harness("failed to start the temporary cluster", &error))?;
     let root = tempfile::Builder::new().prefix("holdfast-drill-").tempdir();
     let root = root
         .map_err(|error| CliError::disk("failed to create the directory of the temporary cluster", &error))?
@@ -249,7 +250,7 @@ pub fn temporary(
     if let Some((name, value)) = options.aged.and(crate::target_cluster::aged_retention()) {
         site.env.insert(0, (name.to_owned(), value));
     }
-    start(&mut site, spec, options.base_port)?;
+    start(&mut site, spec, ports.base)?;
     if let Some(bytes) = options.aged {
         site.command(&["cluster", "age", &bytes.to_string()])
             .map_err(|error| harness("failed to age the temporary cluster", &error))?;
@@ -267,6 +268,7 @@ pub fn temporary(
         site,
         agent,
         is_temporary: true,
+        ports: Some(ports),
         notes,
         receiver: None,
         hosts: None,
@@ -292,7 +294,7 @@ fn env(spec: &DrillClusterSpec) -> Vec<(String, String)> {
     env
 }
 
-fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u16>) -> Result<(), CliError> {
+fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: u16) -> Result<(), CliError> {
     let failed = |error| CliError::new(Exit::Harness, "failed to start the temporary cluster").because(error);
     let dir = site.dir.clone().unwrap_or_default();
     let zones = spec.zones.map(|zones| zones.to_string());
@@ -303,15 +305,12 @@ fn start(site: &mut TargetCluster, spec: &DrillClusterSpec, base_port: Option<u1
     let cluster = NewCluster {
         nodes: spec.nodes,
         shards: Some(spec.shards),
-        base_port: base_port.map_or_else(|| base_port_of(spec.nodes, 0), Ok)?,
+        base_port,
         options: &options,
     };
-    // Drills that start simultaneously can pick the same free ports.
-    let retries = (1..PORT_ATTEMPTS).filter(|_| base_port.is_none());
-    let other_ports = retries.map_while(|tries| base_port_of(spec.nodes, tries).ok());
     let launcher = site.launcher(site.old_binary.as_ref().unwrap_or(&site.program), &dir);
     launcher
-        .create(&cluster, other_ports)
+        .create(&cluster, None)
         .map_err(|error| failed(error.to_string()))?;
     let known =
         TargetCluster::local(&site.program, &dir, site.env.clone()).map_err(|error| failed(error.to_string()))?;
@@ -332,18 +331,6 @@ fn restart_sync_tracking(site: &TargetCluster) -> Result<(), TargetClusterError>
     }
     let program = site.old_binary.as_ref().unwrap_or(&site.program);
     Ok(site.launcher(program, site.directory()?).start_all()?)
-}
-
-/// Returns the first free base port. After a collision, skips a pid-dependent number of them, so that two drills do not
-/// collide repeatedly.
-fn base_port_of(nodes: u16, tries: u32) -> Result<u16, CliError> {
-    let skipped = match tries {
-        0 => 0,
-        _ => (std::process::id().wrapping_mul(tries) % 7) as usize,
-    };
-    let mut free_ports = free_base_ports(nodes);
-    let found = free_ports.nth(skipped).or_else(|| free_base_ports(nodes).next());
-    found.ok_or_else(|| CliError::new(Exit::Harness, "no free ports for the temporary cluster"))
 }
 
 /// Stops the fault agent, which removes the drill's temporary resources.

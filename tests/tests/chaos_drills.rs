@@ -408,7 +408,6 @@ fn killed_drill_removes_its_own_cluster() {
     fixture.assert_cleaned_up();
 }
 
-/// Two drills that start concurrently see the same free ports, but only one can bind them.
 #[test]
 fn concurrent_drills_use_different_ports() {
     let fixture = DrillFixture::new();

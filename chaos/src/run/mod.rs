@@ -30,6 +30,7 @@ use std::path::PathBuf;
 
 use crate::agent::{AgentError, AgentHandle};
 use crate::host_agent::controller::DrillAgents;
+use crate::ports::PortReservation;
 use crate::target_cluster::{TargetCluster, TargetClusterError};
 
 pub use conclusion::fault_intervals;
@@ -67,6 +68,8 @@ pub struct DrillEnvironment {
     pub agent: AgentHandle,
     /// Whether the cluster was started for the drill, so that an outage harms no other client.
     pub is_temporary: bool,
+    /// The ports of a temporary cluster.
+    pub ports: Option<PortReservation>,
     /// The agents on other hosts, with `--agents`.
     pub hosts: Option<DrillAgents>,
     /// Features that the environment lacks, with reasons.

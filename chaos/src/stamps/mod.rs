@@ -11,10 +11,9 @@ use tokio::sync::watch;
 
 use crate::harness::{ClusterLauncher, HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::ports::{PortReservation, PORTS_PER_NODE};
 
 pub use proxy::NetworkState;
-
-pub const PORTS_PER_NODE: u16 = 10;
 
 /// A runtime for the proxies, which run until it is dropped.
 pub fn proxy_runtime() -> Result<Runtime, HarnessError> {
@@ -32,7 +31,7 @@ pub fn start(
     launcher: &'static dyn ClusterLauncher,
     interrupt: &Interrupt,
 ) -> Result<LocalCluster, HarnessError> {
-    let base = plan.base_port.map_or_else(|| launcher.free_base_port(plan.nodes), Ok)?;
+    let ports = PortReservation::for_cluster(plan.base_port, plan.nodes)?;
     let mut urls = Vec::new();
     for node in 0..plan.nodes {
         let failed = |error| HarnessError::new("failed to start a proxy", error);
@@ -40,15 +39,17 @@ pub fn start(
             .block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
             .map_err(failed)?;
         urls.push(format!("http://{}", listener.local_addr().map_err(failed)?));
-        let http = SocketAddr::from((Ipv4Addr::LOCALHOST, base.saturating_add(node * PORTS_PER_NODE + 1)));
+        let http = SocketAddr::from((
+            Ipv4Addr::LOCALHOST,
+            ports.base.saturating_add(node * PORTS_PER_NODE + 1),
+        ));
         runtime.spawn(proxy::serve(listener, (name, http), network.subscribe()));
     }
-    plan.base_port = Some(base);
     plan.env.extend([
         ("HOLDFAST_STAMP_NAME", name.to_owned()),
         ("HOLDFAST_STAMP_URL", urls.join(",")),
     ]);
-    LocalCluster::up(launcher, plan, interrupt)
+    LocalCluster::up_on(ports, launcher, plan, interrupt)
 }
 
 /// Links the stamp `invitee`, which has the given name, to `inviter`.

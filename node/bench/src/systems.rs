@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
 use chaos::local_cluster::{LocalCluster, LocalClusterOptions};
+use chaos::ports::PortReservation;
 use chaos::process::ProcessHandle;
 use clap::ValueEnum;
 
@@ -170,9 +171,9 @@ impl<'a> SystemLauncher<'a> {
             ComparedSystem::Mosquitto => MosquittoBroker::start(self.interrupt).map(RunningSystem::Mosquitto),
             ComparedSystem::Nats | ComparedSystem::NatsSync => {
                 let parent = self.args.dir.clone().unwrap_or_else(std::env::temp_dir);
-                let base_port = self.current.free_base_port(3)?;
+                let ports = PortReservation::for_cluster(None, 3)?;
                 let syncs_always = system == ComparedSystem::NatsSync;
-                NatsCluster::start(&parent, base_port, syncs_always, self.interrupt).map(RunningSystem::Nats)
+                NatsCluster::start(&parent, ports.base, syncs_always, self.interrupt).map(RunningSystem::Nats)
             }
             _ => Ok(RunningSystem::Holdfast(Box::new(self.start_cluster(system, plan)?))),
         }
@@ -276,9 +277,5 @@ impl ClusterLauncher for BaselineLauncher {
 
     fn supports_archive(&self) -> bool {
         self.supports_archive
-    }
-
-    fn free_base_port(&self, nodes: u16) -> Result<u16, HarnessError> {
-        self.current.free_base_port(nodes)
     }
 }

@@ -2,8 +2,7 @@
 
 use std::process::Command;
 
-use chaos::free_ports;
-use chaos::harness::{ClusterLauncher, HarnessError};
+use chaos::harness::ClusterLauncher;
 use node_local::environment;
 
 pub struct CurrentBinaryLauncher;
@@ -15,9 +14,5 @@ impl ClusterLauncher for CurrentBinaryLauncher {
             command.env_remove(name);
         }
         command
-    }
-
-    fn free_base_port(&self, nodes: u16) -> Result<u16, HarnessError> {
-        free_ports::free_base_port(nodes).map_err(HarnessError::Failed)
     }
 }

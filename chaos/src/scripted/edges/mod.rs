@@ -17,8 +17,8 @@ use super::{DrillFailure, DrillLog, ScriptOptions, SHARDS};
 use crate::edge_site::EdgeSite;
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::ports::PORTS_PER_NODE;
 use crate::scripted;
-use crate::stamps::PORTS_PER_NODE;
 
 pub use offline::OFFLINE;
 pub use scope::{ForgedOutcome, ForgedRequest, ForgedUplink, UplinkForger, SCOPE};

@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use super::fleet::Fleet;
 use crate::harness::{HarnessError, Interrupt};
 use crate::local_cluster::{LocalCluster, LocalClusterOptions};
+use crate::ports::PORTS_PER_NODE;
 use crate::scripted::{self, DrillFailure, DrillLog, ScriptOptions, SHARDS};
-use crate::stamps::{self, NetworkState, PORTS_PER_NODE};
+use crate::stamps::{self, NetworkState};
 
 pub const NAMES: [&str; 3] = ["eu", "us", "witness"];
 pub const EU: usize = 0;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use chaos::free_ports::scratch_base_port;
+use chaos::ports::PortReservation;
 use node_api::client::ApiClient;
 use node_backup::drills::{self, DrillReport};
 use node_backup::pending_drill::{self, PendingDrill};
@@ -159,10 +159,10 @@ async fn run_drill(
     }
     let compared = restored.compared.clone();
     let receipts = restored.receipts.clone();
-    let port = scratch_base_port(std::process::id()).map_err(|error| {
+    let ports = PortReservation::for_scratch_node().map_err(|error| {
         CliError::new(Exit::Unavailable, "failed to find free ports for the scratch cluster").because(error)
     })?;
-    let now = clock::now();
+    let (port, now) = (ports.base, clock::now());
     let created = tokio::task::spawn_blocking(move || restore_target.finish(restored, (1, port), (key, kms, now)));
     let directory = created
         .await
