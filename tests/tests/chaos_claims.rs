@@ -71,7 +71,7 @@ const CLAIMS: &[Claim] = &[
     ("wrong-clock-at-start", "a wrong clock loses no message", WALL_CLOCK_ORDER, "acked_survive"),
     ("reconnect-storm --brief", "devices reconnect within seconds", Planted("reconnect-refused"), "hypothesis_during"),
     ("stolen-ids --brief", "a client id has one session", Planted("two-sessions"), "one_session"),
-    ("certificate-rotation", "shards serve without the untrusted node", ONE_REPLICA, "majority_survives"),
+    ("certificate-rotation", "nodes trust the new root without a restart", Planted("stale-roots"), "serves_again"),
     ("membership-under-fire --aged 100MB", "moved replicas are complete", INCOMPLETE_COPIES, "replicas_agree"),
     ("job-under-fire --brief", "each device receives the change once", Planted("job-twice"), "at_most_once"),
     ("stale-catalog", "a node catches up with the catalog", Planted("catalog-change-missed"), "every_share_ends"),

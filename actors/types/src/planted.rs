@@ -92,6 +92,8 @@ planted! {
     NoDiskReserve = "no-disk-reserve";
     /// After one of its links has failed, a node ignores changes of jobs, but still counts as current.
     CatalogChangeMissed = "catalog-change-missed";
+    /// A reload replaces the certificate of a node, but not the roots that it trusts.
+    StaleRoots = "stale-roots";
 }
 
 static CHOSEN: OnceLock<Planted> = OnceLock::new();

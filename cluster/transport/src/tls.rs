@@ -146,6 +146,13 @@ impl PeerTls {
     pub fn replace(&self, me: NodeId, identity: PeerIdentity) -> io::Result<()> {
         check_identity(&self.cluster_id, me, &identity)?;
         let material = material(identity)?;
+        #[cfg(feature = "planted")]
+        let material = if actor_types::planted::is(actor_types::planted::Planted::StaleRoots) {
+            let roots = self.current().roots;
+            PeerTlsMaterial { roots, ..material }
+        } else {
+            material
+        };
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = material;
         Ok(())
     }
