@@ -65,7 +65,7 @@ impl TenantGate {
                 .tenants
                 .get(tenant)
                 .map_or((ShardRole::Local, 0), |it| (it.role, it.epoch));
-            if before.1 != now.epoch || !(before.0.accepts_writes() || before.0.has_log()) {
+            if is_activation(*tenant, before, now) {
                 self.activated.insert(*tenant, Instant::now());
                 has_activation = true;
             }
@@ -138,6 +138,13 @@ impl TenantGate {
     }
 }
 
+/// Whether a tenant that accepts writes `now` may have rows that changed without its device actors.
+fn is_activation(tenant: TenantId, (role, epoch): (ShardRole, u64), now: &TenantShard) -> bool {
+    // The id of a deleted temporary tenant is not used again, so its actors only wait to be passivated.
+    let is_gone = tenant.is_temporary() && (role, now.role) == (ShardRole::Removed, ShardRole::Local);
+    !is_gone && (epoch != now.epoch || !(role.accepts_writes() || role.has_log()))
+}
+
 /// Answers a read-only command from the committed rows.
 pub fn read_committed(
     shared: &GroupShared,
@@ -155,4 +162,32 @@ pub fn read_committed(
     decide(key, &state, command, policy, now)?;
     let answer = answer(&key.device, &state, &state, command, &[]);
     Ok(CallReply { answer, receipt: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use ShardRole::{Local, Removed, Source, Standby};
+
+    use super::*;
+
+    #[test]
+    fn deleting_a_temporary_tenant_does_not_reload_the_shard() {
+        let temporary = TenantId(TenantId::TEMPORARY.start);
+        for (tenant, before, role, expected) in [
+            (temporary, Removed, Local, false),
+            (temporary, Standby, Source, true),
+            (TenantId::DEFAULT, Removed, Local, true),
+            (TenantId::DEFAULT, Local, Source, false),
+        ] {
+            let now = TenantShard {
+                role,
+                ..TenantShard::default()
+            };
+            assert_eq!(
+                is_activation(tenant, (before, 0), &now),
+                expected,
+                "{tenant:?} {before:?}"
+            );
+        }
+    }
 }
