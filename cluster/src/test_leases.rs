@@ -28,6 +28,8 @@ pub struct TestLeaseTimer {
     pub idle: Duration,
     /// The part of `idle` that counts against the lease.
     pub charged: Duration,
+    /// The last renewal that this node has received as the leader.
+    pub renewed_at: Option<Instant>,
     /// When the run last started to create devices.
     pub admitted_at: Option<Instant>,
 }
@@ -44,6 +46,7 @@ impl TestLeases {
         let mut timers = self.lock();
         let timer = timers.entry(run.to_owned()).or_default();
         (timer.idle, timer.charged) = (Duration::ZERO, Duration::ZERO);
+        timer.renewed_at = Some(Instant::now());
         if admits_devices {
             timer.admitted_at = Some(Instant::now());
         }

@@ -13,6 +13,10 @@ pub const LEASE_SECS_DEFAULT: u32 = 30;
 pub const LEASE_SECS: RangeInclusive<u32> = 5..=3_600;
 /// A run's drains end after this time without a renewal, even if its lease is longer.
 pub const DRAIN_LEASE_SECS: u32 = 15;
+/// The controller of a load test waits this long for the cluster, to have the devices kept for a later audit.
+pub const AUDIT_WAIT_SECS: u32 = 90;
+/// How long the cluster keeps the devices of a load test that was not renewed after a longer outage.
+pub const AUDIT_GRACE_HOURS: u32 = 24;
 /// Per request.
 pub const TEST_DEVICES_MAX: usize = 1_000;
 
@@ -132,9 +136,15 @@ pub struct TestRunView {
     /// leader has responded.
     pub idle_secs: Option<u32>,
     pub keep_devices: bool,
+    /// When the cluster removes the devices that it has kept after an outage. Null if they are kept without expiry, or
+    /// not at all.
+    pub kept_until: Option<String>,
     pub temporary_tenant: Option<String>,
     /// The other tenants in which the run has created devices.
     pub device_tenants: Vec<String>,
+    /// The stamps with which these tenants are replicated. Their archives keep the readings.
+    #[serde(default)]
+    pub peer_stamps: Vec<String>,
     /// False if the token lacked `data:erase`: the devices' readings then stay in the feeds, the archive and SQL.
     pub erases_data: bool,
     /// The nodes that the run has drained.
@@ -189,4 +199,14 @@ pub struct TestResourceView {
 pub struct TestRunList {
     /// Newest first.
     pub items: Vec<TestRunView>,
+    /// The tenants that are or were replicated. They can contain objects of runs that only another stamp records.
+    #[serde(default)]
+    pub replicated_tenants: Vec<TestTenantPeerView>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TestTenantPeerView {
+    pub tenant: String,
+    /// The other stamp. Null if the replication has ended.
+    pub stamp: Option<String>,
 }

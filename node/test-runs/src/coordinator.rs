@@ -43,6 +43,7 @@ pub(crate) async fn run(service: TestRunService) {
                 });
             }
             service.delete_oldest_record(&watch).await;
+            service.end_overdue_run(&watch).await;
         } else {
             attempts.clear();
             schedules.clear();
@@ -100,6 +101,24 @@ impl TestRunService {
         let removal = CatalogCommand::Definitions(Box::new(DefinitionChange::RemoveRevision { at, revision }));
         if let Err(error) = self.cluster.change_catalog(None, removal, DEADLINE).await {
             tracing::debug!(%error, "failed to delete the record of an old test run");
+        }
+    }
+
+    /// The change wakes the coordinator for the next one.
+    async fn end_overdue_run(&self, watch: &RecordWatch) {
+        let clock = self.cluster.clock();
+        let is_overdue = |record: &TestRunRecord| clock.is_settled() && record.is_overdue(clock.now());
+        let Some((id, _)) = watch.records.iter().find(|(_, record)| is_overdue(record)) else {
+            return;
+        };
+        let end = |record: &mut TestRunRecord| {
+            if is_overdue(record) {
+                record.end(Some(false), clock.now());
+            }
+            None
+        };
+        if let Err(error) = self.advance(id, Some("time for the audit expired"), &end).await {
+            tracing::debug!(run = id, %error, "failed to end a kept test run");
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actors::id::NodeId;
+use actors::time::Timestamp;
 use cluster::catalog::test_runs::{record_key, TestRunEffect};
 use cluster::test_leases::{LeaseCondition, TestLeases};
 use cluster::Cluster;
@@ -11,6 +12,7 @@ use node_base::observe::metrics::names::TEST_RUNS_EXPIRED;
 use tokio::time::Instant;
 
 use crate::error::Result;
+use crate::outages::CatalogOutages;
 use crate::record::TestRunRecord;
 use crate::store::RecordWatch;
 use crate::TestRunService;
@@ -25,10 +27,14 @@ pub(crate) async fn run(service: TestRunService) {
     // The term and the time of the last successful quorum check.
     let mut confirmed: Option<(u64, Instant)> = None;
     let is_running = |record: &TestRunRecord| record.state == TestRunState::Running;
+    let mut outages = CatalogOutages::new(cluster.clock().downtime().map(|(from, _)| from));
     loop {
+        let has_leases = watch.records.values().any(is_running);
         if let Some((leases, term)) = cluster.led_test_leases() {
-            let has_leases = watch.records.values().any(is_running);
             let has_quorum = has_leases && cluster.confirms_catalog_leadership(STEP_MAX).await;
+            if has_quorum {
+                outages.confirm(cluster.clock().now());
+            }
             let previous = std::mem::replace(&mut confirmed, has_quorum.then(|| (term, Instant::now())));
             let interval = match previous.filter(|(before, _)| has_quorum && *before == term) {
                 Some((_, at)) => (at.elapsed().min(STEP_MAX), observe(cluster)),
@@ -39,9 +45,12 @@ pub(crate) async fn run(service: TestRunService) {
             // A run may have started during the quorum check.
             let current = cluster.definitions().borrow().clone();
             leases.advance(&running, |id| current.get(&record_key(id)).is_some(), interval);
-            if let Err(error) = service.expire(&watch, &leases).await {
+            if let Err(error) = service.expire(&watch, &leases, &outages).await {
                 tracing::warn!(%error, "failed to expire the lease of a test run; retrying");
             }
+        } else if has_leases && cluster.freshness().sync(STEP_MAX).await {
+            // Any node can be the leader after an outage.
+            outages.confirm(cluster.clock().now());
         }
         watch.wait(watch.records.values().any(is_running).then_some(TICK)).await;
     }
@@ -66,7 +75,7 @@ fn observe(cluster: &Cluster) -> LeaseCondition {
 }
 
 impl TestRunService {
-    async fn expire(&self, watch: &RecordWatch, leases: &TestLeases) -> Result<()> {
+    async fn expire(&self, watch: &RecordWatch, leases: &TestLeases, outages: &CatalogOutages) -> Result<()> {
         for (node, id) in watch.definitions.test_drains() {
             let is_lapsed = || leases.timer(id).idle.as_secs() >= u64::from(DRAIN_LEASE_SECS);
             let has_ended = |record: &TestRunRecord| record.state != TestRunState::Running;
@@ -90,8 +99,10 @@ impl TestRunService {
             };
             let expire = |record: &mut TestRunRecord| {
                 if is_due(record) {
-                    record.end(None, self.cluster.clock().now());
-                    record.expired = true;
+                    let now = self.cluster.clock().now();
+                    let silence = leases.timer(id).renewed_at.map(|at| at.elapsed().as_millis() as u64);
+                    let seen_at = silence.map_or(record.started_at, |ms| Timestamp(now.0.saturating_sub(ms)));
+                    record.expire(outages.has_outlasted(seen_at, now), now);
                 }
                 None
             };

@@ -8,6 +8,7 @@ mod coordinator;
 mod devices;
 mod error;
 mod leases;
+mod outages;
 mod readings;
 mod record;
 mod service;

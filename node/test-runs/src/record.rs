@@ -6,7 +6,8 @@ use std::ops::Range;
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use node_api::test_runs::{
-    temporary_tenant_name, StartTestRunBody, TestRunKind, TestRunState, LEASE_SECS, LEASE_SECS_DEFAULT,
+    temporary_tenant_name, StartTestRunBody, TestRunKind, TestRunState, AUDIT_GRACE_HOURS, LEASE_SECS,
+    LEASE_SECS_DEFAULT,
 };
 use node_auth::access::permission::Permission;
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,9 @@ pub(crate) struct TestRunRecord {
     pub expired: bool,
     pub lease_secs: u32,
     pub keep_devices: bool,
+    /// Set if the cluster has decided to keep the devices, and no request has confirmed that.
+    #[serde(default)]
+    pub kept_until: Option<Timestamp>,
     pub erases_data: bool,
     pub temporary_tenant: Option<String>,
     /// The id of the temporary tenant, once the catalog no longer has it.
@@ -93,6 +97,7 @@ impl TestRunRecord {
             expired: false,
             lease_secs,
             keep_devices: body.keep_devices,
+            kept_until: None,
             erases_data: caller.permissions.has(Permission::DataErase),
             temporary_tenant: None,
             removed_tenant: None,
@@ -128,6 +133,9 @@ impl TestRunRecord {
 
     /// A removal that has begun cannot be turned into keeping the devices.
     pub fn end(&mut self, keep_devices: Option<bool>, now: Timestamp) {
+        if keep_devices.is_some() {
+            self.kept_until = None;
+        }
         match (self.state, keep_devices) {
             (TestRunState::Running, _) | (TestRunState::Kept, Some(false)) => {
                 self.keep_devices = keep_devices.unwrap_or(self.keep_devices);
@@ -136,6 +144,19 @@ impl TestRunRecord {
             (TestRunState::Cleaning, Some(false)) => self.keep_devices = false,
             (TestRunState::Cleaning | TestRunState::Kept | TestRunState::Ended, _) => {}
         }
+    }
+
+    /// After a long outage, the controller of a load test may have given up asking to keep the devices for its audit.
+    pub fn expire(&mut self, follows_outage: bool, now: Timestamp) {
+        let awaits_audit = follows_outage && self.kind == TestRunKind::LoadTest && !self.keep_devices;
+        self.end(awaits_audit.then_some(true), now);
+        self.kept_until = awaits_audit.then(|| now.plus_millis(u64::from(AUDIT_GRACE_HOURS) * 3_600_000));
+        self.expired = true;
+    }
+
+    /// Whether the time for the audit after an outage has passed.
+    pub fn is_overdue(&self, now: Timestamp) -> bool {
+        self.state == TestRunState::Kept && self.kept_until.is_some_and(|until| until <= now)
     }
 
     pub fn reopen_cleanup(&mut self, now: Timestamp) {
@@ -148,6 +169,7 @@ impl TestRunRecord {
         } else {
             TestRunState::Ended
         };
+        self.kept_until = self.kept_until.filter(|_| self.keep_devices);
         self.cleanup_error = None;
         self.recheck_until = (!self.permissions.is_empty()).then(|| now.plus_millis(RECHECK_MS));
     }
@@ -219,6 +241,30 @@ mod tests {
                 }
                 assert_eq!(record.state, expected, "{keep_devices} {ends:?} {waits_for_cleanup}");
             }
+        }
+    }
+
+    #[test]
+    fn an_outage_keeps_the_devices_of_a_load_test_for_a_limited_time() {
+        use TestRunKind::{Drill, LoadTest};
+        let deadline = NOW.plus_millis(24 * 3_600_000);
+        // The kind, the run's setting, whether an outage preceded, the state, and whether it ends at the deadline.
+        for (kind, keep_devices, follows_outage, state, is_limited) in [
+            (LoadTest, false, true, Kept, true),
+            (LoadTest, false, false, Ended, false),
+            (LoadTest, true, true, Kept, false),
+            (Drill, false, true, Ended, false),
+        ] {
+            let mut record = start(None, keep_devices).unwrap();
+            record.kind = kind;
+            record.expire(follows_outage, NOW);
+            record.finish_cleanup(NOW);
+            record.end(None, NOW);
+            assert_eq!((record.state, record.is_overdue(deadline)), (state, is_limited));
+            assert!(!record.is_overdue(Timestamp(deadline.0 - 1)));
+            assert_eq!(start(Some(record.clone()), false).unwrap().kept_until, None);
+            record.end(Some(true), NOW);
+            assert_eq!((record.state, record.is_overdue(deadline)), (state, false));
         }
     }
 

@@ -223,7 +223,10 @@ impl TestRunService {
             self.lease_ages().await
         };
         let items = records.into_iter().map(|(id, record)| self.view(&id, record, &ages));
-        Ok(TestRunList { items: items.collect() })
+        Ok(TestRunList {
+            items: items.collect(),
+            replicated_tenants: self.replicated_tenants(caller),
+        })
     }
 
     async fn find(&self, id: &str, caller: &TestRunCaller) -> Result<TestRunRecord> {

@@ -1,13 +1,18 @@
 //! Finds what a test run owns in the catalog, and presents it to the API.
 
+use std::collections::BTreeSet;
+
 use actors::id::{ImageId, NodeId, TenantId};
 use cluster::admin::TestLeaseAges;
+use cluster::catalog::stamps::ReplicationPhase;
 use cluster::catalog::test_runs::run_of_author;
 use cluster::catalog::{DefinitionKey, DefinitionKind, JobKey};
 use node_api::health::HealthIssue;
-use node_api::test_runs::{TestResourceView, TestRunState, TestRunView};
+use node_api::test_runs::{TestResourceView, TestRunState, TestRunView, TestTenantPeerView};
+use node_auth::access::permission::Permission;
 use node_base::rfc3339;
 
+use crate::access::TestRunCaller;
 use crate::record::TestRunRecord;
 use crate::{store, TestRunService};
 
@@ -35,6 +40,7 @@ impl TestRunService {
         let images = self.owned_images(id).into_iter();
         let has_groups = matches!(record.state, TestRunState::Running | TestRunState::Cleaning);
         let groups = record.groups.into_iter().filter(|_| has_groups);
+        let peer_stamps = BTreeSet::from_iter(record.device_tenants.iter().filter_map(|it| self.peer_stamp(*it)));
         let device_tenants = record.device_tenants.into_iter();
         let is_running = record.state == TestRunState::Running;
         TestRunView {
@@ -52,8 +58,10 @@ impl TestRunService {
             lease_secs: record.lease_secs,
             idle_secs: ages.0.get(id).copied().filter(|_| is_running),
             keep_devices: record.keep_devices,
+            kept_until: record.kept_until.map(rfc3339::text),
             temporary_tenant: record.temporary_tenant,
             device_tenants: device_tenants.filter_map(|it| self.cluster.tenant_name(it)).collect(),
+            peer_stamps: peer_stamps.into_iter().collect(),
             erases_data: record.erases_data,
             drains: self.owned_drains(id),
             rules: definitions(DefinitionKind::Rule),
@@ -65,6 +73,27 @@ impl TestRunService {
             devices_deleted: record.devices_deleted,
             cleanup_error: record.cleanup_error,
         }
+    }
+
+    /// Only those that the caller may know of.
+    pub(crate) fn replicated_tenants(&self, caller: &TestRunCaller) -> Vec<TestTenantPeerView> {
+        let is_visible = |tenant: &TenantId| match caller.confined_to {
+            Some(own) => own == *tenant,
+            None => caller.permissions.has(Permission::ClusterRead),
+        };
+        let view = |id: TenantId| {
+            let (tenant, stamp) = (self.cluster.tenant_name(id)?, self.peer_stamp(id));
+            Some(TestTenantPeerView { tenant, stamp })
+        };
+        let tenants = self.cluster.tenants().borrow().clone();
+        let replicated = Vec::from_iter(tenants.stamps().tenants.keys().copied());
+        replicated.into_iter().filter(is_visible).filter_map(view).collect()
+    }
+
+    fn peer_stamp(&self, tenant: TenantId) -> Option<String> {
+        let tenants = self.cluster.tenants().borrow().clone();
+        let record = tenants.stamps().tenants.get(&tenant)?;
+        (record.phase != ReplicationPhase::Unreplicated).then(|| record.peer.clone())
     }
 
     pub(crate) fn owned_drains(&self, id: &str) -> Vec<NodeId> {
