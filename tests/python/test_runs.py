@@ -167,6 +167,8 @@ def temporary_tenant(cluster: TestCluster) -> None:
     shutil.copytree(archive, archive.with_name("archive-copy"))
     remove()
     cluster.run("audit", "verify", "--heads", heads)
+    logs = "".join(log.read_text() for log in cluster.directory.glob("*/node.log"))
+    assert "is serving requests" in logs and "write pipeline failed" not in logs
     with urllib.request.urlopen(f"http://{cluster.file()['nodes'][0]['http']}/metrics", timeout=90) as metrics:
         assert tenant not in metrics.read().decode()
     assert not [path for path in (archive / tenant).rglob("*") if path.is_file()]
