@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use node_api::test_runs::{
-    temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState, TestRunView, LEASE_SECS_DEFAULT,
+    temporary_tenant_name, StartTestRunBody, TestDeviceSpec, TestRunKind, TestRunState, TestRunView, AUDIT_GRACE_HOURS,
+    AUDIT_WAIT_SECS, LEASE_SECS_DEFAULT,
 };
 use node_command::shell::quote;
 use node_formats::numbers::grouped;
@@ -29,8 +30,9 @@ use crate::run::directory::{GeneratorMachine, RunDir, RunFile};
 use crate::run::provision::{check_tenants, registers_credentials};
 use crate::scenario::{LoadedScenario, ScenarioLoadError, TargetKind};
 
-/// How long a run whose audit has failed waits for the cluster, which would otherwise delete the evidence.
-const KEEP_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a run whose audit has failed waits for the cluster. After a longer outage, the cluster keeps the evidence
+/// without a request.
+const KEEP_TIMEOUT: Duration = Duration::from_secs(AUDIT_WAIT_SECS as u64);
 
 #[derive(Debug, thiserror::Error)]
 pub enum TestDevicesError {
@@ -193,6 +195,7 @@ impl TestDevices {
             result => result?,
         }
         self.is_created = true;
+        self.warn_about_standbys(observer);
         Ok(self.state.write(&self.dir)?)
     }
 
@@ -230,8 +233,9 @@ impl TestDevices {
                     self.state.keep = true;
                     let _ = self.state.write(&self.dir);
                     return observer.notice(&format!(
-                        "failed to tell the cluster to keep the run's devices; it deletes them {LEASE_SECS_DEFAULT} s \
-                         after it has recovered, unless you run `holdfast sim audit {}` by then",
+                        "failed to tell the cluster to keep the run's devices; after an outage of {AUDIT_WAIT_SECS} s or \
+                         more, it keeps them for {AUDIT_GRACE_HOURS} h from its recovery, and otherwise for \
+                         {LEASE_SECS_DEFAULT} s; within that time, run `holdfast sim audit {}`, and then {advice}",
                         quote(&path)
                     ));
                 }
@@ -261,6 +265,17 @@ impl TestDevices {
             (Err(error), Some(_)) => format!("{error}; the cluster removes its devices when its lease expires"),
             (Err(error), None) => format!("failed to delete the run's devices: {error}; {advice}"),
         });
+    }
+
+    fn warn_about_standbys(&self, observer: &dyn TestDevicesObserver) {
+        let has_devices = self.state.test_run.as_ref().is_some_and(|run| run.has_devices);
+        let view = self.run.as_ref().filter(|_| has_devices).and_then(TestRun::view);
+        for stamp in view.map(|view| view.peer_stamps).unwrap_or_default() {
+            observer.notice(&format!(
+                "warning: the run's tenant is replicated, so the test readings stay in the archive and SQL of stamp \
+                 {stamp}; a temporary tenant avoids this"
+            ));
+        }
     }
 
     fn start_body(&self, loaded: &LoadedScenario, temporary_tenant: bool) -> StartTestRunBody {

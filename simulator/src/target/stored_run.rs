@@ -143,6 +143,9 @@ impl TestDevicesState {
         if self.keep && record.as_ref().is_some_and(expires) {
             // The cluster was unavailable when the run ended.
             record = Some(client(endpoints)?.end(&run.id, Some(true))?);
+        } else if self.keep && record.as_ref().is_some_and(|record| record.kept_until.is_some()) {
+            // Cancels the expiry. A token that may only read can still audit until then.
+            record = client(endpoints)?.end(&run.id, Some(true)).ok().or(record);
         }
         self.deleted = record.is_none_or(|run| match run.state {
             TestRunState::Running | TestRunState::Kept => false,

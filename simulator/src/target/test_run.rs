@@ -72,9 +72,14 @@ impl TestRunClient {
 
     /// The runs that the token can see, newest first.
     pub fn list(&self) -> Result<Vec<TestRunView>, TestRunError> {
-        match self.call::<TestRunList>(Method::GET, PATH, None) {
+        Ok(self.list_with_tenants()?.items)
+    }
+
+    /// Like [`Self::list`], with the replicated tenants.
+    pub fn list_with_tenants(&self) -> Result<TestRunList, TestRunError> {
+        match self.call(Method::GET, PATH, None) {
             Err(TestRunError::Refused { status: 404 | 405, .. }) => Err(TestRunError::Unsupported),
-            result => Ok(result?.items),
+            result => result,
         }
     }
 
@@ -205,6 +210,11 @@ impl TestRun {
 
     pub fn reference(&self) -> &TestRunRef {
         &self.reference
+    }
+
+    /// The current record; `None` after any failure.
+    pub fn view(&self) -> Option<TestRunView> {
+        self.client.get(&self.reference.id).ok().flatten()
     }
 
     /// Creates devices that belong to the run, and passes the size and the foreign IDs of each batch to `on_batch`.
