@@ -31,6 +31,7 @@ pub mod preload;
 pub mod probe;
 pub mod process;
 pub mod proxy;
+pub mod replicated_tenants;
 pub mod report;
 pub mod run;
 pub mod schedule;

@@ -254,6 +254,26 @@ def erasure(eu: Stamp, us: Stamp) -> None:
     eu.run("tenant", "replicate", "default", "--verify")
 
 
+def test_devices(eu: Stamp, us: Stamp) -> None:
+    start_linked(eu, us)
+    eu.replicate("default", us)
+    path = "/api/v1/test-runs/run12345"
+    eu.request("PUT", path, {"kind": "load_test", "name": "test", "lease_secs": 3600})
+    eu.request("POST", f"{path}/devices", {"devices": [{"id": "a"}, {"id": "b"}]})
+    assert eu.request("GET", path)["peer_stamps"] == ["us"]
+    eu.run("tenant", "switchover", "default", "--to", "us", "--force")
+    eu.request("POST", f"{path}/end", {})
+    for command in ("status", "heal"):
+        text = us.run("chaos", command)
+        assert "tenant default has 2 devices of test run run12345" in text and "nothing" not in text, text
+    assert us.result("device", "list", "--filter", "enrollment=test-run/run12345", "--count")["count"] == 2
+
+    us.replicate("default", eu)
+    us.run("tenant", "switchover", "default", "--to", "eu", "--force")
+    eventually("the run has ended", lambda: eu.request("GET", path)["state"] == "ended")
+    eventually("the devices are gone from us", lambda: "this stamp has nothing to heal" in us.run("chaos", "status"))
+
+
 def assert_resharded(stamp: Stamp, receipts: list[str], records: list[Any]) -> None:
     assert {stamp.request("GET", f"/api/v1/receipts/{it}")["state"] for it in receipts} == {"committed"}
     assert max(int(receipt.split("-")[0]) for receipt in publish(stamp, range(3, 4))) >= 4
@@ -323,4 +343,4 @@ def runbook(eu: Stamp, us: Stamp) -> None:
 
 if __name__ == "__main__":
     SCENARIOS = [whole_tenant, invitations, dead_link, failback, erasure, online_reshard, offline_reshard, runbook]
-    run_scenario(SCENARIOS, sys.argv[1:])
+    run_scenario([*SCENARIOS, test_devices], sys.argv[1:])

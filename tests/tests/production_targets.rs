@@ -93,7 +93,11 @@ fn load_test_creates_and_deletes_only_its_own_devices() {
     }
     assert!(cluster.expect(0, "sim audit first").contains("last audit"));
 
-    cluster.expect(0, "sim run short.toml --dir plant --no-audit --out kept");
+    let kept = cluster.expect(0, "sim run short.toml --dir plant --no-audit --out kept");
+    assert!(kept.contains("holdfast sim clean kept"), "{kept}");
+    let status = cluster.expect(0, "chaos status --dir plant");
+    let is_listed = status.contains("kept by load test") && status.contains("holdfast chaos heal --run");
+    assert!(is_listed && !status.contains("nothing was left"), "{status}");
     assert_eq!(cluster.devices().len(), DEVICES);
     cluster.expect(0, "sim audit kept");
     // A real device takes over one ID.

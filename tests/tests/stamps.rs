@@ -33,6 +33,11 @@ fn an_erasure_reaches_both_stamps() {
 }
 
 #[test]
+fn test_devices_are_reported_after_a_switchover() {
+    run("test_devices");
+}
+
+#[test]
 fn online_resharding_keeps_order_receipts_and_audit_chains() {
     run("online_reshard");
 }

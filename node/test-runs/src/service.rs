@@ -282,7 +282,8 @@ fn check_capacity(records: &TestRunRecords, tenant: Option<TenantId>) -> Result<
         None => unfinished().count() >= RUNS_MAX,
     };
     if is_full {
-        let reason = "the limit of unfinished test runs is reached; end those that keep their devices, or wait";
+        let reason = "the limit of unfinished test runs is reached; wait, or remove kept ones, which `holdfast chaos \
+             status` lists";
         return Err(TestRunError::Conflict(reason.to_owned()));
     }
     Ok(())

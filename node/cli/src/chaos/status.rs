@@ -40,6 +40,7 @@ pub fn status(target: &DrillTargetArgs, output: OutputMode) -> Result<u8, CliErr
             "leases": leases,
             "test_runs": found.map(|found| &found.runs),
             "other_drains": found.map(|found| &found.other_drains),
+            "replicated_tenants": found.map(|found| &found.replicated_tenants),
             "network_policies": policies,
             "agents": agents.to_json(),
         }));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::{ArgGroup, Args, Subcommand};
 use node_api::client::{ApiClient, ApiResponse, ClientError};
 use node_api::stamps::{FailoverBody, ReplicateBody, ReplicationView, ResumeBody, SwitchoverBody};
+use node_api::test_runs::TestRunState;
 
 use super::{consumers, report};
 use crate::failure::{CliError, Exit};
@@ -231,6 +232,9 @@ async fn verify(client: &ApiClient, tenant: &str) -> Result<Status, CliError> {
 async fn switchover(one: &TenantNameArgs, to: Option<String>, force: bool) -> Result<Status, CliError> {
     let (client, tenant) = (cluster_client(&one.target)?, &one.name);
     let before = warn_about_retention(client.replication(tenant).await?).body;
+    if before.state == "active" && to != before.stamp {
+        warn_about_test_runs(cluster_client(&one.target)?, tenant).await;
+    }
     // Naming the stamp makes a repeated request harmless.
     let to = to.or(if matches!(before.state.as_str(), "active" | "draining") {
         before.peer
@@ -265,6 +269,20 @@ async fn switchover(one: &TenantNameArgs, to: Option<String>, force: bool) -> Re
         }
     })
     .await
+}
+
+/// The other stamp receives the devices of a test run, but not the run.
+async fn warn_about_test_runs(client: ApiClient, tenant: &str) {
+    let runs = client.with_deadline(Duration::from_secs(2)).list_test_runs().await;
+    for run in runs.map(|runs| runs.body.items).unwrap_or_default() {
+        if run.state != TestRunState::Ended && run.device_tenants.iter().any(|name| name == tenant) {
+            output::warn(&format!(
+                "warning: test run {} ({}) has devices in this tenant, and can remove them only while the tenant is \
+                 active on this stamp",
+                run.id, run.name
+            ));
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
