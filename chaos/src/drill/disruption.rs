@@ -34,6 +34,12 @@ impl Loss {
         loss
     }
 
+    pub fn with_links(&self, links: &[(u64, u64)]) -> Self {
+        let mut loss = self.clone();
+        loss.links.extend(links.iter().map(|&(a, b)| (a.min(b), a.max(b))));
+        loss
+    }
+
     pub fn is_cut(&self, a: u64, b: u64) -> bool {
         self.links.contains(&(a.min(b), a.max(b)))
     }

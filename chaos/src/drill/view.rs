@@ -34,6 +34,8 @@ pub struct ObservedNode {
     pub can_write: bool,
     /// Whether the node lacks the space for telemetry.
     pub is_disk_low: bool,
+    /// The peers that the node reaches only through a third node.
+    pub relayed_peers: Vec<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -77,6 +79,7 @@ impl From<ClusterView> for ObservedCluster {
             fault: node.fault,
             can_write: row.can_write(),
             is_disk_low: row.is_disk_low(),
+            relayed_peers: relayed_peers(row),
         };
         let mut nodes: Vec<ObservedNode> = view.nodes.into_iter().zip(&rows).map(node).collect();
         // Keeps the oldest node of each host, so that the host counts as down until its replacement is complete.
@@ -93,6 +96,14 @@ impl From<ClusterView> for ObservedCluster {
             catalog: Some(ObservedShard::new(view.catalog, &rows)),
         }
     }
+}
+
+/// Reads the health issue `link`, which has "no direct connection to node 3, relayed through node 2" for each peer.
+fn relayed_peers(row: &NodeRow) -> Vec<u64> {
+    let issues = row.unfit.iter().filter(|issue| issue.reason == "link");
+    let links = issues.flat_map(|issue| issue.detail.split("no direct connection to node ").skip(1));
+    let peers = links.filter_map(|link| link.split(',').next()?.parse::<u64>().ok());
+    peers.map(host_of).collect()
 }
 
 impl ObservedShard {
@@ -226,5 +237,29 @@ impl ObservedCluster {
     /// Number of shards that the node leads.
     pub fn led_shard_count(&self, node: u64) -> usize {
         self.shards.iter().filter(|shard| shard.leader == Some(node)).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::health::NodeHealthIssueView;
+
+    use super::*;
+
+    #[test]
+    fn broken_links_are_read_from_the_health_issues() {
+        let link = |peer| format!("no direct connection to node {peer}, relayed through node 2");
+        let issue = NodeHealthIssueView {
+            reason: "link".into(),
+            says: String::new(),
+            detail: [link(3), link(14)].join("; "),
+            may_lead: true,
+            devices: "welcome".into(),
+        };
+        let row = NodeRow {
+            unfit: vec![issue],
+            ..NodeRow::default()
+        };
+        assert_eq!(relayed_peers(&row), [3, 14]);
     }
 }

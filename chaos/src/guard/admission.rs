@@ -11,7 +11,7 @@ const VIEW_AGE_MAX_US: u64 = 500_000;
 const PEER_DETECTION_US: u64 = 5_000_000;
 /// How long a fault waits for a failed node, which may be restarting.
 const FAILURE_WAIT_US: u64 = 10_000_000;
-/// How long a fault waits for an election, or for a running replica to catch up.
+/// How long a fault waits for an election, for a running replica to catch up, or for a link.
 const CONFIRMATION_WAIT_US: u64 = 30_000_000;
 
 /// The state of a fault that is due, but has not started.
@@ -50,6 +50,8 @@ struct FaultOverlap {
     combined: Disruption,
     /// Earlier faults that should have ended by now.
     ending: Loss,
+    /// Links that are down although no fault affects them. Their ends depend on a third node as a relay.
+    broken_links: Vec<(u64, u64)>,
     /// When the next fault became due.
     due_us: u64,
 }
@@ -116,11 +118,20 @@ impl QuorumGuard {
         combined.possible.add(&self.reach(next));
         FaultOverlap {
             next: self.reach(next),
+            broken_links: self.broken_links(&continuing),
             continuing,
             combined,
             ending,
             due_us,
         }
+    }
+
+    fn broken_links(&self, own: &Disruption) -> Vec<(u64, u64)> {
+        let running = self.view.nodes.iter().filter(|node| node.state != "down");
+        let links = running.flat_map(|node| node.relayed_peers.iter().map(move |peer| (node.id, *peer)));
+        let is_out = |node: u64| own.certain.nodes.contains(&node);
+        let unplanned = links.filter(|&(a, b)| !own.possible.is_cut(a, b) && !is_out(a) && !is_out(b));
+        unplanned.collect()
     }
 
     fn obstacle(
@@ -171,13 +182,17 @@ impl QuorumGuard {
             loss.leaves_majority(voters, members)
         };
         // A fault that only degrades a majority may start if all replicas are available.
-        let is_complete = !overlap.ending.touches(voters) && !missing.iter().any(|node| voters.contains(node));
+        let links = &overlap.broken_links;
+        let between_voters = links.iter().find(|(a, b)| voters.contains(a) && voters.contains(b));
+        let is_complete = !overlap.ending.touches(voters)
+            && !missing.iter().any(|node| voters.contains(node))
+            && between_voters.is_none();
         let planned = if is_complete {
             &overlap.combined.certain
         } else {
             &overlap.combined.possible
         };
-        if keeps_majority(planned) {
+        if keeps_majority(&planned.with_links(links)) {
             return None;
         }
         let without_failed = planned.with_nodes(failures.iter().map(|(node, _)| *node));
@@ -190,13 +205,19 @@ impl QuorumGuard {
         if recovering.is_empty() {
             recovering.extend(voters.iter().filter(|node| overlap.ending.touches(&[**node])));
         }
-        Some(if recovering.is_empty() {
-            Obstacle::Unconfirmed(GuardStop::Unconfirmed {
+        if !recovering.is_empty() {
+            return Some(Obstacle::Recovering(recovering));
+        }
+        // A relay stays in use for some seconds after its link is back, so a link gets the longer wait.
+        Some(Obstacle::Unconfirmed(match between_voters {
+            Some((a, b)) => GuardStop::UnplannedFailure {
+                shard: name,
+                failures: format!("node {a} has no direct connection to node {b}"),
+            },
+            None => GuardStop::Unconfirmed {
                 shard: name,
                 secs: CONFIRMATION_WAIT_US / 1_000_000,
-            })
-        } else {
-            Obstacle::Recovering(recovering)
-        })
+            },
+        }))
     }
 }

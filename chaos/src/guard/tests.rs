@@ -228,6 +228,26 @@ fn each_shard_and_the_catalog_are_judged_by_their_own_replicas() {
     }
 }
 
+/// Node 2 relays between nodes 1 and 3, so all replicas are in sync.
+#[test]
+fn the_relay_of_a_broken_link_is_not_taken_out() {
+    let with_broken_link = || {
+        let mut layout = ObservedCluster::synthetic(3, 3, None);
+        layout.nodes[0].relayed_peers = vec![3];
+        GuardFixture::with_layout(layout)
+    };
+    for fault in ["process.kill node:2", "partition.isolate node:2", "link.drop node:2"] {
+        assert_blames(with_broken_link().try_inject(fault, 31), 1, fault);
+    }
+    for fault in ["process.kill node:1", "process.kill node:3", "link.latency node:2"] {
+        assert_eq!(with_broken_link().try_inject(fault, 1), Ok(true), "{fault}");
+    }
+    let mut repaired = with_broken_link();
+    assert_eq!(repaired.try_inject("process.kill node:2", 20), Ok(false));
+    repaired.layout.nodes[0].relayed_peers.clear();
+    assert_eq!(repaired.try_inject("process.kill node:2", 1), Ok(true));
+}
+
 #[test]
 fn a_fault_waits_for_the_recovery_from_the_previous_one() {
     for recovers in [true, false] {
