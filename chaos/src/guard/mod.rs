@@ -285,21 +285,28 @@ impl QuorumGuard {
         };
         state.failures = members.iter().copied().filter_map(failure_of).collect();
         let failed = || state.failures.iter().map(|(node, _)| *node);
-        // A degraded or recovering replica counts as long as it is in sync.
+        let is_stalled = |node: &u64| voters.contains(node) && !shard.in_sync.contains(node);
+        let is_down = 2 * shard.in_sync.len() <= voters.len() || shard.leader.is_some_and(|it| is_stalled(&it));
+        let has_failed_voter = failed().any(|node| voters.contains(&node));
+        // A degraded or recovering replica counts as long as it is in sync and has space for telemetry. A degraded link
+        // counts as long as the shard has its majority.
+        let is_low = |node: u64| name != ShardName::Catalog && self.view.node(node).is_some_and(|it| it.is_disk_low);
         let degraded = own.excluded_nodes(members).into_iter();
-        let planned = active
+        let mut planned = active
             .certain
-            .with_nodes(degraded.filter(|node| voters.contains(node) && !shard.in_sync.contains(node)));
+            .with_nodes(degraded.filter(|node| is_stalled(node) || is_low(*node)));
+        if is_down && has_failed_voter {
+            planned.add(&own);
+        }
         let is_at_risk = !planned.with_nodes(failed()).leaves_majority(voters, members)
-            && (planned.leaves_majority(voters, members) || failed().any(|node| voters.contains(&node)));
+            && (planned.leaves_majority(voters, members) || has_failed_voter);
         let excusing = if self.must_survive {
             active.certain.with_nodes(recovering())
         } else {
             own
         };
-        let is_stalled = |node: &u64| voters.contains(node) && !shard.in_sync.contains(node);
         let service = ShardService {
-            is_down: 2 * shard.in_sync.len() <= voters.len() || shard.leader.is_some_and(|it| is_stalled(&it)),
+            is_down,
             is_excused: !excusing.with_nodes(failed()).leaves_majority(voters, members),
             has_stranded_devices: self.has_erratic_devices || active.strands_devices || !state.failures.is_empty(),
         };

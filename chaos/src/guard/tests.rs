@@ -366,6 +366,22 @@ fn a_degrading_fault_does_not_hide_the_exit_of_its_node() {
     assert_blames(fixture.run(2), 3, "cpu.hog");
 }
 
+/// The other two replicas need the degraded link or disk once node 3 has died.
+#[test]
+fn a_degrading_fault_is_healed_if_a_failure_makes_it_cost_the_majority() {
+    for (fault, effect) in [
+        ("link.drop node:2 peer = 1", (1, Health::Behind)),
+        ("link.bandwidth node:2", (1, Health::Behind)),
+        ("disk.full node:2", (2, Health::DiskLow)),
+    ] {
+        let mut fixture = GuardFixture::new(3);
+        fixture.inject(fault, &[(3, Health::Dead)]);
+        assert_eq!(fixture.run(20), Ok(()), "{fault}");
+        fixture.health.extend([effect]);
+        assert_blames(fixture.run(2), 3, fault);
+    }
+}
+
 #[test]
 fn a_strained_node_does_not_hide_its_real_failure() {
     for fault in ["cpu.hog all", "clock.drift node:3"] {
