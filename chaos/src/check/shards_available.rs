@@ -27,6 +27,17 @@ pub struct ShardService {
     pub has_stranded_devices: bool,
 }
 
+impl ShardService {
+    /// The state between two observations that are far apart, such as before and after healing.
+    pub fn since(self, previous: Self) -> Self {
+        Self {
+            is_down: self.is_down && previous.is_down,
+            is_excused: self.is_excused || previous.is_excused,
+            has_stranded_devices: self.has_stranded_devices || previous.has_stranded_devices,
+        }
+    }
+}
+
 /// The consecutive states of every shard, with their intervals in microseconds.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceTimeline(BTreeMap<ShardName, Vec<(Range<u64>, ShardService)>>);

@@ -81,6 +81,7 @@ struct ShardAssessment {
     is_at_risk: bool,
     at_risk_us: u64,
     outage_us: u64,
+    service: ShardService,
 }
 
 pub struct QuorumGuard {
@@ -250,7 +251,10 @@ impl QuorumGuard {
         shards.resize(self.view.groups().count(), ShardAssessment::default());
         for ((name, shard), state) in self.view.groups().zip(&mut shards) {
             let service = self.assess((name, shard), state, &active, &evidence);
-            self.timeline.record(name, from_us..self.now_us, service);
+            let previous = std::mem::replace(&mut state.service, service);
+            let is_after_gap = self.now_us - from_us > STEP_MAX_US;
+            let recorded = if is_after_gap { service.since(previous) } else { service };
+            self.timeline.record(name, from_us..self.now_us, recorded);
             stop = stop.or_else(|| self.confirmed_stop(name, state));
         }
         (self.shards, self.reports) = (shards, reports);

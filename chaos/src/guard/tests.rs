@@ -358,6 +358,21 @@ fn a_shard_that_does_not_fail_over_violates_g6_and_ends_the_fault() {
     assert!(matches!(fixture.run(20), Err(GuardStop::Outage { .. })));
 }
 
+/// Nothing is observed while the faults are healed.
+#[test]
+fn an_outage_counts_across_the_healing_if_it_is_seen_before_and_after() {
+    for (was_down, status) in [(true, InvariantStatus::No), (false, InvariantStatus::Yes)] {
+        let mut fixture = GuardFixture::new(3);
+        fixture.fails_over = !was_down;
+        fixture.inject("process.kill node:2", &[(2, Health::Dead)]);
+        assert_eq!((fixture.run(4), fixture.availability()), (Ok(()), InvariantStatus::Yes));
+        fixture.now_us += 20_000_000;
+        fixture.guard.end("process.kill node:2", fixture.now_us);
+        fixture.fails_over = false;
+        assert_eq!((fixture.run(1), fixture.availability()), (Ok(()), status));
+    }
+}
+
 #[test]
 fn a_degrading_fault_does_not_hide_the_exit_of_its_node() {
     let mut fixture = GuardFixture::new(3);

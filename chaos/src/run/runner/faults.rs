@@ -312,7 +312,12 @@ impl DrillRunner<'_> {
 
     pub(super) fn heal_all(&mut self) -> Result<(), VerdictCause> {
         self.stage.set_fleet_faults(FleetFaultState::Cancelled);
-        let started = Instant::now();
+        let (started, requested_us) = (Instant::now(), self.now());
+        for record in &mut self.records {
+            if record.is_open() && record.heal_requested_us == 0 {
+                record.heal_requested_us = requested_us;
+            }
+        }
         let healed = self
             .environment
             .agent

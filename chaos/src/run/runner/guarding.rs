@@ -16,10 +16,15 @@ impl DrillRunner<'_> {
     /// # Errors
     /// Fails if an unplanned failure has stopped the drill.
     pub(super) fn watch_shards(&mut self) -> Result<(), VerdictCause> {
+        let observed = self.observe_shards();
+        observed.or_else(|stop| self.stop_faults(&stop, "the drill was stopped and its faults were healed"))
+    }
+
+    /// Records which shards serve, and returns the guard's decision without acting on it.
+    pub(super) fn observe_shards(&mut self) -> Result<(), GuardStop> {
         let now = self.now();
         let reports = self.observer.as_ref().map_or_else(Vec::new, |it| it.watch.reports(now));
-        let observed = self.guard.observe(now, reports);
-        observed.or_else(|stop| self.stop_faults(&stop, "the drill was stopped and its faults were healed"))
+        self.guard.observe(now, reports)
     }
 
     /// Whether the fault may start now.

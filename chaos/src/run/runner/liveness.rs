@@ -55,6 +55,8 @@ impl DrillRunner<'_> {
         let mut recovery = RecoveryTracker::default();
         loop {
             self.tick()?;
+            // No fault is left to stop, but an outage that outlasts the faults still counts for G6.
+            let _ = self.observe_shards();
             let reason = self.not_serving();
             let is_late = started.elapsed() >= limit;
             let resumed = recovery.observe(started.elapsed(), reason.is_none(), is_late);
