@@ -11,6 +11,7 @@ use crate::drill::{predict, Disruption, ObservedCluster, PlannedFault};
 use crate::fault_step::{FaultStep, InjectionOutcome};
 use crate::guard::{resolve_fault, Admission, ClusterWatch, GuardStop, QuorumGuard};
 use crate::host_agent::controller::DrillAgents;
+use crate::launcher::DATA_COMMAND_DEADLINE;
 use crate::setup;
 use crate::target_cluster::TargetCluster;
 use crate::test_runs::FaultRun;
@@ -82,20 +83,28 @@ pub fn inject_fault(
         stays: false,
     };
     agent.inject(&request).map_err(agent_exited)?;
-    let outcome = agent.await_outcome(&planned.id).map_err(agent_exited)?;
-    if let InjectionOutcome::Installed(description) = &outcome {
-        progress::warn(&format!(
-            "{}: {description}; for {:?}, Ctrl-C heals it immediately",
-            planned.kind, length
-        ));
-        let end = Instant::now() + length;
-        while Instant::now() < end && !is_interrupted() && agent.exit_reason().or_else(lost_host).is_none() {
-            std::thread::sleep(TICK);
-            stop = guard.as_mut().and_then(|guard| guard.observe().err());
-            if let Some(stop) = &stop {
-                progress::warn(&format!("healing {} early: {stop}", planned.kind));
-                break;
+    // An injection can take minutes, so the guard also watches until its outcome is known.
+    let (mut outcome, mut end) = (None, Instant::now() + DATA_COMMAND_DEADLINE);
+    while Instant::now() < end && !is_interrupted() && agent.exit_reason().or_else(lost_host).is_none() {
+        std::thread::sleep(TICK);
+        if outcome.is_none() {
+            outcome = agent.outcome(&planned.id);
+            match &outcome {
+                Some(InjectionOutcome::Installed(description)) => {
+                    progress::warn(&format!(
+                        "{}: {description}; for {length:?}, Ctrl-C heals it immediately",
+                        planned.kind
+                    ));
+                    end = Instant::now() + length;
+                }
+                Some(_) => break,
+                None => {}
             }
+        }
+        stop = guard.as_mut().and_then(|guard| guard.observe().err());
+        if let Some(stop) = &stop {
+            progress::warn(&format!("healing {} early: {stop}", planned.kind));
+            break;
         }
     }
     if let Some(reason) = agent.exit_reason() {
@@ -109,6 +118,7 @@ pub fn inject_fault(
         });
     }
     agent.heal_all().map_err(agent_exited)?;
+    let outcome = agent.await_outcome(&planned.id).map_err(agent_exited)?;
     let healed = agent.healed().into_iter().find(|healed| healed.fault == planned.id);
     agent.shutdown().map_err(agent_exited)?;
     let _ = std::fs::remove_file(&log);

@@ -1,5 +1,6 @@
 //! Runs one fault on its own thread, from injection to cleanup.
 
+use std::cell::Cell;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -76,11 +77,16 @@ pub fn run_fault(
     if let Some(listed) = listed {
         let _ = listed.recv_timeout(RECORD_TIMEOUT);
     }
-    let (outcome, touched) = inject_all(&mut steps, &|| heal.try_recv().is_ok());
+    let requested: Cell<Option<HealTrigger>> = Cell::new(None);
+    let is_cancelled = || {
+        requested.set(requested.get().or_else(|| heal.try_recv().ok()));
+        requested.get().is_some()
+    };
+    let (outcome, touched) = inject_all(&mut steps, &is_cancelled);
     let is_installed = matches!(outcome, InjectionOutcome::Installed(_));
     report(outcome);
     let by = if is_installed {
-        hold(&mut steps, until, heal)
+        requested.get().unwrap_or_else(|| hold(&mut steps, until, heal))
     } else {
         // A fault that may be partly injected is cleaned up immediately.
         HealTrigger::Asked
@@ -121,10 +127,14 @@ fn plan_cleanups(steps: &mut [ActiveStep]) -> Result<Vec<CleanupAction>, String>
     Ok(all)
 }
 
-/// Injects the steps in order until one fails. Also returns whether anything may have been changed.
+/// Injects the steps in order until one fails or healing is requested. Also returns whether anything may have been changed.
 fn inject_all(steps: &mut [ActiveStep], is_cancelled: &dyn Fn() -> bool) -> (InjectionOutcome, bool) {
     let mut descriptions = Vec::new();
     for step in steps {
+        if !descriptions.is_empty() && is_cancelled() {
+            descriptions.push("the remaining steps were cancelled".to_owned());
+            break;
+        }
         match step.inject_until(is_cancelled) {
             InjectionOutcome::Installed(description) => descriptions.push(description),
             InjectionOutcome::Skipped(reason) => return (InjectionOutcome::Skipped(reason), !descriptions.is_empty()),

@@ -220,6 +220,26 @@ fn overlapping_pauses_end_with_the_last() {
     });
 }
 
+#[test]
+fn a_heal_request_cancels_the_remaining_steps() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = DummyNode::new(dir.path());
+    let (journal, context) = environment(dir.path());
+    let ((heal, heal_requests), (sender, messages)) = (channel(), channel());
+    let mut injection = pause(60_000);
+    injection.deeds.push(FaultStep::Kill { node: 1 });
+    heal.send(HealTrigger::Agent).unwrap();
+    run_fault(&injection, &context, &journal, &heal_requests, &|message| {
+        let _ = sender.send(message);
+    });
+    let last = messages.try_iter().last();
+    assert!(
+        matches!(&last, Some(AgentMessage::Healed(report)) if report.by == HealTrigger::Agent),
+        "{last:?}"
+    );
+    assert!(ProcessHandle::from_pid(node.0.id()).unwrap().is_alive());
+}
+
 /// A node that was paused externally is not resumed.
 #[test]
 fn external_pause_is_not_resumed() {
