@@ -166,6 +166,8 @@ impl CleanupAction {
                 site.command(&["cluster", "up", "--detach"])?;
                 Ok(())
             }
+            // The temporary cluster was removed with its backup, after a restore that failed.
+            Self::Restore if site.backup_dir.as_deref().is_some_and(|dir| !dir.exists()) => Ok(()),
             Self::Restore => Ok(super::disaster::restore(site)?),
             Self::Repair { node } => repair(site, *node),
             Self::DeleteLease { node, http, lease } => delete_lease(site, *node, http, lease),

@@ -128,3 +128,22 @@ fn hits_exclude_earlier_leases_of_same_name() {
     let hits = |lease: &str| leases::sum_hits(&response, lease, Duration::from_secs(5));
     assert_eq!((hits("a"), hits("b"), hits("c")), (Some(3), Some(0), None));
 }
+
+#[test]
+fn a_failed_restore_is_given_up_once_its_temporary_cluster_is_removed() {
+    let root = tempfile::tempdir().unwrap();
+    let store = root.path().join("depot");
+    for dir in [&store, &root.path().join("lost")] {
+        fs::create_dir(dir).unwrap();
+    }
+    fs::write(root.path().join("lost/died"), "1").unwrap();
+    let site = TargetCluster {
+        program: root.path().join("missing"),
+        dir: Some(root.path().join("cluster")),
+        backup_dir: Some(store),
+        ..TargetCluster::default()
+    };
+    assert!(CleanupAction::Restore.run(&site).is_err());
+    root.close().unwrap();
+    assert!(CleanupAction::Restore.run(&site).is_ok());
+}
