@@ -32,6 +32,9 @@ pub struct SoakCounts {
     /// Failed connects, twin operations and method calls.
     #[serde(default)]
     pub requests_failed: u64,
+    /// QoS 0 messages that were sent and not stored.
+    #[serde(default)]
+    pub qos0_lost: u64,
     pub consumer_received: u64,
     pub consumer_lost: u64,
     pub consumer_duplicates: u64,
@@ -82,6 +85,7 @@ impl SoakRound {
         self.counts.faults = result.faults.iter().filter(|fault| fault.had_effect()).count() as u64;
         self.counts.faults_skipped = (result.faults.len() + result.cancelled_faults.len()) as u64 - self.counts.faults;
         self.counts.requests_failed = result.requests.iter().map(|it| it.outcomes.failed()).sum();
+        self.counts.qos0_lost = result.findings.as_ref().map_or(0, |findings| findings.qos0.total.lost);
         self.skip_example = result.faults.iter().find_map(FaultRecord::ineffective_reason);
         let Some(load) = load.filter(|load| load.latency_ms.count > 0) else {
             return;
@@ -201,6 +205,7 @@ impl SoakResult {
         self.counts.faults += round.counts.faults;
         self.counts.faults_skipped += round.counts.faults_skipped;
         self.counts.requests_failed += round.counts.requests_failed;
+        self.counts.qos0_lost += round.counts.qos0_lost;
         self.counts.consumer_received += round.counts.consumer_received;
         self.counts.consumer_lost += round.counts.consumer_lost;
         self.counts.consumer_duplicates += round.counts.consumer_duplicates;
@@ -215,12 +220,16 @@ impl SoakResult {
     pub(super) fn finish(&mut self, early_end: Option<String>) {
         self.is_finished = true;
         if self.failed_rounds.is_empty() {
+            let counted = |count: u64, noun: &str| {
+                let suffix = if count == 1 { "" } else { "s" };
+                format!("{} {noun}{suffix}", grouped(count))
+            };
             self.reasons = vec![format!(
-                "{} rounds passed in {}, with {} faults and {} acknowledged messages",
-                self.rounds_passed,
+                "{} passed in {}, with {} and {}",
+                counted(self.rounds_passed, "round"),
                 format_duration(self.elapsed_us),
-                grouped(self.counts.faults),
-                grouped(self.counts.acknowledged)
+                counted(self.counts.faults, "fault"),
+                counted(self.counts.acknowledged, "acknowledged message")
             )];
             match early_end {
                 Some(reason) => self.reasons.insert(0, reason),
@@ -231,6 +240,7 @@ impl SoakResult {
             faults,
             faults_skipped,
             requests_failed,
+            qos0_lost,
             ..
         } = self.counts;
         if faults_skipped > 0 {
@@ -243,6 +253,10 @@ impl SoakResult {
         if requests_failed > 0 {
             self.reasons
                 .push(format!("{} requests failed", grouped(requests_failed)));
+        }
+        if qos0_lost > 0 {
+            self.reasons
+                .push(format!("{} QoS 0 messages were not stored", grouped(qos0_lost)));
         }
     }
 
@@ -304,6 +318,13 @@ mod tests {
     }
 
     #[test]
+    fn a_single_round_is_named_in_the_singular() {
+        let mut result = after(&[Pass]);
+        result.finish(None);
+        assert!(result.reasons[0].starts_with("1 round passed"), "{:?}", result.reasons);
+    }
+
+    #[test]
     fn violation_is_reported_at_once_and_outlives_the_list_of_rounds() {
         let result = after(&[&[HarnessFailure; 50][..], &[Violation], &[Pass; 5_000]].concat());
         assert_eq!(
@@ -325,6 +346,7 @@ mod tests {
             round.counts.faults_skipped,
             round.counts.requests_failed,
         ) = (2, 1, 4);
+        round.counts.qos0_lost = 5;
         let mut result = SoakResult::default();
         result.add(round.clone());
         result.add(round);
@@ -336,6 +358,7 @@ mod tests {
         ] {
             assert!(text.contains("2 of 6 faults tested nothing (e.g. no netem)"), "{text}");
             assert!(text.contains("8 requests failed"), "{text}");
+            assert!(text.contains("10 QoS 0 messages were not stored"), "{text}");
         }
     }
 }
