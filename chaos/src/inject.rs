@@ -7,7 +7,7 @@ use node_command::failure::{CliError, Exit};
 use node_command::progress;
 
 use crate::agent::{remote, AgentHandle, FaultOwner, HealReport, InjectionRequest};
-use crate::drill::{predict, Disruption, ObservedCluster, PlannedFault};
+use crate::drill::{predict, selector_warning, Disruption, ObservedCluster, PlannedFault};
 use crate::fault_step::{FaultStep, InjectionOutcome};
 use crate::guard::{resolve_fault, Admission, ClusterWatch, GuardStop, QuorumGuard};
 use crate::host_agent::controller::DrillAgents;
@@ -41,6 +41,9 @@ pub fn inject_fault(
         return Err(CliError::new(Exit::Unavailable, format!("{} is skipped", planned.kind))
             .because("load faults need simulated devices, which only a drill has")
             .advise("run a drill that includes it: holdfast chaos run reconnect-storm"));
+    }
+    if let Some(text) = selector_warning(planned.kind, &planned.on, site.disk.is_some()) {
+        progress::warn(&format!("warning: --on {text}"));
     }
     let log = std::env::temp_dir().join(format!("holdfast-warden-{}.log", std::process::id()));
     let owner = FaultOwner::current(format!("fault {}", planned.kind), false);

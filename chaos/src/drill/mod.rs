@@ -32,7 +32,7 @@ pub use model::Drill;
 pub use plan::{plan, single, PlannedFault};
 pub use predict::{predict, FaultImpact};
 pub use scenario::{scenario, temporary_device_count, LoadTarget};
-pub use targeting::{candidate_steps, resolve_targets, selected_nodes, TargetedFault};
+pub use targeting::{candidate_steps, resolve_targets, selected_nodes, selector_warning, TargetedFault};
 pub use view::{ObservedCluster, ObservedNode, ObservedShard, ShardName};
 pub use workload::DrillWorkload;
 

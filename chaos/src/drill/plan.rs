@@ -11,7 +11,7 @@ use super::model::{Drill, Nemesis};
 use crate::catalogue::{self, FaultSpec};
 
 /// Maximum number of faults in one drill.
-const FAULTS_MAX: usize = 10_000;
+pub(super) const FAULTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PlannedFault {

@@ -153,6 +153,20 @@ pub fn candidate_steps(planned: &PlannedFault, view: &ObservedCluster) -> Vec<(u
     nodes.into_iter().map(|node| (node, step_for(planned, node))).collect()
 }
 
+/// Describes a selector that this kind of fault does not honour as written. The text follows the name of the key.
+pub fn selector_warning(kind: &str, on: &str, has_shared_disk: bool) -> Option<String> {
+    use TargetSelector::{All, Minority, Random, Zone};
+    match (kind, parse(on).ok()?) {
+        ("partition.halves" | "partition.bridge", Minority | Zone(_)) => Some(format!(
+            "selects only its first node for {kind}; use partition.isolate or link.cut to separate particular nodes"
+        )),
+        (_, All | Random) => None,
+        // Agents fill the disks of the selected nodes.
+        ("disk.fill", _) if !has_shared_disk => None,
+        _ => is_whole_cluster(kind).then(|| format!("has no effect: {kind} is not limited to particular nodes")),
+    }
+}
+
 /// A fault that will be skipped with this reason.
 fn impossible(reason: String) -> TargetedFault {
     TargetedFault {

@@ -136,6 +136,34 @@ fn built_in_drills_have_no_key_without_effect() {
 }
 
 #[test]
+fn targets_that_a_fault_does_not_honour_are_reported() {
+    for (kind, on, is_reported) in [
+        ("power.cut", "node:2", true),
+        ("power.cut", "all", false),
+        ("operator.scrub", "busiest", true),
+        ("load.chatty", "node:1", true),
+        ("disk.fill", "node:1", true),
+        ("partition.halves", "zone:a", true),
+        ("partition.halves", "node:1", false),
+        ("process.kill", "zone:a", false),
+    ] {
+        let text = format!("{VALID_DRILL}[[fault]]\nkind = '{kind}'\non = '{on}'\n[cluster]\ndisk_mib = 256");
+        let warnings = parse(Path::new("x.toml"), text).unwrap().drill.all_warnings().concat();
+        assert_eq!(warnings.contains("fault[2].on"), is_reported, "{kind} {on}: {warnings}");
+    }
+}
+
+#[test]
+fn a_nemesis_that_reaches_the_limit_of_faults_is_reported() {
+    let nemesis =
+        "[phases]\nfaults = '6h'\n[nemesis]\nmean_between = '1s'\nfault = [{ kind = 'link.cut' }]\nat_once = 9";
+    let drill = parse(Path::new("x.toml"), format!("{VALID_DRILL}{nemesis}"))
+        .unwrap()
+        .drill;
+    assert!(drill.all_warnings().concat().contains("[nemesis] ends early"));
+}
+
+#[test]
 fn workload_keys_are_honoured_or_reported() {
     let dir = tempfile::tempdir().unwrap();
     let keys = "count = 10\nrate = 5\nprotocols.mqtt5-ws = 1\nreplay.file = 't.csv'\n\

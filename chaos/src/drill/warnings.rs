@@ -4,6 +4,8 @@
 use simulator::scenario::{IgnoredKey, LoadedScenario};
 
 use super::model::Drill;
+use super::plan::{plan, FAULTS_MAX};
+use super::targeting::selector_warning;
 
 impl Drill {
     /// All warnings about the drill and its workload.
@@ -11,6 +13,11 @@ impl Drill {
         let mut found = self.warnings.clone();
         if self.abort.is_some_and(|abort| abort.within >= self.phases.faults) {
             found.push("[abort] cannot trigger, because `within` is not shorter than the fault phase".into());
+        }
+        if self.nemesis.is_some() && plan(self, self.seed).len() >= FAULTS_MAX {
+            found.push(format!(
+                "[nemesis] ends early, because a drill has at most {FAULTS_MAX} faults"
+            ));
         }
         if let Ok(loaded) = super::scenario::preview(self) {
             found.extend(of_workload(&loaded));
@@ -55,11 +62,17 @@ impl Drill {
 /// The warnings that depend on which keys the file sets.
 pub(super) fn of_file(drill: &Drill, file: &toml::Table) -> Vec<String> {
     let is_set = |table: &str, at: usize, key: &str| file.get(table).and_then(|all| all.get(at)?.get(key)).is_some();
-    let mut found = Vec::new();
+    let (mut found, has_shared_disk) = (Vec::new(), drill.cluster.disk_mib.is_some());
     for (at, fault) in drill.fault.iter().enumerate() {
         if fault.repeat == 1 && is_set("fault", at, "every") {
             found.push(IgnoredKey::new(format!("fault[{at}].every"), "it needs repeat"));
         }
+        let warning = selector_warning(&fault.kind, &fault.on, has_shared_disk);
+        found.extend(warning.map(|text| IgnoredKey::adjusted(format!("fault[{at}].on"), text)));
+    }
+    for (at, choice) in drill.nemesis.iter().flat_map(|nemesis| &nemesis.fault).enumerate() {
+        let warning = selector_warning(&choice.kind, &choice.on, has_shared_disk);
+        found.extend(warning.map(|text| IgnoredKey::adjusted(format!("nemesis.fault[{at}].on"), text)));
     }
     for (at, probe) in drill.probe.iter().enumerate() {
         if probe.timeout.is_some_and(|timeout| timeout != probe.sample_timeout()) {
