@@ -112,11 +112,16 @@ impl DrillFixture {
     /// Starts a drill and waits until its fault is installed.
     pub fn start_until_fault(&self, drill: &Path, extra_args: &[&str]) -> ChildGuard {
         let mut command = self.command(drill, extra_args);
-        command.stderr(Stdio::null()).stdout(Stdio::null());
+        let output = self.dir.path().join("drill.log");
+        let log_file = fs::File::create(&output).unwrap();
+        command.stderr(log_file.try_clone().unwrap()).stdout(log_file);
         let mut running = ChildGuard(command.spawn().unwrap());
         eventually("the fault is installed", DEADLINE, || {
             if let Some(status) = running.0.try_wait().unwrap() {
-                panic!("the drill exited early: {status}");
+                panic!(
+                    "the drill exited early: {status}\n{}",
+                    fs::read_to_string(&output).unwrap()
+                );
             }
             let log = fs::read_to_string(self.out().join("faults.jsonl")).unwrap_or_default();
             log.contains("\"installed\"").then_some(()).ok_or(log)
