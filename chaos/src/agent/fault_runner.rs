@@ -127,7 +127,8 @@ fn plan_cleanups(steps: &mut [ActiveStep]) -> Result<Vec<CleanupAction>, String>
     Ok(all)
 }
 
-/// Injects the steps in order until one fails or healing is requested. Also returns whether anything may have been changed.
+/// Injects the steps in order until one fails or healing is requested. Also returns whether anything may have been
+/// changed.
 fn inject_all(steps: &mut [ActiveStep], is_cancelled: &dyn Fn() -> bool) -> (InjectionOutcome, bool) {
     let mut descriptions = Vec::new();
     for step in steps {
