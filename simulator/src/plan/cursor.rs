@@ -4,6 +4,7 @@
 //! are unaffected.
 
 use super::curve::LoadCurve;
+use super::roster::golden_ratio_fraction;
 use super::stream::{PayloadSource, StreamPlan};
 use crate::payloads::template::PayloadInputs;
 use crate::payloads::{SeededRng, VariableValue};
@@ -68,7 +69,10 @@ impl MessageCursor {
     pub fn start(stream: u8, context: &CursorContext<'_>, start_us: u64, mut rng: SeededRng) -> Self {
         let plan = context.plan;
         let interval_us = plan.interval_us(context.sender.at);
-        let phase = rng.unit();
+        let phase = match plan.spread {
+            IntervalSpread::Even if !plan.align => golden_ratio_fraction(context.sender.at),
+            _ => rng.unit(),
+        };
         let values = match &plan.source {
             PayloadSource::Template(source) => source.variables.iter().map(|v| v.initial_value(&mut rng)).collect(),
             PayloadSource::Replay { .. } => Vec::new(),
@@ -182,10 +186,10 @@ impl MessageCursor {
                 state * (self.interval_us / plan.interval_us(context.sender.at))
             }),
         };
-        // The first message already has a random offset within the interval.
+        // The first message already has an offset within the interval.
         let factor = match (plan.spread, self.k) {
             (_, 1) => 1.0,
-            (IntervalSpread::Fixed, _) => 1.0 + plan.jitter * self.rng.between(-1.0, 1.0),
+            (IntervalSpread::Fixed | IntervalSpread::Even, _) => 1.0 + plan.jitter * self.rng.between(-1.0, 1.0),
             (IntervalSpread::Exponential, _) => self.rng.exponential(),
             // Shift the median below the mean so that the mean stays 1.
             (IntervalSpread::Bursty, _) => (std::f64::consts::LN_2 * self.rng.normal() - 0.2402).exp(),

@@ -129,6 +129,9 @@ pub enum IntervalSpread {
     /// A fixed interval, varied by `jitter`.
     #[default]
     Fixed,
+    /// Like `fixed`, but the devices start at evenly spread times instead of random ones, so that the fleet has its
+    /// rate even in less than one interval.
+    Even,
     /// A Poisson process.
     Exponential,
     /// Two thirds of the intervals are within a factor of two, and a few are much longer.

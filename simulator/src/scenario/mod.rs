@@ -402,8 +402,10 @@ impl LoadedScenario {
     pub fn has_constant_rate(&self, fleet: usize) -> bool {
         let (spec, profile) = (&self.scenario.fleet[fleet], self.profile(fleet));
         let is_fixed = |stream: &profiles::StreamProfile| {
-            stream.spread == profiles::IntervalSpread::Fixed
-                && !stream.align
+            matches!(
+                stream.spread,
+                profiles::IntervalSpread::Fixed | profiles::IntervalSpread::Even
+            ) && !stream.align
                 && stream.by.is_none()
                 && stream.intervals.is_empty()
         };

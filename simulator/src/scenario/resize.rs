@@ -111,6 +111,8 @@ impl LoadedScenario {
 
 #[cfg(test)]
 mod tests {
+    use crate::plan::cursor::StreamSender;
+    use crate::plan::LoadPlan;
     use crate::scenario::{parse, without_file, HumanDuration, ScenarioOverrides, STARTERS};
 
     #[test]
@@ -153,5 +155,36 @@ mod tests {
         let loaded = overrides.apply(without_file()).unwrap();
         let phases = Vec::from_iter(loaded.scenario.phase.iter().map(|phase| phase.duration.to_string()));
         assert_eq!((phases.join(" "), loaded.rate(0)), ("3s 5s".into(), 1_000.0));
+    }
+
+    #[test]
+    fn a_run_without_a_file_has_its_rate_within_one_interval() {
+        for (devices, rate) in [(50, 1.0), (200, 5.0), (1_000, 20.0), (7, 10.0)] {
+            let overrides = ScenarioOverrides {
+                devices: Some(devices),
+                rate: Some(rate),
+                duration: Some(HumanDuration::secs(3)),
+                ..Default::default()
+            };
+            // Workers plan from the text.
+            let loaded = parse("t.toml".as_ref(), overrides.apply(without_file()).unwrap().to_toml()).unwrap();
+            assert_eq!(loaded.notes(), [""; 0]);
+            let plan = LoadPlan::new(loaded.into());
+            let due = |at: u32| {
+                let sender = StreamSender {
+                    device: "d",
+                    fleet: "sim",
+                    at,
+                    clock_skew_ms: 0,
+                };
+                let cursor = plan.cursors(&plan.device(at), 0, sender).remove(0);
+                match cursor.at_us {
+                    u64::MAX => 0,
+                    _ => cursor.count_due_by(plan.curve.end_us(), &plan.streams(0)[0], &plan.curve, at),
+                }
+            };
+            let total: u64 = (0..devices).map(due).sum();
+            assert!(total.abs_diff(3 * rate as u64) <= 1, "{devices} devices: {total}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The built-in scenarios: the annotated examples that `sim init` writes, and the scenario of a run without a file.
 
 use super::LoadedScenario;
+use crate::profiles::IntervalSpread;
 
 /// The path of the scenario of a run without a file, as shown in messages.
 pub(super) const NO_FILE: &str = "(options)";
@@ -22,5 +23,11 @@ pub const STARTERS: [(&str, &str); 2] = [
 
 /// The scenario to which the options of a run without a file apply.
 pub fn without_file() -> LoadedScenario {
-    super::parse(NO_FILE.as_ref(), WITHOUT_FILE.into()).expect("the built-in scenario is valid")
+    let mut loaded = super::parse(NO_FILE.as_ref(), WITHOUT_FILE.into()).expect("the built-in scenario is valid");
+    // With random offsets, a run that is shorter than the devices' interval would miss `--rate` by chance.
+    for stream in loaded.profiles.values_mut().flat_map(|profile| &mut profile.stream) {
+        stream.spread = IntervalSpread::Even;
+    }
+    loaded.scenario.profile.clone_from(&loaded.profiles);
+    loaded
 }

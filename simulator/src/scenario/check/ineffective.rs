@@ -297,10 +297,11 @@ impl IneffectiveKeyFinder<'_> {
     fn profile(&mut self, profile: &DeviceProfile) {
         for (at, stream) in profile.stream.iter().enumerate() {
             let key = |name: &str| format!(".stream[{at}].{name}");
-            let is_random = stream.spread != IntervalSpread::Fixed;
+            let is_random = !matches!(stream.spread, IntervalSpread::Fixed | IntervalSpread::Even);
             let is_unpadded = stream.size.is_some() && !stream.payload.contains("${pad}");
             self.report(is_unpadded, &key("size"), "the payload has no ${pad}");
-            self.report(is_random && stream.align, &key("spread"), "the stream is aligned");
+            let has_spread = stream.spread != IntervalSpread::Fixed;
+            self.report(has_spread && stream.align, &key("spread"), "the stream is aligned");
             let is_unused = is_random && !stream.align && stream.jitter > 0.0;
             self.report(is_unused, &key("jitter"), "it needs spread = \"fixed\" or align");
         }
