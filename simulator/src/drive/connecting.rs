@@ -4,7 +4,7 @@
 use super::context::{DriveContext, DriveMode};
 use super::device::{InFlightReport, SimDevice, SimDeviceState};
 use super::endpoints::Endpoint;
-use super::errors::{SimConnectionError, TAKEN_OVER, TAKEN_OVER_TEXT, TLS_FAILED, UNTRUSTED};
+use super::errors::{SimConnectionError, NO_CERTIFICATE, TAKEN_OVER, TAKEN_OVER_TEXT, TLS_FAILED, UNTRUSTED};
 use super::framing::MqttFraming;
 use super::sending::record_unknown;
 use super::socket::DeviceSocket;
@@ -95,8 +95,7 @@ impl SimDevice {
             _ => {
                 let credentials = self.fleet.credentials.as_ref();
                 let identity = credentials.map(|with| with.certificate(&self.plan.id)).transpose();
-                let identity = identity
-                    .map_err(|_| SimConnectionError::Identity("failed to read the device's client certificate"))?;
+                let identity = identity.map_err(|_| SimConnectionError::Identity(NO_CERTIFICATE))?;
                 trust.device(identity.flatten())?
             }
         };

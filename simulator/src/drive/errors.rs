@@ -1,6 +1,7 @@
 //! Reasons why a connection or connection attempt ended, with a short description for counters and a code for
 //! histories.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 
@@ -19,6 +20,20 @@ pub const RESET: u16 = 1_004;
 pub const TAKEN_OVER: u8 = 0x8e;
 /// The error counted for a session takeover, unless the scenario configures rivals.
 pub const TAKEN_OVER_TEXT: &str = "taken over: another client connected with the same id";
+pub const NO_CERTIFICATE: &str = "failed to read the device's client certificate";
+/// The CONNACK codes "bad user name or password" and "not authorized" of MQTT 3.1.1 and 5.
+const LOGIN_REFUSED: [u8; 4] = [0x04, 0x05, 0x86, 0x87];
+
+/// The number of connection attempts among a run's `errors` that failed because of the device's credentials.
+pub fn failed_logins(errors: &BTreeMap<String, u64>) -> u64 {
+    let refused = LOGIN_REFUSED.map(|code| SimConnectionError::ConnectRefused { code, is_final: true });
+    let causes = refused
+        .into_iter()
+        .chain([SimConnectionError::Identity(NO_CERTIFICATE)]);
+    causes
+        .filter_map(|cause| errors.get(&format!("connect: {cause}")))
+        .sum()
+}
 
 #[derive(Debug)]
 pub enum SimConnectionError {

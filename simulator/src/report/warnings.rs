@@ -53,15 +53,6 @@ pub fn for_run(
             grouped(counts.dropped)
         ));
     }
-    if counts.connects_failed > 0 && run.connected_at_end < run.devices {
-        found.push(format!(
-            "{} of {} devices were not connected when sending ended, after {} failed attempts; see the errors for the \
-             cause",
-            grouped(u64::from(run.devices - run.connected_at_end)),
-            grouped(u64::from(run.devices)),
-            grouped(counts.connects_failed)
-        ));
-    }
     if let Some(reason) = &run.incomplete {
         found.push(format!("this run is incomplete: {reason}"));
     }
@@ -71,6 +62,22 @@ pub fn for_run(
     let growing = growth.iter().filter(|growth| growth.hours_left.is_some());
     found.extend(growing.map(|growth| growth.text.clone()));
     found
+}
+
+/// Describes the devices that were not connected in the end, if connection attempts failed.
+pub fn unconnected(run: &RunFile, counts: &LoadCounters, failed_logins: u64) -> Option<String> {
+    let cause = match failed_logins {
+        0 => "see the errors for the cause".to_owned(),
+        count => format!("in {} of them, the credentials were wrong or missing", grouped(count)),
+    };
+    (counts.connects_failed > 0 && run.connected_at_end < run.devices).then(|| {
+        format!(
+            "{} of {} devices were not connected when sending ended, after {} failed attempts; {cause}",
+            grouped(u64::from(run.devices - run.connected_at_end)),
+            grouped(u64::from(run.devices)),
+            grouped(counts.connects_failed)
+        )
+    })
 }
 
 /// Warnings about operator rates that produced no request.
