@@ -6,6 +6,7 @@ use std::ops::Range;
 use node_formats::numbers::{grouped, millis};
 use serde::Serialize;
 
+use crate::drive::errors::failed_logins;
 use crate::leak_detection::NodeSample;
 use crate::report::{ProblemCause, SimulatorReport};
 use crate::run::window::StatsWindow;
@@ -25,6 +26,8 @@ const BUSY_DISK_SHARE: f64 = 0.5;
 #[serde(rename_all = "snake_case")]
 pub enum ExhaustedResource {
     Quota,
+    /// The test has more devices than accounts, keys or certificates.
+    Credentials,
     Memory,
     DiskSpace,
     FileDescriptors,
@@ -39,6 +42,7 @@ impl ExhaustedResource {
     pub fn title(self) -> &'static str {
         match self {
             Self::Quota => "tenant quota",
+            Self::Credentials => "device credentials",
             Self::Memory => "node memory",
             Self::DiskSpace => "disk space",
             Self::FileDescriptors => "file descriptors",
@@ -75,6 +79,17 @@ pub fn find(
         .iter()
         .flat_map(|(node, usage)| usage.bottlenecks(*node, report.latency_ms.p50));
     let mut found: Vec<Bottleneck> = of_nodes.collect();
+    let logins = failed_logins(&report.errors);
+    if logins > 0 && report.run.connected_at_end < report.run.devices {
+        found.push(Bottleneck {
+            resource: ExhaustedResource::Credentials,
+            evidence: format!(
+                "{} connection attempts had wrong or missing credentials; provide them for all {} devices",
+                grouped(logins),
+                grouped(report.run.devices.into())
+            ),
+        });
+    }
     let generator_cores = report.counts.busy_us as f64 / period_us.end.saturating_sub(period_us.start).max(1) as f64;
     let threads = f64::from(report.run.workers) * f64::from(report.run.threads);
     let is_blamed = report

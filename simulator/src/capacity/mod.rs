@@ -61,7 +61,7 @@ pub struct CapacityReport {
     /// The step with the lowest load that did not hold.
     pub breaking_point: Option<CapacityStep>,
     pub bottleneck: Option<Bottleneck>,
-    /// The server may sustain more: the search ended early, or the generator was the bottleneck.
+    /// The server may sustain more: the search ended early, or the generator or the credentials were the limit.
     pub is_lower_bound: bool,
     pub steps: Vec<CapacityStep>,
 }
@@ -105,9 +105,9 @@ impl CapacitySearch {
             .rev()
             .find_map(|step| step.bottlenecks.first())
             .cloned();
-        let is_generator = bottleneck
-            .as_ref()
-            .is_some_and(|found| found.resource == ExhaustedResource::Generator);
+        let resource = bottleneck.as_ref().map(|found| found.resource);
+        let is_generator = resource == Some(ExhaustedResource::Generator);
+        let lacks_credentials = resource == Some(ExhaustedResource::Credentials);
         let (verdict, reason) = match (self.fatal_step(), interruption) {
             (Some(step), _) => (
                 if step.outcome == CapacityStepOutcome::GuaranteeViolated {
@@ -125,9 +125,13 @@ impl CapacitySearch {
             (None, None) => {
                 let (verdict, reason) = match (low, high) {
                     (None, _) if is_generator => (HarnessFailure, "the generator failed to drive any tested load"),
+                    (None, _) if lacks_credentials => (HarnessFailure, "devices failed to log in at every tested load"),
                     (None, _) => (Violation, "no tested load held the thresholds"),
                     (_, None) => (Pass, "every tested load held; raise --max-factor or --max-steps"),
                     _ if is_generator => (Pass, "the generator reached its limit before the server did"),
+                    _ if lacks_credentials => {
+                        (Pass, "further devices failed to log in, so the server may sustain more")
+                    }
                     _ if !self.is_converged() => (Pass, "the search reached --max-steps before --precision"),
                     _ => (Pass, "the search found the highest load that holds"),
                 };
@@ -143,7 +147,7 @@ impl CapacitySearch {
             capacity: low.cloned(),
             breaking_point: high.cloned(),
             bottleneck,
-            is_lower_bound: is_generator || !self.is_converged(),
+            is_lower_bound: is_generator || lacks_credentials || !self.is_converged(),
             steps: self.steps.clone(),
         }
     }
@@ -208,6 +212,31 @@ mod tests {
             );
             assert_eq!((report.verdict, report.is_lower_bound), (SimulatorVerdict::Pass, false));
         }
+    }
+
+    #[test]
+    fn missing_credentials_are_not_the_limit_of_the_server() {
+        let mut search = CapacitySearch::new(CapacityBounds {
+            start_factor: 1.0,
+            factor_max: 2.0,
+            steps_max: 2,
+            precision: 1.0,
+        });
+        let limit = Bottleneck {
+            resource: ExhaustedResource::Credentials,
+            evidence: String::new(),
+        };
+        search
+            .steps
+            .push(CapacityStep::over_limit(2.0, 2, limit, "step".as_ref()));
+        assert_eq!(search.report(None).verdict, SimulatorVerdict::HarnessFailure);
+        search.steps.push(CapacityStep {
+            factor: 1.0,
+            outcome: CapacityStepOutcome::Passed,
+            ..Default::default()
+        });
+        let report = search.report(None);
+        assert!(report.is_lower_bound && report.reason.contains("log in"), "{report:?}");
     }
 
     #[test]
