@@ -51,6 +51,15 @@ fn options_replace_the_file() {
         "{report}"
     );
 
+    for (words, advice) in [
+        ("sim run", "--devices 100"),
+        ("sim capacity", "--devices 100"),
+        ("sim run --devices 1.000", "whole number"),
+    ] {
+        assert!(expect(64, dir, words).contains(advice), "{words}");
+    }
+    assert!(expect(0, dir, &format!("sim check run/scenario.toml --devices 1.5k {target}")).contains("1,500 devices"));
+
     let search = "--grow devices --devices 4 --rate 8 --max-steps 2 --step-duration 2s --latency-p99 1m";
     let mut command = Command::new(binary());
     command.args(format!("sim capacity {search} --out search {target}").split(' '));

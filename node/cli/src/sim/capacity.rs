@@ -29,7 +29,7 @@ const LATENCY_P99: HumanDuration = HumanDuration::secs(1);
 #[derive(Args, Clone, Debug)]
 pub struct SimCapacityArgs {
     /// Scenario file; its thresholds decide whether a load holds. Optional with --grow, --devices or --rate
-    #[arg(value_name = "SCENARIO", required_unless_present_any = ["grow", "devices", "rate", "duration"])]
+    #[arg(value_name = "SCENARIO")]
     scenario: Option<PathBuf>,
     /// What grows from step to step: the rate of each device, or the number of devices [default: rate]
     #[arg(long, value_name = "WHAT", value_parser = ["rate", "devices"])]
@@ -84,6 +84,7 @@ fn step_duration(text: &str) -> Result<Duration, String> {
 }
 
 pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
+    plan::require_load(args.scenario.is_some() || args.grow.is_some(), &args.changes)?;
     let mut changes = args.changes.clone();
     let given = changes.duration.take().map(|given| step_duration(&given.to_string()));
     let given = given

@@ -31,7 +31,7 @@ pub const OVER_MACHINE_LIMITS: &str = "this machine has insufficient resources f
 #[derive(Args, Clone, Debug)]
 pub struct SimRunArgs {
     /// Scenario file; optional with --devices, --rate or --duration; with --resume, the directory of an interrupted run
-    #[arg(value_name = "SCENARIO", required_unless_present_any = ["devices", "rate", "duration"])]
+    #[arg(value_name = "SCENARIO")]
     scenario: Option<PathBuf>,
     /// Directory for the history and reports; created if missing, and must not contain a run [default: ./sim-NAME-N]
     #[arg(long, value_name = "DIR")]
@@ -53,7 +53,6 @@ pub struct SimRunArgs {
 
 pub fn run(args: &SimRunArgs, output: OutputMode) -> Result<u8, CliError> {
     let (loaded, out) = prepare(args)?;
-    crate::suggested_commands::remember_load_test(&loaded.scenario.target, &out);
     let mut runner = ScenarioRunner::new(&loaded, &args.agents, output);
     runner.run_id = args.run_id;
     runner.provisioner.options.resume = args.resume;
@@ -119,6 +118,7 @@ impl ScenarioRunner {
 
     /// Runs and audits a scenario, and writes its reports to `out`.
     pub fn run(&mut self, mut loaded: LoadedScenario, out: &Path) -> Result<SimulatorReport, CliError> {
+        crate::suggested_commands::remember_load_test(&loaded.scenario.target, out);
         let agents = self.agents.for_load()?;
         let test_devices = self.provisioner.provision(&mut loaded, out)?;
         let program = node_base::program::current_binary();
@@ -173,6 +173,7 @@ fn prepare(args: &SimRunArgs) -> Result<(LoadedScenario, PathBuf), CliError> {
         })?;
         return Ok((loaded, out));
     }
+    plan::require_load(args.scenario.is_some(), &args.changes)?;
     let loaded = plan::load(args.scenario.as_deref(), &args.changes)?;
     if args.scenario.is_none() || args.changes.devices.is_some() || args.changes.rate.is_some() {
         output::warn(&plan::describe_size(&loaded));

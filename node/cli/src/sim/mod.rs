@@ -103,7 +103,7 @@ pub fn run(command: SimCommand, output: OutputMode) -> Result<u8, CliError> {
 #[derive(Args, Clone, Debug)]
 pub struct ScenarioOverrideArgs {
     /// Total number of devices, divided among the fleets proportionally (1..1000000) [default without a file: 100]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, value_name = "N", value_parser = plan::device_count)]
     devices: Option<u32>,
     /// Messages per second of all devices together, not per device [default without a file: 1 per device]
     #[arg(long, value_name = "RATE", value_parser = plan::total_rate)]

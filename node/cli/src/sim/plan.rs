@@ -79,6 +79,25 @@ pub fn run_duration(text: &str) -> Result<HumanDuration, String> {
     }
 }
 
+/// Parses `500`, `10k` or `1M`.
+pub fn device_count(text: &str) -> Result<u32, String> {
+    // Without a suffix, the point in `1.000` may separate thousands.
+    let scaled = scenario::shape::number(text).filter(|_| text.ends_with(['k', 'K', 'M']));
+    let count = scaled.as_deref().unwrap_or(text).parse::<u32>().ok();
+    count
+        .filter(|count| (1..=1_000_000).contains(count))
+        .ok_or_else(|| "must be a whole number from 1 to 1000000, such as 500 or 10k".to_owned())
+}
+
+/// Fails unless the load is described, by the size options or otherwise.
+pub fn require_load(is_described: bool, changes: &ScenarioOverrideArgs) -> Result<(), CliError> {
+    if is_described || changes.devices.is_some() || changes.rate.is_some() || changes.duration.is_some() {
+        return Ok(());
+    }
+    Err(CliError::new(Exit::Usage, "no load was specified")
+        .advise("pass a scenario file, or options such as --devices 100 --rate 50 --duration 30s"))
+}
+
 /// Loads a scenario, or the built-in one if there is no file, and applies the command-line overrides.
 pub fn load(file: Option<&Path>, changes: &ScenarioOverrideArgs) -> Result<LoadedScenario, CliError> {
     let loaded = file.map_or_else(|| Ok(scenario::without_file()), scenario::load);

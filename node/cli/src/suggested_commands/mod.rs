@@ -6,7 +6,7 @@
 mod selection;
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use clap::{Arg, ArgMatches, Command};
 use simulator::scenario::secrets::TOKEN_ENV;
@@ -20,15 +20,15 @@ const CREATING_COMMANDS: [&str; 4] = ["backup restore", "cluster init", "edge ag
 
 /// The name and the arguments of the running command, and `HOLDFAST_TOKEN` before the command could change it.
 static INVOCATION: OnceLock<(String, ArgMatches, String)> = OnceLock::new();
-/// The target and the output directory of the running load test.
-static LOAD_TEST: OnceLock<(ScenarioTarget, PathBuf)> = OnceLock::new();
+/// The target and the output directory of the running load test, or of the latest step of a capacity search.
+static LOAD_TEST: Mutex<Option<(ScenarioTarget, PathBuf)>> = Mutex::new(None);
 
 pub fn remember(name: String, arguments: &ArgMatches) {
     INVOCATION.get_or_init(|| (name, arguments.clone(), std::env::var(TOKEN_ENV).unwrap_or_default()));
 }
 
 pub fn remember_load_test(target: &ScenarioTarget, out: &Path) {
-    LOAD_TEST.get_or_init(|| (target.clone(), out.to_owned()));
+    *LOAD_TEST.lock().unwrap_or_else(PoisonError::into_inner) = Some((target.clone(), out.to_owned()));
 }
 
 /// `text`, with what the running command has selected added to each command that it suggests.
@@ -38,7 +38,7 @@ pub fn complete(text: &str) -> String {
     };
     let root = crate::command();
     let mut selection = Selection::of_command(name, resolve(&root, name).1, arguments, token);
-    if let Some((target, out)) = LOAD_TEST.get() {
+    if let Some((target, out)) = &*LOAD_TEST.lock().unwrap_or_else(PoisonError::into_inner) {
         selection.add_load_test(target, out);
     }
     complete_with(&root, &selection, text)
