@@ -154,6 +154,18 @@ fn targets_that_a_fault_does_not_honour_are_reported() {
 }
 
 #[test]
+fn disabled_checks_are_reported() {
+    let keys = "[checks]\nwithout = ['no_hang']\nrequest_max = '2s'\n[workload.audit]\nenabled = false";
+    let drill = parse(Path::new("x.toml"), format!("{VALID_DRILL}{keys}"))
+        .unwrap()
+        .drill;
+    let warnings = drill.all_warnings().concat();
+    for key in ["checks.request_max", "workload.audit.enabled"] {
+        assert!(warnings.contains(key), "{warnings}");
+    }
+}
+
+#[test]
 fn a_nemesis_that_reaches_the_limit_of_faults_is_reported() {
     let nemesis =
         "[phases]\nfaults = '6h'\n[nemesis]\nmean_between = '1s'\nfault = [{ kind = 'link.cut' }]\nat_once = 9";

@@ -3,7 +3,7 @@
 
 use simulator::scenario::{IgnoredKey, LoadedScenario};
 
-use super::model::Drill;
+use super::model::{CheckSettings, Drill};
 use super::plan::{plan, FAULTS_MAX};
 use super::targeting::selector_warning;
 
@@ -84,10 +84,38 @@ pub(super) fn of_file(drill: &Drill, file: &toml::Table) -> Vec<String> {
         let text = format!("is limited to the {} nodes", drill.cluster.nodes);
         found.push(IgnoredKey::adjusted("cluster.zones", text));
     }
-    if drill.checks.lost_age_max != super::model::CheckSettings::default().lost_age_max && !drill.cluster.backup {
+    if drill.checks.lost_age_max != CheckSettings::default().lost_age_max && !drill.cluster.backup {
         found.push(IgnoredKey::new("checks.lost_age_max", "it needs cluster.backup"));
     }
+    found.extend(limits_of_skipped_checks(&drill.checks));
+    if !drill.workload.load.audit.enabled {
+        let text = "is false, so the drill cannot pass: its verdict needs the audit";
+        found.push(IgnoredKey::adjusted("workload.audit.enabled", text.to_owned()));
+    }
     found.iter().map(IgnoredKey::to_string).collect()
+}
+
+fn limits_of_skipped_checks(checks: &CheckSettings) -> Vec<IgnoredKey> {
+    let default = CheckSettings::default();
+    let has_gap = checks.unaffected_gap_max != default.unaffected_gap_max;
+    let limits = [
+        ("memory_mib_max", "memory_bounded", checks.memory_mib_max.is_some()),
+        ("request_max", "no_hang", checks.request_max != default.request_max),
+        (
+            "lost_age_max",
+            "lost_is_recent",
+            checks.lost_age_max != default.lost_age_max,
+        ),
+        ("unaffected_gap_max", "unaffected_undisturbed", has_gap),
+    ];
+    let mut found = Vec::new();
+    for (key, invariant, is_set) in limits {
+        if is_set && checks.without.iter().any(|name| name == invariant) {
+            let reason = format!("checks.without skips {invariant}");
+            found.push(IgnoredKey::new(format!("checks.{key}"), &reason));
+        }
+    }
+    found
 }
 
 fn of_workload(loaded: &LoadedScenario) -> Vec<String> {
