@@ -123,9 +123,13 @@ pub(super) fn conclude(
     };
     let mut results = check::check_all(&evidence, &runner.drill.checks.without);
     if runner.has_ended_early() {
-        // The drill has disconnected its devices without waiting for their jobs.
-        if let Some(result) = results.iter_mut().find(|it| it.invariant == "every_share_ends") {
-            let reason = "the drill ended before its jobs could finish";
+        // The drill has disconnected its devices without waiting for their jobs and twins.
+        for result in &mut results {
+            let reason = match result.invariant.as_str() {
+                "every_share_ends" => "the drill ended before its jobs could finish",
+                "desired_arrives" => "the drill ended before the changes could arrive",
+                _ => continue,
+            };
             *result = InvariantResult::not_checked(&result.invariant, &result.sentence, reason);
         }
     }
