@@ -322,6 +322,11 @@ mod tests {
                 "Holdfast rejects the subscription to cmd/f-1",
             ),
             ("qos = 0\nwindow = 2", "window has no effect"),
+            ("qos = 0\n[thresholds]\nlatency_p99 = '1s'", "latency thresholds need"),
+            (
+                "subscribe = ['a']\n[thresholds]\nreceived_share_min = 0.9",
+                "only to a plain broker",
+            ),
             (
                 "topic = 'plant/${device}/up'",
                 "Holdfast rejects telemetry on the topic \"plant/f-1/up\"",

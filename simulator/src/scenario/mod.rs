@@ -446,7 +446,7 @@ impl LoadedScenario {
     /// Warnings about keys and traces, which `check`, the start of a run and its results show.
     pub fn notes(&self) -> Vec<String> {
         let mut notes = Vec::from_iter(self.ignored_keys().iter().map(IgnoredKey::to_string));
-        notes.extend(check::ineffective_thresholds(&self.scenario));
+        notes.extend(check::ineffective_thresholds(self));
         notes.extend(check::message_notes(self));
         for (at, trace) in &self.traces {
             let fleet = &self.scenario.fleet[*at];

@@ -2,10 +2,11 @@
 
 use super::ScenarioValidator;
 use crate::scenario::limits::RATE_MAX;
-use crate::scenario::{AbortOn, LoadScenario, ScopedThresholds};
+use crate::scenario::{AbortOn, DeviceProtocol, LoadScenario, LoadedScenario, ScopedThresholds, TargetKind};
 
 /// Warnings about thresholds that are valid, but that the scenario can never evaluate.
-pub fn ineffective_thresholds(scenario: &LoadScenario) -> Vec<String> {
+pub fn ineffective_thresholds(loaded: &LoadedScenario) -> Vec<String> {
+    let scenario = &loaded.scenario;
     let limits = &scenario.thresholds;
     let mut found = Vec::new();
     if (limits.method_p99.is_some() || limits.method_failed_share_max.is_some()) && scenario.operator.method_rate == 0.0
@@ -17,6 +18,21 @@ pub fn ineffective_thresholds(scenario: &LoadScenario) -> Vec<String> {
     }
     if limits.received_share_min.is_some() && scenario.fleet.iter().all(|fleet| fleet.subscribe.is_empty()) {
         found.push("thresholds.received_share_min needs a fleet with subscribe; the run will have no verdict".into());
+    } else if limits.received_share_min.is_some() && scenario.target.kind != TargetKind::Mqtt {
+        found.push("thresholds.received_share_min applies only to a plain broker; the run will have no verdict".into());
+    }
+    let latencies = [
+        limits.latency_p50,
+        limits.latency_p99,
+        limits.latency_p999,
+        limits.latency_max,
+    ];
+    let is_measured = |at: usize| {
+        let has_http = scenario.fleet[at].protocols.contains_key(&DeviceProtocol::Http);
+        has_http || loaded.is_acknowledged(at)
+    };
+    if latencies.iter().any(Option::is_some) && !(0..scenario.fleet.len()).any(is_measured) {
+        found.push("latency thresholds need messages with QoS 1 or 2; the run will have no verdict".into());
     }
     let secs: f64 = scenario.phase.iter().map(|phase| phase.duration.as_secs_f64()).sum();
     if limits
