@@ -13,13 +13,19 @@ use super::context::{unexpected_reply, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 fn rejected_item(number: u64, (at, message): (Timestamp, RejectedMessage)) -> RejectedMessageItem {
+    // The stored record has no QoS, and every publish with QoS 2 is rejected for that reason.
+    let qos = if message.reason == "qos2" {
+        2
+    } else {
+        u8::from(message.acknowledged)
+    };
     RejectedMessageItem {
         number,
         at: rfc3339::text(at),
         topic: message.topic,
         reason: message.reason,
         detail: message.detail,
-        qos: message.acknowledged.into(),
+        qos,
         payload_bytes: message.payload_bytes,
         payload_start: String::from_utf8_lossy(&message.payload_start).into_owned(),
         payload_start_base64: STANDARD.encode(&message.payload_start),

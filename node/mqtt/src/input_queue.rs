@@ -200,6 +200,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Some(disconnected_at + self.shared.limits.commit_timeout)
     }
 
+    /// Discards everything that was received and is not yet processed.
+    pub(super) fn discard_input(&mut self) {
+        self.socket.input.clear();
+        self.input.clear();
+    }
+
     /// Discards the queue once its deadline has passed.
     pub(super) fn expire_input(&mut self) -> Result<(), DisconnectCause> {
         if self.input_deadline().is_none_or(|end| self.now < end) {

@@ -36,6 +36,10 @@ const MESSAGE_ID: [&str; 2] = ["message-id", "$.mid"];
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn on_publish(&mut self, publish: Box<Publish>) -> Result<(), DisconnectCause> {
+        if publish.qos == QoS::ExactlyOnce {
+            self.reject_qos2(&publish);
+            return Ok(());
+        }
         match self.check_publish(&publish)? {
             PublishNovelty::First => {}
             PublishNovelty::Retransmission => return Ok(()),
@@ -86,9 +90,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// # Errors
     /// The publish violates the protocol, which closes the connection.
     fn check_publish(&self, publish: &Publish) -> Result<PublishNovelty, DisconnectCause> {
-        if publish.qos == QoS::ExactlyOnce {
-            return Err(self.protocol_violation_on(ProtocolViolation::Qos2, &publish.topic));
-        }
         if publish.topic.is_empty() || publish.topic.contains(['+', '#', '\0']) {
             return Err(self.protocol_violation_on(ProtocolViolation::TopicName, &publish.topic));
         }

@@ -11,6 +11,7 @@ use super::connection::MqttConnection;
 use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
 use super::publish::FOREIGN;
+use super::reasons::ProtocolViolation;
 
 /// With this many entries in flight, a rejected QoS 0 publish is counted but not recorded, so that it displaces no
 /// valid one.
@@ -53,6 +54,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.inflight
                 .push_local(after, InFlightOutcome::Local(reason), self.now);
         }
+    }
+
+    /// Closes the connection, but only after the record of the publish is committed and all earlier packets are
+    /// answered. Later packets are not processed.
+    pub(super) fn reject_qos2(&mut self, publish: &Publish) {
+        let violation = ProtocolViolation::Qos2;
+        self.ending = Some(self.protocol_violation_on(violation, &publish.topic));
+        self.discard_input();
+        let message = RejectedMessage::new(&publish.topic, &publish.payload, false)
+            .with_reason(violation.label(), "QoS 2 is not supported; publish with QoS 1");
+        let after = self.recording(CompletionAction::Nothing, message);
+        let outcome = InFlightOutcome::Local(PublishAckReason::UnspecifiedError);
+        self.inflight.push_local(after, outcome, self.now);
     }
 
     /// Records a message that this node has rejected before `after` is answered. The record is a write, so it counts

@@ -64,6 +64,28 @@ fn the_puback_waits_for_the_commit_of_the_record() {
 }
 
 #[test]
+fn qos2_is_recorded_before_the_connection_closes() {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        let mut lamp = Client3::connected(&bench, "lamp").await;
+        let publish = |first: u8, packet_id: u8, body: u8| {
+            [
+                &[first, 27, 0, 22][..],
+                b"devices/lamp/telemetry",
+                &[0, packet_id, body],
+            ]
+            .concat()
+        };
+        let packets = [publish(0x32, 1, b'a'), publish(0x34, 2, b'b'), publish(0x32, 3, b'c')];
+        lamp.raw.send(&packets.concat()).await;
+        assert_eq!(lamp.raw.until_closed().await, [0x40, 2, 0, 1], "only the first PUBACK");
+        let (total, recent) = rejected(&bench, "lamp");
+        assert_eq!((total, &*recent[0].reason), (1, "qos2"));
+        assert_eq!(recent[0].payload_start, b"b");
+        assert_eq!(bench.fake.bodies("lamp"), ["a"]);
+    });
+}
+
+#[test]
 fn retries_count_once_and_the_list_is_bounded() {
     with_gateway(MqttLimits::default(), |bench| async move {
         let mut lamp = Client3::connected(&bench, "lamp").await;
