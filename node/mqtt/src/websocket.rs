@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use futures::{Sink, Stream};
 use node_trace::rejections::{report, ClientRejection, RejectedOperation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_tungstenite::tungstenite::error::{CapacityError, Error as WsError};
+use tokio_tungstenite::tungstenite::error::{CapacityError, Error as WsError, ProtocolError};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::Message;
@@ -96,7 +96,6 @@ impl WebSocketAdapter {
     /// Records the failure as the reason for the close frame.
     fn fail(&mut self, code: CloseCode, label: &'static str) {
         super::metrics::websocket_failed(label);
-        report(|| ClientRejection::new(RejectedOperation::Session, label).over("websocket", None));
         self.close_state = CloseState::Open(code, label);
     }
 
@@ -131,11 +130,16 @@ impl WebSocketAdapter {
                 Some(Ok(Message::Frame(_))) => {}
                 Some(Ok(Message::Text(_))) => {
                     self.fail(CloseCode::Unsupported, "text_message");
+                    report_failure("text_message");
                     break;
                 }
                 Some(Err(error)) => {
                     if let Some((code, label)) = close_reason(&error) {
                         self.fail(code, label);
+                        // Clients such as Paho end every connection without a close frame.
+                        if !matches!(error, WsError::Protocol(ProtocolError::ResetWithoutClosingHandshake)) {
+                            report_failure(label);
+                        }
                     }
                     break;
                 }
@@ -144,6 +148,10 @@ impl WebSocketAdapter {
         }
         Poll::Ready(())
     }
+}
+
+fn report_failure(reason: &'static str) {
+    report(|| ClientRejection::new(RejectedOperation::Session, reason).over("websocket", None));
 }
 
 /// Counts the bytes passed to the WebSocket library, which does not expose the size of a partial message.
