@@ -17,7 +17,7 @@ pub(super) fn allowed(context: &HttpRequestContext) -> Result<Arc<Faults>, HttpP
         HttpProblem::new(
             ProblemKind::DrillsNotAllowed,
             "fault injection is disabled on this node; set chaos.allow_drills = true in its configuration and restart \
-             it, or start a local cluster with `holdfast cluster up --allow-drills`",
+             it, or pass --allow-drills to `holdfast dev` or `holdfast cluster up`",
         )
     })
 }

@@ -1,8 +1,8 @@
 //! Maps the reason code of a rejection to its explanation and its fix.
 //!
-//! The texts contain placeholders for the node's addresses, `{token}` for a shell word that reads its token, `{id}` for
-//! the client's device id, `{device}` for that id with the options that select its node and tenant, `{target}` for these
-//! options, `{dir}` for the first, and `{detail}`.
+//! The texts contain placeholders for the node's addresses, `{read_token}` for a command substitution that reads its
+//! token, `{id}` for the client's device id, `{topic_id}` for that in the topic, `{device}` for the client's id with
+//! the options that select its node and tenant, `{target}` for these options, `{dir}` for the first, and `{detail}`.
 
 pub struct RejectionFix {
     pub reasons: &'static [&'static str],
@@ -60,7 +60,7 @@ static FIXES: &[RejectionFix] = &[
         "use MQTT 3.1.1 or 5 (mosquitto: -V 311 or -V 5)"),
     fix(&["no_client_id"], "the client has neither a client id, which names a device, nor a valid API token",
         "set a client id (mosquitto: -i lamp-1); to read the messages of all devices, pass any user name and the \
-         current token as password (-u app -P {token})"),
+         current token as password (-u app -P \"{read_token}\")"),
     fix(&["bad_client_id"], "the client id is not a valid device id, or the user name names another device",
         "use at most 128 letters, digits and - . _ : as the client id, such as lamp-1"),
     fix(&["bad_auth_method"], "MQTT 5 enhanced authentication is not supported", "remove the authentication method"),
@@ -99,9 +99,9 @@ static FIXES: &[RejectionFix] = &[
     fix(&["wildcard_filter", "shared_subscription", "foreign_filter"],
         "without this node's current token as its password, a client is a device, and can read only its own topics",
         "subscribe under devices/{id}/; to read the messages of all devices, connect with any user name and the token \
-         as password (mosquitto: -u app -P {token}), or run `holdfast feed tail {target}`"),
+         as password (mosquitto: -u app -P \"{read_token}\"), or run `holdfast feed tail {target}`"),
     fix(&["own_telemetry_filter"], "telemetry goes to applications, and is never sent back to a device",
-        "connect with any user name and the token as password (mosquitto: -u app -P {token}), or run \
+        "connect with any user name and the token as password (mosquitto: -u app -P \"{read_token}\"), or run \
          `holdfast feed tail {target}`"),
     fix(&["unmatchable_filter"], "the filter matches no topic that this node publishes",
         "subscribe to devices/+/telemetry/# or devices/+/changes/#"),
@@ -116,8 +116,9 @@ static FIXES: &[RejectionFix] = &[
         "publish to devices/{id}/telemetry or devices/{id}/telemetry/STREAM; \
          `holdfast device rejected {device}` lists the rejected messages"),
     fix(&["foreign_topic"], "the topic belongs to another device than the one that the client id names",
-        "use topics under devices/{id}/, or connect with the other device's id as the client id (mosquitto: -i); \
-         a gateway needs `holdfast device update CHILD --gateway {device}`"),
+        "connect with the topic's device id as the client id (mosquitto: -i {topic_id}), or use topics under \
+         devices/{id}/; a gateway's children must be registered with --gateway {id}; \
+         `holdfast device rejected {device}` lists the rejected messages"),
     fix(&["qos2"], "QoS 2 is not supported", "publish with QoS 1 (mosquitto: -q 1)"),
     fix(&["topic_name"], "the topic of a message is empty or contains a wildcard", "publish to devices/{id}/telemetry"),
     fix(&["topic_alias"], "the topic alias is unknown or above the maximum in the CONNACK", "send the full topic"),
@@ -143,7 +144,7 @@ static FIXES: &[RejectionFix] = &[
         "check the image id with `holdfast artifact list {target}`, and request at most 4 chunks at a time"),
     // HTTP.
     fix(&["http_unauthenticated"], "the request has no valid token{detail}",
-        "add the header 'Authorization: Bearer TOKEN', with the token that this node printed when it started"),
+        "send the token that this node printed when it started (curl: -H \"Authorization: Bearer {read_token}\")"),
     fix(&["http_forbidden"], "the token does not permit this{detail}",
         "use the token that this node printed when it started, or a token of this device"),
     fix(&["device_not_found"], "the device is not registered; only MQTT connections register devices automatically",

@@ -151,8 +151,8 @@ impl RejectionFormatter {
         let others = [
             ("{ports}", list(&plain)),
             (
-                "{token}",
-                Some(format!("\"$(cat {})\"", quote(directory.path.join("token").display()))),
+                "{read_token}",
+                Some(format!("$(cat {})", quote(directory.path.join("token").display()))),
             ),
             ("{tls_ports}", list(&secure)),
             ("{ca}", directory.file.ca.as_ref().map(|file| quote(file.display()))),
@@ -195,11 +195,16 @@ impl RejectionFormatter {
     }
 
     fn fill(&self, template: &str, rejection: &ClientRejection) -> String {
-        let is_id = DeviceId::parse_with_module(&rejection.client).is_ok() && !rejection.client.starts_with('-');
-        let id = if is_id { rejection.client.as_str() } else { "ID" };
+        let id = id_or_placeholder(&rejection.client);
+        let topic_id = id_or_placeholder(rejection.subject.split('/').nth(1).unwrap_or_default());
         let target = match rejection.tenant.as_str() {
             "" | DEFAULT => self.dir_option.clone(),
             tenant => format!("{} --tenant {}", self.dir_option, quote(tenant)),
+        };
+        let device = if id.starts_with('-') {
+            format!("{target} -- {}", quote(id))
+        } else {
+            format!("{} {target}", quote(id))
         };
         let detail = match rejection.detail.as_str() {
             "" => String::new(),
@@ -208,7 +213,8 @@ impl RejectionFormatter {
         // The detail is last, because it may contain braces.
         let values = [
             ("{id}", id.to_owned()),
-            ("{device}", format!("{} {target}", quote(id))),
+            ("{topic_id}", quote(topic_id)),
+            ("{device}", device),
             ("{target}", target),
             ("{dir}", self.dir_option.clone()),
             ("{detail}", detail),
@@ -216,6 +222,10 @@ impl RejectionFormatter {
         let values = self.addresses.iter().chain(&values);
         values.fold(template.to_owned(), |text, (name, value)| text.replace(name, value))
     }
+}
+
+fn id_or_placeholder(text: &str) -> &str {
+    DeviceId::parse_with_module(text).map_or("ID", |_| text)
 }
 
 /// Text from a client must neither control the terminal nor start a line.
@@ -282,5 +292,7 @@ mod tests {
         let printed = format(&rejection);
         assert!(printed.contains("`holdfast device enable 'a;b' --dir '/"), "{printed}");
         assert!(printed.ends_with("/a b' --tenant acme`"), "{printed}");
+        let printed = format(&rejection.client("-a"));
+        assert!(printed.ends_with("/a b' --tenant acme -- -a`"), "{printed}");
     }
 }
