@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use chaos::agent::HealReport;
-use chaos::drill::single;
+use chaos::catalogue::Mechanism;
+use chaos::drill::{single, PlannedFault};
 use chaos::fault_step::InjectionOutcome;
 use chaos::inject::{inject_fault, InjectedFault};
 use chaos::permissions;
@@ -49,6 +50,13 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
             .because(reason.join("\n"))
             .advise("see `holdfast chaos list`")
     })?;
+    if let Some(dir) = args.reach.dev_node.as_ref().filter(|_| ends_process(&planned)) {
+        let summary = format!("{} would end the development node", planned.kind);
+        return Err(CliError::new(Exit::Usage, summary).advise(format!(
+            "select a cluster with --dir or --url; with --dir {}, this node restarts in the background",
+            crate::shell::quote(dir.display())
+        )));
+    }
     let mut site = environment::site(&args.reach)?.ok_or_else(|| {
         CliError::new(Exit::Usage, "no cluster was specified")
             .advise("pass --dir for a local cluster, or --url and --token")
@@ -74,6 +82,11 @@ pub fn inject(args: &InjectArgs, output: OutputMode) -> Result<u8, CliError> {
             Err(CliError::new(Exit::Harness, "it is unknown whether the fault was injected").because(reason))
         }
     }
+}
+
+fn ends_process(fault: &PlannedFault) -> bool {
+    matches!(fault.entry.mechanism, Mechanism::Signal | Mechanism::Files)
+        && !matches!(fault.kind, "process.pause" | "process.double_start")
 }
 
 fn print_result(id: &str, nodes: &[u64], outcome: &InjectionOutcome, healed: Option<&HealReport>, output: OutputMode) {
