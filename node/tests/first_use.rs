@@ -191,7 +191,7 @@ fn dev_explains_what_it_rejects() {
     // CONNACK and PUBACK: the client notices nothing.
     let mut connection = node.send(0, &publish("lamp-1", 1, "sensors/temp"));
     connection.read_exact(&mut [0; 8]).expect("acknowledged");
-    node.await_output("lists the rejected messages");
+    node.await_output("device rejected lamp-1");
     assert!(run_suggestion(&node.log()).contains("sensors/temp"));
     let dir = node.root.path().join("my data");
     let empty = holdfast_with(&["device", "telemetry", "lamp-1", "--dir", text(&dir), "--output", "json"]);
@@ -199,7 +199,15 @@ fn dev_explains_what_it_rejects() {
     serde_json::from_str::<serde_json::Value>(&empty.stdout).expect("only JSON");
     assert!(run_suggestion(&empty.stderr).contains("sensors/temp"));
     holdfast_with(&["device", "telemetry", "lamp-2", "--dir", text(&dir)])
-        .assert_exit(65, &["-i lamp-2", "device rejected"]);
+        .assert_exit(65, &["-i lamp-2", "are rejected"]);
+
+    // With another client id, the device is not registered, and the message is recorded for its sender.
+    let mut connection = node.send(0, &publish("random-7", 1, "devices/lamp-2/telemetry"));
+    connection.read_exact(&mut [0; 8]).expect("acknowledged");
+    node.await_output("(mosquitto: -i lamp-2)");
+    let unknown = holdfast_with(&["device", "telemetry", "lamp-2", "--dir", text(&dir)]);
+    let unknown = unknown.assert_exit(65, &["random-7"]);
+    assert!(run_suggestion(&unknown.stderr).contains("devices/lamp-2/telemetry"));
 
     // The token identifies the node, so the suggestion needs no secret.
     let url = format!("http://127.0.0.1:{}", node.base_port + 1);
@@ -218,6 +226,7 @@ fn commands_use_the_only_running_dev_node() {
     let missing = first.root.path().join("missing");
     holdfast_with(&["device", "show", "a", "--dir", text(&missing)]).assert_exit(69, &["there is no cluster"]);
     holdfast_with(&["cluster", "down"]).assert_exit(69, &["there is no cluster"]);
+    holdfast_with(&["chaos", "inject", "process.kill"]).assert_exit(64, &["would end the development node"]);
 
     let second = DevNode::start();
     let both = [text(first.root.path()), text(second.root.path())];

@@ -293,8 +293,10 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
                 ..TelemetryParams::default()
             };
             let client = client(&one.target)?;
-            let page = client.telemetry(&one.id, params, limit).await;
-            let page = page.map_err(|error| rejected::explain_unknown_device(error, &one.id))?;
+            let page = match client.telemetry(&one.id, params, limit).await {
+                Ok(page) => page,
+                Err(error) => return Err(rejected::explain_unknown_device(&client, error, &one.id).await),
+            };
             show_telemetry(output, by_device_time, &page);
             if page.body.items.is_empty() {
                 rejected::explain_no_telemetry(&client, &one.id, is_filtered).await;

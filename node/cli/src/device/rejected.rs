@@ -2,13 +2,17 @@
 
 use clap::Args;
 use node_api::client::{ApiClient, ClientError};
+use node_api::query::{DeviceListItems, DeviceListParams};
 use node_api::rejections::RejectedMessageItem;
 
 use super::{client, DeviceArgs};
 use crate::failure::CliError;
 use crate::output::{self, OutputMode};
+use crate::shell::quote;
 
 const COLUMNS: [&str; 6] = ["at", "topic", "reason", "detail", "payload_bytes", "payload_start"];
+/// The search for the sender of a rejected message needs one request per device, so it omits larger tenants.
+const SEARCHED_DEVICES_MAX: u32 = 50;
 
 #[derive(Args, Clone, Debug)]
 #[command(after_help = "Example:\n  holdfast device rejected lamp-1\n  holdfast device rejected lamp-1 --clear")]
@@ -45,7 +49,7 @@ impl RejectedArgs {
 
 /// Points to the device's rejected messages, on standard error.
 pub async fn explain_no_telemetry(client: &ApiClient, id: &str, is_filtered: bool) {
-    let command = format!("`holdfast device rejected {}`", crate::shell::quote(id));
+    let command = format!("`holdfast device rejected {}`", quote(id));
     // The node may be older, or the token may lack the permission.
     let Ok(response) = client.rejected_messages(id).await else {
         return output::warn(&format!("no telemetry found; {command} lists rejected messages"));
@@ -59,27 +63,58 @@ pub async fn explain_no_telemetry(client: &ApiClient, id: &str, is_filtered: boo
             last.detail.replace(char::is_control, " ")
         ),
         None if is_filtered => return,
-        None => format!(
-            "no telemetry found, and no rejected messages; the device must publish to devices/{id}/telemetry with \
-             its id as the client id, and with QoS 0 or 1\nif the node closes its connection, `holdfast dev` prints \
-             why, and so does `holdfast device trace {}`",
-            crate::shell::quote(id)
-        ),
+        None => match explain_other_sender(client, id).await {
+            Some(explanation) => format!("no telemetry found; {explanation}"),
+            None => format!(
+                "no telemetry found, and no rejected messages; the device must publish to devices/{id}/telemetry \
+                 with its id as the client id\nif the node rejects or closes its connection, the output of \
+                 `holdfast dev` shows why, and so does `holdfast device trace {}`",
+                quote(id)
+            ),
+        },
     });
 }
 
 /// A client that publishes to a device's topic with another client id does not register that device.
-pub fn explain_unknown_device(error: ClientError, id: &str) -> CliError {
+pub async fn explain_unknown_device(client: &ApiClient, error: ClientError, id: &str) -> CliError {
     let is_unknown = matches!(&error, ClientError::Status(response) if response.is("device-not-found"));
     let mut failure = CliError::from(error);
     if is_unknown {
-        failure.advice += &format!(
-            "\nan MQTT client must connect with the device id as its client id (mosquitto: -i {}); otherwise its \
-             messages are rejected: `holdfast dev` prints them, and `holdfast device rejected CLIENT_ID` lists them",
-            crate::shell::quote(id)
-        );
+        failure.advice = match explain_other_sender(client, id).await {
+            Some(explanation) => explanation,
+            None => format!(
+                "{}\nan MQTT client must connect with the device id as its client id (mosquitto: -i {}); otherwise \
+                 its connection or its messages are rejected, as the output of `holdfast dev` shows",
+                failure.advice,
+                quote(id)
+            ),
+        };
     }
     failure
+}
+
+/// Names the client whose message for the device `id` was rejected most recently. Such a message is recorded for its
+/// sender, whose id a client library may have chosen at random.
+async fn explain_other_sender(client: &ApiClient, id: &str) -> Option<String> {
+    let page = client.list_devices(DeviceListParams::default(), SEARCHED_DEVICES_MAX);
+    let page = page.await.ok()?.body;
+    let (DeviceListItems::Devices(devices), None) = (page.items, page.next) else {
+        return None;
+    };
+    let prefix = format!("devices/{id}/");
+    let mut found = Vec::new();
+    for device in devices {
+        let items = client.rejected_messages(&device.id).await.ok()?.body.items;
+        let last = items.into_iter().rfind(|item| item.topic.starts_with(&prefix));
+        found.extend(last.map(|item| (item.at, device.id, item.topic)));
+    }
+    let (_, sender, topic) = found.into_iter().max()?;
+    Some(format!(
+        "a message on {topic:?} was rejected, because it came from the client id {sender:?}; connect with the device \
+         id as the client id (mosquitto: -i {})\nlist the rejected messages with `holdfast device rejected {}`",
+        quote(id),
+        quote(&sender)
+    ))
 }
 
 fn row(item: RejectedMessageItem) -> Vec<String> {
