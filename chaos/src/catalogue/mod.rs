@@ -159,20 +159,12 @@ pub fn find(id: &str) -> Option<&'static FaultSpec> {
 
 /// Suggests the fault ID closest to a misspelled one, if any is close enough.
 pub fn nearest(id: &str) -> Option<&'static str> {
-    let distance = |a: &str, b: &str| {
-        let mut row: Vec<usize> = (0..=b.len()).collect();
-        for (i, left) in a.bytes().enumerate() {
-            let mut before = row[0];
-            row[0] = i + 1;
-            for (j, right) in b.bytes().enumerate() {
-                let change = before + usize::from(left != right);
-                before = row[j + 1];
-                row[j + 1] = change.min(row[j] + 1).min(before + 1);
-            }
-        }
-        row[b.len()]
+    // Users often omit the group, as in `kill` for `process.kill`.
+    let distance = |known: &str| {
+        let last = known.rsplit('.').next().unwrap_or(known);
+        strsim::levenshtein(id, known).min(strsim::levenshtein(id, last))
     };
-    let near = all().map(|entry| (distance(id, entry.id), entry.id)).min();
+    let near = all().map(|entry| (distance(entry.id), entry.id)).min();
     near.filter(|(edits, _)| *edits <= id.len() / 2).map(|(_, id)| id)
 }
 
@@ -316,6 +308,7 @@ mod tests {
             Some("both")
         );
         assert_eq!(nearest("proces.kill"), Some("process.kill"));
+        assert_eq!(nearest("kill"), Some("process.kill"));
         assert_eq!(nearest("zzzzzzzzz"), None);
     }
 }
