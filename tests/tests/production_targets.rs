@@ -121,16 +121,6 @@ fn load_test_creates_and_deletes_only_its_own_devices() {
     );
 }
 
-/// SIGHUP, or SIGTERM if the tests run under `nohup`, whose setting the program inherits and honours.
-fn hangup() -> Signal {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
-    match u64::from_str_radix(ignored.trim(), 16).unwrap() & 1 {
-        0 => Signal::SIGHUP,
-        _ => Signal::SIGTERM,
-    }
-}
-
 /// Four controllers vanish at once, so that their leases expire together.
 #[test]
 fn cluster_removes_what_a_lost_controller_created_and_nothing_else() {
@@ -195,7 +185,7 @@ fn cluster_removes_what_a_lost_controller_created_and_nothing_else() {
     let before = device();
     let mut resumed = cluster.spawn(&format!("sim run kept --resume --token {other}"));
     wait_until("the device sends again", || last_seq(&device()) > last_seq(&before));
-    kill(Pid::from_raw(resumed.0.id() as i32), hangup()).unwrap();
+    kill(Pid::from_raw(resumed.0.id() as i32), Signal::SIGHUP).unwrap();
     assert_eq!(resumed.0.wait().unwrap().code(), Some(75));
     assert_eq!(device()["created_at"], before["created_at"]);
     assert!(cluster

@@ -115,7 +115,9 @@ impl TlsOnlyCluster {
 
     /// A `holdfast` command in the test's directory, with its own journals.
     pub fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new(binary());
+        // Under `nohup`, the program would inherit that SIGHUP is ignored.
+        let mut command = Command::new("/usr/bin/env");
+        command.arg("--default-signal=HUP").arg(binary());
         command.args(arguments.split(' ')).current_dir(self.dir.path());
         command.envs(self.environment.clone());
         command.env("HOLDFAST_WARDEN_STATE", self.path("state/chaos"));
