@@ -292,12 +292,12 @@ impl Cluster {
         request: AnyAdminRequest,
         deadline: Duration,
     ) -> Result<Result<AnyAdminResponse, AdminRejection>, CallError> {
-        if let (AnyAdminRequest::Replace(_), Some(reason)) = (
-            &request,
-            crate::node::rejoin::level_blocker(*self.running.level.borrow()),
-        ) {
-            let kind = admin::AdminRejectionKind::Conflict;
-            return Ok(Err(AdminRejection { kind, reason }));
+        if let AnyAdminRequest::Replace(replace) = &request {
+            let level = *self.running.level.borrow();
+            if let Some(reason) = crate::node::rejoin::level_blocker(level, replace.node) {
+                let kind = admin::AdminRejectionKind::Conflict;
+                return Ok(Err(AdminRejection { kind, reason }));
+            }
         }
         if matches!(
             request,

@@ -211,10 +211,11 @@ impl HealthInput<'_> {
     fn check_all_unhealthy(&self, issues: &mut HealthIssueList) {
         let answering = || self.nodes.iter().filter(|row| !is_offline(row));
         let all = |is: &dyn Fn(&NodeRow) -> bool| answering().next().is_some() && answering().all(is);
-        if all(&NodeRow::is_drained) {
+        if let Some(first) = answering().next().filter(|_| all(&NodeRow::is_drained)) {
+            let undrain = self.format_command(&format!("undrain {}", first.id));
             issues.serious(
                 "all running nodes are drained: no device can connect",
-                format!("{} returns a node to service", self.format_command("undrain ID")),
+                format!("{undrain} returns a node to service"),
             );
         } else if all(&|row| row.unfit.iter().any(|unfit| !unfit.may_lead)) {
             issues.serious(
@@ -514,7 +515,7 @@ mod tests {
         assert!(found[0].serious && found[0].what.starts_with("all running nodes are drained"));
         assert_eq!(
             found[0].advice,
-            "`holdfast cluster undrain ID` returns a node to service"
+            "`holdfast cluster undrain 1` returns a node to service"
         );
         nodes[0].state = "up".into();
         assert!(

@@ -109,9 +109,10 @@ pub async fn drain_node(request: &DrainRequest<'_>) -> Result<(), CliError> {
             );
             return Err(CliError::new(Exit::Unavailable, summary)
                 .because("no other replica is caught up enough to take over")
-                .advise(
-                    "the drain continues; check `holdfast status`, or cancel it with `holdfast cluster undrain ID`",
-                ));
+                .advise(format!(
+                    "the drain continues; check `holdfast status`, or cancel it with `holdfast cluster undrain {}`",
+                    request.id
+                )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

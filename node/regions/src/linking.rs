@@ -163,9 +163,10 @@ impl StampService {
         // Both sides are hashes, so the comparison need not be constant-time.
         let is_invited = |it: &PendingInvitation| it.hash == token::hash(secret) && self.now() < it.expires;
         if !is_repeated && !stamps.invitations.get(&name).is_some_and(is_invited) {
-            let reason =
-                "the invitation has expired, was used or was replaced; create another with `holdfast stamp invite NAME`";
-            return Err(StampError::Conflict(reason.to_owned()));
+            return Err(StampError::Conflict(format!(
+                "the invitation has expired, was used or was replaced; create another with \
+                 `holdfast stamp invite {name}` on the inviting stamp"
+            )));
         }
         let by = AuditOrigin {
             who: format!("stamp:{name}"),

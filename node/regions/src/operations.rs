@@ -317,8 +317,9 @@ impl StampService {
         }
         if report.peer != Some((record.epoch, ReplicationPhase::Standby)) {
             return conflict(format!(
-                "stamp {} has no complete copy yet; wait with `holdfast tenant replicate NAME --to STAMP --wait`",
-                record.peer
+                "stamp {} has no complete copy yet; {}",
+                record.peer,
+                self.advise_waiting(tenant, &record.peer)
             ));
         }
         let late = (lag > SWITCHOVER_LAG_MAX).then(|| {
@@ -433,9 +434,8 @@ impl StampService {
         }
         self.current_report().await;
         if self.tenant_report(tenant, record.epoch).peer == Some((record.epoch, ReplicationPhase::Copying)) {
-            return conflict(
-                "the standby is still copying; wait with `holdfast tenant replicate NAME --to STAMP --wait`".to_owned(),
-            );
+            let advice = self.advise_waiting(tenant, &record.peer);
+            return conflict(format!("the standby is still copying; {advice}"));
         }
         if self.shard_map_of(&record.peer) != Some(self.cluster.shard_map()) {
             return conflict("digests can only be compared between stamps with the same number of shards".to_owned());
@@ -445,13 +445,22 @@ impl StampService {
         Ok(verify_from)
     }
 
+    fn advise_waiting(&self, tenant: TenantId, standby: &str) -> String {
+        let name = self.tenant_name(tenant);
+        format!("wait with `holdfast tenant replicate {name} --to {standby} --wait`")
+    }
+
     async fn replicated(&self, tenant: TenantId) -> Result<TenantReplication> {
         self.sync_catalog().await?;
         let record = self.stamps().tenants.get(&tenant).cloned();
         let missing = || {
-            StampError::Conflict(
-                "the tenant is not replicated; see `holdfast tenant replicate NAME --to STAMP`".to_owned(),
-            )
+            let name = self.tenant_name(tenant);
+            let stamps = self.stamps();
+            let advice = match stamps.peers.keys().next() {
+                Some(peer) => format!("replicate it with `holdfast tenant replicate {name} --to {peer}`"),
+                None => "no stamp is linked; see `holdfast stamp invite --help`".to_owned(),
+            };
+            StampError::Conflict(format!("the tenant is not replicated; {advice}"))
         };
         record
             .filter(|record| record.phase != ReplicationPhase::Unreplicated)

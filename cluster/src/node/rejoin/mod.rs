@@ -20,12 +20,12 @@ pub use listener::{wait_for_call, CalledHost};
 pub(crate) use local_host::{DirectoryStanding, LocalHost};
 pub(crate) use monitor::{is_lost, HostMonitor};
 
-/// The reason why hosts cannot rejoin at this feature level.
-pub(crate) fn level_blocker(level: Level) -> Option<String> {
+/// The reason why the host of `node` cannot rejoin at this feature level.
+pub(crate) fn level_blocker(level: Level, node: NodeId) -> Option<String> {
     (level < Level::REJOIN).then(|| {
         format!(
             "rejoining needs feature level {}, and the cluster uses {level}; run `holdfast cluster upgrade --finish`, or \
-             `holdfast cluster repair ID`",
+             `holdfast cluster repair {node}`",
             Level::REJOIN
         )
     })

@@ -122,7 +122,7 @@ impl HostMonitor {
             return None;
         }
         let (level, shards) = (*admin.level.borrow(), u16::try_from(catalog.shards.len()).ok()?);
-        let plan = match level_blocker(level).or_else(|| mismatch(&empty, level, shards)) {
+        let plan = match level_blocker(level, node).or_else(|| mismatch(&empty, level, shards)) {
             Some(reason) => Err(reason),
             None => catalog.plan_admission(node, empty.record, &*admin.is_connected),
         };

@@ -227,7 +227,7 @@ mod tests {
             ("device delete a;b", "edge revoke NAME", "edge revoke 'a;b'"),
             ("tenant switchover acme", "tenant failover NAME", "tenant failover acme"),
             ("device list --tenant acme", "tenant show NAME", "tenant show acme"),
-            ("cluster drain 2", "cluster undrain ID", "cluster undrain 2"),
+            ("enrollment create lamps", "enrollment show ID", "enrollment show lamps"),
             ("sim report out", "sim run DIR --resume", "sim run out --resume"),
             (
                 "sim audit out --token secret",

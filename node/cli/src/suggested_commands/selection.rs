@@ -31,7 +31,7 @@ const SAME_SUBJECT: [(&str, &[&str]); 6] = [
             "edge revoke NAME",
         ],
     ),
-    ("cluster drain", &["cluster undrain ID"]),
+    ("enrollment ", &["enrollment show ID"]),
     ("job ", &["job show JOB"]),
     ("route ", &["route dead-letters list ROUTE"]),
     ("sim ", &RUN_SUGGESTIONS),

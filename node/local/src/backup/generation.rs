@@ -73,12 +73,12 @@ impl RestoreGeneration {
         let active_since = before_now(config.backup.interval * ACTIVE_INTERVALS);
         for backup in backups.iter().filter(|backup| **backup != request.history) {
             if written_at(&request.store, backup).await? > Some(active_since) {
-                return Err(would_be_rejected(peer, backup));
+                return Err(would_be_rejected(me, peer, backup));
             }
         }
         progress::warn(&format!(
             "warning: node {peer} is running; it accepts this node only if it was restored to the same time. A node \
-             of a running cluster is replaced with `holdfast cluster repair ID`, not restored"
+             of a running cluster is replaced with `holdfast cluster repair {me}`, not restored"
         ));
         Ok(new)
     }
@@ -136,14 +136,16 @@ fn peers_are_down(started: &BackupHistory) -> CliError {
         .advise("start the other nodes (restore them first if they lost their data), then run this command again")
 }
 
-fn would_be_rejected(peer: NodeId, backup: &BackupHistory) -> CliError {
+fn would_be_rejected(me: NodeId, peer: NodeId, backup: &BackupHistory) -> CliError {
     CliError::new(Exit::BadInput, "the running cluster would reject this node")
         .because(format!(
             "node {peer} is running and backup {} is being written; that cluster was restored to another state, or \
              this node was part of it before",
             backup.folder
         ))
-        .advise("use the same --to as on the other machines, or replace this node with `holdfast cluster repair ID`")
+        .advise(format!(
+            "use the same --to as on the other machines, or replace this node with `holdfast cluster repair {me}`"
+        ))
 }
 
 #[cfg(test)]

@@ -89,7 +89,10 @@ impl NodeFiles {
                 format!("cannot find the node's host in {}", file.display()),
             )
             .because("it needs cluster.id, listen.http, and cluster.advertised_host or an entry in cluster.members")
-            .advise("`holdfast config check FILE` shows the errors in the file")
+            .advise(format!(
+                "`holdfast config check {}` shows the errors in the file",
+                node_command::shell::quote(file.display())
+            ))
         })?;
         Ok(Self { dir, config, location })
     }
