@@ -20,6 +20,8 @@ use crate::target_cluster::{url, NodeHttpClient, TargetCluster};
 pub const DEADLINE: Duration = Duration::from_secs(10);
 /// A controller is considered lost after a third of its lease without a renewal, but not before this time.
 const SILENT_SECS: u32 = 10;
+/// Long enough for a run with the default lease to become silent.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(SILENT_SECS as u64 + 2);
 /// The feature level from which a cluster records test runs.
 const FEATURE_LEVEL: u16 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -175,6 +177,35 @@ pub struct ObservedRun {
     pub controller: ControllerState,
 }
 
+/// Follows the idle time of a run until it shows whether the controller is alive.
+struct RenewalWatch {
+    run: TestRunView,
+    /// A single reset of the idle time can also be a failover, after which the wait starts again.
+    resets: u32,
+    deadline: Instant,
+}
+
+impl RenewalWatch {
+    fn new(run: TestRunView, now: Instant) -> Self {
+        Self {
+            run,
+            resets: 0,
+            deadline: now + WATCH_TIMEOUT,
+        }
+    }
+
+    fn update(&mut self, run: TestRunView, now: Instant) {
+        if run.idle_secs.is_some() && run.idle_secs < self.run.idle_secs {
+            (self.resets, self.deadline) = (self.resets + 1, now + WATCH_TIMEOUT);
+        }
+        self.run = run;
+    }
+
+    fn is_undecided(&self, now: Instant) -> bool {
+        self.run.state == TestRunState::Running && self.resets < 2 && !is_silent(&self.run) && now < self.deadline
+    }
+}
+
 /// Watches the selected runs until each has been renewed or is silent. Omits the kept and ended runs without faults.
 pub fn observe(
     site: &TargetCluster,
@@ -185,21 +216,18 @@ pub fn observe(
         Err(TestRunError::Unsupported) => Vec::new(),
         runs => runs?,
     };
-    let deadline = Instant::now() + Duration::from_secs(u64::from(SILENT_SECS) + 2);
-    let mut observed = Vec::new();
-    for mut run in runs.into_iter().filter(select) {
-        // A single reset of the idle time can also be a failover.
-        let mut resets = 0;
-        while run.state == TestRunState::Running && resets < 2 && !is_silent(&run) && Instant::now() < deadline {
-            std::thread::sleep(POLL_INTERVAL);
-            let Some(now) = client.get(&run.id)? else { break };
-            let is_renewed = now
-                .idle_secs
-                .zip(run.idle_secs)
-                .is_some_and(|(now, before)| now < before);
-            run = now;
-            resets += u8::from(is_renewed);
+    let watch = |run| RenewalWatch::new(run, Instant::now());
+    let mut watches: Vec<_> = runs.into_iter().filter(select).map(watch).collect();
+    while watches.iter().any(|watch| watch.is_undecided(Instant::now())) {
+        std::thread::sleep(POLL_INTERVAL);
+        for run in client.list()? {
+            if let Some(watch) = watches.iter_mut().find(|watch| watch.run.id == run.id) {
+                watch.update(run, Instant::now());
+            }
         }
+    }
+    let mut observed = Vec::new();
+    for RenewalWatch { run, .. } in watches {
         let is_whole = || node_states(site).is_some_and(|all| all.iter().all(|(_, state)| state != "down"));
         let controller = match run.state {
             TestRunState::Running if !is_silent(&run) => ControllerState::Renewing,
@@ -322,4 +350,43 @@ pub(crate) fn abandon(run_dir: &Path, token: &str) -> Result<(), simulator::targ
         warn(format!("failed to remove the resources of the consumers: {error}"));
     }
     simulator::run::clean::abandon(run_dir, token)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn run(idle_secs: u32, lease_secs: u32) -> TestRunView {
+        let run = json!({
+            "id": "run12345", "kind": "drill", "name": "n", "state": "running", "started_by": "", "started_by_name": "",
+            "host": "ci", "address": "", "started_at": "", "expired": false, "lease_secs": lease_secs,
+            "idle_secs": idle_secs, "keep_devices": false, "device_tenants": [], "erases_data": true, "drains": [],
+            "rules": [], "routes": [], "jobs": [], "groups": [], "devices_deleted": 0,
+        });
+        serde_json::from_value(run).unwrap()
+    }
+
+    #[test]
+    fn a_failover_does_not_hide_a_lost_controller() {
+        // The lease, the seconds at which the idle time is reset, and whether the controller is found to be lost.
+        let cases: [(u32, &[u32], bool); 4] = [
+            (30, &[], true),
+            (30, &[8], true),
+            (30, &[2, 4], false),
+            (600, &[], false),
+        ];
+        for (lease_secs, resets, is_lost) in cases {
+            let (start, mut second, mut idle_secs) = (Instant::now(), 0, 0);
+            let at = |second: u32| start + Duration::from_secs(second.into());
+            let mut watch = RenewalWatch::new(run(0, lease_secs), start);
+            while watch.is_undecided(at(second)) {
+                second += 1;
+                idle_secs = if resets.contains(&second) { 0 } else { idle_secs + 1 };
+                watch.update(run(idle_secs, lease_secs), at(second));
+            }
+            assert_eq!(is_silent(&watch.run), is_lost, "{lease_secs} {resets:?}");
+        }
+    }
 }
