@@ -4,13 +4,10 @@ use node_api::query::{DeviceCountGroup, DeviceCountView};
 use node_api::test_runs::{TestRunView, TestTenantPeerView};
 use serde::Serialize;
 use serde_json::json;
-use simulator::target::test_run::TestRunError;
+use simulator::target::test_run::{TestRunError, MARK_PREFIX};
 
 use crate::target_cluster::{NodeHttpClient, TargetCluster};
 use crate::test_runs::{client, DEADLINE};
-
-/// Followed by the run's id, the `enrollment` of its devices.
-pub const MARK_PREFIX: &str = "test-run/";
 
 /// A tenant that is or was replicated.
 #[derive(Debug, Serialize)]

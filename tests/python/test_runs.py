@@ -131,6 +131,20 @@ def shared_tenant(cluster: TestCluster) -> None:
     cluster.wait_for("ended")
 
 
+def retry_after_a_kill(cluster: TestCluster) -> None:
+    cluster.create(1)
+    scenario = cluster.directory.with_name("retry.toml")
+    fleet = 'fleet = [{ name = "lamp", profile = "constant", count = 1, interval = "1s" }]'
+    scenario.write_text(f'name = "retry"\n{fleet}\nphase = [{{ kind = "steady", duration = "3s" }}]\n')
+    cluster.api("PUT", PATH, START)
+    cluster.create_devices("lamp-1")
+    cluster.api("PUT", PATH, START | {"lease_secs": 8})
+    cluster.run("sim", "run", str(scenario), "--out", str(scenario.with_suffix("")))
+    assert cluster.wait_for("ended")["devices_deleted"] == 1
+    device = cluster.api("GET", "devices/lamp-1")
+    assert device["enrollment"].startswith("test-run/") and device["telemetry"]["last_seq"] > 0, device
+
+
 def temporary_tenant(cluster: TestCluster) -> None:
     archive, tenant = cluster.directory.with_name("archive"), f"test-{RUN}"
     cluster.environment["HOLDFAST_ARCHIVE_URL"] = str(archive)
@@ -232,7 +246,8 @@ def main() -> None:
     scenario, binary, directory, port = sys.argv[1:]
     cluster = TestCluster(binary, Path(directory, "cluster"), int(port), {})
     try:
-        {test.__name__: test for test in (shared_tenant, temporary_tenant, drains_and_quorum)}[scenario](cluster)
+        tests = (shared_tenant, retry_after_a_kill, temporary_tenant, drains_and_quorum)
+        {test.__name__: test for test in tests}[scenario](cluster)
     finally:
         cluster.down()
 

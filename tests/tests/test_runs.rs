@@ -12,6 +12,11 @@ fn an_expired_run_leaves_only_what_others_created() {
 }
 
 #[test]
+fn the_cleanup_of_a_lost_run_spares_the_devices_of_its_retry() {
+    run("retry_after_a_kill");
+}
+
+#[test]
 fn a_temporary_tenant_is_kept_resumed_restored_and_removed() {
     run("temporary_tenant");
 }

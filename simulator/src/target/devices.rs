@@ -16,6 +16,7 @@ use node_command::shell::quote;
 use node_formats::numbers::grouped;
 
 use super::access::{self, TokenError};
+use super::predecessor::{self, TakenDevice};
 use super::registry;
 use super::stored_run::{self, StoredTestRun, TestDevicesState, KEY_FILE, STATE_FILE};
 use super::tenancy;
@@ -33,6 +34,8 @@ use crate::scenario::{LoadedScenario, ScenarioLoadError, TargetKind};
 /// How long a run whose audit has failed waits for the cluster. After a longer outage, the cluster keeps the evidence
 /// without a request.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(AUDIT_WAIT_SECS as u64);
+/// How often the creation of devices is repeated after the cleanup of an earlier run.
+const CREATE_RETRIES_MAX: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TestDevicesError {
@@ -187,7 +190,7 @@ impl TestDevices {
         if self.state.uses_key_file() {
             registry::create(&plan, &self.endpoints, &self.dir, &is_cancelled)?;
         }
-        match self.create_leased(&plan, observer) {
+        match self.create_after_predecessors(&plan, observer) {
             // They are registered when they are first used instead.
             Err(error) if self.state.is_keyless && !observer.is_cancelled() => observer.notice(&format!(
                 "warning: failed to register all devices, so the cluster will not remove all of them: {error}"
@@ -398,8 +401,32 @@ impl TestDevices {
         Ok(self.state.write(&self.dir)?)
     }
 
-    /// Creates the devices that the run would otherwise register without an owner, gateways before their children.
-    fn create_leased(&mut self, plan: &LoadPlan, observer: &dyn TestDevicesObserver) -> Result<(), TestDevicesError> {
+    fn create_after_predecessors(
+        &mut self,
+        plan: &LoadPlan,
+        observer: &dyn TestDevicesObserver,
+    ) -> Result<(), TestDevicesError> {
+        let mut taken = None;
+        let mut result = self.create_leased(plan, &mut taken, observer);
+        for _ in 0..CREATE_RETRIES_MAX {
+            let Some(device) = taken.take() else { break };
+            // If the owner is unknown, the device counts as a real one.
+            if !predecessor::await_removal(&device, &self.endpoints, observer).unwrap_or(false) {
+                break;
+            }
+            result = self.create_leased(plan, &mut taken, observer);
+        }
+        result
+    }
+
+    /// Creates the devices that the run would otherwise register without an owner, gateways before their children. Sets
+    /// `taken` to the last one that is not the run's: the first ones may be those of an older, smaller fleet.
+    fn create_leased(
+        &mut self,
+        plan: &LoadPlan,
+        taken: &mut Option<TakenDevice>,
+        observer: &dyn TestDevicesObserver,
+    ) -> Result<(), TestDevicesError> {
         let (Some(run), Some(stored)) = (&self.run, &mut self.state.test_run) else {
             return Ok(());
         };
@@ -418,9 +445,14 @@ impl TestDevices {
                 let devices = subjects.filter_map(|subject| leased_device(plan, subject, are_children));
                 let on_batch = |count: usize, mut foreign: Vec<String>| {
                     stored.has_devices |= !is_temporary && foreign.len() < count;
-                    match foreign.pop() {
-                        Some(id) if key.is_some() => Err(TestRunError::Client(SimApiError::ForeignDevice(id))),
-                        _ => Ok(()),
+                    let Some(id) = foreign.pop() else { return Ok(()) };
+                    *taken = Some(TakenDevice {
+                        tenant: tenant.map(str::to_owned),
+                        id: id.clone(),
+                    });
+                    match key {
+                        Some(_) => Err(TestRunError::Client(SimApiError::ForeignDevice(id))),
+                        None => Ok(()),
                     }
                 };
                 let created = run.create_devices(tenant, devices, on_batch, &|| observer.is_cancelled());

@@ -5,6 +5,7 @@ pub mod audit_scope;
 pub mod devices;
 pub mod discovery;
 mod node_settings;
+mod predecessor;
 pub(crate) mod registry;
 pub(crate) mod stored_run;
 pub(crate) mod tenancy;

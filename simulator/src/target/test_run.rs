@@ -17,6 +17,8 @@ use tokio::runtime::Runtime;
 
 use crate::run::api::{unless_cancelled, SimApiClient, SimApiError, SimApiReply, TenantApi, REQUEST_TIMEOUT};
 
+/// Followed by the run's id, the `enrollment` of its devices.
+pub const MARK_PREFIX: &str = "test-run/";
 const PATH: &str = "/api/v1/test-runs";
 const ID_LENGTH: usize = 12;
 /// Several renewals fit into the shortest lease, which is that of a drain.

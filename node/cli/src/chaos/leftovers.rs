@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use chaos::replicated_tenants::{self, ForeignTestRun, ReplicatedTenant, MARK_PREFIX};
+use chaos::replicated_tenants::{self, ForeignTestRun, ReplicatedTenant};
 use chaos::target_cluster::TargetCluster;
 use chaos::test_runs::{self, is_silent, title, unhealed_faults};
 use node_api::test_runs::{TestRunKind, TestRunState, TestRunView};
-use simulator::target::test_run::TestRunError;
+use simulator::target::test_run::{TestRunError, MARK_PREFIX};
 
 use crate::failure::{CliError, Exit};
 
