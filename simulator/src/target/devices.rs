@@ -230,6 +230,7 @@ impl TestDevices {
         let is_kept = (is_audit_pending || is_left || self.state.keep) && self.state.owns_devices();
         let (owns_devices, path) = (self.state.owns_devices(), self.dir.0.display().to_string());
         let advice = format!("delete them with: holdfast sim clean {}", quote(&path));
+        let was_lost = self.reference().is_some_and(|run| run.loss().is_some());
         let deleted = match self.run.take() {
             Some(run) => {
                 if is_kept && is_audit_pending && !self.state.keep && !keep_for_audit(&run, observer) {
@@ -260,6 +261,10 @@ impl TestDevices {
             (Ok(_), _) if !owns_devices => return,
             (Ok(Some(count)), _) => match self.temporary_tenant() {
                 Some(tenant) => format!("deleted the run's {} devices and the tenant {tenant}", grouped(count)),
+                None if was_lost && self.state.is_development => format!(
+                    "deleted the run's {} devices, but those that have connected since are registered again; {advice}",
+                    grouped(count)
+                ),
                 None => format!("deleted the run's {} devices", grouped(count)),
             },
             (Ok(None), _) => format!("the run's devices were kept; {advice}"),

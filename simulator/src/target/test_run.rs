@@ -44,7 +44,7 @@ pub enum TestRunError {
     #[error("{message}")]
     Refused { status: u16, message: String },
     /// The request may have taken effect.
-    #[error("no node answered a request for the test run: {0}")]
+    #[error("a request for the test run failed on all nodes: {0}")]
     Unanswered(String),
     #[error("the cluster has not finished its cleanup, and continues it{}", .0.as_ref().map_or(String::new(), |error| format!(": {error}")))]
     StillCleaning(Option<String>),
@@ -305,7 +305,8 @@ async fn send<T: DeserializeOwned>(
     body: Option<Value>,
     (node_timeout, deadline): (Duration, Duration),
 ) -> Result<T, TestRunError> {
-    let started = Instant::now();
+    // The response of a node explains more than the failure to reach another one.
+    let (started, mut response) = (Instant::now(), None);
     loop {
         let reply = api.send_with_timeout(node_timeout, method.clone(), path, body.as_ref());
         let last = match reply.await {
@@ -314,6 +315,9 @@ async fn send<T: DeserializeOwned>(
             SimApiReply::Refused(status, refusal)
                 if matches!(status, 0 | 503) || (status == 429 && refusal.retry_after <= RETRY_AFTER_MAX) =>
             {
+                if status != 0 {
+                    response = Some(refusal.message.clone());
+                }
                 refusal.message
             }
             SimApiReply::Refused(status, refusal) => {
@@ -323,7 +327,7 @@ async fn send<T: DeserializeOwned>(
             SimApiReply::Unknown(reason) => reason,
         };
         if started.elapsed() >= deadline {
-            return Err(TestRunError::Unanswered(last));
+            return Err(TestRunError::Unanswered(response.unwrap_or(last)));
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

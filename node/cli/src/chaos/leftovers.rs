@@ -24,7 +24,11 @@ pub struct ClusterLeftovers {
 impl ClusterLeftovers {
     pub fn query(site: &TargetCluster) -> Result<Self, CliError> {
         let failed =
-            |error: TestRunError| CliError::new(Exit::Unavailable, "failed to list the test runs").because(error);
+            |error: TestRunError| {
+                CliError::new(Exit::Unavailable, "failed to list the test runs").because(error).advise(
+                "check `holdfast status`; without a quorum, test runs cannot be listed or ended, and none expires",
+            )
+            };
         let runs = test_runs::unfinished(site).map_err(failed)?;
         let replicated = runs.as_ref().map(|runs| replicated_tenants::search(site, runs));
         let (records_runs, runs) = (runs.is_some(), runs.unwrap_or_default());
@@ -87,6 +91,8 @@ pub fn nothing_left(cluster: Option<&ClusterLeftovers>) -> Option<&'static str> 
         "this stamp has nothing to heal"
     } else if cluster.runs.iter().any(|run| run.state == TestRunState::Kept) {
         "nothing else was left behind"
+    } else if !cluster.down_nodes.is_empty() {
+        "nothing was left behind in the cluster; only --agents and --kubernetes show faults on hosts and pods"
     } else {
         "nothing was left behind"
     };
