@@ -76,6 +76,8 @@ impl ClockSyncTask {
         let offset_ms = self.clock.local_offset_ms();
         metrics::gauge!("holdfast_clock_offset_seconds").set(offset_ms as f64 / 1000.0);
         let is_off = offset_ms.unsigned_abs() > OFFSET_MAX_MS;
+        #[cfg(feature = "planted")]
+        let is_off = is_off && !actors::planted::is(actors::planted::Planted::ExpiryByOwnClock);
         let direction = if offset_ms > 0 { "ahead of" } else { "behind" };
         let secs = offset_ms.unsigned_abs() / 1000;
         let detail = || {
