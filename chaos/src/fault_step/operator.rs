@@ -73,9 +73,22 @@ pub fn upgrade(site: &TargetCluster, node: u64, back: bool) -> InjectionOutcome 
         (Some(old_binary), true) => old_binary,
         _ => &site.program,
     };
-    let (node, binary) = (node.to_string(), binary.display().to_string());
-    let output = site.command(&["cluster", "upgrade", "--node", &node, "--program", &binary]);
-    to_outcome(output.map(|output| format!("node {node} runs {binary}: {}", first_line(&output))))
+    let (id, binary) = (node.to_string(), binary.display().to_string());
+    let inject = || -> Result<String, TargetClusterError> {
+        let process = site.process(node).ok();
+        let output = site.command(&["cluster", "upgrade", "--node", &id, "--program", &binary])?;
+        if !process.is_some_and(|process| process.is_alive()) {
+            return Ok(format!("node {node} runs {binary}: {}", first_line(&output)));
+        }
+        // The upgrade leaves out a node that already runs the binary, and the drill would pass without a fault.
+        for step in ["drain", "stop", "start", "undrain"] {
+            site.command(&["cluster", step, &id])?;
+        }
+        Ok(format!(
+            "node {node} was restarted with the same binary; use --old-binary to test two versions"
+        ))
+    };
+    to_outcome(inject())
 }
 
 pub fn scrub(site: &TargetCluster) -> InjectionOutcome {
