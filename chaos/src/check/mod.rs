@@ -117,6 +117,9 @@ pub struct ReplicaDigests {
     pub replicas: Vec<(u64, u64, String)>,
     /// The reason, if any replicas are missing.
     pub missing: Option<String>,
+    /// Nodes that were quarantined when a replica was missing, although every fault had been healed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quarantined: Vec<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

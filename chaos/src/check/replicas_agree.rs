@@ -1,6 +1,6 @@
 //! Invariant: replicas of a shard are byte-for-byte identical at the same applied index.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DrillEvidence, InvariantResult, InvariantViolation};
 
@@ -35,6 +35,12 @@ pub fn check_replicas_agree(evidence: &DrillEvidence) -> InvariantResult {
             }
         }
     }
+    let quarantined: BTreeSet<&u64> = evidence.digests.iter().flat_map(|it| &it.quarantined).collect();
+    violations.extend(quarantined.into_iter().map(|node| InvariantViolation {
+        what: format!("node {node} is quarantined with damaged replicas, although every fault was healed"),
+        file: format!("nodes/node-{node}.log"),
+        ..Default::default()
+    }));
     if violations.is_empty() && !missing.is_empty() {
         let reason = format!("not every replica could be compared: {}", missing.join("; "));
         return InvariantResult::not_checked(NAME, DESCRIPTION, &reason);

@@ -153,7 +153,7 @@ fn evidence(records: &[HistoryRecord]) -> DrillEvidence {
         digests: vec![ReplicaDigests {
             shard: 1,
             replicas: vec![(1, 10, "a".into()), (2, 10, "a".into()), (3, 11, "b".into())],
-            missing: None,
+            ..Default::default()
         }],
         presence: Some(PresenceCounts {
             connected: 4,
@@ -362,6 +362,9 @@ fn detects_divergence_stale_presence_and_memory_excess() {
     let mut diverged = valid_evidence();
     diverged.digests[0].replicas[1].2 = "x".into();
     assert_violates(&diverged, "replicas_agree");
+    let mut damaged = valid_evidence();
+    damaged.digests[0].quarantined = vec![4];
+    assert_violates(&damaged, "replicas_agree");
     let mut stale_presence = valid_evidence();
     stale_presence.presence = Some(PresenceCounts {
         connected: 4,

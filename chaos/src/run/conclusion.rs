@@ -12,7 +12,7 @@ use simulator::report::SimulatorReport;
 use simulator::run::directory::{read_lines, JsonLinesWriter, RunDir, RunFile};
 
 use super::interference::{unplanned_restarts, Attribution, VerdictCause};
-use super::observe::observe;
+use super::observe::{observe, observe_each};
 use super::result::{DrillResult, FaultRecord};
 use super::runner::{copy_logs, DrillRunner};
 use super::verdict::{self, VerdictInput};
@@ -69,10 +69,17 @@ pub(super) fn conclude(
     } else {
         DIGEST_TIMEOUT
     };
-    let digests = match observe(&runner.http, &nodes) {
+    let mut digests = match observe(&runner.http, &nodes) {
         Some(_) => digests(&runner.http, &nodes, runner.view.shards.len(), timeout),
         None => Vec::new(),
     };
+    let is_healed = runner.records.iter().all(|it| !it.is_open() && it.problem.is_none());
+    let incomplete = digests.iter_mut().find(|it| it.missing.is_some());
+    if let Some(incomplete) = incomplete.filter(|_| is_healed && timeout == DIGEST_TIMEOUT) {
+        let seen = observe_each(&runner.http, &nodes).map_or_else(Vec::new, |view| view.nodes);
+        let damaged = seen.iter().filter(|node| node.state == "damaged");
+        incomplete.quarantined = damaged.map(|node| node.id).collect();
+    }
     let _ = RunDir(out.clone()).write_json("digests.json", &digests);
     let locate = || runner.devices.shards(&runner.http, &nodes);
     let mut facts = HistoryStats::read_with(&run_dir.join("history"), locate).unwrap_or_default();

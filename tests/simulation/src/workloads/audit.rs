@@ -172,7 +172,7 @@ pub async fn read_digests(world: &World, shard: ShardId) -> Result<ReplicaDigest
         replicas: world
             .retry(&format!("compare the replicas of shard {shard}"), read)
             .await?,
-        missing: None,
+        ..Default::default()
     })
 }
 
