@@ -266,7 +266,7 @@ def test_devices(eu: Stamp, us: Stamp) -> None:
     for command in ("status", "heal"):
         text = us.run("chaos", command)
         assert "tenant default has 2 devices of test run run12345" in text and "nothing" not in text, text
-    assert us.result("device", "list", "--filter", "enrollment=test-run/run12345", "--count")["count"] == 2
+    assert us.result("device", "list", "--where", "enrolled = 'test-run/run12345'", "--count")["count"] == 2
 
     us.replicate("default", eu)
     us.run("tenant", "switchover", "default", "--to", "eu", "--force")

@@ -105,7 +105,7 @@ fn foreign_lines(found: &ReplicatedTenant) -> Vec<String> {
         format!(
             "tenant {tenant} has {devices} devices of test run {id}, which only the stamp of that run removes, while \
              the tenant is active there; to delete them yourself, list them with `holdfast device list --tenant \
-             {tenant} --filter enrollment={MARK_PREFIX}{id}`"
+             {tenant} --where \"enrolled = '{MARK_PREFIX}{id}'\"`"
         )
     };
     let failure = |error| format!("failed to search tenant {tenant} for the test devices of another stamp: {error}");
