@@ -218,10 +218,7 @@ fn devices_log_in_from_a_csv_file_and_stop_at_the_limits_of_the_broker() {
     fs::write(&csv, "username,password\nann,p;1\nbob,7\ncay,p3\n").unwrap();
     let (report, output) = run("[run]\ndrain = '1s'", 0);
     let verdict = &report.reasons[0];
-    assert!(
-        verdict.contains("1 of 3 devices") && verdict.contains("credentials"),
-        "{output}"
-    );
+    assert!(verdict.contains("wrong or missing credentials"), "{output}");
 }
 
 #[test]

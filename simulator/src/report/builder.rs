@@ -103,10 +103,8 @@ impl SimReportBuilder<'_> {
             }
         }
         let mut caveats = Vec::from_iter(qos0_shortfall.clone());
-        let unconnected = warnings::unconnected(&run, &counts, failed_logins(&live.errors));
-        // With fewer failed attempts, the devices were asleep or had left.
-        let are_failing = counts.connects_failed >= u64::from(run.devices.saturating_sub(run.connected_at_end));
-        caveats.extend(unconnected.clone().filter(|_| are_failing));
+        let logins = failed_logins(&live.errors);
+        caveats.extend((logins > 0).then(|| format!("{logins} connection attempts had wrong or missing credentials")));
         caveats.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
         caveats.extend(self.consumers.iter().filter_map(ConsumerResults::undelivered_qos0));
         let is_behind = summary.late_acks as f64 > counts.acked as f64 * LATE_SHARE_MAX && run.loop_mode != "closed";
@@ -134,7 +132,7 @@ impl SimReportBuilder<'_> {
             sends: self.sends,
         });
         let mut warnings = warnings::for_run(&run, thresholds, &counts, &latency, &conditions, &growth);
-        warnings.extend(unconnected);
+        warnings.extend(warnings::unconnected(&run, &counts, logins));
         warnings.extend(warnings::for_operator(&self.scenario.operator, &totals.requests));
         warnings.extend(qos0_shortfall);
         warnings.extend(deliveries.shortfall());
