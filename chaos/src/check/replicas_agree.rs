@@ -41,8 +41,9 @@ pub fn check_replicas_agree(evidence: &DrillEvidence) -> InvariantResult {
         file: format!("nodes/node-{node}.log"),
         ..Default::default()
     }));
-    if violations.is_empty() && !missing.is_empty() {
-        let reason = format!("not every replica could be compared: {}", missing.join("; "));
+    if let Some(first) = missing.first().filter(|_| violations.is_empty()) {
+        let (count, all) = (missing.len(), evidence.digests.len());
+        let reason = format!("not every replica could be compared in {count} of {all} shards, e.g. {first}");
         return InvariantResult::not_checked(NAME, DESCRIPTION, &reason);
     }
     let text = format!("digests of {compared} replicas of {} shards", evidence.digests.len());

@@ -117,9 +117,13 @@ impl VerdictInput<'_> {
         } else if !has_failed {
             // Missing data for one of the drill's own checks prevents a pass, but does not excuse a violation.
             let would_pass = self.violations().next().is_none();
+            // A node that does not recover reports no digest either, which must not hide that violation.
+            let is_violated = |name: &str| self.violations().any(|result| result.invariant == name);
+            let has_not_recovered = is_violated("serves_again") && !is_violated("faults_healed");
             let is_unchecked = |result: &&InvariantResult| {
                 let needs_messages = ["acked_survive", "stored_once"].contains(&result.invariant.as_str());
                 result.holds == InvariantStatus::NotJudged
+                    && !(has_not_recovered && result.invariant == "replicas_agree")
                     && !(needs_messages && self.needs_no_acknowledgement())
                     && (REQUIRED_INVARIANTS.contains(&result.invariant.as_str())
                         || (result.is_user_defined() && would_pass))

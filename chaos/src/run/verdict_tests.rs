@@ -287,3 +287,30 @@ fn only_idle_and_qos0_fleets_pass_without_acknowledgements() {
         assert_eq!(is_tested, expected, "{causes:?}");
     }
 }
+
+#[test]
+fn a_node_that_never_recovers_is_a_violation_although_it_reports_no_digest() {
+    let evidence = evidence();
+    let records = [FaultRecord {
+        outcome: "installed".into(),
+        ..Default::default()
+    }];
+    for (healed, verdict) in [
+        (InvariantStatus::Yes, DrillVerdict::Violation),
+        (InvariantStatus::No, DrillVerdict::HarnessFailure),
+    ] {
+        let results = [
+            invariant_result("serves_again", InvariantStatus::No),
+            invariant_result("replicas_agree", InvariantStatus::NotJudged),
+            invariant_result("faults_healed", healed),
+        ];
+        let input = VerdictInput {
+            causes: Vec::new(),
+            records: &records,
+            results: &results,
+            evidence: &evidence,
+            outage: None,
+        };
+        assert_eq!(input.verdict().0, verdict);
+    }
+}
