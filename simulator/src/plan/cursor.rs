@@ -4,7 +4,6 @@
 //! are unaffected.
 
 use super::curve::LoadCurve;
-use super::roster::golden_ratio_fraction;
 use super::stream::{PayloadSource, StreamPlan};
 use crate::payloads::template::PayloadInputs;
 use crate::payloads::{SeededRng, VariableValue};
@@ -64,13 +63,19 @@ impl<'a> CursorContext<'a> {
     }
 }
 
+/// Spreads consecutive devices evenly over 0..1. The golden ratio selects a device's protocol, so with that step the
+/// protocols would send one after another.
+fn even_phase(at: u32, stream: u8) -> f64 {
+    ((f64::from(at) + f64::from(stream)) * (std::f64::consts::SQRT_2 - 1.0) + 0.5).fract()
+}
+
 impl MessageCursor {
     /// Creates a cursor at the first message of a stream that starts at `start_us`.
     pub fn start(stream: u8, context: &CursorContext<'_>, start_us: u64, mut rng: SeededRng) -> Self {
         let plan = context.plan;
         let interval_us = plan.interval_us(context.sender.at);
         let phase = match plan.spread {
-            IntervalSpread::Even if !plan.align => golden_ratio_fraction(context.sender.at),
+            IntervalSpread::Even if !plan.align => even_phase(context.sender.at, stream),
             _ => rng.unit(),
         };
         let values = match &plan.source {
@@ -292,5 +297,18 @@ impl MessageCursor {
         }
         source.template.write(&inputs, out);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::even_phase;
+    use crate::plan::roster::golden_ratio_fraction;
+
+    #[test]
+    fn the_first_devices_to_send_use_both_of_two_protocols() {
+        let early = (0..400).filter(|at| even_phase(*at, 0) < 0.25);
+        let of_first_protocol = early.filter(|at| golden_ratio_fraction(*at) < 0.5).count();
+        assert!((45..=55).contains(&of_first_protocol), "{of_first_protocol} of 100");
     }
 }
