@@ -106,13 +106,24 @@ async fn explain_other_sender(client: &ApiClient, id: &str) -> Option<String> {
     for device in devices {
         let items = client.rejected_messages(&device.id).await.ok()?.body.items;
         let last = items.into_iter().rfind(|item| item.topic.starts_with(&prefix));
-        found.extend(last.map(|item| (item.at, device.id, item.topic)));
+        found.extend(last.map(|item| (item.at, device.id, item.topic, item.reason, item.detail)));
     }
-    let (_, sender, topic) = found.into_iter().max()?;
+    let (_, sender, topic, reason, detail) = found.into_iter().max()?;
+    let cause = if reason == "foreign_topic" {
+        format!(
+            "because it came from the client id {sender:?}; connect with the device id as the client id (mosquitto: \
+             -i {})",
+            quote(id)
+        )
+    } else {
+        // A gateway may publish for its child.
+        format!(
+            "from the client id {sender:?}: {}",
+            detail.replace(char::is_control, " ")
+        )
+    };
     Some(format!(
-        "a message on {topic:?} was rejected, because it came from the client id {sender:?}; connect with the device \
-         id as the client id (mosquitto: -i {})\nlist the rejected messages with `holdfast device rejected {}`",
-        quote(id),
+        "a message on {topic:?} was rejected, {cause}\nlist the rejected messages with `holdfast device rejected {}`",
         quote(&sender)
     ))
 }
