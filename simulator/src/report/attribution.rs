@@ -38,6 +38,8 @@ pub struct RunConditions {
     pub taken_over: u64,
     /// Devices that the server repeatedly disconnected soon after accepting them.
     pub repeatedly_closed: u64,
+    /// Whether devices stayed unconnected while logins failed. The scenario's credentials may be wrong.
+    pub has_failed_logins: bool,
     /// Fraction of the sending time in which the generator's threads were saturated.
     pub saturated_share: f64,
     /// Send lag: the generator's own delay.
@@ -62,7 +64,7 @@ impl RunConditions {
     pub fn likely_cause(&self) -> ProblemCause {
         if self.taken_over > 0 {
             ProblemCause::External
-        } else if self.silent.is_some() || self.repeatedly_closed > 0 {
+        } else if self.silent.is_some() || self.repeatedly_closed > 0 || self.has_failed_logins {
             ProblemCause::Unclear
         } else if self.is_saturated() {
             ProblemCause::Generator

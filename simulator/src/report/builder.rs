@@ -249,6 +249,7 @@ impl SimReportBuilder<'_> {
         RunConditions {
             taken_over: live.errors.get(TAKEN_OVER_TEXT).copied().unwrap_or(0),
             repeatedly_closed: self.summary.repeatedly_closed.len() as u64,
+            has_failed_logins: failed_logins(&live.errors) > 0 && run.connected_at_end < run.devices,
             saturated_share: saturated_share(run, &self.series.windows),
             lag,
             silent: is_silent.then_some((last_us, late)),

@@ -348,8 +348,11 @@ pub struct VerdictInputs<'a> {
 
 /// Returns the verdict and its reasons, most important first.
 pub fn verdict(case: &VerdictInputs<'_>) -> (SimulatorVerdict, Vec<String>) {
-    let violations = violation_reasons(case);
+    let mut violations = violation_reasons(case);
     if !violations.is_empty() {
+        if case.conditions.has_failed_logins {
+            violations.push("some devices were not connected, and logins failed; check their credentials".to_owned());
+        }
         return (SimulatorVerdict::Violation, violations);
     }
     let reasons = inconclusive_reasons(case);
@@ -563,6 +566,15 @@ mod tests {
     }
 
     /// Each case gives latency, send lag and takeovers, then whether the check fails and the expected cause.
+    #[test]
+    fn the_server_is_not_blamed_for_devices_that_cannot_log_in() {
+        let conditions = RunConditions {
+            has_failed_logins: true,
+            ..Default::default()
+        };
+        assert_eq!(conditions.likely_cause(), ProblemCause::Unclear);
+    }
+
     #[test]
     fn failed_limit_names_its_cause() {
         let counts = LoadCounters {
