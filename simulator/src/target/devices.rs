@@ -2,6 +2,7 @@
 //!
 //! The cluster removes what the test run owns. For a cluster that records no test runs, see `registry`.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -411,12 +412,18 @@ impl TestDevices {
         plan: &LoadPlan,
         observer: &dyn TestDevicesObserver,
     ) -> Result<(), TestDevicesError> {
-        let mut taken = None;
+        let mut taken = BTreeMap::new();
         let mut result = self.create_leased(plan, &mut taken, observer);
         for _ in 0..CREATE_RETRIES_MAX {
-            let Some(device) = taken.take() else { break };
-            // If the owner is unknown, the device counts as a real one.
-            if !predecessor::await_removal(&device, &self.endpoints, observer).unwrap_or(false) {
+            let mut is_freed = false;
+            for device in std::mem::take(&mut taken).values() {
+                // If the owner is unknown, the device counts as a real one.
+                is_freed |= predecessor::await_removal(device, &self.endpoints, observer).unwrap_or(false);
+                if observer.is_cancelled() {
+                    return Err(SimApiError::Interrupted.into());
+                }
+            }
+            if !is_freed {
                 break;
             }
             result = self.create_leased(plan, &mut taken, observer);
@@ -424,12 +431,12 @@ impl TestDevices {
         result
     }
 
-    /// Creates the devices that the run would otherwise register without an owner, gateways before their children. Sets
-    /// `taken` to the last one that is not the run's: the first ones may be those of an older, smaller fleet.
+    /// Creates the devices that the run would otherwise register without an owner, gateways before their children. Adds
+    /// the last foreign one of each fleet to `taken`: the first ones may be those of an older, smaller fleet.
     fn create_leased(
         &mut self,
         plan: &LoadPlan,
-        taken: &mut Option<TakenDevice>,
+        taken: &mut BTreeMap<usize, TakenDevice>,
         observer: &dyn TestDevicesObserver,
     ) -> Result<(), TestDevicesError> {
         let (Some(run), Some(stored)) = (&self.run, &mut self.state.test_run) else {
@@ -451,10 +458,11 @@ impl TestDevices {
                 let on_batch = |count: usize, mut foreign: Vec<String>| {
                     stored.has_devices |= !is_temporary && foreign.len() < count;
                     let Some(id) = foreign.pop() else { return Ok(()) };
-                    *taken = Some(TakenDevice {
+                    let device = TakenDevice {
                         tenant: tenant.map(str::to_owned),
                         id: id.clone(),
-                    });
+                    };
+                    taken.insert(at, device);
                     match key {
                         Some(_) => Err(TestRunError::Client(SimApiError::ForeignDevice(id))),
                         None => Ok(()),

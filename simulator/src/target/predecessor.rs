@@ -54,7 +54,13 @@ pub fn await_removal(
         if run.state == TestRunState::Ended {
             return Ok(true);
         }
-        if observer.is_cancelled() || started.elapsed() >= WAIT_TIMEOUT {
+        if observer.is_cancelled() {
+            break;
+        }
+        if started.elapsed() >= WAIT_TIMEOUT {
+            observer.notice(&format!(
+                "warning: the cluster has not removed test run {id} yet, and may delete its devices during this run"
+            ));
             break;
         }
         idle_secs = run.idle_secs;
