@@ -93,7 +93,8 @@ pub fn run_fault(
     };
     steps.iter_mut().for_each(ActiveStep::release);
     // Skip the cleanup if nothing was injected: a stopped node may belong to another fault.
-    let cleanup = lock(journal).release(&request.fault, touched);
+    let is_complete = is_installed && steps.iter().all(ActiveStep::ends_with_injection);
+    let cleanup = lock(journal).release(&request.fault, touched && !is_complete);
     let problem = run_cleanup(&cleanup, &context.site);
     if problem.is_none() {
         let _ = lock(journal).record_healed(&request.fault);

@@ -62,6 +62,11 @@ impl ActiveStep {
         }
     }
 
+    /// Whether a successful injection leaves nothing to clean up. A later drain of its node is then an operator's.
+    pub fn ends_with_injection(&self) -> bool {
+        matches!(self.step, FaultStep::Upgrade { .. })
+    }
+
     /// Injects the fault.
     pub fn inject(&mut self) -> InjectionOutcome {
         let context = self.context.clone();
