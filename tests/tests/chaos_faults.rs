@@ -83,7 +83,7 @@ fn multi_step_faults_continue_until_healed() {
     type EffectCheck = fn(&FaultObservations) -> bool;
     let mut cluster = TestCluster::up(3);
     let injector = FaultInjector::new(&cluster);
-    let rows: [(&str, u64, u32, &str, EffectCheck); 3] = [
+    let rows: [(&str, u64, u32, &str, EffectCheck); 4] = [
         ("process.crash_loop", 1, 12, "kill -9", |observed| {
             observed.pids.len() >= 3
         }),
@@ -92,6 +92,9 @@ fn multi_step_faults_continue_until_healed() {
         }),
         ("operator.leader_shuffle", 3, 9, "is drained", |observed| {
             observed.drained.len() >= 2
+        }),
+        ("operator.upgrade", 1, 1, "the same binary", |observed| {
+            observed.pids.len() == 2
         }),
     ];
     for (fault, node, seconds, expected, took_effect) in rows {
