@@ -1,6 +1,6 @@
 //! Reserves ports on this machine for the nodes of a temporary cluster.
 //!
-//! A port that nobody listens on may belong to a node that a drill has stopped. Each cluster therefore binds one UDP
+//! A port without a listener may belong to a node that a drill has stopped. Each cluster therefore binds one UDP
 //! port per block of TCP ports for its lifetime. The kernel releases it when the process exits.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
