@@ -565,7 +565,6 @@ mod tests {
         }
     }
 
-    /// Each case gives latency, send lag and takeovers, then whether the check fails and the expected cause.
     #[test]
     fn the_server_is_not_blamed_for_devices_that_cannot_log_in() {
         let conditions = RunConditions {
@@ -575,6 +574,7 @@ mod tests {
         assert_eq!(conditions.likely_cause(), ProblemCause::Unclear);
     }
 
+    /// Each case gives latency, send lag and takeovers, then whether the check fails and the expected cause.
     #[test]
     fn failed_limit_names_its_cause() {
         let counts = LoadCounters {
