@@ -59,7 +59,10 @@ CLAIMS = {
 NO_PUBLIC_VIEW = {
     "indexes and counters": ["DueIndex", "VersionFloors", "ManifestChange", "DefinitionsHead", "JobsHead"],
     "open connections": ["GatewayIndex", "GroupSession"],
-    "work in progress": ["JobDeviceList", "GroupWindows", "UnfinishedErasure", "Renumbering", "FailoverBaseline"],
+    "work in progress": [
+        *("JobDeviceList", "GroupWindows", "UnfinishedErasure", "Renumbering"),
+        *("FailoverBaseline", "DivergenceBaseline"),
+    ],
     "a standby's next copy": ["StagedEdits"],
     "between a failover and its failback": ["TwinFork"],
     "inputs of the operations": ["Raft log", "ReplicationLog", "CatalogFence", "FirstFeedOffset", "ErasedDevice"],

@@ -38,8 +38,8 @@ pub struct DeviceActorEnv {
     pub outages: RecentOutages,
     /// The tenants that have failed over from another stamp.
     pub failovers: BTreeMap<TenantId, FailoverMark>,
-    /// Whether such a tenant's devices record their twin writes for the failback.
-    pub forks_twins: Arc<dyn Fn(TenantId) -> bool + Send + Sync>,
+    /// The time since which such a tenant's devices record their twin writes for the failback.
+    pub forked_at: Arc<dyn Fn(TenantId) -> Option<Timestamp> + Send + Sync>,
 }
 
 impl DeviceActorEnv {
@@ -50,7 +50,7 @@ impl DeviceActorEnv {
             decide,
             outages: RecentOutages::NONE,
             failovers: BTreeMap::new(),
-            forks_twins: Arc::new(|_| false),
+            forked_at: Arc::new(|_| None),
         }
     }
 }
@@ -213,10 +213,10 @@ impl DeviceActor {
     /// Between a failover and the failback: the twin before the command, and the time of the failover.
     fn twin_to_fork(&self, events: &[Event]) -> Option<(DeviceTwin, Timestamp)> {
         let (env, tenant) = (&self.shared.rules, self.slot.key.tenant);
-        let mark = env.failovers.get(&tenant)?;
+        let since = env.failovers.get(&tenant).and_then(|_| (env.forked_at)(tenant))?;
         // The timer of a rule can write the twin without an event of the command.
         let may_write = !events.is_empty() || self.head.rules.is_some();
-        (may_write && (env.forks_twins)(tenant)).then(|| (self.head.twin.clone(), mark.at))
+        may_write.then(|| (self.head.twin.clone(), since))
     }
 
     fn record_fork(

@@ -49,7 +49,7 @@ impl Fixture {
             decide,
             outages: crate::rules::RecentOutages::NONE,
             failovers: Default::default(),
-            forks_twins: Arc::new(|_| false),
+            forked_at: Arc::new(|_| None),
         };
         let policy = rules.policy.clone();
         let host = ShardHost::new(HostParts {

@@ -4,7 +4,7 @@
 use actors::id::{DeviceId, TenantId};
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ConflictKey {
     pub device: DeviceId,
     pub epoch: u64,

@@ -177,6 +177,14 @@ impl ReceiptHistory {
         }
     }
 
+    /// Like [`Self::set_recovered`], for the failover that ended the epoch of `through`, even if others have followed.
+    pub fn set_recovered_in_epoch(&mut self, through: (u64, u64)) {
+        let epoch = epoch_of_term(through.0).0;
+        if let Some((_, recovered)) = self.failovers.iter_mut().find(|(started, _)| *started > epoch) {
+            *recovered = through.max(*recovered);
+        }
+    }
+
     /// The term and index of the last write.
     pub fn last(&self) -> (u64, u64) {
         self.spans.last().map_or((0, 0), |span| (span.0, span.2))

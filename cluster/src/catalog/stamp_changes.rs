@@ -3,6 +3,7 @@
 use std::io;
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,16 @@ impl FailoverBaseline {
     pub(crate) fn read(shared: &GroupShared, tenant: TenantId) -> io::Result<Self> {
         shared.write_back()?;
         rows::read_named(shared, RowKind::FailoverBaseline, &tenant.0.to_be_bytes())
+    }
+
+    /// The baseline of the first takeover since the last complete recovery, and its epoch. The epoch is 0 if that
+    /// takeover was below [`Level::RESYNC`].
+    pub(crate) fn read_first(shared: &GroupShared, tenant: TenantId) -> io::Result<(u64, Self)> {
+        shared.write_back()?;
+        match rows::read_named(shared, RowKind::DivergenceBaseline, &tenant.0.to_be_bytes())? {
+            (0, _) => Ok((0, Self::read(shared, tenant)?)),
+            first => Ok(first),
+        }
     }
 }
 
@@ -146,6 +157,11 @@ impl CatalogApply {
                 if stamps.phase(tenant) == ReplicationPhase::Promoting && record.phase == ReplicationPhase::Active {
                     self.activate(tenant, &record, rows)?;
                 }
+                let before = stamps.tenants.get(&tenant);
+                if self.level >= Level::RESYNC && before.is_some_and(|before| before.diverges_with(&record)) {
+                    let first = codec::encode(&(record.epoch, self.baseline(tenant, rows)?));
+                    rows::put(RowKind::DivergenceBaseline, &tenant.0.to_be_bytes(), Some(first), rows);
+                }
                 stamps.tenants.insert(tenant, *record);
             }
             StampChange::AddStandby {
@@ -224,14 +240,18 @@ impl CatalogApply {
         true
     }
 
+    fn baseline(&mut self, tenant: TenantId, rows: &RowWriter<'_>) -> io::Result<FailoverBaseline> {
+        Ok(FailoverBaseline {
+            documents: self.snapshot().hashes(tenant, 0),
+            audit_seq: self.chains.head((tenant, AuditChainKind::Changes), rows.space)?.last,
+        })
+    }
+
     /// The tenant's silence rules and job timeouts count from now. After a forced failover its jobs are paused, because
     /// executions may have run without a replicated result.
     fn activate(&mut self, tenant: TenantId, record: &TenantReplication, rows: &mut RowWriter<'_>) -> io::Result<()> {
         let is_forced = record.current_failover().is_some();
-        let baseline = FailoverBaseline {
-            documents: self.snapshot().hashes(tenant, 0),
-            audit_seq: self.chains.head((tenant, AuditChainKind::Changes), rows.space)?.last,
-        };
+        let baseline = self.baseline(tenant, rows)?;
         rows::put(
             RowKind::FailoverBaseline,
             &tenant.0.to_be_bytes(),

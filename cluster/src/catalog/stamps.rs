@@ -238,6 +238,18 @@ impl TenantReplication {
     pub fn awaits_recovery(&self) -> bool {
         self.current_failover().is_some_and(|failover| !failover.is_recovered)
     }
+
+    /// Whether the other stamp took over before this one had recovered its writes.
+    pub fn has_interrupted_recovery(&self) -> bool {
+        self.phase == ReplicationPhase::Fenced && self.failover.is_some_and(|failover| !failover.is_recovered)
+    }
+
+    /// Whether the change to `next` is the first forced takeover since the last complete recovery.
+    pub(super) fn diverges_with(&self, next: &Self) -> bool {
+        let is_takeover =
+            next.phase == ReplicationPhase::Promoting && next.epoch > self.epoch && next.awaits_recovery();
+        is_takeover && !self.has_interrupted_recovery()
+    }
 }
 
 impl Stamps {

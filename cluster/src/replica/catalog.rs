@@ -81,4 +81,9 @@ impl LocalCatalog<'_> {
     pub fn failover_baseline(&self, tenant: TenantId) -> io::Result<FailoverBaseline> {
         FailoverBaseline::read(&self.group.shared, tenant)
     }
+
+    /// The baseline of the first takeover since the last complete recovery, and its epoch, or 0 if that is unknown.
+    pub fn first_failover_baseline(&self, tenant: TenantId) -> io::Result<(u64, FailoverBaseline)> {
+        FailoverBaseline::read_first(&self.group.shared, tenant)
+    }
 }

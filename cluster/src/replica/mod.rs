@@ -10,6 +10,7 @@ pub use crate::catalog::stamp_changes::FailoverBaseline;
 pub use crate::feed::ShardCommand;
 pub use crate::shard::batch::{items as batch_items, ShardBatchItem};
 pub use crate::shard::outbox::{OutboxReader, OutboxRow};
+pub use crate::shard::replication::lineage::{LogLineage, UnreplicatedRange};
 pub use crate::shard::replication::resync::{
     compress, decompress, BlockContents, BlockPage, Differences, NameRange, StagedEnd,
 };

@@ -13,7 +13,7 @@ use actors::time::Timestamp;
 use tokio::sync::futures::Notified;
 use tokio::sync::watch;
 
-use super::{BlockPage, Differences, OutboxReader, ReplicationCommand, ShardSplit, TenantSnapshot};
+use super::{BlockPage, Differences, LogLineage, OutboxReader, ReplicationCommand, ShardSplit, TenantSnapshot};
 use crate::api::{
     ConflictChanges, ConflictQuery, ConflictRows, ConflictTotals, OutboxChange, OutboxHeads, ReplicationPage,
     TenantShard, UsageEvent,
@@ -101,6 +101,15 @@ impl LocalShard<'_> {
 
     pub fn replication_state(&self, tenant: TenantId) -> TenantShard {
         self.shared().tenant_shard(tenant).map(|it| it.0).unwrap_or_default()
+    }
+
+    pub fn replication_lineage(&self, tenant: TenantId) -> (TenantShard, LogLineage) {
+        self.shared().tenant_lineage(tenant).unwrap_or_default()
+    }
+
+    /// While the other stamp's writes have yet to be recovered: the time since which the stamps differ.
+    pub fn diverged_at(&self, tenant: TenantId) -> Option<Timestamp> {
+        self.shared().tenant_divergences().remove(&tenant)
     }
 
     /// Resolves when records are appended to a feed or a replication log.

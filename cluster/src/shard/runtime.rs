@@ -448,7 +448,7 @@ impl ShardRuntime {
                 decide: stages::timed_decide,
                 outages: self.outages.at_takeover(&*env.clock),
                 failovers: self.tenants.failovers(),
-                forks_twins: self.tenants.forks_twins(env.level.clone()),
+                forked_at: self.tenants.forked_at(env.level.clone()),
                 ..DeviceActorEnv::new(config.policy.clone(), env.clock.clone())
             }),
             journal: journal.clone(),

@@ -34,8 +34,8 @@ pub struct TenantGate {
     version: Option<u64>,
     tenants: BTreeMap<TenantId, TenantShard>,
     activated: BTreeMap<TenantId, Instant>,
-    /// The tenants whose unreplicated writes this shard has yet to recover. Shared with the device actors.
-    unrecovered: Arc<RwLock<BTreeSet<TenantId>>>,
+    /// The value of [`GroupShared::tenant_divergences`]. Shared with the device actors.
+    unrecovered: Arc<RwLock<BTreeMap<TenantId, Timestamp>>>,
 }
 
 impl TenantGate {
@@ -74,8 +74,7 @@ impl TenantGate {
                 has_activation = true;
             }
         }
-        let unrecovered = tenants.iter().filter(|(_, state)| state.recovery.is_some());
-        *self.unrecovered.write().unwrap_or_else(PoisonError::into_inner) = unrecovered.map(|it| *it.0).collect();
+        *self.unrecovered.write().unwrap_or_else(PoisonError::into_inner) = self.shared.tenant_divergences();
         (self.version, self.tenants) = (version, tenants);
         has_activation
     }
@@ -118,12 +117,15 @@ impl TenantGate {
         marks.collect()
     }
 
-    /// The value of [`actors::shell::DeviceActorEnv::forks_twins`]. It follows [`Self::refresh`].
-    pub fn forks_twins(&self, level: Arc<CurrentLevel>) -> Arc<dyn Fn(TenantId) -> bool + Send + Sync> {
+    /// The value of [`actors::shell::DeviceActorEnv::forked_at`]. It follows [`Self::refresh`].
+    pub fn forked_at(&self, level: Arc<CurrentLevel>) -> Arc<dyn Fn(TenantId) -> Option<Timestamp> + Send + Sync> {
         let unrecovered = self.unrecovered.clone();
         Arc::new(move |tenant| {
             let unrecovered = unrecovered.read().unwrap_or_else(PoisonError::into_inner);
-            unrecovered.contains(&tenant) && level.get() >= Level::TWIN_FORKS
+            unrecovered
+                .get(&tenant)
+                .copied()
+                .filter(|_| level.get() >= Level::TWIN_FORKS)
         })
     }
 

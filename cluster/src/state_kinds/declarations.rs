@@ -262,6 +262,9 @@ declare! {
             [Compared, Restored, Local, Local, Undivided, NoDeviceData, NotExported, NoKeys];
         FailoverBaseline: Catalog, b"xfailover-baseline/", Tenant =>
             [Compared, Cleared, PerStamp, Local, Undivided, NoDeviceData, NotExported, NoKeys];
+        /// The baseline of the first takeover since the last complete recovery, with its epoch.
+        DivergenceBaseline: Catalog, b"xdivergence-baseline/", Tenant =>
+            [Compared, Cleared, PerStamp, Local, Undivided, NoDeviceData, NotExported, NoKeys];
         RootKey: Catalog, b"xroot", Single =>
             [Compared, Restored, Local, Local, Undivided, NoDeviceData, NotExported, ActiveRoot];
         FeatureLevel: Catalog, b"xlevel", Single =>

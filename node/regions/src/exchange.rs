@@ -189,10 +189,14 @@ impl StampService {
                 let is_outdated = matches!(phase, ReplicationPhase::Fenced | ReplicationPhase::Resyncing);
                 let failover = theirs.current_failover().filter(|_| is_outdated);
                 let since = failover.map_or(self.now(), |it| it.at.min(self.now()));
-                let next = TenantReplication {
+                let mut next = TenantReplication {
                     epoch: theirs.epoch,
                     ..record.entering(phase, since)
                 };
+                // The new copy replaces a recovery that the other stamp has interrupted.
+                if let Some(own) = next.failover.as_mut().filter(|_| phase.is_follower()) {
+                    own.is_recovered = true;
+                }
                 self.advance(tenant, next, cause).await?;
             }
         }

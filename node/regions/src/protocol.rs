@@ -116,6 +116,15 @@ pub(crate) enum LinkRequest {
         request: Bytes,
         is_bulk: bool,
     },
+    /// Like `Unreplicated`, from a stamp that also has the writes up to `known`. Requires level 3.
+    UnreplicatedAfter {
+        tenant: TenantId,
+        shard: ShardId,
+        from: LogPosition,
+        known: Vec<LogPosition>,
+    },
+    /// To a fenced stamp. Returns the `Option<(u64, FailoverBaseline)>` of its interrupted recovery. Requires level 3.
+    Baseline { tenant: TenantId },
     /// Returns a `Vec<ErasureRecord>`.
     Erasures(ErasureQuery),
 }
@@ -128,6 +137,8 @@ impl LinkRequest {
             | Self::AuditRecords { tenant, .. }
             | Self::Copy { tenant, .. }
             | Self::Unreplicated { tenant, .. }
+            | Self::UnreplicatedAfter { tenant, .. }
+            | Self::Baseline { tenant }
             | Self::Devices { tenant, .. }
             | Self::DeviceStates { tenant, .. }
             | Self::Image { tenant, .. }
@@ -266,8 +277,10 @@ pub(crate) struct FinalDevice {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FinalState {
     pub device: FinalDevice,
-    /// The sections at the fenced stamp's own last failover, if it has not recovered from that one and has written them.
+    /// The sections at the fenced stamp's own failover, if it has not recovered from that one and has written them.
     pub ancestors: [Option<String>; 3],
+    /// The epoch that this failover started; 0 if it is unknown.
+    pub ancestor_epoch: u64,
     /// The open alarms.
     pub alarms: Vec<actors::device::RecoveredAlarm>,
 }

@@ -25,19 +25,21 @@ use actors::ports::CallError;
 use actors::rules::{Alarm, AlarmTransition};
 use actors::time::Timestamp;
 use actors::wire::codec;
-use cluster::api::{ReplicationPage, UsageCounts, UsageEvent};
+use cluster::api::{ConflictChanges, ConflictKey, ReplicationPage, UsageCounts, UsageEvent};
 use cluster::audit::{AuditEvent, AuditRecordKind};
 use cluster::catalog::stamps::ReplicationPhase;
 use cluster::replica::{batch_items, LocalShard, ReplicationCommand, ReplicationRecord, ShardBatchItem, ShardCommand};
 use cluster::ErasureMatcher;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 
-use crate::protocol::{FinalState, LinkRequest};
+use crate::protocol::FinalState;
 use crate::source::DEVICES_MAX;
 use crate::{Conflict, Result, StampService};
 
 /// The property that marks recovered telemetry. Its value is the time at which the message was first stored.
 const RECOVERED_PROPERTY: &str = "hf-recovered";
+/// The start of the batch key under which a page's telemetry is stored.
+const RECOVERED_KEY: &str = "recovered/";
 const DEVICE_CONCURRENCY: usize = 256;
 const DEVICE_DEADLINE: Duration = Duration::from_secs(10);
 const CHANGED_ON_BOTH: &str = "it was also changed after the failover";
@@ -68,16 +70,8 @@ impl DeviceTail {
     /// Returns whether the event is recovered.
     fn add(&mut self, (at, upload): (Timestamp, Option<UploadCursor>), event: Event) -> bool {
         match event {
-            // A message that was recovered before stems from this stamp.
             Event::TelemetryRecorded(recorded) if !recorded.will => {
-                if !recorded
-                    .telemetry
-                    .properties
-                    .iter()
-                    .any(|(name, _)| name == RECOVERED_PROPERTY)
-                {
-                    self.telemetry.push((at, (marked(at, recorded.telemetry), upload)));
-                }
+                self.telemetry.push((at, (marked(at, recorded.telemetry), upload)));
             }
             Event::DeviceDeleted => {
                 // If the device was created again, its whole registration is new.
@@ -202,6 +196,7 @@ impl DeviceTail {
 
 fn marked(at: Timestamp, mut message: TelemetryMessage) -> TelemetryMessage {
     message.device_time.get_or_insert(at);
+    message.properties.retain(|(name, _)| name != RECOVERED_PROPERTY);
     // The property that upstream added may have taken the message over a limit.
     if check_telemetry(&message).is_err() {
         message.properties.retain(|(name, _)| name != EDGE_TIME_PROPERTY);
@@ -212,6 +207,10 @@ fn marked(at: Timestamp, mut message: TelemetryMessage) -> TelemetryMessage {
         message.properties.pop();
     }
     message
+}
+
+fn is_recovered_batch(event: &Event) -> bool {
+    matches!(event, Event::BatchRecorded { key, .. } if key.starts_with(RECOVERED_KEY))
 }
 
 fn upload_cursor(event: &Event) -> Option<UploadCursor> {
@@ -257,14 +256,18 @@ struct PageContents {
     audit: Vec<AuditEvent>,
     /// What the other stamp has counted, except telemetry, which is counted when it is stored again.
     usage: UsageCounts,
-    /// The conflicts that the other stamp had listed in its own failback.
-    conflicts: Vec<Conflict>,
+    /// The conflicts that the other stamp had listed in its own failback, or `None` for those that were resolved there.
+    conflicts: BTreeMap<ConflictKey, Option<String>>,
     /// The term and index of the last record.
     through: (u64, u64),
 }
 
 impl PageContents {
     fn add(&mut self, item: ShardBatchItem, erasures: &[ErasureMatcher]) {
+        // What the other stamp has recovered stems from this one.
+        if item.events.iter().any(is_recovered_batch) {
+            return;
+        }
         let key = item.key;
         let at = item.at;
         let is_erased = |event: &Event| {
@@ -340,14 +343,15 @@ impl StampService {
 
     /// Recovers one page, and returns whether more may follow.
     pub(crate) async fn recover_step(&self, replica: &LocalShard<'_>, tenant: TenantId) -> Result<bool> {
-        let state = replica.replication_state(tenant);
+        let (state, lineage) = replica.replication_lineage(tenant);
         let peer = self
             .stamps()
             .tenants
             .get(&tenant)
             .map(|record| record.peer.clone())
             .unwrap_or_default();
-        let (Some(from), Some(failover), Some(source)) = (state.recovery, state.failover, self.shard_map_of(&peer))
+        let (Some(from), Some(since), Some(source)) =
+            (state.recovery, replica.diverged_at(tenant), self.shard_map_of(&peer))
         else {
             return Ok(false);
         };
@@ -355,12 +359,18 @@ impl StampService {
         if self.conflict_limit_problem(tenant).is_some() {
             return Ok(false);
         }
-        let request = LinkRequest::Unreplicated { tenant, shard, from };
-        let (page, peer_level): (Option<ReplicationPage>, _) =
-            futures::try_join!(self.call_peer(&peer, request), self.level_of_fenced(&peer))?;
+        let (page, peer_level) = futures::try_join!(
+            self.fetch_unreplicated(&peer, (tenant, shard), (from, lineage.known)),
+            self.level_of_fenced(&peer)
+        )?;
         let level = self.cluster.level();
         let advance = |to, through| replica.replicate(tenant, ReplicationCommand::Recovered { from, to, through });
         let Some(page) = page else {
+            if source.count() > self.cluster.shard_count() {
+                let reason = "the other stamp has more shards, so only a part of its writes was recovered";
+                let loss = Conflict::new(None, &format!("shard {shard}"), reason, None);
+                self.add_conflicts((tenant, state.epoch), vec![loss], None).await?;
+            }
             advance(None, (0, 0)).await?;
             return Ok(false);
         };
@@ -368,7 +378,7 @@ impl StampService {
             mut devices,
             audit,
             mut usage,
-            conflicts: mut listed,
+            conflicts: listed,
             through,
         } = self.read_page(replica, tenant, &page)?;
         if shard != replica.id() {
@@ -384,9 +394,13 @@ impl StampService {
             let states = self
                 .fetch_final_states((&peer, peer_level), (tenant, shard), chunk.to_vec())
                 .await?;
-            for (device, theirs) in chunk.iter().zip(states) {
+            for (device, mut theirs) in chunk.iter().zip(states) {
+                // If both stamps have an unfinished recovery, the earlier one began with the common ancestor.
+                if theirs.ancestor_epoch > lineage.divergence.0 {
+                    theirs.ancestors = Default::default();
+                }
                 let tail = devices.entry(device.clone()).or_default();
-                tail.complete(theirs, failover.at, level >= Level::TWIN_FORKS);
+                tail.complete(theirs, since, level >= Level::TWIN_FORKS);
                 // They are counted when they are queued again.
                 usage.messages_to_devices -= tail.changes.messages.len() as i64;
             }
@@ -394,7 +408,7 @@ impl StampService {
         if devices.values().any(|tail| self.lacks_rule(tenant, tail)) {
             self.recover_documents(tenant, &peer, state.epoch).await?;
         }
-        let batch_key = &format!("recovered/{:x}/{}", page.start.timeline, page.start.offset);
+        let batch_key = &format!("{RECOVERED_KEY}{:x}/{}", page.start.timeline, page.start.offset);
         let recoveries = devices
             .into_iter()
             .map(|(device, tail)| self.recover_device(replica, DeviceKey::new(tenant, device), tail, batch_key));
@@ -415,9 +429,14 @@ impl StampService {
             );
             found.push(Conflict::new(None, &format!("shard {shard}"), &reason, None));
         }
-        found.append(&mut listed);
         let rows = Some(replica).filter(|_| level.min(peer_level) >= Level::CONFLICT_ROWS);
+        let resolved = listed.iter().filter(|(_, text)| text.is_none());
+        let resolved: ConflictChanges = resolved.map(|(key, _)| (key.clone(), None)).collect();
+        found.extend(listed.values().flatten().map(|text| Conflict::from_text(text)));
         self.add_conflicts((tenant, state.epoch), found, rows).await?;
+        if rows.is_some() && !resolved.is_empty() && !replica.change_conflicts(tenant, resolved).await? {
+            return Ok(false);
+        }
         if !audit.is_empty() {
             self.cluster.write_audit_notes(audit, DEVICE_DEADLINE).await?;
         }
@@ -461,10 +480,9 @@ impl StampService {
                             .iter()
                             .any(|it| it.is_whole_device() && it.cutoff(id).is_some())
                     };
-                    let texts = changes.into_iter().filter_map(|(key, text)| {
-                        text.filter(|_| !is_erased(key.device.as_str()) && is_own(&DeviceKey::new(tenant, key.device)))
-                    });
-                    contents.conflicts.extend(texts.map(|text| Conflict::from_text(&text)));
+                    contents.conflicts.extend(changes.into_iter().filter(|(key, _)| {
+                        !is_erased(key.device.as_str()) && is_own(&DeviceKey::new(tenant, key.device.clone()))
+                    }));
                 }
                 _ => {}
             }

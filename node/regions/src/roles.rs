@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use actors::id::TenantId;
+use actors::level::Level;
 use cluster::api::{ShardRole, TenantShard};
 use cluster::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication, WitnessSetting, WitnessStage};
 use cluster::replica::{ReplicationCommand, RoleChange};
@@ -135,7 +136,13 @@ impl StampService {
         };
         let is_behind = |state: &Option<TenantShard>| state.as_ref().is_some_and(|it| it.revision < record.revision);
         let behind = self.shards().zip(shards).filter(|(_, state)| is_behind(state));
-        let commands = behind.map(|(shard, _)| (shard, ReplicationCommand::SetRole(change.clone())));
+        let is_takeover = change.role == ShardRole::Source && change.failed_over_at.is_some();
+        let command = if is_takeover && self.cluster.level() >= Level::RESYNC {
+            ReplicationCommand::TakeOver(change)
+        } else {
+            ReplicationCommand::SetRole(change)
+        };
+        let commands = behind.map(|(shard, _)| (shard, command.clone()));
         let is_accepted = self.command_all(tenant, commands.collect()).await;
         // A shard without a leader must not keep the others from the remaining work.
         is_accepted && (record.phase == ReplicationPhase::Active || shards.iter().all(Option::is_some))

@@ -130,6 +130,7 @@ impl StampService {
             }) => self.cluster.shard_map().ancestor_of(*target),
             LinkRequest::Fetch { shard, .. }
             | LinkRequest::Unreplicated { shard, .. }
+            | LinkRequest::UnreplicatedAfter { shard, .. }
             | LinkRequest::DeviceStates { shard, .. }
             | LinkRequest::Devices { shard, .. } => *shard,
             _ => ShardId::CATALOG,
@@ -182,7 +183,15 @@ impl StampService {
                 bytes_max,
             } => respond(self.copy_page(tenant, (target, shards), after, bytes_max).await?),
             LinkRequest::Resync(request) => respond(self.answer_resync(request).await?),
-            LinkRequest::Unreplicated { tenant, shard, from } => respond(self.unreplicated(tenant, shard, from).await?),
+            LinkRequest::Unreplicated { tenant, shard, from } => {
+                respond(self.unreplicated(tenant, shard, (from, &[])).await?)
+            }
+            LinkRequest::UnreplicatedAfter {
+                tenant,
+                shard,
+                from,
+                known,
+            } => respond(self.unreplicated(tenant, shard, (from, &known)).await?),
             LinkRequest::Devices { tenant, shard, devices } => {
                 let states = self.final_states(tenant, shard, devices).await?;
                 respond(Vec::from_iter(states.into_iter().map(|state| state.device)))
@@ -224,6 +233,7 @@ impl StampService {
             LinkRequest::AuditRecords { tenant, lane, start } => {
                 respond(catalog.audit_segment(tenant, lane, start).await?)
             }
+            LinkRequest::Baseline { tenant } => respond(self.interrupted_baseline(tenant)?),
             LinkRequest::Image { tenant, id, offset } => respond(self.read_image(tenant, id, offset).await?),
             LinkRequest::Erasures(query) => respond(self.cluster.read_erasures(query).await?),
             LinkRequest::Erase(record) => respond(self.accept_erasure(*record).await?),

@@ -10,7 +10,7 @@ use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use cluster::api::{CopyProgress, LogPosition, ReplicationPage, ShardRole};
 use cluster::catalog::stamps::ReplicationPhase;
-use cluster::replica::{CopyPage, ShardSplit, TenantSnapshot};
+use cluster::replica::{CopyPage, ShardSplit, TenantSnapshot, UnreplicatedRange};
 use tokio::time::{timeout_at, Instant};
 
 use crate::protocol::{FetchedPages, FinalDevice, FinalState};
@@ -143,32 +143,34 @@ impl StampService {
         Ok(id)
     }
 
-    /// A log of another timeline is returned from its start, because the caller has none of it.
+    /// An empty page of another timeline than `from` moves the caller to that position. Any other page that starts
+    /// later than requested shows that the backlog has dropped writes.
     pub(crate) async fn unreplicated(
         &self,
         tenant: TenantId,
         shard: ShardId,
-        from: LogPosition,
+        (from, known): (LogPosition, &[LogPosition]),
     ) -> Result<Option<ReplicationPage>> {
         let replica = self.cluster.led_shard(shard)?;
-        let state = replica.replication_state(tenant);
+        let (state, lineage) = replica.replication_lineage(tenant);
         if self.stamps().phase(tenant) != ReplicationPhase::Fenced || state.role != ShardRole::Fenced {
             return Err(StampError::Conflict("the other stamp is not fenced yet".to_owned()));
         }
-        let offset = if from.timeline == state.end.timeline {
-            from.offset
-        } else {
-            0
-        };
         #[cfg(feature = "planted")]
         if actors::planted::is(actors::planted::Planted::FailbackSkipsTail) {
             return Ok(None);
         }
-        if offset < state.end.offset {
-            Ok(Some(replica.read_log(tenant, offset, RECOVERY_PAGE_BYTES).await?))
-        } else {
-            Ok(None)
-        }
+        Ok(match lineage.unreplicated(state.end, from, known) {
+            UnreplicatedRange::Finished => None,
+            UnreplicatedRange::Skip(start) => Some(ReplicationPage {
+                start,
+                records: Vec::new(),
+            }),
+            UnreplicatedRange::Read { from, end } => {
+                let page = replica.read_log(tenant, from, RECOVERY_PAGE_BYTES).await?;
+                Some(cut_at(page, end))
+            }
+        })
     }
 
     pub(crate) async fn final_states(
@@ -181,8 +183,24 @@ impl StampService {
         replica.barrier().await?;
         let keys = devices.into_iter().map(|device| DeviceKey::new(tenant, device));
         let states = replica.devices(keys.take(DEVICES_MAX).collect()).await?;
-        Ok(states.into_iter().map(final_state).collect())
+        let ancestor_epoch = replica.replication_lineage(tenant).1.divergence.0;
+        let complete = |state| FinalState {
+            ancestor_epoch,
+            ..final_state(state)
+        };
+        Ok(states.into_iter().map(complete).collect())
     }
+}
+
+/// The part of a page that belongs to the timeline that ends at `end`.
+fn cut_at(mut page: ReplicationPage, end: LogPosition) -> ReplicationPage {
+    let mut offset = page.start.offset.min(end.offset);
+    page.start = LogPosition { offset, ..end };
+    page.records.retain(|record| {
+        offset += record.len() as u64;
+        offset <= end.offset
+    });
+    page
 }
 
 pub(crate) fn final_state(mut state: DeviceState) -> FinalState {
@@ -201,6 +219,7 @@ pub(crate) fn final_state(mut state: DeviceState) -> FinalState {
     });
     FinalState {
         ancestors: TwinSection::ALL.map(|section| Some(state.fork.as_ref()?.base(section)?.to_owned())),
+        ancestor_epoch: 0,
         alarms: alarms.collect(),
         device: FinalDevice {
             sections: state.twin.take_documents(),

@@ -20,6 +20,7 @@ use crate::feed::trimming::FeedSizes;
 use crate::feed::{FeedEnd, FeedWaiters};
 use crate::raft::machine::GroupShared;
 use crate::shard::capitals::CapitalsFilter;
+use crate::shard::replication::lineage::LogLineage;
 use crate::shard::size_limit::RequestedCutoff;
 use crate::shard::telemetry_sizes::TelemetrySizes;
 use crate::skip_index::SkipIndex;
@@ -150,6 +151,19 @@ impl GroupShared {
                 .get(tenant)
                 .map(|log| (log.summary(), log.history.clone()))
         })
+    }
+
+    /// The state of one of them, with what it remembers of earlier failovers.
+    pub fn tenant_lineage(&self, tenant: TenantId) -> Option<(TenantShard, LogLineage)> {
+        self.query(|shard| {
+            let log = shard.tables.logs.get(tenant)?;
+            Some((log.summary(), log.lineage.clone().unwrap_or_default()))
+        })
+    }
+
+    /// For each tenant whose unreplicated writes have yet to be recovered: the time since which the stamps differ.
+    pub fn tenant_divergences(&self) -> BTreeMap<TenantId, Timestamp> {
+        self.query(|shard| shard.tables.logs.divergences())
     }
 
     /// About `bytes_max` bytes of a tenant's replication log from `from` on; `None` if only the store has them.

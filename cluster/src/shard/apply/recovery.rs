@@ -61,7 +61,6 @@ impl ShardApply {
     }
 
     fn unrecovered_failover(&self, tenant: TenantId) -> Option<Timestamp> {
-        let state = &self.tables.logs.get(tenant)?.state;
-        state.recovery.and(state.failover).map(|mark| mark.at)
+        self.tables.logs.get(tenant)?.diverged_at()
     }
 }

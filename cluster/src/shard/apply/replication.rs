@@ -72,7 +72,12 @@ impl ShardApply {
             .unwrap_or_default();
         let is_standby = state.role == ShardRole::Standby;
         match command {
-            ReplicationCommand::SetRole(change) => return Ok(self.set_role(at, (tenant, &state), change, rows)),
+            ReplicationCommand::SetRole(change) => {
+                return Ok(self.set_role(at, (tenant, &state), (change, false), rows));
+            }
+            ReplicationCommand::TakeOver(change) => {
+                return Ok(self.set_role(at, (tenant, &state), (change, true), rows));
+            }
             ReplicationCommand::Trim(before) if state.role.has_log() && before.timeline == state.end.timeline => {
                 self.tables.logs.update(tenant).trim(tenant, before.offset, rows);
             }
@@ -105,7 +110,12 @@ impl ShardApply {
             ReplicationCommand::Recovered { from, to, through } if state.recovery == Some(from) => {
                 let log = self.tables.logs.update(tenant);
                 log.state.recovery = to;
-                log.history.set_recovered(through);
+                if let Some(lineage) = &mut log.lineage {
+                    lineage.note(to.unwrap_or(from));
+                    log.history.set_recovered_in_epoch(through);
+                } else {
+                    log.history.set_recovered(through);
+                }
             }
             ReplicationCommand::Resync { revision, end }
                 if is_standby && (revision, end) == (state.revision, state.end) =>
@@ -127,6 +137,7 @@ impl ShardApply {
                 self.discard_staged(tenant, rows);
                 let log = self.tables.logs.update(tenant);
                 log.restart(tenant, LogPosition::default(), rows);
+                log.lineage = None;
                 log.state = TenantShard {
                     epoch: state.epoch + u64::from(is_standby),
                     ..TenantShard::default()
@@ -146,7 +157,7 @@ impl ShardApply {
         &mut self,
         at: RaftPosition,
         (tenant, before): (TenantId, &TenantShard),
-        change: RoleChange,
+        (change, has_lineage): (RoleChange, bool),
         rows: &mut RowWriter<'_>,
     ) -> bool {
         let is_safe = match (before.role, change.role) {
@@ -163,7 +174,14 @@ impl ShardApply {
         }
         let log = self.tables.logs.update(tenant);
         (log.state.revision, log.state.epoch, log.state.role) = (change.revision, change.epoch, change.role);
-        match (before.role, change.role) {
+        // The stamp can take over again before the shard has learned that it was fenced.
+        let has_missed_fence = has_lineage && before.role == ShardRole::Source && before.epoch < change.epoch;
+        let role = if has_missed_fence {
+            ShardRole::Fenced
+        } else {
+            before.role
+        };
+        match (role, change.role) {
             (ShardRole::Local, ShardRole::Standby)
             | (_, ShardRole::Removed)
             | (ShardRole::Removed, ShardRole::Standby) => {
@@ -205,11 +223,11 @@ impl ShardApply {
                     .failed_over_at
                     .filter(|time| before.failover.is_none_or(|it| it.at != *time))
                 {
-                    self.fail_over((tenant, before), &change, time, rows);
+                    self.fail_over((tenant, before), (&change, has_lineage), time, rows);
                 }
             }
             (_, ShardRole::Local) => {
-                log.state.recovery = None;
+                (log.state.recovery, log.lineage) = (None, None);
                 log.restart(tenant, LogPosition::default(), rows);
             }
             (_, ShardRole::Source | ShardRole::Fenced) => {}
@@ -222,20 +240,23 @@ impl ShardApply {
     fn fail_over(
         &mut self,
         (tenant, before): (TenantId, &TenantShard),
-        change: &RoleChange,
+        (change, has_lineage): (&RoleChange, bool),
         at: Timestamp,
         rows: &mut RowWriter<'_>,
     ) {
         let count = before.failover.map_or(0, |earlier| earlier.count) + 1;
         let log = self.tables.logs.update(tenant);
-        log.restart(
-            tenant,
-            LogPosition {
-                timeline: change.timeline,
-                offset: 0,
-            },
-            rows,
-        );
+        let timeline = change.timeline;
+        if has_lineage
+            && log
+                .lineage
+                .get_or_insert_default()
+                .take_over(before, (change.epoch, at))
+        {
+            log.state.end.timeline = timeline;
+        } else {
+            log.restart(tenant, LogPosition { timeline, offset: 0 }, rows);
+        }
         log.history.add_failover(change.epoch);
         (log.state.failover, log.state.recovery) = (Some(FailoverMark { at, count }), Some(before.end));
         (log.state.marker, log.state.has_diverged) = (Default::default(), false);
@@ -358,7 +379,7 @@ impl ShardApply {
             copy,
             ..TenantShard::default()
         };
-        (log.history, log.digest) = (ReceiptHistory::default(), Default::default());
+        (log.history, log.digest, log.lineage) = (ReceiptHistory::default(), Default::default(), None);
     }
 
     fn delete_rows(

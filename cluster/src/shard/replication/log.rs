@@ -8,9 +8,11 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use actors::id::TenantId;
+use actors::time::Timestamp;
 use actors::wire::codec;
 use bytes::Bytes;
 
+use super::lineage::LogLineage;
 use super::ReplicationRecord;
 use crate::api::{LogPosition, ReceiptHistory, ReplicationPage, TenantShard};
 use crate::keys::{self, KeyRange, KeySpace};
@@ -26,6 +28,8 @@ const CACHED_BYTES_MAX: u64 = 4 << 20;
 pub struct TenantLog {
     pub state: TenantShard,
     pub history: ReceiptHistory,
+    /// Set by the first [`super::ReplicationCommand::TakeOver`]. It follows the other two fields in their row.
+    pub lineage: Option<LogLineage>,
     /// Receives the digest at `state.marker`.
     pub digest: Arc<OnceLock<u128>>,
     /// The last records with their offsets.
@@ -65,6 +69,13 @@ impl TenantLog {
     pub fn restart(&mut self, tenant: TenantId, end: LogPosition, rows: &mut RowWriter<'_>) {
         self.trim(tenant, u64::MAX, rows);
         self.skip_to(end);
+        self.lineage.iter_mut().for_each(LogLineage::forget_log);
+    }
+
+    /// While the shard has yet to recover the other stamp's writes: the time since which the stamps differ.
+    pub fn diverged_at(&self) -> Option<Timestamp> {
+        let mark = self.state.recovery.and(self.state.failover)?;
+        Some(self.lineage.as_ref().map_or(mark.at, |it| it.divergence.1))
     }
 
     /// Moves the end of a log without records.
@@ -142,16 +153,17 @@ impl TenantLogs {
         let mut rows = Vec::new();
         store.view().scan(&from, &to, &mut |key, value| {
             let tenant = codec::decode(keys::after_kind(key, RowKind::ReplicationState).unwrap_or_default());
-            rows.push((tenant, codec::decode::<(TenantShard, ReceiptHistory)>(value)));
+            rows.push((tenant, decode_state(value)));
             true
         })?;
         let mut all = Self::default();
         for (tenant, row) in rows {
-            let (state, history) = row.map_err(invalid)?;
+            let (state, history, lineage) = row?;
             let log = TenantLog {
                 stored_to: state.end.offset,
                 state,
                 history,
+                lineage,
                 ..TenantLog::default()
             };
             all.logs.insert(tenant.map_err(invalid)?, log);
@@ -195,6 +207,13 @@ impl TenantLogs {
         self.logs.iter().map(|(tenant, log)| (*tenant, log.summary())).collect()
     }
 
+    /// [`TenantLog::diverged_at`] of each tenant that has it.
+    pub fn divergences(&self) -> BTreeMap<TenantId, Timestamp> {
+        let all = self.logs.iter();
+        all.filter_map(|(tenant, log)| Some((*tenant, log.diverged_at()?)))
+            .collect()
+    }
+
     pub fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
@@ -221,10 +240,9 @@ impl TenantLogs {
                 .is_some()
             {}
             (log.stored_to, log.is_dirty) = (end, false);
-            rows.put(
-                state_row(rows.space, *tenant),
-                codec::encode(&(&log.state, &log.history)),
-            );
+            let mut row = codec::encode(&(&log.state, &log.history));
+            log.lineage.iter().for_each(|it| codec::encode_into(&mut row, it));
+            rows.put(state_row(rows.space, *tenant), row);
         }
     }
 }
@@ -241,7 +259,13 @@ pub fn stored_state(
     tenant: TenantId,
 ) -> io::Result<(TenantShard, ReceiptHistory)> {
     let row = view.get(&state_row(space, tenant))?.ok_or(io::ErrorKind::NotFound)?;
-    codec::decode(&row).map_err(invalid)
+    decode_state(&row).map(|(state, history, _)| (state, history))
+}
+
+fn decode_state(row: &[u8]) -> io::Result<(TenantShard, ReceiptHistory, Option<LogLineage>)> {
+    let ((state, history), used) = codec::decode_prefix(row).map_err(invalid)?;
+    let lineage = (used < row.len()).then(|| codec::decode(&row[used..]));
+    Ok((state, history, lineage.transpose().map_err(invalid)?))
 }
 
 /// Reads about `bytes_max` bytes of the records that start at `from` or later. Blocks.

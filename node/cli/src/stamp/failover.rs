@@ -147,21 +147,13 @@ fn warn_about_standby(it: &ReplicationView) {
     let findings = it.check.iter().flat_map(|check| &check.findings);
     let findings = findings.filter(|finding| !["link", "lag", "copy"].contains(&finding.area.as_str()));
     let problems = it.problem.iter().chain(findings.map(|finding| &finding.detail));
-    for text in problems.map(String::as_str).chain(recovery_risk(&it.state)) {
+    for text in problems {
         output::warn(&format!(
             "before the failover of {}: {}",
             it.tenant,
             text.replace(char::is_control, " ")
         ));
     }
-}
-
-/// Returns the warning for a takeover by a stamp that has not caught up.
-fn recovery_risk(state: &str) -> Option<&'static str> {
-    matches!(state, "copying" | "fenced").then_some(
-        "this stamp has not caught up, so recovery can lose or duplicate acknowledged messages; \
-         if the other stamp can return, wait for the state `standby`",
-    )
 }
 
 async fn wait_until_active(client: &ApiClient, tenant: &str) -> Result<Status, CliError> {
@@ -171,12 +163,6 @@ async fn wait_until_active(client: &ApiClient, tenant: &str) -> Result<Status, C
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_stamp_that_has_not_caught_up_warns_about_recovery() {
-        let warns = ["copying", "fenced", "standby", "active"].map(|state| recovery_risk(state).is_some());
-        assert_eq!(warns, [true, true, false, false]);
-    }
 
     #[test]
     fn all_takes_over_the_standbys_of_one_stamp() {

@@ -96,14 +96,15 @@ impl StampService {
         let definitions = self.cluster.definitions().borrow().clone();
         let mut all = definitions.for_tenant(tenant, DefinitionKind::Conflict);
         let is_loss = |it: Conflict| it.epoch == record.epoch && it.device.is_none() && it.object.starts_with("shard ");
-        all.any(|(_, stored)| serde_json::from_str(&stored.text).is_ok_and(is_loss)).then(|| {
-            format!(
-                "stamp {} has writes that cannot be recovered, because its backlog was full. It stays fenced, so that you \
+        all.any(|(_, stored)| serde_json::from_str(&stored.text).is_ok_and(is_loss))
+            .then(|| {
+                format!(
+                "stamp {} has writes that cannot be recovered, as after a full backlog. It stays fenced, so that you \
                  can read or back them up there; then give them up with `holdfast tenant conflicts {} --clear`",
                 record.peer,
                 self.tenant_name(tenant)
             )
-        })
+            })
     }
 
     /// Why the tenant's recovery is paused, if it is.

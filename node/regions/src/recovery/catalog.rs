@@ -2,14 +2,16 @@
 //! failover.
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::wire::codec;
 use cluster::audit::chains::AuditRow;
 use cluster::audit::mirror::{ChainSegment, SegmentStart};
 use cluster::audit::{AuditChainKind, AuditEvent};
 use cluster::catalog::jobs::JobStage;
-use cluster::catalog::stamps::{StampChange, TenantReplication, CERTIFICATE_RECOVERY_ACTOR};
+use cluster::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication, CERTIFICATE_RECOVERY_ACTOR};
 use cluster::catalog::tenant_documents::{DocumentKey, TenantDocument};
 use cluster::catalog::{DefinitionKind, TenantRecord};
+use cluster::replica::FailoverBaseline;
 use cluster::state_kinds::InFailback;
 
 use super::{recovered_origin, CHANGED_ON_BOTH, DEVICE_DEADLINE};
@@ -97,14 +99,36 @@ impl StampService {
     /// Idempotent, except that audit records may be repeated.
     pub(crate) async fn recover_catalog(&self, tenant: TenantId, record: &TenantReplication) -> Result<()> {
         self.recover_documents(tenant, &record.peer, record.epoch).await?;
-        let baseline = self.cluster.local_catalog()?.failover_baseline(tenant)?;
+        let baseline = self.common_baseline(tenant, &record.peer).await?;
         self.recover_audit_records(tenant, &record.peer, baseline.audit_seq)
             .await
     }
 
+    /// The state before the stamps diverged. If the other stamp had not finished its own recovery, that may be its
+    /// baseline, because this stamp's contains changes that were never replicated.
+    async fn common_baseline(&self, tenant: TenantId, peer: &str) -> Result<FailoverBaseline> {
+        let (own_epoch, own) = self.cluster.local_catalog()?.first_failover_baseline(tenant)?;
+        if self.level_of_fenced(peer).await? < Level::RESYNC {
+            return Ok(own);
+        }
+        let theirs: Option<(u64, FailoverBaseline)> = self.call_peer(peer, LinkRequest::Baseline { tenant }).await?;
+        Ok(theirs.filter(|(epoch, _)| *epoch < own_epoch).map_or(own, |it| it.1))
+    }
+
+    pub(crate) fn interrupted_baseline(&self, tenant: TenantId) -> Result<Option<(u64, FailoverBaseline)>> {
+        match self.stamps().tenants.get(&tenant) {
+            Some(record) if record.has_interrupted_recovery() => {
+                Ok(Some(self.cluster.local_catalog()?.first_failover_baseline(tenant)?))
+            }
+            Some(record) if record.phase == ReplicationPhase::Fenced => Ok(None),
+            _ => Err(StampError::Conflict("the other stamp is not fenced yet".to_owned())),
+        }
+    }
+
     /// Idempotent, and safe to run on several nodes at once.
     pub(crate) async fn recover_documents(&self, tenant: TenantId, peer: &str, epoch: u64) -> Result<()> {
-        let baseline = self.cluster.local_catalog()?.failover_baseline(tenant)?;
+        let baseline = self.common_baseline(tenant, peer).await?;
+        let latest = self.cluster.local_catalog()?.failover_baseline(tenant)?.documents;
         let mut after = None;
         loop {
             let page = self.fetch_documents(peer, tenant, &baseline.documents, after).await?;
@@ -114,7 +138,11 @@ impl StampService {
             let own = snapshot.documents(tenant, 0);
             let mut changes = Vec::new();
             let mut conflicts = Vec::new();
-            for (key, theirs) in page {
+            // The other stamp may have recovered a document that this one has changed again since its last takeover.
+            let is_own = |(key, theirs): &(DocumentKey, Option<TenantDocument>)| {
+                theirs.as_ref().map(TenantDocument::hash) == latest.get(key).copied()
+            };
+            for (key, theirs) in page.into_iter().filter(|it| !is_own(it)) {
                 match resolve(
                     &key,
                     baseline.documents.get(&key).copied(),

@@ -3,6 +3,7 @@
 use actors::device::{Command, DeviceState, RecoveredState, RecoveryCommand};
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::level::Level;
+use cluster::api::{LogPosition, ReplicationPage};
 use cluster::catalog::DefinitionKind;
 use cluster::replica::LocalShard;
 
@@ -72,6 +73,28 @@ impl StampService {
     pub(super) async fn level_of_fenced(&self, peer: &str) -> Result<Level> {
         match self.call_peer(peer, LinkRequest::FeatureLevel).await {
             Err(StampError::Conflict(_)) => Ok(Level::STAMPS),
+            result => result,
+        }
+    }
+
+    /// A released version knows only the position `from`.
+    pub(super) async fn fetch_unreplicated(
+        &self,
+        peer: &str,
+        (tenant, shard): (TenantId, ShardId),
+        (from, known): (LogPosition, Vec<LogPosition>),
+    ) -> Result<Option<ReplicationPage>> {
+        let request = LinkRequest::UnreplicatedAfter {
+            tenant,
+            shard,
+            from,
+            known,
+        };
+        match self.call_peer(peer, request).await {
+            Err(StampError::Conflict(_)) if self.level_of_fenced(peer).await? < Level::RESYNC => {
+                self.call_peer(peer, LinkRequest::Unreplicated { tenant, shard, from })
+                    .await
+            }
             result => result,
         }
     }

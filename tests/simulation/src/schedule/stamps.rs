@@ -19,6 +19,9 @@ pub const STAMP_NODES: [(&str, RangeInclusive<NodeId>); 3] = [("eu", 1..=3), ("u
 pub struct StampLayout {
     /// Whether the tenant uses the third stamp.
     pub has_witness: bool,
+    /// Whether operators change tags and rules on both stamps.
+    #[serde(default)]
+    pub has_operators: bool,
 }
 
 impl FaultKind {
@@ -42,6 +45,7 @@ impl Schedule {
         schedule.load.message_interval_ms = rng.random_range(50..=300);
         schedule.stamps = Some(StampLayout {
             has_witness: rng.random_bool(0.5),
+            has_operators: true,
         });
         schedule.faults = (0..rng.random_range(2..=5)).flat_map(|_| draw_incident(rng)).collect();
         if rng.random_bool(0.4) {

@@ -14,6 +14,7 @@ mod messages;
 mod mqtt;
 mod rival;
 mod rules;
+mod stamp_changes;
 pub mod stamps;
 mod twins;
 mod usage;

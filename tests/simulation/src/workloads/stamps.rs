@@ -18,6 +18,7 @@ use futures::future::{join_all, try_join_all};
 use node_regions::{FailoverOptions, StampError, StampService, WitnessChange};
 use rand::Rng as _;
 
+use super::stamp_changes::ExpectedItems;
 use super::{await_ready, device_key};
 use crate::coverage;
 use crate::faults::ActiveFault;
@@ -99,11 +100,15 @@ pub async fn operate(world: Rc<World>, fault: ActiveFault) -> Result<(), Violati
 }
 
 pub async fn run(world: Rc<World>, layout: StampLayout) -> Result<(), Violation> {
-    set_up(&world, layout).await?;
+    let items = ExpectedItems::default();
+    set_up(&world, layout, &items).await?;
     world.faults_from_ms.set(now_ms());
     world.enter(Phase::Faults);
     let writes = RefCell::new(Vec::new());
-    join_all((0..world.schedule.load.devices).map(|device| publish(&world, device, &writes))).await;
+    let devices = (0..world.schedule.load.devices).map(|device| publish(&world, device, &writes));
+    let operators = [EU, US].into_iter().zip(0..).filter(|_| layout.has_operators);
+    let operators = operators.map(|(node, parity)| items.operate(&world, node, parity));
+    futures::join!(join_all(devices), join_all(operators));
     world.enter(Phase::Recovery);
     let writes = writes.into_inner();
     if layout.has_witness {
@@ -122,10 +127,16 @@ pub async fn run(world: Rc<World>, layout: StampLayout) -> Result<(), Violation>
         }
         check_device(device, &eu, &writes)?;
     }
+    for node in [EU, US].into_iter().filter(|_| layout.has_operators) {
+        retry(&world, "read tags and rules", async || {
+            Ok(items.check(&world, node).await?)
+        })
+        .await??;
+    }
     Ok(())
 }
 
-async fn set_up(world: &World, layout: StampLayout) -> Result<(), Violation> {
+async fn set_up(world: &World, layout: StampLayout, items: &ExpectedItems) -> Result<(), Violation> {
     for (inviter, invitee, name) in [(EU, US, "us"), (EU, WITNESS, "witness"), (US, WITNESS, "witness")] {
         let link = async || {
             let invitation = call(world, inviter, async move |it| {
@@ -162,6 +173,12 @@ async fn set_up(world: &World, layout: StampLayout) -> Result<(), Violation> {
             it.call(&device_key(device), command, REQUEST_DEADLINE).await
         };
         retry(world, "register a device", async || Ok(world.call(EU, put).await?)).await?;
+    }
+    if layout.has_operators {
+        retry(world, "create tags and rules", async || {
+            Ok(items.create_initial(world, EU).await?)
+        })
+        .await?;
     }
     retry(world, "copy the tenant", async || converge(world, layout).await).await
 }
