@@ -64,6 +64,9 @@ def restored(eu: Stamp, us: Stamp) -> None:
     backups = eu.directory.parent / "backups"
     eu.environment["HOLDFAST_BACKUP_URL"] = str(backups)
     start(eu, us, "acme", "idle", "alone")
+    us.run("tenant", "create", "theirs")
+    us.request("PUT", "/api/v1/devices/pump-1", {}, "theirs")
+    us.replicate("theirs", eu)
     eu.run("backup", "create")
     del eu.environment["HOLDFAST_BACKUP_URL"]
     eu.down()
@@ -92,6 +95,12 @@ def restored(eu: Stamp, us: Stamp) -> None:
     assert us.telemetry("pump-1", "idle") == [1, 3]
     assert "earlier copy" in eu.run("tenant", "replicate", "alone", "--to", "us", code=65)
     assert us.telemetry("pump-1", "alone") == [1]
+
+    eventually("us knows that eu serves", lambda: "was restored and serves" in problem(us, "alone"))
+
+    eu.run("tenant", "replicate", "theirs", "--stop", "--force")
+    us.replicate("theirs", eu)
+    assert us.is_ready("theirs") and not eu.is_ready("theirs")
 
     eventually("eu knows that it is outdated", lambda: "has later changes" in problem(eu, "acme"))
     assert "has later changes" in eu.run("tenant", "replicate", "acme", "--stop", "--force", code=65)
@@ -146,6 +155,15 @@ def witness(eu: Stamp, us: Stamp) -> None:
         us.replicate("acme", eu)
         assert eu.telemetry("pump-1", "acme") == [1, 2] and us.replication("acme")["epoch"] == 1
 
+        eu.request("PUT", "/api/v1/chaos/leases/full", {"fault": {"kind": "disk.full"}, "ttl_ms": 120_000})
+        eventually("eu is full", lambda: "disk is full" in us.run("tenant", "check", "acme", code=None))
+        assert "--force" in us.run("tenant", "switchover", "acme", "--to", "eu", code=65)
+        eu.request("DELETE", "/api/v1/chaos/leases/full")
+        us.replicate("acme", eu)
+
+        third.down()
+        eventually("the check fails", lambda: "not reach the witness" in us.run("tenant", "check", "acme", code=None))
+        third.up()
         us.run("tenant", "replicate", "acme", "--to", "eu", "--no-witness", "--wait")
         eventually("the witness is free", lambda: not refusal(third, "us"))
     finally:
@@ -309,8 +327,9 @@ def order_firmware(stamp: Stamp, device: str) -> str:
 def automation(eu: Stamp, us: Stamp) -> None:
     """Jobs, rules and a replaced device across a failover and a failback."""
     start(eu, us)
-    for device in ("pump-1", "fan", "edited", "early", "late"):
+    for device in ("pump-1", "fan", "edited", "early", "late", "sold", "sold-idle"):
         eu.request("PUT", f"/api/v1/devices/{device}", {})
+    eu.request("PATCH", "/api/v1/devices/sold/twin/desired", {"password": "old"})
     eu.run("rule", "put", eu.scratch("hot.toml", 'raise = "body.t > 80"\nthen = [{twin = {desired = {on = true}}}]\n'))
     link = order_firmware(eu, "early")
     eu.replicate("default", us)
@@ -322,6 +341,8 @@ def automation(eu: Stamp, us: Stamp) -> None:
     eu.request("PATCH", "/api/v1/devices/edited/twin/desired", {"speed": 2})
     eu.request("DELETE", "/api/v1/devices/pump-1")
     eu.request("PUT", "/api/v1/devices/pump-1", {})
+    eu.request("PATCH", "/api/v1/devices/sold/twin/desired", {"speed": 2})
+    eu.request("POST", "/api/v1/devices/sold-idle/telemetry", 1)
     eu.down()
 
     us.up()
@@ -330,14 +351,19 @@ def automation(eu: Stamp, us: Stamp) -> None:
     assert [us.send("GET", it).status for it in (link[:-1], link.replace("until=", "until=1"))] == [403, 403]
     us.run("device", "keys", "pump-1", "--generate")
     us.request("POST", TELEMETRY, 1)
+    for device in ("sold", "sold-idle"):
+        us.request("DELETE", f"/api/v1/devices/{device}")
+        us.request("PUT", f"/api/v1/devices/{device}", {})
     eu.up()
     us.replicate("default", eu)
+    assert (desired(us, "sold"), us.telemetry("sold-idle")) == ({}, [])
     assert us.telemetry("pump-1") == [1] and us.request("GET", "/api/v1/devices/pump-1/credentials")["primary_key"]
     merged = [desired(us, device) for device in ("late", "fan", "edited")]
     assert merged == [{}, {"on": True}, {"on": True, "speed": 2}], merged
     assert {it["device"] for it in us.request("GET", "/api/v1/alarms?rule=hot")["items"]} == {"fan", "edited"}
     conflicts = {(it["device"], it["object"]) for it in us.result("tenant", "conflicts", "default")["items"]}
-    assert {it for it in conflicts if it[0]} == {("pump-1", "deletion"), ("pump-1", "credentials")}, conflicts
+    expected = {("pump-1", "deletion"), ("pump-1", "credentials"), ("sold", "registration"), ("sold", "desired")}
+    assert {it for it in conflicts if it[0]} == expected, conflicts
 
 
 def production(eu: Stamp, us: Stamp) -> None:

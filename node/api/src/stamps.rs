@@ -136,8 +136,8 @@ pub struct StandbyCheckView {
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct CheckFindingView {
-    /// `copy`, `link`, `lag`, `images`, `history`, `shards`, `settings`, `keys`, `destinations`, `feature_level`, `disk` or
-    /// `health`.
+    /// `copy`, `link`, `lag`, `images`, `history`, `shards`, `settings`, `keys`, `destinations`, `feature_level`, `disk`,
+    /// `health` or `witness`.
     pub area: String,
     /// `data_loss`, `not_ready`, `unknown` or `warning`. A standby with only warnings is ready.
     pub severity: String,

@@ -128,7 +128,7 @@ async fn rewrap_tenant(
         let undecryptable = report.out_of_reach.iter().map(|name| format!("{tenant}: {name}"));
         totals.undecryptable.extend(undecryptable);
         progress.set_status(&format!(
-            "tenant {tenant}: {} checked, {} rewrapped",
+            "tenant {tenant}; in total {} checked, {} rewrapped",
             totals.checked, totals.wrapped
         ));
         cursor = report.next;

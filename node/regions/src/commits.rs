@@ -8,7 +8,8 @@ use cluster::api::LogPosition;
 use cluster::replica::ReplicationCommand;
 use tokio::time::Instant;
 
-use crate::{lock, StampService};
+use crate::protocol::{LinkRequest, UNSUPPORTED};
+use crate::{lock, StampError, StampService};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A result expires after this time, in case the probes themselves are blocked.
@@ -56,6 +57,22 @@ impl StampService {
             }
             tokio::time::sleep_until(started + PROBE_INTERVAL).await;
         }
+    }
+
+    /// Set if the standby could not take over. Without new writes, a switchover would otherwise not notice that.
+    pub(crate) async fn inability_to_commit(&self, tenant: TenantId, peer: &str) -> Option<String> {
+        match self.call_peer(peer, LinkRequest::ProbeCommits { tenant }).await {
+            Ok(true) => None,
+            Err(StampError::Conflict(reason)) if reason == UNSUPPORTED => None,
+            Ok(false) | Err(_) => Some(format!(
+                "stamp {peer} cannot commit writes, so no stamp would serve the tenant"
+            )),
+        }
+    }
+
+    pub(crate) async fn commits_in_all(&self, tenant: TenantId) -> bool {
+        let probes = futures::future::join_all(self.shards().map(|shard| self.commits_in(shard, tenant)));
+        probes.await.into_iter().all(|is_committed| is_committed)
     }
 
     /// A nearly full disk still commits small entries, but no telemetry.

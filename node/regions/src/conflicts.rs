@@ -35,6 +35,9 @@ pub struct Conflict {
     /// The complete message, if `object` is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<CloudToDeviceMessage>,
+    /// Its position in the other stamp's queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub position: Option<u64>,
     pub found_at: Timestamp,
 }
 
@@ -81,13 +84,11 @@ impl Conflict {
     }
 
     /// Equal for a conflict that a repeated page finds again, and different for another value of the same object.
+    /// Conflicts are applied in its order, which for messages is that of their queue.
     fn hash(&self) -> u64 {
-        xxhash_rust::xxh3::xxh3_64(&codec::encode(&(
-            &self.object,
-            &self.reason,
-            &self.value,
-            &self.message,
-        )))
+        let contents = (&self.object, &self.reason, &self.value, &self.message);
+        let hash = xxhash_rust::xxh3::xxh3_64(&codec::encode(&contents));
+        self.position.map_or(hash, |position| position << 32 | hash >> 32)
     }
 }
 

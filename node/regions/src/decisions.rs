@@ -42,6 +42,8 @@ pub(crate) fn react(own: &TenantReplication, theirs: &TenantReplication, facts: 
     const STOPPED: &str = "the other stamp has stopped replicating";
     let (is_newer, is_current) = (theirs.epoch > own.epoch, theirs.epoch >= own.epoch);
     match (own.phase, theirs.phase) {
+        // A restored copy that is being deleted can have any epoch.
+        (Active | Draining, Removing) => Reaction::Lead,
         (Active | Draining | Promoting, _) if is_newer => Reaction::Enter(Fenced, "the other stamp has taken over"),
         (Active | Draining, Unreplicated) => Reaction::ReportRival,
         (Active | Draining, _) => Reaction::Lead,
@@ -78,11 +80,11 @@ pub(crate) struct OutageFacts {
     pub committing_for: Option<Duration>,
 }
 
-/// Why the standby should take over by itself, if it should. A stamp that is alive gives way only to one that has been
-/// healthy for as long as it has been failing, so the tenant does not bounce between two ailing stamps. An outdated copy
-/// takes over only on an operator's command.
+/// Why the standby should take over by itself, if it should. Its claim fences the other stamp, so it must be able to
+/// commit. A stamp that is alive gives way only to one that has been healthy for as long as it has been failing, so the
+/// tenant does not bounce between two ailing stamps. An outdated copy takes over only on an operator's command.
 pub(crate) fn takeover_cause(phase: ReplicationPhase, facts: OutageFacts, after: Duration) -> Option<&'static str> {
-    if phase != Standby || facts.standby_for < after {
+    if phase != Standby || facts.standby_for < after || facts.committing_for.is_none() {
         None
     } else if facts.silent_for >= after {
         Some("automatic failover")
@@ -167,6 +169,7 @@ mod tests {
             (Draining, (Promoting, 6), Some(Fenced)),
             (Promoting, (Active, 6), Some(Fenced)),
             (Active, (Active, 4), None),
+            (Active, (Removing, 6), None),
             (Active, (Standby, 5), None),
             (Fenced, (Active, 5), Some(Resyncing)),
             (Fenced, (Promoting, 5), None),
@@ -221,11 +224,12 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_takes_over_from_a_dead_stamp_and_only_if_healthy_from_a_failing_one() {
+    fn only_a_healthy_standby_takes_over_by_itself() {
         // In seconds: as a standby, silent, failing, committing.
         let cases = [
             (Standby, (60, 30, 30, Some(60)), true),
-            (Standby, (60, 30, 30, None), true),
+            (Standby, (60, 30, 30, Some(0)), true),
+            (Standby, (60, 30, 30, None), false),
             (Standby, (60, 29, 29, Some(60)), false),
             (Standby, (29, 60, 60, Some(60)), false),
             (Standby, (60, 1, 30, Some(30)), true),

@@ -20,6 +20,9 @@ use crate::roles::settled;
 use crate::standby::LagMarks;
 use crate::{lock, Age, Result, StampService, CONCURRENCY, FAST_TICK, TICK};
 
+/// Part of the protocol: the reason that a former standby gets from a stamp that was confirmed without it.
+const RESTORED_AND_SERVING: &str = "it was restored, and serves the tenant itself";
+
 /// One tenant on both stamps.
 pub(crate) struct TenantPair<'a> {
     pub tenant: TenantId,
@@ -217,6 +220,11 @@ impl StampService {
             self.finish_recovery(tenant, record, shards).await?;
         }
         Ok(match refusal {
+            Some(RESTORED_AND_SERVING) if !record.phase.is_source() => Some(format!(
+                "stamp {peer} was restored and serves the tenant. After a failover here, both accept writes, and those of \
+                 one stamp must be given up. Stop the replication here to delete this copy, or first export what you \
+                 need from one of them"
+            )),
             Some(reason) => Some(format!("stamp {peer} has not created the standby: {reason}")),
             None if record.phase.is_source() || record.phase == ReplicationPhase::Removing => None,
             None => Some(format!(
@@ -251,15 +259,18 @@ impl StampService {
                 tenants.insert(tenant, status);
             }
         }
+        let refused = lock(&self.report).links.get(caller).map(|it| it.refusals.clone());
+        let mut refusals = refused.unwrap_or_default();
+        for (tenant, record) in &stamps.tenants {
+            if record.is_detached() && !record.awaits_confirmation() && record.peer == caller {
+                refusals.entry(*tenant).or_insert(RESTORED_AND_SERVING.to_owned());
+            }
+        }
         Ok(StampStatus {
             profile: self.profile().ok_or(CallError::Unknown)?,
             rate_bytes: self.settings.rate_bytes,
             tenants,
-            refusals: lock(&self.report)
-                .links
-                .get(caller)
-                .map(|it| it.refusals.clone())
-                .unwrap_or_default(),
+            refusals,
         })
     }
 

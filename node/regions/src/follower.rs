@@ -105,11 +105,15 @@ impl StampService {
         let stamps = self.stamps();
         let started = Instant::now();
         let mut states = replica.replication_states().unwrap_or_default();
+        // The remaining space belongs to the tenants that are active here. A forced switchover adds little.
+        let has_room = self.cluster.can_store_in(replica.id());
+        let is_draining =
+            |tenant, epoch| self.tenant_report(tenant, epoch).peer == Some((epoch, ReplicationPhase::Draining));
         states.retain(|tenant, state| {
-            let is_followed = stamps
-                .tenants
-                .get(tenant)
-                .is_some_and(|it| it.peer == peer && it.phase.is_follower());
+            let record = stamps.tenants.get(tenant);
+            let is_followed = record.is_some_and(|it| {
+                it.peer == peer && it.phase.is_follower() && (has_room || is_draining(*tenant, it.epoch))
+            });
             is_followed && state.role == ShardRole::Standby && state.copy.is_none() && !state.has_diverged
         });
         let Some(source) = self.shard_map_of(peer).filter(|_| !states.is_empty()) else {
@@ -169,6 +173,7 @@ impl StampService {
             (Some(CopyProgress::Staging { .. }), Some(record)) if record.phase.is_follower() => {
                 return self.stage_step(replica, (tenant, &record.peer), state).await
             }
+            _ if !self.cluster.can_store_in(replica.id()) => return Ok(false),
             (Some(after), Some(record)) if record.phase == ReplicationPhase::Copying => (after, record.peer),
             _ => return Ok(false),
         };

@@ -191,7 +191,11 @@ impl StampService {
         if let Some(peer) = self.rival_of(tenant).await?.filter(|_| force) {
             let known = self.stamps().tenants.get(&tenant).cloned();
             let record = self.new_record(tenant, &peer, known.as_ref()).await?;
-            let removing = record.entering(ReplicationPhase::Removing, self.now());
+            // A restore raises the epoch of a standby, which would fence a stamp of an earlier version.
+            let removing = TenantReplication {
+                epoch: 0,
+                ..record.entering(ReplicationPhase::Removing, self.now())
+            };
             return self.set_tenant(tenant, removing, false, by).await;
         }
         let record = self.replicated(tenant).await?;
@@ -325,7 +329,12 @@ impl StampService {
             (report.missing_images > 0).then(|| format!("the standby lacks {} firmware images", report.missing_images));
         if !force {
             // One refusal names every loss that --force would accept.
-            let mut reasons = self.switchover_losses(tenant, &record.peer).await?;
+            let (losses, inability) = futures::join!(
+                self.switchover_losses(tenant, &record.peer),
+                self.inability_to_commit(tenant, &record.peer)
+            );
+            let mut reasons = losses?;
+            reasons.extend(inability.filter(|_| reasons.is_empty()));
             reasons.extend(report.blocker.or(late).or(images));
             if !reasons.is_empty() {
                 return conflict(format!("{}; --force switches over anyway", reasons.join("; ")));
@@ -464,7 +473,16 @@ impl StampService {
         let missing = || {
             let name = self.tenant_name(tenant);
             let stamps = self.stamps();
+            let is_disabled = self
+                .cluster
+                .tenants()
+                .borrow()
+                .get(tenant)
+                .is_some_and(|it| !it.enabled);
             let advice = match stamps.peers.keys().next() {
+                _ if is_disabled => format!(
+                    "it is disabled, as is a restored standby; `holdfast tenant update {name} --enable` serves it here"
+                ),
                 Some(peer) => format!("replicate it with `holdfast tenant replicate {name} --to {peer}`"),
                 None => "no stamp is linked; see `holdfast stamp invite --help`".to_owned(),
             };

@@ -125,6 +125,8 @@ pub(crate) enum LinkRequest {
     },
     /// To a fenced stamp. Returns the `Option<(u64, FailoverBaseline)>` of its interrupted recovery. Requires level 3.
     Baseline { tenant: TenantId },
+    /// Returns whether every shard has committed an entry. Requires level 3.
+    ProbeCommits { tenant: TenantId },
     /// Returns a `Vec<ErasureRecord>`.
     Erasures(ErasureQuery),
 }
@@ -139,6 +141,7 @@ impl LinkRequest {
             | Self::Unreplicated { tenant, .. }
             | Self::UnreplicatedAfter { tenant, .. }
             | Self::Baseline { tenant }
+            | Self::ProbeCommits { tenant }
             | Self::Devices { tenant, .. }
             | Self::DeviceStates { tenant, .. }
             | Self::Image { tenant, .. }
@@ -168,7 +171,10 @@ impl LinkRequest {
         if let Self::Archive { is_bulk, .. } = self {
             return *is_bulk;
         }
-        let is_small = matches!(self, Self::Call(..) | Self::Erase(_) | Self::Switchover { .. });
+        let is_small = matches!(
+            self,
+            Self::Call(..) | Self::Erase(_) | Self::Switchover { .. } | Self::ProbeCommits { .. }
+        );
         !is_small && (self.tenant().is_some() || matches!(self, Self::Fetch { .. }))
     }
 }
@@ -279,8 +285,10 @@ pub(crate) struct FinalState {
     pub device: FinalDevice,
     /// The sections at the fenced stamp's own failover, if it has not recovered from that one and has written them.
     pub ancestors: [Option<String>; 3],
-    /// The epoch that this failover started; 0 if it is unknown.
-    pub ancestor_epoch: u64,
+    /// The position of the fenced stamp's rows at that failover.
+    pub ancestor_position: LogPosition,
+    /// The registration is older than the log, so the other stamp has received it.
+    pub is_replicated: bool,
     /// The open alarms.
     pub alarms: Vec<actors::device::RecoveredAlarm>,
 }

@@ -10,7 +10,7 @@ mod device;
 mod tests;
 mod unapplied;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actors::audit::AuditOrigin;
@@ -58,9 +58,13 @@ struct DeviceTail {
     raised: Vec<(Box<str>, Alarm)>,
     /// Those of them that are still open.
     alarms: Vec<RecoveredAlarm>,
+    /// The device was deleted here, and another one has its id.
+    is_replaced: bool,
     has_new_enrollment: bool,
     edge: Option<EdgeIdentity>,
     queued: Vec<MessageQueued>,
+    /// The position of each of `changes.messages` in the other stamp's queue.
+    message_numbers: Vec<u64>,
     telemetry: Vec<(Timestamp, (TelemetryMessage, Option<UploadCursor>))>,
     is_edge_revoked: bool,
     conflicts: Vec<Conflict>,
@@ -186,7 +190,8 @@ impl DeviceTail {
             .queued
             .drain(..)
             .filter(|queued| theirs.queued.contains(&queued.number));
-        self.changes.messages = undelivered.map(|queued| (queued.message, queued.expires_at)).collect();
+        let numbered = undelivered.map(|queued| (queued.number, (queued.message, queued.expires_at)));
+        (self.message_numbers, self.changes.messages) = numbered.unzip();
         let created_at = theirs.registration.as_ref().map(|registration| registration.created_at);
         self.telemetry
             .retain(|(at, _)| created_at.is_some_and(|created_at| created_at <= *at));
@@ -360,7 +365,7 @@ impl StampService {
             return Ok(false);
         }
         let (page, peer_level) = futures::try_join!(
-            self.fetch_unreplicated(&peer, (tenant, shard), (from, lineage.known)),
+            self.fetch_unreplicated(&peer, (tenant, shard), (from, lineage.known.clone())),
             self.level_of_fenced(&peer)
         )?;
         let level = self.cluster.level();
@@ -385,21 +390,25 @@ impl StampService {
             // Each descendant of the other stamp's shard reads the same records.
             usage.method_calls = 0;
         }
-        let changed: Vec<DeviceId> = devices
-            .iter()
-            .filter(|(_, it)| it.has_changes())
-            .map(|(id, _)| id.clone())
-            .collect();
+        replica.barrier().await?;
+        let (mut changed, mut created) = (Vec::new(), BTreeSet::new());
+        for (device, tail) in &devices {
+            let own = replica.device(&DeviceKey::new(tenant, device.clone()))?.registration;
+            let is_created = own.is_some_and(|it| it.created_at >= since) && !tail.changes.was_created;
+            created.extend(is_created.then(|| device.clone()));
+            changed.extend((is_created || tail.has_changes()).then(|| device.clone()));
+        }
         for chunk in changed.chunks(DEVICES_MAX) {
             let states = self
                 .fetch_final_states((&peer, peer_level), (tenant, shard), chunk.to_vec())
                 .await?;
             for (device, mut theirs) in chunk.iter().zip(states) {
-                // If both stamps have an unfinished recovery, the earlier one began with the common ancestor.
-                if theirs.ancestor_epoch > lineage.divergence.0 {
+                // They are common ancestors only if this stamp has every write that they contain.
+                if !lineage.has_reached(theirs.ancestor_position) {
                     theirs.ancestors = Default::default();
                 }
                 let tail = devices.entry(device.clone()).or_default();
+                tail.is_replaced = theirs.is_replicated && created.contains(device);
                 tail.complete(theirs, since, level >= Level::TWIN_FORKS);
                 // They are counted when they are queued again.
                 usage.messages_to_devices -= tail.changes.messages.len() as i64;
@@ -497,6 +506,9 @@ impl StampService {
         mut tail: DeviceTail,
         batch_key: &str,
     ) -> Result<Vec<Conflict>> {
+        if tail.is_replaced {
+            return Ok(unapplied::conflicts_of_replaced(&key.device, tail));
+        }
         if tail.is_edge_revoked {
             // It is rejected if the edge does not exist here.
             let _ = self.reapply(&key, EdgeCommand::Revoke).await?;

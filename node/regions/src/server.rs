@@ -103,6 +103,9 @@ impl StampService {
         if let LinkRequest::Facts = request {
             return respond(self.stamp_facts(&caller).await);
         }
+        if let LinkRequest::ProbeCommits { tenant } = request {
+            return respond(self.is_shared(tenant, &caller) && self.commits_in_all(tenant).await);
+        }
         if let LinkRequest::Archive { tenant, request, .. } = request {
             return respond(self.serve_archive(&caller, tenant, request).await?);
         }

@@ -8,9 +8,11 @@ use std::time::Duration;
 use actors::device::{DeviceState, RecoveredAlarm, TwinSection};
 use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
+use actors::time::Timestamp;
+use actors::wire::codec;
 use cluster::api::{CopyProgress, LogPosition, ReplicationPage, ShardRole};
 use cluster::catalog::stamps::ReplicationPhase;
-use cluster::replica::{CopyPage, ShardSplit, TenantSnapshot, UnreplicatedRange};
+use cluster::replica::{batch_items, CopyPage, ReplicationRecord, ShardSplit, TenantSnapshot, UnreplicatedRange};
 use tokio::time::{timeout_at, Instant};
 
 use crate::protocol::{FetchedPages, FinalDevice, FinalState};
@@ -19,6 +21,8 @@ use crate::{lock, Result, StampError, StampService};
 pub(crate) const PAGE_BYTES_MAX: u64 = 2 << 20;
 /// Must never change: the boundaries of these pages identify recovered telemetry.
 const RECOVERY_PAGE_BYTES: usize = 256 << 10;
+/// How much of a log is searched for its first write.
+const LOG_START_BYTES: usize = 64 << 10;
 pub(crate) const DEVICES_MAX: usize = 64;
 const FETCH_WAIT: Duration = Duration::from_secs(2);
 /// Maximum number of snapshots that one node holds.
@@ -183,13 +187,27 @@ impl StampService {
         replica.barrier().await?;
         let keys = devices.into_iter().map(|device| DeviceKey::new(tenant, device));
         let states = replica.devices(keys.take(DEVICES_MAX).collect()).await?;
-        let ancestor_epoch = replica.replication_lineage(tenant).1.divergence.0;
-        let complete = |state| FinalState {
-            ancestor_epoch,
+        let ancestor_position = replica.replication_lineage(tenant).1.divergence.0;
+        let log_start = first_write(&replica.read_log(tenant, 0, LOG_START_BYTES).await?);
+        let complete = |state: DeviceState| FinalState {
+            ancestor_position,
+            is_replicated: state
+                .registration
+                .as_ref()
+                .is_some_and(|it| Some(it.created_at) < log_start),
             ..final_state(state)
         };
         Ok(states.into_iter().map(complete).collect())
     }
+}
+
+fn first_write(page: &ReplicationPage) -> Option<Timestamp> {
+    page.records
+        .iter()
+        .find_map(|record| match codec::decode(record).ok()? {
+            ReplicationRecord::Items { items, .. } => batch_items(&items).flatten().map(|item| item.at).min(),
+            _ => None,
+        })
 }
 
 /// The part of a page that belongs to the timeline that ends at `end`.
@@ -219,7 +237,8 @@ pub(crate) fn final_state(mut state: DeviceState) -> FinalState {
     });
     FinalState {
         ancestors: TwinSection::ALL.map(|section| Some(state.fork.as_ref()?.base(section)?.to_owned())),
-        ancestor_epoch: 0,
+        ancestor_position: LogPosition::default(),
+        is_replicated: false,
         alarms: alarms.collect(),
         device: FinalDevice {
             sections: state.twin.take_documents(),

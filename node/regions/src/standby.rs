@@ -12,7 +12,7 @@ use actors::expr::Expr;
 use actors::id::{IdentityKind, ShardId, ShardMap, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
-use cluster::api::{CopyProgress, LogPosition, ShardRole, TenantShard};
+use cluster::api::{LogPosition, ShardRole, TenantShard};
 use cluster::catalog::stamps::{ReplicationPhase, StampChange, TenantReplication};
 use cluster::replica::ReplicationCommand;
 
@@ -160,11 +160,8 @@ impl StampService {
             )
             .await?;
         }
-        let lacks_space = |(shard, state): (ShardId, &&TenantShard)| {
-            matches!(state.copy, Some(CopyProgress::Staging { .. })) && !self.cluster.can_store_in(shard)
-        };
-        let is_stalled = self.shards().zip(&states).any(lacks_space);
-        let stalled = || "the standby's new copy waits for disk space; free some on its nodes".to_owned();
+        let is_stalled = self.shards().any(|shard| !self.cluster.can_store_in(shard));
+        let stalled = || "the standby waits for its disks; check their free space and health".to_owned();
         Ok(catalog_problem.or_else(|| is_stalled.then(stalled)))
     }
 

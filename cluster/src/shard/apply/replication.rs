@@ -247,12 +247,7 @@ impl ShardApply {
         let count = before.failover.map_or(0, |earlier| earlier.count) + 1;
         let log = self.tables.logs.update(tenant);
         let timeline = change.timeline;
-        if has_lineage
-            && log
-                .lineage
-                .get_or_insert_default()
-                .take_over(before, (change.epoch, at))
-        {
+        if has_lineage && log.lineage.get_or_insert_default().take_over(before, at) {
             log.state.end.timeline = timeline;
         } else {
             log.restart(tenant, LogPosition { timeline, offset: 0 }, rows);

@@ -15,8 +15,8 @@ pub struct LogLineage {
     earlier: Vec<LogPosition>,
     /// For each timeline, the position up to which the rows have its writes.
     pub known: Vec<LogPosition>,
-    /// The epoch and time of the first takeover since the last complete recovery.
-    pub divergence: (u64, Timestamp),
+    /// The position of the rows at the first takeover since the last complete recovery, and its time.
+    pub divergence: (LogPosition, Timestamp),
 }
 
 /// How the other stamp continues its recovery.
@@ -34,11 +34,11 @@ pub enum UnreplicatedRange {
 
 impl LogLineage {
     /// Records a takeover by a shard in the state `before`, and returns whether its log must be kept.
-    pub fn take_over(&mut self, before: &TenantShard, takeover: (u64, Timestamp)) -> bool {
+    pub fn take_over(&mut self, before: &TenantShard, at: Timestamp) -> bool {
         if before.recovery.is_none() {
-            self.divergence = takeover;
+            self.divergence = (before.end, at);
         } else if self.divergence == Default::default() {
-            self.divergence = before.failover.map_or(takeover, |earlier| (0, earlier.at));
+            self.divergence.1 = before.failover.map_or(at, |earlier| earlier.at);
         }
         before.recovery.into_iter().for_each(|position| self.note(position));
         self.note(before.end);
@@ -54,6 +54,12 @@ impl LogLineage {
             position.offset = position.offset.max(self.known.remove(index).offset);
         }
         push(&mut self.known, position);
+    }
+
+    /// Whether the rows have all writes before `position`.
+    pub fn has_reached(&self, position: LogPosition) -> bool {
+        let covers = |known: &LogPosition| known.timeline == position.timeline && known.offset >= position.offset;
+        position.offset == 0 || self.known.iter().any(covers)
     }
 
     pub(super) fn forget_log(&mut self) {
@@ -141,14 +147,15 @@ mod tests {
             retained_from: 40,
             ..TenantShard::default()
         };
-        assert!(!lineage.take_over(&state, (1, Timestamp(10))));
+        assert!(!lineage.take_over(&state, Timestamp(10)));
         (state.end, state.retained_from, state.recovery) = (at((2, 70)), 0, Some(at((1, 60))));
-        assert!(lineage.take_over(&state, (3, Timestamp(30))));
+        assert!(lineage.take_over(&state, Timestamp(30)));
         assert_eq!(lineage.known, [at((1, 60)), at((2, 70))]);
-        assert_eq!(lineage.divergence, (1, Timestamp(10)));
+        assert_eq!(lineage.divergence, (at((1, 40)), Timestamp(10)));
+        assert!(lineage.has_reached(at((1, 60))) && !lineage.has_reached(at((1, 61))));
         (state.end, state.recovery) = (at((4, 90)), None);
-        assert!(lineage.take_over(&state, (5, Timestamp(50))));
+        assert!(lineage.take_over(&state, Timestamp(50)));
         assert_eq!(lineage.earlier, [at((2, 70)), at((4, 90))]);
-        assert_eq!(lineage.divergence, (5, Timestamp(50)));
+        assert_eq!(lineage.divergence, (at((4, 90)), Timestamp(50)));
     }
 }

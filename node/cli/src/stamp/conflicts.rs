@@ -5,7 +5,8 @@ use node_api::client::ApiClient;
 use node_api::stamps::{AppliedConflict, ApplyConflictsBody};
 use serde_json::json;
 
-use super::report;
+use super::{irreversible, report};
+use crate::confirmation::Confirmation;
 use crate::failure::{CliError, Exit};
 use crate::output::{self, OutputMode};
 use crate::tenant::{cluster_client, TenantNameArgs};
@@ -29,6 +30,8 @@ pub struct ConflictArgs {
     /// With --apply: show what would be applied, and change nothing
     #[arg(long, requires = "apply", conflicts_with = "clear")]
     dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 pub async fn run(args: ConflictArgs, output: OutputMode) -> Result<(), CliError> {
@@ -53,8 +56,10 @@ pub async fn run(args: ConflictArgs, output: OutputMode) -> Result<(), CliError>
     }
     items.sort_by(|a, b| (a.epoch, &a.device, &a.object).cmp(&(b.epoch, &b.device, &b.object)));
     let newest = items.iter().map(|it| it.found_at.clone()).max();
+    let consequences = irreversible::clear_conflicts(&items);
     output.print(&json!({ "items": items }), || report::print_conflicts(items));
     if let Some(until) = newest.filter(|_| args.clear) {
+        args.confirmation.confirm(consequences)?;
         client.clear_conflicts(tenant, filter, until).await?;
     }
     Ok(())

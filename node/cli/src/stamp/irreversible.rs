@@ -1,7 +1,7 @@
 //! The consequences of the commands that cannot be undone. A command that changes nothing, or is refused, has none.
 
 use actors::level::Level;
-use node_api::stamps::{CheckFindingView, ReplicationView, StampLinkView};
+use node_api::stamps::{CheckFindingView, ConflictView, ReplicationView, StampLinkView};
 
 use super::report::seconds;
 use crate::confirmation::Confirmation;
@@ -35,7 +35,9 @@ pub fn failover(it: &ReplicationView) -> Option<String> {
 
 pub fn stop(it: &ReplicationView, force: bool) -> Option<String> {
     let (tenant, peer) = (&it.tenant, it.peer.as_deref().unwrap_or_default());
-    Some(match (it.state.as_str(), force) {
+    let is_restored = !it.accepts_writes && it.problem.as_ref().is_some_and(|it| it.starts_with("it was restored"));
+    let state = if is_restored { "unreplicated" } else { &it.state };
+    Some(match (state, force) {
         ("active", false) => format!("stamp {peer} deletes its copy of tenant {tenant}, which then has no standby"),
         ("active", true) => format!(
             "tenant {tenant} loses its standby and any writes that only stamp {peer} has; if that stamp has taken over, \
@@ -63,6 +65,17 @@ pub fn resume(it: &ReplicationView) -> Option<String> {
             it.tenant
         )
     })
+}
+
+pub fn clear_conflicts(items: &[ConflictView]) -> Vec<String> {
+    let mut consequences = vec![format!("{} conflicts are deleted with their values", items.len())];
+    if items
+        .iter()
+        .any(|it| it.device.is_none() && it.object.starts_with("shard "))
+    {
+        consequences.push("a stamp that is still fenced deletes the writes that could not be recovered".to_owned());
+    }
+    consequences
 }
 
 /// Before `cluster upgrade --finish`. A token that cannot read the links gets no warning.

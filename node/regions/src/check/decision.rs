@@ -26,6 +26,7 @@ pub(super) struct CheckInput<'a> {
     pub missing_images: u64,
     /// Why archived history is missing.
     pub history_gap: Option<String>,
+    pub witness: Option<&'a str>,
     pub has_more_shards: bool,
     /// Why the other stamp does not answer.
     pub link_error: Option<String>,
@@ -59,6 +60,7 @@ pub(super) fn decide(input: &CheckInput<'_>) -> StandbyCheck {
         input.check_destinations(facts, &mut check);
         input.check_disks(facts.standby, &mut check);
         input.check_health(facts.standby, &mut check);
+        input.check_witness(facts, &mut check);
     }
     let mut areas = check.findings.iter().map(|it| it.area);
     let is_explained = areas.any(|area| matches!(area, CheckArea::Keys | CheckArea::Destinations));
@@ -239,6 +241,33 @@ impl CheckInput<'_> {
                 Warning,
                 format!("{}: {}", self.place(&[*node]), facts.health_issues.join("; ")),
             );
+        }
+    }
+
+    fn check_witness(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
+        let Some(witness) = self.witness else { return };
+        let sides = [
+            (
+                self.standby,
+                facts.standby,
+                NotReady,
+                "it cannot take over without --ignore-witness",
+            ),
+            (
+                self.active,
+                facts.active,
+                Warning,
+                "it refuses writes if the standby fails",
+            ),
+        ];
+        for (name, stamp, severity, outcome) in sides.into_iter().filter(|it| !it.1.nodes.is_empty()) {
+            let fault = match stamp.links.get(witness) {
+                Some(true) => continue,
+                Some(false) => "does not reach",
+                None => "is not linked to",
+            };
+            let detail = format!("stamp {name} {fault} the witness {witness}, so {outcome}");
+            check.add(CheckArea::Witness, severity, detail);
         }
     }
 

@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::CheckSeverity;
 use crate::protocol::NodeCall;
+use crate::report::LinkReport;
 use crate::rpc::decode;
-use crate::StampService;
+use crate::{lock, StampService};
 
 const NODE_DEADLINE: Duration = Duration::from_secs(1);
 
@@ -72,6 +73,8 @@ pub(crate) struct StampFacts {
     pub unavailable_shards: u16,
     /// Those that the definitions of each shared tenant name.
     pub used_destinations: BTreeMap<TenantId, Vec<String>>,
+    /// Whether each linked stamp answers.
+    pub links: BTreeMap<String, bool>,
 }
 
 impl StampFacts {
@@ -88,6 +91,7 @@ impl StampFacts {
             voters: BTreeSet::new(),
             unavailable_shards: 0,
             used_destinations: BTreeMap::new(),
+            links: BTreeMap::new(),
         }
     }
 }
@@ -134,6 +138,7 @@ impl StampService {
         }
         let (stamps, snapshot) = (self.stamps(), self.cluster.catalog_snapshot());
         let used = |tenant| Some((tenant, self.offer(&snapshot, tenant).ok()?.destinations));
+        let is_up = |name| lock(&self.report).links.get(name).is_some_and(LinkReport::is_up);
         StampFacts {
             levels: StampLevels {
                 active: self.cluster.level(),
@@ -145,6 +150,7 @@ impl StampService {
             voters: catalog.shards.iter().map(|it| it.voters.clone()).collect(),
             unavailable_shards: survey.of(TenantId::DEFAULT).iter().filter(|it| it.is_none()).count() as u16,
             used_destinations: stamps.shared_with(peer).filter_map(|(id, _)| used(id)).collect(),
+            links: stamps.peers.keys().map(|name| (name.clone(), is_up(name))).collect(),
         }
     }
 }

@@ -47,6 +47,7 @@ pub enum CheckArea {
     FeatureLevel,
     Disk,
     Health,
+    Witness,
 }
 
 impl StandbyCheck {
@@ -100,6 +101,7 @@ impl CheckArea {
             Self::FeatureLevel => "feature_level",
             Self::Disk => "disk",
             Self::Health => "health",
+            Self::Witness => "witness",
         }
     }
 }

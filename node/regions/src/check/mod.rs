@@ -76,6 +76,7 @@ impl StampService {
             lag: self.lag(tenant, record).unwrap_or_default(),
             missing_images: report.missing_images,
             history_gap: lock(&self.history_gaps).get(&tenant).map(|it| it.reason.clone()),
+            witness: record.witness_in_force(),
             has_more_shards: standby_shards > active_shards,
             link_error: link_error.or(error),
             problem: report.problem,

@@ -56,6 +56,7 @@ fn stamp() -> StampFacts {
         nodes: [1, 2, 3].map(|id| (id, node.clone())).into(),
         voters: [vec![1, 2, 3]].into(),
         used_destinations: [(TENANT, vec!["hook".to_owned()])].into(),
+        links: [("w".to_owned(), true)].into(),
         ..StampFacts::of_earlier_version()
     }
 }
@@ -80,6 +81,7 @@ fn run(active: &StampFacts, standby: &StampFacts, change: fn(&mut CheckInput<'_>
         lag: Duration::from_millis(600),
         missing_images: 0,
         history_gap: None,
+        witness: Some("w"),
         has_more_shards: false,
         link_error: None,
         problem: None,
@@ -93,6 +95,17 @@ fn run(active: &StampFacts, standby: &StampFacts, change: fn(&mut CheckInput<'_>
 fn assert_findings(case: &str, check: &StandbyCheck, expected: Expected) {
     let found: Vec<_> = check.findings.iter().map(|it| (it.area, it.severity)).collect();
     assert_eq!(found, expected, "{case}: {check:?}");
+}
+
+#[test]
+fn both_stamps_need_the_witness() {
+    for links in [vec![("w".to_owned(), false)], vec![]] {
+        let links = links.into_iter().collect();
+        let broken = StampFacts { links, ..stamp() };
+        assert_findings("standby", &run(&stamp(), &broken, |_| {}), &[(Area::Witness, NotReady)]);
+        assert_findings("active", &run(&broken, &stamp(), |_| {}), &[(Area::Witness, Warning)]);
+        assert_findings("none", &run(&broken, &broken, |it| it.witness = None), &[]);
+    }
 }
 
 #[test]

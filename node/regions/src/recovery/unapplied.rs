@@ -33,13 +33,13 @@ pub(super) fn conflicts(device: &DeviceId, tail: &DeviceTail, state: &DeviceStat
         let unmerged = twin_conflict(tail, state, section);
         found.extend(unmerged.map(|(usual, json)| conflict(section.name(), reason(usual), Some(&json))));
     }
-    for (message, _) in changes
-        .messages
-        .iter()
-        .filter(|(it, _)| !state.messages().has_seen(&it.id))
-    {
+    let numbered = changes.messages.iter().zip(&tail.message_numbers);
+    for ((message, _), number) in numbered.filter(|((it, _), _)| !state.messages().has_seen(&it.id)) {
         let reason = reason("it has expired, the device is disabled, or its queue is full");
-        found.push(Conflict::of_message(device, message, reason));
+        found.push(Conflict {
+            position: Some(*number),
+            ..Conflict::of_message(device, message, reason)
+        });
     }
     if is_deleted {
         return found;
@@ -55,6 +55,16 @@ pub(super) fn conflicts(device: &DeviceId, tail: &DeviceTail, state: &DeviceStat
         let reason =
             "the edge has another key or token here; enroll it again with `holdfast edge create NAME --replace`";
         found.push(conflict("edge", reason, None));
+    }
+    found
+}
+
+/// The new device gets nothing. As for any deleted device, the changes are listed and the telemetry is dropped.
+pub(super) fn conflicts_of_replaced(device: &DeviceId, mut tail: DeviceTail) -> Vec<Conflict> {
+    let mut found = std::mem::take(&mut tail.conflicts);
+    if tail.has_changes() {
+        found.extend(conflicts(device, &tail, &DeviceState::default()));
+        found.extend(alarm_conflicts(device, &tail, &DeviceState::default()));
     }
     found
 }
