@@ -17,6 +17,12 @@ export function useSession(): Session {
   return session;
 }
 
+/** The tenant of requests that name none. */
+export function useImplicitTenant(): string {
+  const session = useSession();
+  return session.tenant ?? session.implicit_tenant ?? 'default';
+}
+
 export function usePermissions(): (permission: string) => boolean {
   const { permissions } = useSession();
   return (permission) => permissions.includes(permission);

@@ -265,9 +265,12 @@ def differences(eu: Stamp, us: Stamp) -> None:
     original = config.read_text()
     config.write_text(original.replace("[tls]", f"[tls]\ndevice_roots_file = '{eu.directory}/ca/ca.pem'"))
     eu.run("cluster", "reload")
-    assert "tls.device_roots_file is not set on stamp us" in us.run("tenant", "check", "eu", code=1)
+    eventually("the root of one node is copied", lambda: us.result("tenant", "roots", "eu")["items"])
+    await_findings(us, "eu")
+    assert not eu.result("tenant", "roots", "eu")["items"] and not us.result("tenant", "roots", "us")["items"]
     config.write_text(original)
     eu.run("cluster", "reload")
+    eventually("the root is removed", lambda: not us.result("tenant", "roots", "eu")["items"])
     await_findings(eu, "eu")
 
 

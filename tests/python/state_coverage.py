@@ -68,6 +68,7 @@ NO_PUBLIC_VIEW = {
     "inputs of the operations": ["Raft log", "ReplicationLog", "CatalogFence", "FirstFeedOffset", "ErasedDevice"],
     "properties of a cluster": ["Stamps", "RootKey", "RootKeyUse", "FeatureLevel", "FeedsEnabled", "node settings"],
     "copies of other settings": ["NodeSettings", "StampRetention"],
+    "checked by state_rename.py": ["ImplicitTenant", "StampDeviceRoots"],
     "properties of a store": ["StoreMarker"],
     "leases of test tools": ["TestRun", "TestDrain"],
     "only on an edge": ["OutboxRecords", "OutboxHeads"],

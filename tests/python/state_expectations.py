@@ -18,7 +18,7 @@ EXPORTED = {
 
 # What an operation is not meant to carry, or an erasure to remove.
 BY_DESIGN: dict[str, set[str]] = {
-    **{operation: {"restore record"} for operation in REPLICATIONS + RESTORES},
+    **{operation: {"restore record"} for operation in [*REPLICATIONS, *RESTORES, "rename"]},
     "erasure": {"individual enrollments"},
     "export": PROBES.keys() - EXPORTED,
     "failback": {
@@ -31,6 +31,13 @@ BY_DESIGN: dict[str, set[str]] = {
 }
 
 RESTORED = {"twin versions": "versions", "message outcomes": "seq", "jobs": "until", "erasures": "finished_at tiers"}
+RENAMED = {
+    "*": "tenant",
+    "tenant": "id name",
+    "audit log": "chain",
+    "device CA": "est_path",
+    "notifications": "notification_id notice",
+}
 RESHARDED = {"*": "shard receipt"}
 
 # The fields to which an operation gives new values, by probe. `*` stands for every probe.
@@ -39,6 +46,7 @@ REASSIGNED = {
     "failover": {"twin versions": "versions"},
     "online reshard": RESHARDED,
     "restore": RESTORED,
+    "rename": RESTORED | RENAMED,
     "offline reshard": RESTORED | RESHARDED,
     "erasure": {"usage": "stored_bytes"},
     "export": {"devices": "created_at etag"},

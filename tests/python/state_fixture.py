@@ -44,7 +44,6 @@ DEFINITIONS: dict[str, object] = {
     f"models/{MODEL}": {"@context": "dtmi:dtdl:context;3", "@id": MODEL, "@type": "Interface"},
     "policies/backend": {"rights": ["ServiceConnect"]},
     "enrollments/meters": {"primary_key": KEY},
-    "enrollments/roaming": {"allocation": {"policy": "static", "targets": [{"tenant": TENANT}]}},
     "individual-enrollments/pump-0": {"primary_key": KEY},
 }
 
@@ -64,15 +63,17 @@ class Webhook(BaseHTTPRequestHandler):
 class Cluster(Stamp):
     """A cluster of one node, whose commands and requests apply to the fixture's tenant."""
 
+    tenant = TENANT
+
     def api(self, method: str, path: str, body: object = None) -> Any:
-        return self.request(method, f"/api/v1/{path}", body, TENANT)
+        return self.request(method, f"/api/v1/{path}", body, self.tenant)
 
     def command(self, *arguments: str) -> str:
-        return self.run(*arguments, "--tenant", TENANT)
+        return self.run(*arguments, "--tenant", self.tenant)
 
     def get(self, path: str) -> list[Any]:
         """Returns the items of a list, a single resource as one item, or nothing for a missing resource."""
-        response = self.send("GET", f"/api/v1/{path}", tenant=TENANT)
+        response = self.send("GET", f"/api/v1/{path}", tenant=self.tenant)
         assert response.status in (200, 404), (path, response.status, response.body)
         body = response.body if response.status == 200 else []
         return body if isinstance(body, list) else body.get("items", [body])
@@ -81,25 +82,25 @@ class Cluster(Stamp):
         eventually(f"{path} has {count} items", lambda: len(self.get(path)) == count)
 
     def await_active(self) -> None:
-        eventually(f"{self.name} is active", lambda: self.is_ready(TENANT))
+        eventually(f"{self.name} is active", lambda: self.is_ready(self.tenant))
 
     def fail_over(self) -> None:
-        self.run("tenant", "failover", TENANT, "--accept-data-loss")
+        self.run("tenant", "failover", self.tenant, "--accept-data-loss")
         self.await_active()
 
     def synchronize(self, standby: "Cluster") -> None:
-        self.replicate(TENANT, standby)
+        self.replicate(self.tenant, standby)
         eventually("the images are copied", lambda: all(image["copies"] for image in standby.get("artifacts")))
-        eventually("the copies are reported", lambda: not self.replication(TENANT)["missing_images"])
+        eventually("the copies are reported", lambda: not self.replication(self.tenant)["missing_images"])
 
     def switch_over(self, to: "Cluster") -> None:
         self.synchronize(to)
-        self.run("tenant", "switchover", TENANT, "--to", to.name, "--wait-for-consumers", "1s")
+        self.run("tenant", "switchover", self.tenant, "--to", to.name, "--wait-for-consumers", "1s")
         to.await_active()
 
     def recover(self, failed: "Cluster") -> None:
         failed.up()
-        eventually("the writes are recovered", lambda: self.replication(TENANT)["last_failover"]["recovered"])
+        eventually("the writes are recovered", lambda: self.replication(self.tenant)["last_failover"]["recovered"])
 
     def back_up(self) -> None:
         self.run("backup", "create", "--to", f"{self.directory}-backup")
@@ -108,7 +109,7 @@ class Cluster(Stamp):
     def connect(self, device: str) -> Iterator[Client]:
         """Opens a persistent session. The client's user data says whether the session existed."""
         client = Client(CallbackAPIVersion.VERSION2, device, clean_session=False)
-        client.username_pw_set(f"{device}@{TENANT}", KEY)
+        client.username_pw_set(f"{device}@{self.tenant}", KEY)
         client.on_connect = lambda client, _, flags, *__: client.user_data_set(flags.session_present)
         host, port = self.file()["nodes"][0]["mqtt"].split(":")
         client.connect(host, int(port))
@@ -150,7 +151,7 @@ class Fixture(ExitStack):
     def __init__(self, binary: str, directory: Path, port: int) -> None:
         super().__init__()
         self.binary, self.directory, self.port = binary, directory, port
-        self.token = ""
+        self.tenant, self.token = TENANT, ""
         self.receipts: list[str] = []
         self.webhook = ThreadingHTTPServer(("127.0.0.1", 0), Webhook)
         threading.Thread(target=self.webhook.serve_forever, daemon=True).start()
@@ -158,6 +159,7 @@ class Fixture(ExitStack):
     def cluster(self, name: str, slot: int) -> Cluster:
         """Clusters that run at the same time need different port slots, 0 or 1."""
         cluster = Cluster(self.binary, self.directory / name, self.port + 20 * slot)
+        cluster.tenant = self.tenant
         self.callback(cluster.down)
         cluster.environment["HOLDFAST_LIMITS_HTTP_REQUEST_DEADLINE"] = "50s"
         for store in ("archive", "uploads"):
@@ -167,7 +169,7 @@ class Fixture(ExitStack):
     def add_destinations(self, cluster: Cluster) -> None:
         for name in ("pager", "export"):
             url = f"http://127.0.0.1:{self.webhook.server_port}/{name}"
-            append(config(cluster), f'[destinations.{name}]\nurl = "{url}"\ntenants = ["{TENANT}"]')
+            append(config(cluster), f'[destinations.{name}]\nurl = "{url}"\ntenants = ["{self.tenant}"]')
 
     def start(self, name: str, slot: int = 1, shards: int = SHARDS) -> Cluster:
         cluster = self.cluster(name, slot)
@@ -190,8 +192,8 @@ class Fixture(ExitStack):
         shutil.copytree(f"{source.directory}-archive", f"{cluster.directory}-archive")
         self.add_destinations(cluster)
         cluster.up()
-        if cluster.replication(TENANT)["state"] == "active":
-            cluster.run("tenant", "resume", TENANT, "--force")
+        if cluster.replication(self.tenant)["state"] == "active":
+            cluster.run("tenant", "resume", self.tenant, "--force")
         cluster.await_active()
         cluster.run("backup", "resume")
         cluster.command("archive", "adopt")
@@ -200,7 +202,7 @@ class Fixture(ExitStack):
     def start_home(self) -> Cluster:
         """Returns an unlinked cluster with the state that only incidents leave behind."""
         first = self.start("first", slot=0)
-        first.request("POST", "/api/v1/tenants", {"name": TENANT, "hosts": [HOST]})
+        first.run("tenant", "update" if self.tenant == "default" else "create", self.tenant, "--host", HOST)
         for device in ("shared", "retired"):
             first.register(device)
         second = self.start_standby(first, "second")
@@ -230,14 +232,16 @@ class Fixture(ExitStack):
 
     def populate(self, home: Cluster) -> None:
         """Adds all other state, and waits for the background work that it causes."""
-        home.run("tenant", "update", TENANT, "--max-devices", "5000")
+        home.run("tenant", "update", self.tenant, "--max-devices", "5000")
         for path, definition in DEFINITIONS.items():
             home.api("PUT", path, definition)
-        home.api("PATCH", f"tenants/{TENANT}/settings", {"values": {"retention.telemetry_count": "20000000"}})
+        allocation = {"policy": "static", "targets": [{"tenant": self.tenant}]}
+        home.api("PUT", "enrollments/roaming", {"allocation": allocation})
+        home.api("PATCH", f"tenants/{self.tenant}/settings", {"values": {"retention.telemetry_count": "20000000"}})
         self.token = home.api("POST", "tokens", {"name": "app", "role": "viewer"})["token"]
         home.command("artifact", "create", home.scratch("firmware.bin", "image" * 100_000))
         home.api("POST", "ca", {})
-        EstClient(home, TENANT).request(derived(KEY, "meter"))
+        EstClient(home, self.tenant).request(derived(KEY, "meter"))
         for device in ("gauge", *PUMPS, *MODULES):
             home.register(device)
         home.write_twin("shared", {"before": 1})
@@ -290,7 +294,7 @@ class Fixture(ExitStack):
         """Leaves an enrolled edge, and a conflict between its rule and an operator."""
         edge = Stamp(self.binary, self.directory / "edge", self.port + 40)
         self.callback(edge.down)
-        site = Site(home, edge, TENANT)
+        site = Site(home, edge, self.tenant)
         site.add("valve", desired={"valve": "open"})
         eventually("the edge has its rule", lambda: edge.send("GET", "/api/v1/rules/valve").status == 200)
         site.unplug()

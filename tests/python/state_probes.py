@@ -8,7 +8,7 @@ from typing import Any
 
 from certificates import EstClient
 from polling import eventually
-from state_fixture import EDGE, KEY, MODEL, MODULES, PUMPS, TENANT, Cluster, Fixture
+from state_fixture import EDGE, KEY, MODEL, MODULES, PUMPS, Cluster, Fixture
 
 Reader = Callable[[Cluster, Fixture], list[Any]]
 
@@ -27,7 +27,7 @@ class Probe:
 
 
 def resources(*paths: str) -> Reader:
-    return lambda cluster, _: [item for path in paths for item in cluster.get(path)]
+    return lambda cluster, _: [item for path in paths for item in cluster.get(path.format(tenant=cluster.tenant))]
 
 
 def per_device(path: str, *fields: str, devices: Sequence[str] = PUMPS) -> Reader:
@@ -47,7 +47,9 @@ def sql(query: str) -> Reader:
 def device_count(cluster: Cluster, _: Fixture) -> list[Any]:
     """Each node reports the count of its shards periodically."""
     count = len(cluster.get("devices"))
-    eventually("the devices are counted", lambda: cluster.api("GET", f"tenants/{TENANT}")["use"]["devices"] == count)
+    eventually(
+        "the devices are counted", lambda: cluster.api("GET", f"tenants/{cluster.tenant}")["use"]["devices"] == count
+    )
     return [count > 0]
 
 
@@ -104,7 +106,7 @@ def image_files(cluster: Cluster, _: Fixture) -> list[Any]:
 
 def uploads(cluster: Cluster, _: Fixture) -> list[Any]:
     store = Path(cluster.environment["HOLDFAST_UPLOADS_URL"])
-    return sorted([file.parent.name, file.read_text()] for file in store.glob(f"{TENANT}/*/log"))
+    return sorted([file.parent.name, file.read_text()] for file in store.glob(f"{cluster.tenant}/*/log"))
 
 
 def audit_log(cluster: Cluster, _: Fixture) -> list[Any]:
@@ -130,7 +132,7 @@ def ca_key(cluster: Cluster, _: Fixture) -> list[Any]:
     if not cluster.get("ca"):
         return []
     cluster.api("PUT", "devices/gauge/credentials", {"type": "keys", "primary_key": KEY})
-    certificate = EstClient(cluster, TENANT).request(f"gauge:{KEY}").read_text()
+    certificate = EstClient(cluster, cluster.tenant).request(f"gauge:{KEY}").read_text()
     return [line for line in certificate.splitlines() if line.startswith("issuer")]
 
 
@@ -185,7 +187,7 @@ PROBES = {
     "tables": Probe(resources("tables", "tables/limits")),
     "restore record": Probe(resources("backups/restore"), ignored="missing_artifacts health_issues worries"),
     "retention policies": Probe(resources("retention-policies/default")),
-    "conflicts": Probe(resources(f"tenants/{TENANT}/conflicts"), ignored="id", grows=True),
+    "conflicts": Probe(resources("tenants/{tenant}/conflicts"), ignored="id", grows=True),
     "allocations": Probe(lambda cluster, _: [it.get("allocation") for it in cluster.get("enrollments/roaming")]),
     "edges": Probe(resources("edges"), ignored="last_contact version devices backlog uploaded problems"),
     "device CA": Probe(resources("ca"), ignored="recovery"),
@@ -194,9 +196,9 @@ PROBES = {
     "decoders": Probe(resources("decoders")),
     "SLOs": Probe(lambda cluster, _: [[it["name"], it["indicator"], it["target"]] for it in cluster.get("slos")]),
     "dashboards": Probe(resources("dashboards/fleet")),
-    "settings": Probe(resources(f"tenants/{TENANT}/settings/history")),
+    "settings": Probe(resources("tenants/{tenant}/settings/history")),
     # The rest of the catalog, and what devices store about it
-    "tenant": Probe(resources(f"tenants/{TENANT}"), ignored="use etag updated_at"),
+    "tenant": Probe(resources("tenants/{tenant}"), ignored="use etag updated_at"),
     "tokens": Probe(tokens),
     "access policies": Probe(resources("policies/backend/keys")),
     "enrollment groups": Probe(resources("enrollments/meters")),

@@ -13,6 +13,11 @@ fn a_failback_handles_every_kind_of_state() {
 }
 
 #[test]
+fn two_default_fleets_protect_each_other_after_a_rename() {
+    run_script("HOLDFAST_PYTHON", "state_rename.py", "pair");
+}
+
+#[test]
 fn every_declared_kind_of_state_has_a_probe() {
     run_script("HOLDFAST_PYTHON", "state_coverage.py", "");
 }

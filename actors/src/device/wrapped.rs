@@ -70,7 +70,7 @@ impl KeyOwner<'_> {
             KeyOwner::DeviceCa(tenant) => (5, *tenant, ""),
         };
         out.push(kind);
-        out.extend_from_slice(&tenant.0.to_le_bytes());
+        out.extend_from_slice(&tenant.original().0.to_le_bytes());
         out.extend_from_slice(id.as_bytes());
     }
 }

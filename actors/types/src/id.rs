@@ -24,8 +24,26 @@ impl TenantId {
     /// The ids of the temporary tenants of test runs. No other tenant gets one, on any stamp.
     pub const TEMPORARY: std::ops::Range<u32> = 0x6000_0000..0x8000_0000;
 
+    /// The ids that a renamed `default` gets (ADR 0140). No other tenant gets one, on any stamp.
+    pub const RENAMED: std::ops::Range<u32> = 0x5800_0000..0x6000_0000;
+
     pub fn is_temporary(self) -> bool {
         Self::TEMPORARY.contains(&self.0)
+    }
+
+    pub fn is_renamed(self) -> bool {
+        Self::RENAMED.contains(&self.0)
+    }
+
+    /// The id with which the tenant was created. Shards, hashes and encryption contexts are derived from it, so that a
+    /// rename changes none of them. It is not unique: never use it to look up data or to grant access.
+    #[inline]
+    pub fn original(self) -> Self {
+        if self.is_renamed() {
+            Self::DEFAULT
+        } else {
+            self
+        }
     }
 }
 

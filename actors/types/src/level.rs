@@ -148,6 +148,10 @@ impl Level {
     pub const BACKUP_IMAGES: Self = Self(3);
     /// A standby keeps its rows while it fetches the differences from the active stamp.
     pub const RESYNC: Self = Self(3);
+    /// A tenant with an id in [`crate::id::TenantId::RENAMED`].
+    pub const RENAMED_TENANTS: Self = Self(3);
+    /// The device CAs of another stamp, recorded for one tenant.
+    pub const STAMP_DEVICE_ROOTS: Self = Self(3);
     /// Archive columns are shared fairly and can be changed, and rollups have streams.
     pub const STABLE_FIELDS: Self = Self(3);
     /// Archive manifests list pending deletions, nodes report their running queries, and retention policies can apply

@@ -194,7 +194,7 @@ impl FeedGroupKey {
 
     /// The shard that stores the group's offsets.
     pub fn shard(&self, shards: ShardMap) -> ShardId {
-        shards.shard_of_encoded(&codec::encode(self))
+        shards.shard_of_encoded(&codec::encode(&(self.tenant.original(), &self.name)))
     }
 }
 

@@ -107,7 +107,8 @@ impl AuditRecord {
             hasher.update((text.len() as u64).to_be_bytes());
             hasher.update(text.as_bytes());
         };
-        text(&mut hasher, &chain.to_string());
+        let tenant = chain.tenant.original();
+        text(&mut hasher, &ChainId { tenant, ..chain }.to_string());
         for value in [self.seq, self.at.0, self.node, self.count, self.since.0, self.until.0] {
             number(&mut hasher, value);
         }

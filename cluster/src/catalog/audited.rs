@@ -115,6 +115,8 @@ impl AuditSubject {
             Self::ApiToken(_, tenant) => *tenant,
             Self::Enrollment(tenant, _) | Self::Policy(tenant, _) | Self::Configuration(tenant, _) => *tenant,
             Self::Job((tenant, _)) => *tenant,
+            // A standby's chain of the tenant is a copy.
+            Self::Definition((_, DefinitionKind::StampDeviceRoots, _)) => CLUSTER,
             Self::Image(tenant, _) | Self::Definition((tenant, _, _)) => *tenant,
             _ => CLUSTER,
         }

@@ -337,6 +337,7 @@ mod tests {
             (StoreMarker, 3, 1_000, 1),
             (TestRun, 3, 1_000, 256),
             (TestDrain, 3, 1_000, 1),
+            (StampDeviceRoots, 3, 64, 256),
         ];
         let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
         assert_eq!(decode(kinds.len()), None, "add the new kind to the table");
@@ -362,7 +363,14 @@ mod tests {
             assert_eq!(all.all(kind).count(), count_max + 1);
             let owned = if matches!(
                 kind,
-                Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
+                Restore
+                    | RootKeyUse
+                    | NodeSettings
+                    | StampRetention
+                    | StoreMarker
+                    | TestRun
+                    | TestDrain
+                    | StampDeviceRoots
             ) {
                 0
             } else {

@@ -23,6 +23,7 @@ pub mod moves;
 pub mod placement;
 pub mod plan;
 pub mod policy;
+pub(crate) mod rename;
 pub mod restore;
 mod row_map;
 mod rows;

@@ -63,7 +63,9 @@ impl CatalogCommand {
             Self::Tenants(TenantChange::Set { name, .. }) => Some(tenants.by_name(name)?.id),
             Self::Jobs(change) => Some(change.at().0),
             Self::Images(change) => Some(change.key().0),
-            Self::Definitions(change) => (change.key().1 != DefinitionKind::StampRetention).then_some(change.key().0),
+            Self::Definitions(change) => {
+                (!DefinitionKind::OF_OTHER_STAMPS.contains(&change.key().1)).then_some(change.key().0)
+            }
             // The caller checks the inner command.
             Self::Audited { .. } => None,
             // These change the cluster, or records that a standby also writes.
@@ -213,9 +215,10 @@ impl CatalogApply {
     /// Removes a tenant with its part of the catalog. The caller increments the version of the tenants.
     pub(super) fn remove_tenant(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
         let keys = self.snapshot().documents(tenant, 0).into_keys();
-        let kind = DefinitionKind::StampRetention;
-        let local = self.definitions.for_tenant(tenant, kind);
-        let keys = keys.chain(local.map(|(name, _)| DocumentKey::Definition(kind, name.to_owned())));
+        let keys = keys.chain(DefinitionKind::OF_OTHER_STAMPS.into_iter().flat_map(|kind| {
+            let local = self.definitions.for_tenant(tenant, kind);
+            local.map(move |(name, _)| DocumentKey::Definition(kind, name.to_owned()))
+        }));
         let deletions = keys.filter(|key| *key != DocumentKey::Tenant).map(|key| (key, None));
         let deletions = deletions.collect();
         self.store_documents(tenant, deletions, rows);
@@ -277,6 +280,7 @@ impl CatalogApply {
 pub(super) fn read_tenants(shared: &GroupShared) -> io::Result<Tenants> {
     let mut tenants: Tenants = rows::read(shared, RowKind::Tenants)?;
     tenants.set_stamps(rows::read(shared, RowKind::Stamps)?);
+    tenants.implicit = rows::read(shared, RowKind::ImplicitTenant)?;
     Ok(tenants)
 }
 

@@ -40,6 +40,9 @@ pub struct Tenants {
     /// Stored in its own row. Its changes also increment `version`.
     #[serde(skip)]
     stamps: Arc<Stamps>,
+    /// Stored in its own row. Only a restore sets it.
+    #[serde(skip)]
+    pub(super) implicit: Option<TenantId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +153,7 @@ impl Default for Tenants {
             scopes: BTreeMap::new(),
             next: TenantId::DEFAULT.0 + 1,
             stamps: Arc::default(),
+            implicit: None,
         }
     }
 }
@@ -170,6 +174,12 @@ impl Tenants {
 
     pub fn by_id_scope(&self, scope: &str) -> Option<&TenantRecord> {
         self.get(*self.scopes.get(scope)?)
+    }
+
+    /// The tenant of clients that name none: `default`, unless this cluster has renamed its own.
+    pub fn implicit(&self) -> TenantId {
+        let renamed = self.implicit.filter(|id| self.by_id.contains_key(id));
+        renamed.unwrap_or(TenantId::DEFAULT)
     }
 
     /// Returns `false` for an unknown tenant.
@@ -235,6 +245,20 @@ impl Tenants {
             })
             .expect("the initial default tenant has no host names");
         }
+    }
+
+    /// Gives `default` another name and id, and adds an empty `default`.
+    pub(super) fn rename_default(&mut self, id: TenantId, name: &str) -> Result<(), TenantRefusal> {
+        let name = self.new_tenant(id, name, Timestamp(0))?.name;
+        if let Some(other) = self.get(id) {
+            let reason = format!("the name {name} results in the number of tenant {}", other.name);
+            return Err(TenantRefusal::Taken(reason));
+        }
+        if let Some(record) = self.unindex(TenantId::DEFAULT) {
+            self.store(TenantRecord { id, name, ..record })?;
+        }
+        let empty = Self::default().unindex(TenantId::DEFAULT);
+        empty.map_or(Ok(()), |record| self.put(record))
     }
 
     pub(super) fn touch(&mut self, id: TenantId, at: Timestamp) {
@@ -397,6 +421,12 @@ impl Tenants {
 }
 
 impl TenantRecord {
+    /// Whether a client that is known to belong to this tenant may call it `name`. A renamed tenant keeps its old name
+    /// for such clients.
+    pub fn accepts_name(&self, name: &str) -> bool {
+        name == self.name || (self.id.is_renamed() && name == DEFAULT)
+    }
+
     fn apply_settings(&mut self, settings: &TenantSettings) -> Result<(), TenantRefusal> {
         if let Some(hosts) = &settings.hosts {
             if hosts.len() > HOSTS_MAX {

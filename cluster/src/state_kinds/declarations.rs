@@ -222,6 +222,9 @@ declare! {
             [Compared, Restored, Documents(Access), Reapplied, Undivided, NoDeviceData, NotExported, PolicyKeys];
         Tenants: Catalog, b"xtenants", Single =>
             [Compared, Restored, Documents(Tenant), Reapplied, Undivided, NoDeviceData, NotExported, NoKeys];
+        /// The id of this cluster's renamed `default`, which clients reach if they name no tenant.
+        ImplicitTenant: Catalog, b"ximplicit-tenant", Single =>
+            [Compared, Restored, Local, Local, Undivided, NoDeviceData, NotExported, NoKeys];
         Images: Catalog, b"ximages", Single =>
             [Compared, Restored, Documents(Images), Reapplied, Undivided, NoDeviceData, NotExported, NoKeys];
         DefinitionsHead: Catalog, b"xdefinitions", Single =>

@@ -6,7 +6,7 @@ import { encodeSegment, request } from '../api/client';
 import { useQuery } from '../api/hooks';
 import type { Setting, SettingChange, SettingList, SettingsHistory, SettingsPatchResult } from '../api/types';
 import { tenant as selectedTenant } from '../route';
-import { usePermissions, useSession } from '../session';
+import { useImplicitTenant, usePermissions, useSession } from '../session';
 import { Action, Badge, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, Select, View } from '../ui/basics';
 import type { Column } from '../ui/table';
 import { emptyText, Table } from '../ui/table';
@@ -23,7 +23,8 @@ interface Preview {
 }
 
 export function Settings() {
-  const tenant = useSession().tenant ?? (selectedTenant() || 'default');
+  const implicit = useImplicitTenant();
+  const tenant = useSession().tenant ?? (selectedTenant() || implicit);
   const canReadCluster = usePermissions()('node:read');
   const [scope, setScope] = useState(canReadCluster ? 'cluster' : 'tenant');
   const options = [['cluster', 'Cluster'], ['tenant', `Tenant ${tenant}`]] as const;

@@ -9,7 +9,7 @@ import type { Cluster as ClusterStatus, Page, Session, Tenant } from '../api/typ
 import { consoles } from '../consoles';
 import { actorName, clock } from '../format';
 import { tenant, to, useRoute } from '../route';
-import { usePermissions, useSession } from '../session';
+import { useImplicitTenant, usePermissions, useSession } from '../session';
 import { IconButton, Placeholder, Select } from '../ui/basics';
 import { Logo } from './logo';
 import { GlobalSearch } from './search';
@@ -90,9 +90,10 @@ function Navigation({ current, onSelect }: { current: string; onSelect: () => vo
 function TenantSelector({ path }: { path: string }) {
   const own = useSession().tenant;
   const { body } = useQuery<Page<Tenant>>(usePermissions()('tenants:read') && !own ? { path: '/api/v1/tenants' } : null, 15_000);
-  const current = own ?? (tenant() || 'default');
+  const implicit = useImplicitTenant();
+  const current = own ?? (tenant() || implicit);
   const names = [...new Set([...(body?.items ?? []).map(({ name }) => name), current])];
-  const select = (name: string) => location.assign(to([path], { tenant: name === 'default' ? '' : name }));
+  const select = (name: string) => location.assign(to([path], { tenant: name === implicit ? '' : name }));
   return (
     <span className="context">
       {names.length > 1 ? <Select label="Tenant" value={current} options={names.map((name) => [name, name] as const)} set={select} /> : <>Tenant <b>{current}</b></>}

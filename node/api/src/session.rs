@@ -14,6 +14,9 @@ pub struct SessionView {
     pub permissions: Vec<String>,
     /// The tenant that the token is restricted to; null if it is valid for all tenants.
     pub tenant: Option<String>,
+    /// For a token of all tenants: the tenant of requests that name none, unless that is `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub implicit_tenant: Option<String>,
     /// Version of the responding node.
     pub version: String,
     /// `console.cluster_name`, or else `cluster.id`.

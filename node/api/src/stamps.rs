@@ -267,3 +267,19 @@ pub struct ConflictView {
     pub not_applicable: Option<String>,
     pub found_at: String,
 }
+
+/// The device CAs of other stamps that the responding stamp trusts for a tenant.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DeviceRootList {
+    pub items: Vec<DeviceRootView>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct DeviceRootView {
+    /// The stamp from which the CA was copied.
+    pub stamp: String,
+    /// Whether the tenant is still replicated with that stamp, so that removing the CA there removes it here.
+    pub followed: bool,
+    pub subject: String,
+    pub sha256: String,
+}

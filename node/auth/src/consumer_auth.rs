@@ -303,12 +303,12 @@ impl ConsumerAuthenticator {
         let tenants = self.backend.tenants().borrow().clone();
         let requested = named.map(|name| tenants.by_name(name).map(|tenant| tenant.id));
         let tenant = match (token_tenant, requested) {
-            (Some(own), Some(Some(requested))) if requested != own => {
+            (Some(own), Some(Some(requested))) if requested != own && requested != own.original() => {
                 return Err(access_denied("the token is only valid for its own tenant"));
             }
             // The @ may be part of the user name itself.
             (Some(own), _) => own,
-            (None, None) => TenantId::DEFAULT,
+            (None, None) => tenants.implicit(),
             (None, Some(Some(requested))) => requested,
             (None, Some(None)) => return Err(access_denied("the tenant after the @ in the user name does not exist")),
         };

@@ -168,9 +168,6 @@ node_keys! {
     Restart, Own, Differs {
         "backup": url;
     }
-    Reload, Ignored, Rejects {
-        "tls": device_roots_file;
-    }
     Reload, Ignored, Differs {
         "artifacts": url;
     }
@@ -180,7 +177,7 @@ node_keys! {
     Restart, Ignored, Differs {
         "storage": encryption;
     }
-    // The check of a standby compares the root keys and the names in the certificate, instead of their files.
+    // The check of a standby compares the root keys, the device CAs and the names in the certificate, not their files.
     Reload, Ignored, Local {
         "archive": access_key_id secret_access_key secret_access_key_file;
         "artifacts": bytes_per_sec;
@@ -191,7 +188,7 @@ node_keys! {
         "oidc": ca_file cli_client_secret cli_client_secret_file client_secret client_secret_file redirect_url scopes;
         "proxy": forwarded_listeners forwarded_networks protocol_listeners protocol_networks;
         "security": operator_token operator_token_file;
-        "tls": cert_file key_file peer_ca_file peer_cert_file peer_key_file;
+        "tls": cert_file device_roots_file key_file peer_ca_file peer_cert_file peer_key_file;
         "uploads": access_key_id secret_access_key secret_access_key_file;
     }
     Restart, Ignored, Local {

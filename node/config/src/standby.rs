@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cluster::data_keys::EncryptionMode;
-use node_auth::tls::CertificateInfo;
+use node_auth::tls::encode_root;
 
 use crate::keys::{DisagreementRule, KeyDeclaration, KeyScope};
 use crate::shared::ValueType;
@@ -17,6 +17,11 @@ pub struct ComparableValue {
     pub items: BTreeSet<String>,
 }
 
+/// The CAs in `tls.device_roots_file`, in the form in which stamps exchange them.
+pub fn device_roots(config: &NodeConfig) -> BTreeSet<String> {
+    config.tls.device_roots.iter().map(|der| encode_root(der)).collect()
+}
+
 impl ComparableValue {
     /// `settings` are the values in effect on the node with this `config`.
     pub fn of(key: &KeyDeclaration, config: &NodeConfig, settings: &[ConfigSetting]) -> Self {
@@ -26,11 +31,6 @@ impl ComparableValue {
             name if name.starts_with("oidc.") && config.oidc.is_none() => Self::all_of([]),
             "azure.hub_hosts" => Self::all_of(config.azure.hub_hosts.clone()),
             "listen.ws_origins" => Self::all_of(config.listen.ws_origins.clone()),
-            "tls.device_roots_file" => {
-                let roots = config.tls.device_roots.iter();
-                let roots = roots.filter_map(|der| CertificateInfo::read(der).ok());
-                Self::all_of(roots.map(|it| format!("{} (SHA-256 {})", it.subject, it.sha256)))
-            }
             "azure.id_scope" | "oidc.issuer" | "security.mode" => {
                 Self::all_of(text.map(|it| it.trim_matches(['"', '\'']).to_owned()))
             }

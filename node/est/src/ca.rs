@@ -299,14 +299,14 @@ impl DeviceCa {
     /// When [`Self::issue`] issued the certificate to this device; `None` if it did not.
     pub(crate) fn issue_time(
         &self,
-        (device, tenant): (&DeviceKey, &str),
+        (device, tenant): (&DeviceKey, &cluster::catalog::TenantRecord),
         der: &[u8],
         roots: KeyProtection,
     ) -> Option<IssueTime> {
         let info = CertificateInfo::read(der).ok()?;
         if info.common_name != device.device.as_str()
-            || info.organisation != tenant
-            || info.names != [format!("URI:holdfast://tenant/{tenant}")]
+            || !tenant.accepts_name(&info.organisation)
+            || info.names != [format!("URI:holdfast://tenant/{}", info.organisation)]
         {
             return None;
         }

@@ -14,7 +14,7 @@ use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::catalog::TenantRecord;
-use node_auth::identity::{sas, Certificate};
+use node_auth::identity::{sas, Certificate, CertificateScope};
 use node_auth::provisioning::individual::{self, IndividualEnrollment};
 use node_auth::provisioning::{Registrar, RegistrationError};
 use node_auth::tls::{CertificateInfo, DeviceTrustStore};
@@ -148,7 +148,8 @@ impl EnrollmentRequest<'_> {
                 &user
             })
             .ok()?;
-            let proof = certificate?.proof(&id, &self.tenant.name);
+            let scope = CertificateScope::of(self.tenant.id, &self.backend.tenants().borrow(), None);
+            let proof = certificate?.proof(&id, &scope);
             return Some((id, proof));
         }
         let Some(token) = sas::parse(&password) else {
@@ -158,7 +159,7 @@ impl EnrollmentRequest<'_> {
             ));
         };
         let (scope, id) = token.resource.split_once("/registrations/")?;
-        let is_own = scope == self.tenant.name
+        let is_own = self.tenant.accepts_name(scope)
             || self
                 .registrar
                 .scope(scope)
@@ -276,7 +277,7 @@ impl EnrollmentRequest<'_> {
         };
         let time = self
             .ca
-            .issue_time((device, &self.tenant.name), der, self.backend.key_protection());
+            .issue_time((device, self.tenant), der, self.backend.key_protection());
         let (time, info) = time
             .zip(CertificateInfo::read(der).ok())
             .ok_or_else(|| self.refuse(device, "the CA did not issue the certificate for this device"))?;

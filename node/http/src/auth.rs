@@ -334,7 +334,7 @@ fn known(
         _ => problem,
     })?;
     Ok(Principal {
-        tenant: selected_tenant.unwrap_or(TenantId::DEFAULT),
+        tenant: selected_tenant.unwrap_or_else(|| app.backend.tenants().borrow().implicit()),
         selected_tenant,
         caller,
         permissions,
@@ -361,7 +361,7 @@ pub(super) fn named(request: &actix_web::HttpRequest) -> Result<Option<&str>, Ht
 fn chosen(who: &Caller, named: Option<&str>, tenants: &Tenants) -> Result<Option<TenantId>, HttpProblem> {
     let requested = named.map(|name| tenants.by_name(name));
     if let Some(own) = who.of() {
-        if requested.is_some_and(|requested| requested.is_none_or(|tenant| tenant.id != own)) {
+        if named.is_some_and(|name| tenants.get(own).is_none_or(|tenant| !tenant.accepts_name(name))) {
             let detail = format!("the token is valid only for its own tenant; omit {TENANT_HEADER}");
             return Err(HttpProblem::new(ProblemKind::Forbidden, detail));
         }

@@ -17,8 +17,8 @@ use actors::ports::{CallError, CallReply};
 use actors::time::Timestamp;
 use node_auth::access::permission::{Permission, Permissions};
 use node_auth::identity::tenant::{self, ClaimedTenant};
-use node_auth::identity::Certificate;
 use node_auth::identity::{sas, AuthFailure, RequestedHosts};
+use node_auth::identity::{Certificate, CertificateScope};
 use node_base::clock::now;
 use node_trace::DeviceTracer;
 use tokio::time::Instant;
@@ -124,8 +124,9 @@ pub async fn authenticate_device(
     // Skip the credential read if the rate limit would reject the request anyway.
     check_rate_limit(app, tenant_id)?;
     if let Some(certificate) = &claim.certificate {
-        let tenant = crate::tokens::tenant_name(tenant_id, &app.backend.tenants().borrow());
-        claim.proof = certificate.proof(&claim.device, app.config.hub.edge_tenant.as_ref().unwrap_or(&tenant));
+        let edge_tenant = app.config.hub.edge_tenant.as_deref();
+        let scope = CertificateScope::of(tenant_id, &app.backend.tenants().borrow(), edge_tenant);
+        claim.proof = certificate.proof(&claim.device, &scope);
     }
     let device = DeviceKey::new(tenant_id, claim.device.clone());
     let until = until(app, request.request(), requested_timeout(request.request())?);
@@ -182,7 +183,7 @@ pub fn write_problem(caller: &Caller, error: CallError) -> HttpProblem {
 pub fn unauthenticated_tenant(app: &HttpAppState, request: &HttpRequest) -> Option<TenantId> {
     resolve_tenant(app, request, None)
         .ok()
-        .filter(|it| *it != TenantId::DEFAULT || !request.headers().contains_key(AUTHORIZATION))
+        .filter(|it| *it != app.backend.tenants().borrow().implicit() || !request.headers().contains_key(AUTHORIZATION))
 }
 
 /// Resolves the device's tenant by the same rules as MQTT, with the tenant header in place of the user name.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use actix_web::http::header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{web, HttpRequest, HttpResponse, ResponseError as _};
-use actors::id::TenantId;
 use cluster::catalog::TenantRecord;
 use node_base::clock::now;
 use node_base::observe::metrics::names;
@@ -117,8 +116,11 @@ async fn resolve(app: &HttpAppState, request: &HttpRequest) -> Result<(TenantRec
         .hub
         .tenant_for_configured_host(request.connection_info().host(), &tenants);
     let tenant = match request.match_info().get("tenant") {
-        Some(name) => tenants.by_name(name),
-        None => tenants.get(by_host.unwrap_or(TenantId::DEFAULT)),
+        Some(name) => {
+            let of_host = by_host.and_then(|id| tenants.get(id));
+            of_host.filter(|it| it.accepts_name(name)).or(tenants.by_name(name))
+        }
+        None => tenants.get(by_host.unwrap_or_else(|| tenants.implicit())),
     };
     let tenant = tenant.filter(|it| it.enabled).ok_or_else(crate::ca::missing)?;
     let (ca, _) = DeviceCa::read(&app.backend.definitions(), tenant.id)?.ok_or_else(crate::ca::missing)?;

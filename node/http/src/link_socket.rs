@@ -6,6 +6,7 @@ use actix_web::{web, HttpRequest, HttpResponse};
 use actix_ws::{Message, MessageStream, Session};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use bytes::BytesMut;
+use cluster::catalog::DefinitionKind;
 use node_edge::protocol::EdgeError;
 use node_link::{CHUNK_BYTES, PING_INTERVAL, SERVER_SILENCE_MAX};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
@@ -38,7 +39,7 @@ pub async fn upgrade(
         Ok(web::Query(EdgeParams { edge, tenant })) => match services
             .edges
             .server
-            .accept(DeviceKey::new(TenantId(tenant), edge))
+            .accept(resolve_edge(&app, &request, DeviceKey::new(TenantId(tenant), edge)))
             .await
         {
             // Unlike 404, this cannot come from a wrong URL.
@@ -51,6 +52,21 @@ pub async fn upgrade(
     };
     actix_web::rt::spawn(pump(session, incoming.max_frame_size(CHUNK_BYTES), pipe, timing));
     Ok(response)
+}
+
+/// An edge that enrolled before its tenant was renamed has the id of `default`. It belongs to the tenant with that
+/// original id that has an edge of its name; among several, to that of the host name, or else to the implicit one.
+fn resolve_edge(app: &HttpAppState, request: &HttpRequest, claimed: DeviceKey) -> DeviceKey {
+    let (tenants, definitions) = (app.backend.tenants().borrow().clone(), app.backend.definitions());
+    let hub = &app.config.hub;
+    let by_host = hub.tenant_for_configured_host(request.connection_info().host(), &tenants);
+    let preferred = by_host.into_iter().chain([tenants.implicit()]);
+    let has_edge = |id: &TenantId| {
+        let key = || (*id, DefinitionKind::Edge, claimed.device.to_string());
+        id.original() == claimed.tenant && definitions.get(&key()).is_some()
+    };
+    let tenant = preferred.chain(tenants.all().map(|it| it.id)).find(has_edge);
+    DeviceKey::new(tenant.unwrap_or(claimed.tenant), claimed.device)
 }
 
 async fn pump(

@@ -369,6 +369,8 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/tenants/{name}/replication/check" { get Token(TenantsRead) => stamps::check::get }
     "/v1/tenants/{name}/replication/verify" { post Token(TenantsWrite) => stamps::replication::verify }
     "/v1/tenants/{name}/replication/resume" { post Token(TenantsWrite) => stamps::replication::resume }
+    "/v1/tenants/{name}/device-roots" { get Token(TenantsRead) => stamps::device_roots::list }
+    "/v1/tenants/{name}/device-roots/{stamp}" { delete Token(TenantsWrite) => stamps::device_roots::forget }
     "/v1/tenants/{name}/switchover" {
         post Token(TenantsWrite) => stamps::replication::switchover,
         delete Token(TenantsWrite) => stamps::replication::abort_switchover

@@ -120,6 +120,8 @@ fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
         .caller
         .of()
         .and_then(|own| Some(tenants.borrow().get(own)?.name.clone()));
+    let implicit = Some(tenants.borrow().implicit()).filter(|id| id.is_renamed() && principal.caller.of().is_none());
+    let implicit_tenant = implicit.and_then(|id| Some(tenants.borrow().get(id)?.name.clone()));
     let config = context.app.control.get().map(|control| control.start());
     let current = context.app.control.get().map(|control| control.current());
     SessionView {
@@ -131,6 +133,7 @@ fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
         role,
         permissions: principal.permissions.names().into_iter().map(str::to_owned).collect(),
         tenant,
+        implicit_tenant,
         version: node_base::version::VERSION.to_owned(),
         until: until.map(rfc3339::text),
     }

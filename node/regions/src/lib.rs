@@ -16,6 +16,7 @@ mod commits;
 mod confirmation;
 mod conflicts;
 mod decisions;
+mod device_roots;
 mod documents;
 mod erasures;
 mod exchange;
@@ -63,6 +64,7 @@ pub use check::{
 pub use conflicts::{
     Conflict, ConflictFilter, ConflictOutcome, ConflictPage, ConflictPosition, ListedConflict, CONFLICT_PAGE_MAX,
 };
+pub use device_roots::{StampDeviceRoots, TenantsByRoot};
 pub use history::{ArchivedHistory, HistoryGap};
 pub use linking::Invitation;
 pub use operations::{FailoverOptions, WitnessChange};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::id::{ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication, WitnessSetting, WitnessStage};
@@ -109,6 +110,19 @@ impl StampService {
         }
     }
 
+    /// An earlier version would look for the tenant's devices in other shards.
+    async fn check_places_renamed_tenant(&self, peer: &str) -> Result<()> {
+        match self.call_peer::<Level>(peer, LinkRequest::FeatureLevel).await {
+            Ok(level) if level >= Level::RENAMED_TENANTS => Ok(()),
+            Ok(_) | Err(StampError::Conflict(_)) => conflict(format!(
+                "a renamed tenant needs feature level {} on stamp {peer}; upgrade it, and run \
+                 `holdfast cluster upgrade --finish` there",
+                Level::RENAMED_TENANTS
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn first_record(
         &self,
         tenant: TenantId,
@@ -123,6 +137,9 @@ impl StampService {
             > 0
         {
             self.check_stores_settings(to).await?;
+        }
+        if tenant.is_renamed() {
+            self.check_places_renamed_tenant(to).await?;
         }
         let offer = LinkRequest::Offer(Box::new(self.offer(&snapshot, tenant)?));
         // Right after a stop, the other stamp is about to delete its copy.

@@ -149,8 +149,10 @@ impl StampService {
             report.verified_at = verified_at.or(report.verified_at);
             (report.missing_images, report.blocker) = (missing_images, blocker);
         });
+        let adopted = self.adopt_device_roots(tenant, &record.peer).await;
         let may_complete = record.phase != ReplicationPhase::Standby && !self.lacks_retention_record(tenant);
         if let Some(lag) = reached.filter(|_| may_complete) {
+            adopted?;
             self.copy_erasure_records(tenant, &record.peer).await?;
             let complete_to = self.now().minus_millis(lag.get().as_millis() as u64);
             self.advance(
@@ -312,10 +314,16 @@ impl StampService {
                 } else {
                     format!("number ({})", known.id.0)
                 };
+                let advice = if known.id == TenantId::DEFAULT {
+                    "Rename one of the two with `holdfast backup restore --rename-default NAME`, which keeps its history \
+                     and identities (docs/disaster-recovery.md)"
+                } else {
+                    "Move the devices of one to a new tenant, with `holdfast device export --credentials` and \
+                     `import`; its history stays behind"
+                };
                 return refuse(format!(
                     "stamp {here} has a tenant {} with the same {same}, and it is not empty: it has devices, tokens, \
-                     definitions, enrollments or a standby. Move one of the two to a new tenant, \
-                     with `holdfast device export` and `import`",
+                     definitions, enrollments or a standby. {advice}",
                     known.name
                 ));
             }

@@ -36,6 +36,7 @@ pub fn node_configuration(control: &Control, catalog: &Catalog) -> NodeConfigura
     NodeConfiguration {
         values: keys::all().filter_map(entry).collect(),
         certificate_names: names.map(str::to_ascii_lowercase).collect(),
+        device_roots: node_config::standby::device_roots(&current),
     }
 }
 

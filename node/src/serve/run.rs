@@ -149,7 +149,7 @@ async fn serve(
         node_usage::start(&cluster);
         node_slo::start(&cluster);
     }
-    let authority = tls::authority(control);
+    let authority = tls::authority(control, &cluster);
     let backups = backup::start(&config, &cluster);
     root_key::record_location(&config, &cluster);
     let images = listeners::images(&config, &cluster);

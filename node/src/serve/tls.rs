@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use actors::id::NodeId;
+use cluster::catalog::DefinitionKind;
 use cluster::fitness::UnhealthyReason;
 use cluster::task_panics::report_panic;
 use cluster::transport::tls::{PeerMode, PeerTls};
@@ -13,6 +14,7 @@ use node_auth::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use node_base::observe::metrics::names;
 use node_config::certificate_watcher::CertificateWatcher;
 use node_config::control::Control;
+use node_regions::StampDeviceRoots;
 use tracing::{info, warn};
 
 use super::{peer_handshakes, ServeError};
@@ -44,13 +46,30 @@ pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeErro
     Ok(Some(tls))
 }
 
-/// The trusted CAs for device certificates, updated on reload.
-pub fn authority(control: &Arc<Control>) -> DeviceTrustStore {
+/// The trusted CAs for device certificates, updated on reload and when the records of other stamps change.
+pub fn authority(control: &Arc<Control>, cluster: &Cluster) -> DeviceTrustStore {
     let authority = DeviceTrustStore::default();
     let reloaded = authority.clone();
     authority.replace(&control.start().tls.device_roots);
     control.on_reload(move |config| reloaded.replace(&config.tls.device_roots));
+    cluster.supervise_local("the device CAs of other stamps", authority.clone(), follow_stamp_roots);
     authority
+}
+
+async fn follow_stamp_roots(cluster: Cluster, authority: DeviceTrustStore) {
+    let (mut definitions, mut applied) = (cluster.definitions(), None);
+    loop {
+        let current = definitions.borrow_and_update().clone();
+        let records = current.all(DefinitionKind::StampDeviceRoots);
+        let revisions = Some(Vec::from_iter(records.map(|(_, it)| it.revision)));
+        if applied != revisions {
+            authority.replace_scoped(&StampDeviceRoots::by_root(&current, |_, _| true));
+            applied = revisions;
+        }
+        if definitions.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// TLS settings for peer connections, or `None` if they use plaintext.

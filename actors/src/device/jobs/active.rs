@@ -23,7 +23,7 @@ pub const POSITIONS_END: u64 = 1 << 32;
 pub fn rollout_position(job: JobId, key: &DeviceKey) -> u32 {
     let mut hasher = xxhash_rust::xxh3::Xxh3::new();
     hasher.update(&job.0.to_be_bytes());
-    hasher.update(&key.tenant.0.to_be_bytes());
+    hasher.update(&key.tenant.original().0.to_be_bytes());
     hasher.update(key.device.as_str().as_bytes());
     (hasher.digest() >> 32) as u32
 }

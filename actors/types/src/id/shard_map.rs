@@ -62,7 +62,7 @@ impl ShardMap {
         // Hash in one call: the streaming hasher first initializes about 512 bytes of state.
         let device = key.device.owner().as_bytes();
         let mut bytes = [0; 4 + DEVICE_ID_LEN_MAX];
-        bytes[..4].copy_from_slice(&key.tenant.0.to_be_bytes());
+        bytes[..4].copy_from_slice(&key.tenant.original().0.to_be_bytes());
         bytes[4..4 + device.len()].copy_from_slice(device);
         self.shard_of_encoded(&bytes[..4 + device.len()])
     }

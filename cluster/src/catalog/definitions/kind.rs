@@ -51,6 +51,8 @@ pub enum DefinitionKind {
     TestRun,
     /// The test run that has drained a node, named by the node's id.
     TestDrain,
+    /// The device CAs with which another stamp has served a tenant.
+    StampDeviceRoots,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -67,6 +69,8 @@ pub struct KindProperties {
 
 impl DefinitionKind {
     pub(super) const FIRST: Self = Self::Route;
+    /// What this stamp records about another one for a tenant. A standby writes them too, and they are deleted with it.
+    pub(crate) const OF_OTHER_STAMPS: [Self; 2] = [Self::StampRetention, Self::StampDeviceRoots];
 
     pub fn properties(self) -> KindProperties {
         let (name, level, count_max, bytes_max) = match self {
@@ -87,6 +91,7 @@ impl DefinitionKind {
             Self::Settings => ("settings", Level::SETTINGS, 1, 256 << 10),
             Self::NodeSettings => ("node settings", Level::SETTINGS, 1_024, 1 << 20),
             Self::StampRetention => ("stamp retention", Level::SETTINGS, 64, 4 << 10),
+            Self::StampDeviceRoots => ("device roots", Level::STAMP_DEVICE_ROOTS, 64, 256 << 10),
             Self::StoreMarker => ("store marker", Level::PROBES, 1_000, 1 << 10),
             Self::TestRun => ("test run", Level::TEST_RUNS, 1_000, 256 << 10),
             Self::TestDrain => ("test drain", Level::TEST_RUNS, 1_000, 1 << 10),
@@ -107,7 +112,8 @@ impl DefinitionKind {
     pub fn belongs_to_tenant(self) -> bool {
         use DefinitionKind::*;
         match self {
-            Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => false,
+            Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
+            | StampDeviceRoots => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
             | Slo | Dashboard | Settings => true,
         }
@@ -119,9 +125,8 @@ impl DefinitionKind {
         match self {
             Route | Rule | Slo => true,
             Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model
-            | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => {
-                false
-            }
+            | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
+            | StampDeviceRoots => false,
         }
     }
 
@@ -131,7 +136,7 @@ impl DefinitionKind {
         match self {
             Rule | Table | Model | Decoder | Slo | Dashboard => true,
             Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Settings
-            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => false,
+            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
         }
     }
 
@@ -142,7 +147,7 @@ impl DefinitionKind {
             DeviceCa => true,
             Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | Model
             | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun
-            | TestDrain => false,
+            | TestDrain | StampDeviceRoots => false,
         }
     }
 
@@ -154,7 +159,7 @@ impl DefinitionKind {
             Rule | Table | Decoder | Slo | Dashboard => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings
-            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain => return Ok(()),
+            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => return Ok(()),
         };
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) {

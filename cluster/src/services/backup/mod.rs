@@ -9,6 +9,7 @@ pub(crate) mod finalize;
 mod full_backup;
 mod inspection;
 mod receipts;
+mod rename;
 mod reshard;
 mod restored_cluster;
 mod reverted;

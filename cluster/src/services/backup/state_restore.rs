@@ -64,6 +64,10 @@ impl StateRestore {
         })
     }
 
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// The firmware images of the restored catalog.
     pub fn images(&self) -> io::Result<crate::catalog::ImageRegistry> {
         crate::catalog::images_on_disk(&*self.store)

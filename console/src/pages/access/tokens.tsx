@@ -6,7 +6,7 @@ import { request } from '../../api/client';
 import { useQuery } from '../../api/hooks';
 import type { ApiToken, Page, PersonRevocation } from '../../api/types';
 import { tenant } from '../../route';
-import { usePermissions, useSession } from '../../session';
+import { useImplicitTenant, usePermissions, useSession } from '../../session';
 import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime } from '../../ui/basics';
 import { Table } from '../../ui/table';
 
@@ -18,6 +18,7 @@ export function Tokens() {
   const can = usePermissions();
   // Without a tenant in the request, the server creates a token for the whole cluster.
   const fixedTenant = useSession().tenant ?? tenant();
+  const implicit = useImplicitTenant();
   const { body, problem, refresh } = useQuery<Page<ApiToken>>({ path: '/api/v1/tokens' }, 15_000);
   const [isCreating, setCreating] = useState(false);
   const [created, setCreated] = useState<ApiToken>();
@@ -113,7 +114,7 @@ export function Tokens() {
           </Field>
           <Field label="Scope">
             <select name="scope">
-              <option value={fixedTenant || 'default'}>tenant {fixedTenant || 'default'} only</option>
+              <option value={fixedTenant || implicit}>tenant {fixedTenant || implicit} only</option>
               {!fixedTenant && <option value="">all tenants and the cluster</option>}
             </select>
           </Field>

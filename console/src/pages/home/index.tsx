@@ -7,7 +7,7 @@ import { usePoll, useQuery } from '../../api/hooks';
 import type { Cluster, Job, Page } from '../../api/types';
 import { count, dateTime, plural, span } from '../../format';
 import { tenant, to } from '../../route';
-import { usePermissions, useSession } from '../../session';
+import { useImplicitTenant, usePermissions, useSession } from '../../session';
 import { useTimeRange } from '../../time-range';
 import { TimePicker } from '../../ui/time-picker';
 import { Badge, Code, Empty, ErrorMessage, Panel, RelativeTime, View } from '../../ui/basics';
@@ -78,7 +78,8 @@ function findings(cluster: QueryResult<Cluster>, alarms: QueryResult<OpenAlarms[
 }
 
 function Status({ cluster, alarms }: { cluster: QueryResult<Cluster>; alarms: QueryResult<OpenAlarms[]> }) {
-  const tenantName = useSession().tenant ?? (tenant() || 'default');
+  const implicit = useImplicitTenant();
+  const tenantName = useSession().tenant ?? (tenant() || implicit);
   const destinations = useDestinationHealth(POLL_MS);
   const history = useHistoryIssues();
   const found = findings(cluster, alarms, destinations, history);

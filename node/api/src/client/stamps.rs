@@ -4,9 +4,9 @@ use reqwest::Method;
 
 use super::{escape, query, ApiClient, ApiResponse, ClientError};
 use crate::stamps::{
-    AppliedConflicts, ApplyConflictsBody, ConflictList, CreateInvitationBody, FailoverBody, InvitationView,
-    LinkStampBody, ReplicateBody, ReplicationView, ResumeBody, StampsView, StandbyCheckView, SwitchoverBody,
-    VerificationView,
+    AppliedConflicts, ApplyConflictsBody, ConflictList, CreateInvitationBody, DeviceRootList, FailoverBody,
+    InvitationView, LinkStampBody, ReplicateBody, ReplicationView, ResumeBody, StampsView, StandbyCheckView,
+    SwitchoverBody, VerificationView,
 };
 
 const PATH: &str = "/api/v1/stamps";
@@ -54,6 +54,15 @@ impl ApiClient {
 
     pub async fn check_standby(&self, tenant: &str) -> Response<StandbyCheckView> {
         self.get_as(&path(tenant, "replication/check")).await
+    }
+
+    pub async fn device_roots(&self, tenant: &str) -> Response<DeviceRootList> {
+        self.get_as(&path(tenant, "device-roots")).await
+    }
+
+    pub async fn forget_device_roots(&self, tenant: &str, stamp: &str) -> Response<()> {
+        let path = path(tenant, &format!("device-roots/{}", escape(stamp)));
+        self.send_as(Method::DELETE, &path, None::<&()>).await
     }
 
     pub async fn replicate(&self, tenant: &str, body: &ReplicateBody) -> Response<ReplicationView> {

@@ -13,8 +13,8 @@ use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 
 use super::tenant::{self, ClaimedTenant, RequestedHosts};
-use super::{azure, sas, AuthFailure, Dialect, HubHosts};
-use crate::tls::{CertificateIdentity, CertificateInfo, DeviceTrustStore};
+use super::{azure, sas, AuthFailure, CertificateScope, Dialect, HubHosts};
+use crate::tls::{CertificateIdentity, CertificateInfo, DeviceTrustStore, ScopedIdentity};
 
 /// The security mode, which determines whether devices must authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub struct Certificate {
     pub sha256: [u8; 32],
     /// The device that the certificate identifies, if a trusted CA issued it and it is currently valid.
     pub issued_for: Option<CertificateIdentity>,
+    /// The same for the CAs that are trusted only for some tenants.
+    pub issued_in: Vec<ScopedIdentity>,
     /// The validity period. Empty if it cannot be read.
     pub validity: Range<Timestamp>,
 }
@@ -59,18 +61,16 @@ impl Certificate {
             sha1: Sha1::digest(der).into(),
             sha256: Sha256::digest(der).into(),
             issued_for: authority.issued_for(chain),
+            issued_in: authority.issued_in(chain),
         })
     }
 
-    /// The certificate as a proof for the device of the named tenant.
-    pub fn proof(&self, device: &DeviceId, tenant: &str) -> AuthProof {
-        let names_device = |it: &CertificateIdentity| {
-            it.device == device.as_str() && it.tenant.as_deref().unwrap_or(cluster::catalog::tenants::DEFAULT) == tenant
-        };
+    /// The certificate as a proof for a device of the tenant.
+    pub fn proof(&self, device: &DeviceId, scope: &CertificateScope) -> AuthProof {
         AuthProof::Certificate {
             sha1: self.sha1,
             sha256: self.sha256,
-            authorised: self.issued_for.as_ref().is_some_and(names_device),
+            authorised: scope.accepts(self, device.as_str()),
         }
     }
 
@@ -187,10 +187,8 @@ impl Authenticator {
         };
         let device = device.map_err(|_| IdentityRejection::ClientId)?;
         let tenant = tenant::resolve(claimed_tenant, claim.dialled, tenants)?;
-        let issued = |issued: &CertificateIdentity| {
-            let is_named = |name| issued.tenant.as_deref().unwrap_or(cluster::catalog::tenants::DEFAULT) == name;
-            issued.device == claim.client_id
-                && edge_tenant.map_or_else(|| belongs_to_tenant(issued, tenant, tenants), is_named)
+        let issued = |certificate: &Certificate| {
+            CertificateScope::of(tenant, tenants, edge_tenant).accepts(certificate, claim.client_id)
         };
         let PresentedCredentials {
             proof,
@@ -207,15 +205,6 @@ impl Authenticator {
             model: name.map_or(native_model.flatten(), |name| name.model),
         })
     }
-}
-
-/// Whether the certificate belongs to `tenant`. A certificate that names no tenant belongs to the default tenant.
-fn belongs_to_tenant(issued: &CertificateIdentity, tenant: TenantId, tenants: &Tenants) -> bool {
-    let named = issued
-        .tenant
-        .as_deref()
-        .map(|name| tenants.by_name(name).map(|known| known.id));
-    named.unwrap_or(Some(TenantId::DEFAULT)) == Some(tenant)
 }
 
 /// The credentials presented by a client.
@@ -241,7 +230,7 @@ fn presented_credentials(
     device: &DeviceId,
     host: Option<&str>,
     loopback: bool,
-    issued: &dyn Fn(&CertificateIdentity) -> bool,
+    issued: &dyn Fn(&Certificate) -> bool,
 ) -> Result<PresentedCredentials, IdentityRejection> {
     let Some(password) = claim.password.filter(|password| !password.is_empty()) else {
         let proof = claim
@@ -249,7 +238,7 @@ fn presented_credentials(
             .map_or(AuthProof::Nothing, |certificate| AuthProof::Certificate {
                 sha1: certificate.sha1,
                 sha256: certificate.sha256,
-                authorised: certificate.issued_for.as_ref().is_some_and(issued),
+                authorised: issued(certificate),
             });
         return Ok(proof.into());
     };
@@ -477,6 +466,7 @@ mod tests {
             sha1: [1; 20],
             sha256: [2; 32],
             validity: Timestamp(0)..Timestamp(1),
+            issued_in: Vec::new(),
             issued_for: issued_for.map(|device| CertificateIdentity {
                 tenant: None,
                 device: device.to_owned(),
@@ -583,6 +573,7 @@ mod tests {
                 sha1: [1; 20],
                 sha256: [2; 32],
                 validity: Timestamp(0)..Timestamp(1),
+                issued_in: Vec::new(),
                 issued_for: Some(CertificateIdentity {
                     tenant: issued.map(str::to_owned),
                     device: "lamp".into(),

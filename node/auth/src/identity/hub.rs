@@ -5,7 +5,7 @@ use cluster::catalog::Tenants;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HubHosts {
-    /// Host names of the default tenant, in lowercase. Other tenants configure their own.
+    /// Host names of the implicit tenant, in lowercase. Other tenants configure their own.
     pub hosts: Vec<String>,
     /// If `hosts` is empty, maps any host to the default tenant. Development mode only.
     pub is_open: bool,
@@ -17,7 +17,7 @@ impl HubHosts {
     /// The tenant for a host name, with or without a port.
     pub fn tenant_for_host(&self, host: &str, tenants: &Tenants) -> Option<TenantId> {
         let is_any = self.is_open && self.hosts.is_empty() || self.edge_tenant.is_some();
-        let any = || is_any.then_some(TenantId::DEFAULT);
+        let any = || is_any.then(|| tenants.implicit());
         self.tenant_for_configured_host(host, tenants).or_else(any)
     }
 
@@ -29,13 +29,13 @@ impl HubHosts {
             return Some(tenant.id);
         }
         let is_own = |own: &String| *own == host || own == name;
-        self.hosts.iter().any(is_own).then_some(TenantId::DEFAULT)
+        self.hosts.iter().any(is_own).then(|| tenants.implicit())
     }
 
     /// The primary host name of a tenant, if it has one.
     pub fn host_for_tenant(&self, tenant: TenantId, tenants: &Tenants) -> Option<String> {
         let own = tenants.get(tenant).and_then(|tenant| tenant.hosts.first());
-        let first = || self.hosts.first().filter(|_| tenant == TenantId::DEFAULT);
+        let first = || self.hosts.first().filter(|_| tenant == tenants.implicit());
         own.or_else(first).cloned()
     }
 }

@@ -5,6 +5,7 @@
 mod auth_failure;
 mod authenticator;
 pub mod azure;
+mod certificate_scope;
 pub mod dialect;
 mod hub;
 pub mod policy;
@@ -13,6 +14,7 @@ pub mod tenant;
 
 pub use auth_failure::{has_expired, AuthFailure};
 pub use authenticator::{Authenticator, Certificate, ClaimedIdentity, ConnectClaim, IdentityRejection, SecurityMode};
+pub use certificate_scope::CertificateScope;
 pub use hub::HubHosts;
 pub use tenant::RequestedHosts;
 

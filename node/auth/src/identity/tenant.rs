@@ -37,7 +37,7 @@ pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Re
     Ok(ClaimedTenant::Tenant(tenant.id))
 }
 
-/// Returns the tenant identified by the user name and host names, or the default tenant if they identify none.
+/// Returns the tenant identified by the user name and host names, or the implicit tenant if they identify none.
 pub fn resolve(
     claim: ClaimedTenant,
     requested: RequestedHosts<'_>,
@@ -50,13 +50,15 @@ pub fn resolve(
 
 /// Like [`resolve`], but the tenant may be disabled.
 pub(super) fn named(claim: ClaimedTenant, requested: RequestedHosts<'_>, tenants: &Tenants) -> Option<TenantId> {
+    let hosts = [requested.server_name, requested.web_host].into_iter().flatten();
+    let by_host = hosts.filter_map(|host| tenants.by_host(host)).map(|tenant| tenant.id);
     let claim = match claim {
+        // The devices of a renamed tenant may still use its old name.
+        ClaimedTenant::Tenant(TenantId::DEFAULT) if by_host.clone().any(TenantId::is_renamed) => None,
         ClaimedTenant::Tenant(id) => Some(id),
         ClaimedTenant::Unspecified => None,
     };
-    let hosts = [requested.server_name, requested.web_host].into_iter().flatten();
-    let by_host = hosts.filter_map(|host| tenants.by_host(host)).map(|tenant| tenant.id);
     let mut named = claim.into_iter().chain(by_host);
-    let tenant = named.next().unwrap_or(TenantId::DEFAULT);
+    let tenant = named.next().unwrap_or_else(|| tenants.implicit());
     named.all(|other| other == tenant).then_some(tenant)
 }

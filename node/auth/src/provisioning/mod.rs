@@ -221,7 +221,10 @@ impl Registrar {
         };
         let scope = match tenants.by_id_scope(id) {
             Some(tenant) => of_tenant(tenant)?,
-            None => self.own.clone().filter(|own| own.id == id)?,
+            None => ProvisioningScope {
+                tenant: tenants.implicit(),
+                ..self.own.clone().filter(|own| own.id == id)?
+            },
         };
         tenants.is_enabled(scope.tenant).then_some(scope)
     }
@@ -676,8 +679,8 @@ fn certificate_credentials(
     let own = registrant.chain.first()?;
     let is_ours = |name: &str| {
         tenants
-            .by_name(name)
-            .is_some_and(|named| named.id == registrant.scope.tenant)
+            .get(registrant.scope.tenant)
+            .is_some_and(|own| own.accepts_name(name))
     };
     let issued = |authority: &CertificateDer<'static>| {
         let subject = verify_with_ca(authority, &registrant.chain)?;

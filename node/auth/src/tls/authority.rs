@@ -1,8 +1,12 @@
 //! Verifies client certificates against the trusted device CAs and extracts the device identity.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use actors::id::TenantId;
+use base64::engine::general_purpose::STANDARD;
+use base64::Engine as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::WebPkiClientVerifier;
@@ -12,7 +16,34 @@ use super::{provider, CertificateInfo};
 
 /// The trusted device CAs. They can be replaced at runtime.
 #[derive(Clone, Default)]
-pub struct DeviceTrustStore(Arc<RwLock<Option<Arc<dyn ClientCertVerifier>>>>);
+pub struct DeviceTrustStore {
+    own: Arc<RwLock<Option<Arc<dyn ClientCertVerifier>>>>,
+    scoped: Arc<RwLock<Vec<ScopedRoot>>>,
+}
+
+/// The tenants for which a CA of another stamp is trusted, each with whether it is that stamp's implicit tenant.
+pub type RootTenants = BTreeMap<TenantId, bool>;
+
+struct ScopedRoot {
+    verifier: Arc<dyn ClientCertVerifier>,
+    tenants: Arc<RootTenants>,
+}
+
+/// The identity in a certificate whose CA is trusted only for some tenants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScopedIdentity {
+    pub identity: CertificateIdentity,
+    pub tenants: Arc<RootTenants>,
+}
+
+/// The form in which stamps exchange and store a CA certificate.
+pub fn encode_root(der: &[u8]) -> String {
+    STANDARD.encode(der)
+}
+
+pub fn decode_root(text: &str) -> Result<CertificateDer<'static>, String> {
+    STANDARD.decode(text).map(Into::into).map_err(|it| it.to_string())
+}
 
 impl fmt::Debug for DeviceTrustStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -44,15 +75,42 @@ impl DeviceTrustStore {
     pub fn replace(&self, roots: &[CertificateDer<'static>]) {
         let verifier = (!roots.is_empty()).then(|| verifier(roots)).transpose();
         match verifier {
-            Ok(verifier) => *self.0.write().unwrap_or_else(PoisonError::into_inner) = verifier,
+            Ok(verifier) => *self.own.write().unwrap_or_else(PoisonError::into_inner) = verifier,
             Err(error) => {
                 tracing::warn!(%error, "failed to replace the device CA certificates; keeping the previous ones")
             }
         }
     }
 
+    /// Replaces the CAs of other stamps, which are given in the form of [`encode_root`].
+    pub fn replace_scoped(&self, roots: &BTreeMap<String, RootTenants>) {
+        let mut usable = Vec::new();
+        for (root, tenants) in roots {
+            match decode_root(root).and_then(|der| verifier(&[der])) {
+                Ok(verifier) => usable.push(ScopedRoot {
+                    verifier,
+                    tenants: Arc::new(tenants.clone()),
+                }),
+                Err(error) => tracing::warn!(%error, "failed to load a device CA of another stamp"),
+            }
+        }
+        *self.scoped.write().unwrap_or_else(PoisonError::into_inner) = usable;
+    }
+
+    /// Like [`Self::issued_for`], for each CA of another stamp.
+    pub fn issued_in(&self, chain: &[CertificateDer<'static>]) -> Vec<ScopedIdentity> {
+        let identify = |root: &ScopedRoot| {
+            Some(ScopedIdentity {
+                identity: issued(root.verifier.as_ref(), chain)?,
+                tenants: root.tenants.clone(),
+            })
+        };
+        let roots = self.scoped.read().unwrap_or_else(PoisonError::into_inner);
+        roots.iter().filter_map(identify).collect()
+    }
+
     fn get(&self) -> Option<Arc<dyn ClientCertVerifier>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.own.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The identity in a certificate, if it is currently valid for client authentication and chains to a trusted CA.

@@ -13,7 +13,10 @@ mod proof;
 mod server;
 
 pub use accept::{TlsHandshakeLimiter, TlsListenerKind, TlsStream};
-pub use authority::{check_roots, verify_with_ca, CertificateIdentity, DeviceTrustStore};
+pub use authority::{
+    check_roots, decode_root, encode_root, verify_with_ca, CertificateIdentity, DeviceTrustStore, RootTenants,
+    ScopedIdentity,
+};
 pub use certificate_info::CertificateInfo;
 pub use files::{bundle, certificates, certificates_in, check_private, load, TlsFileError, TlsFileKind, TlsIdentity};
 pub use server::ServerTls;

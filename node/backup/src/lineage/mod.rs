@@ -102,8 +102,19 @@ pub async fn last_write(store: &BlobStore, history: &BackupHistory) -> Result<Ti
 pub fn write_ancestors(state_dir: &Path, source: &BackupHistory, source_lineage: &Lineage) -> io::Result<()> {
     let ancestors = std::iter::once(&source.folder).chain(&source_lineage.ancestors);
     let ancestors: Vec<&String> = ancestors.take(ANCESTORS_MAX).collect();
+    store_ancestors(state_dir, &ancestors)
+}
+
+/// Starts a new lineage after `default` was renamed: the erasure records of the ancestors name a tenant that is now
+/// another fleet. The remaining entry matches no backup, and keeps [`Lineage::read`] from inferring ancestors.
+pub fn detach_ancestors(state_dir: &Path) -> io::Result<()> {
+    let source = read_ancestors(state_dir).into_iter().next().unwrap_or_default();
+    store_ancestors(state_dir, &[&format!("{source} (before the rename)")])
+}
+
+fn store_ancestors(state_dir: &Path, ancestors: &[&String]) -> io::Result<()> {
     let mut file = std::fs::File::create(state_dir.join(ANCESTORS_FILE))?;
-    file.write_all(&serde_json::to_vec(&ancestors)?)?;
+    file.write_all(&serde_json::to_vec(ancestors)?)?;
     file.sync_all()
 }
 

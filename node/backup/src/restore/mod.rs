@@ -129,6 +129,12 @@ pub struct RestoredBackupState {
 }
 
 impl RestoredBackupState {
+    /// See [`StateRestore::rename_default`]. Blocks.
+    pub fn rename_default(&mut self, name: &str) -> std::io::Result<()> {
+        self.restoration.rename_default(&mut self.groups, name)?;
+        crate::lineage::detach_ancestors(self.restoration.dir())
+    }
+
     /// Changes the number of shards to `shards`, a multiple of the backup's. Blocks.
     pub fn reshard(&mut self, shards: u16) -> std::io::Result<()> {
         if shards != self.shard_count {

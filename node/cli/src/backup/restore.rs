@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use cluster::catalog::tenants;
 use node_base::rfc3339;
 use node_local::backup::mib;
 use node_local::backup::restore::{restore_cluster, restore_this_node, RestoreOptions, RestoreSummary};
@@ -34,6 +35,10 @@ pub struct RestoreArgs {
     /// [default: as in the backup]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024), conflicts_with_all = ["device", "devices", "condition"])]
     shards: Option<u16>,
+    /// Give the tenant `default` this name, so that the cluster can become the standby of another `default`; clients
+    /// that name no tenant still reach it
+    #[arg(long, value_name = "NAME", value_parser = new_tenant_name, conflicts_with_all = ["device", "devices", "condition"])]
+    rename_default: Option<String>,
     /// First port of the new cluster; node i uses the ten ports from base + 10(i-1)
     #[arg(long, value_name = "P", default_value_t = DEFAULT_BASE_PORT)]
     base_port: u16,
@@ -72,6 +77,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
         base_port: args.base_port,
         shards: args.shards,
         without_root_key: args.without_root_key,
+        rename_default: args.rename_default.clone(),
     };
     if args.this_node {
         let summary = restore_this_node(&source, &options).await?;
@@ -94,6 +100,12 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
         output::warn(DEVELOPMENT_DEFAULTS);
     }
     Ok(())
+}
+
+fn new_tenant_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = tenants::is_valid_name(text) && text != tenants::DEFAULT;
+    let rule = "use 1 to 32 characters from a-z, 0-9 and -, starting with a letter, and not `default`";
+    is_valid.then(|| text.to_owned()).ok_or(rule)
 }
 
 fn print_summary(summary: &RestoreSummary, next: &str, output: OutputMode) {

@@ -733,6 +733,12 @@ pub const PROSE: &[(&str, &str)] = &[
          link never blocks devices.",
     ),
     (
+        "tenant roots",
+        "A stamp trusts the CAs in tls.device_roots_file of every stamp that has served the tenant, for that tenant \
+         only. While the two replicate it, removing a CA from the file removes it here too. The CAs of a lost or \
+         former stamp stay until you remove them with --forget.",
+    ),
+    (
         "tenant check",
         "Run it on either stamp. Compares the copy, lag, firmware images, settings, keys, destinations and feature \
          levels of both stamps, and checks the disks and the health of the standby. It changes nothing.",

@@ -3,6 +3,7 @@
 mod check;
 mod conflicts;
 mod consumers;
+mod device_roots;
 mod failover;
 mod irreversible;
 pub mod replication;

@@ -34,6 +34,9 @@ pub enum ReplicationCommand {
     /// Check whether the standby could serve a tenant now
     #[command(after_help = "Example:\n  holdfast tenant check acme")]
     Check(TenantNameArgs),
+    /// List the device CAs that have moved here with a tenant
+    #[command(after_help = "Examples:\n  holdfast tenant roots acme\n  holdfast tenant roots acme --forget eu")]
+    Roots(super::device_roots::DeviceRootsArgs),
     /// Make the standby active without losing a write
     #[command(after_help = "Example:\n  holdfast tenant switchover acme --to us")]
     Switchover {
@@ -141,6 +144,7 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
             }
             switchover(&one, to, force, confirmation).await?
         }
+        ReplicationCommand::Roots(args) => return super::device_roots::run(&args, output).await,
         ReplicationCommand::Check(one) => return check::run(&one, output).await,
         ReplicationCommand::Failover(args) => return failover::run(args, output).await,
         ReplicationCommand::Resume {

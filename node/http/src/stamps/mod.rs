@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod conflicts;
+pub mod device_roots;
 pub mod replication;
 pub mod standby;
 

@@ -276,7 +276,10 @@ async fn tenant_name(cluster: &ApiClient, named: Option<&str>) -> Result<String,
         return Ok(name.to_owned());
     }
     let session = cluster.get_session().await?.body;
-    Ok(session.tenant.unwrap_or_else(|| "default".to_owned()))
+    Ok(session
+        .tenant
+        .or(session.implicit_tenant)
+        .unwrap_or_else(|| "default".to_owned()))
 }
 
 /// The tenant's id in the backup. The running cluster may have assigned that id to another tenant.

@@ -25,6 +25,8 @@ pub struct RestoreOptions {
     /// `None` keeps the number of shards in the backup.
     pub shards: Option<u16>,
     pub without_root_key: bool,
+    /// The new name of the tenant `default`.
+    pub rename_default: Option<String>,
 }
 
 /// Restores a backup to a new local cluster in `source.dir`.
@@ -53,6 +55,7 @@ pub async fn restore_cluster(
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&restore_target.work_dir(), &read), &read, &mut progress).await?;
+    let restored = rename_default(restored, options.rename_default.clone(), &mut progress).await?;
     let restored = reshard(restored, options.shards, &mut progress).await?;
     let key = if options.without_root_key {
         None
@@ -110,6 +113,7 @@ pub async fn restore_this_node(
     let mut progress = ProgressLine::new();
     let read = Arc::default();
     let restored = with_progress(request.restore(&node.work_dir(), &read), &read, &mut progress).await?;
+    let restored = rename_default(restored, options.rename_default.clone(), &mut progress).await?;
     let restored = reshard(restored, options.shards, &mut progress).await?;
     let keeps_root = has(&restored.roots)?;
     let generation = RestoreGeneration::determine(node.config(), &request, &restored.groups).await?;
@@ -133,6 +137,34 @@ async fn check_shards(
     Err(CliError::new(Exit::BadInput, summary).advise(format!(
         "use a multiple of {stored} with --shards; the number cannot be reduced"
     )))
+}
+
+async fn rename_default(
+    mut restored: RestoredBackupState,
+    name: Option<String>,
+    progress: &mut ProgressLine,
+) -> Result<RestoredBackupState, CliError> {
+    let Some(name) = name else { return Ok(restored) };
+    progress.set_status(&format!("renaming the tenant default to {name}"));
+    blocking(move || {
+        let summary = "failed to rename the tenant default";
+        restored.rename_default(&name).map_err(|error| match error.kind() {
+            std::io::ErrorKind::InvalidInput => CliError::new(Exit::BadInput, summary).because(error),
+            _ => CliError::disk(summary, &error),
+        })?;
+        restored.warnings.extend([
+            format!(
+                "the tenant default is now {name}. Before the first start, move the folder default to {name} in the \
+                 stores of archive.url and uploads.url, and add {name} to the tenants of its destinations and to \
+                 oidc.roles (docs/disaster-recovery.md)"
+            ),
+            "erasures and backup.retention no longer reach the backups from before the rename; use a new backup.url, \
+             and delete the old backups when you no longer need them"
+                .to_owned(),
+        ]);
+        Ok(restored)
+    })
+    .await
 }
 
 async fn reshard(

@@ -10,6 +10,7 @@ use cluster::catalog::stamps::ReplicationPhase;
 use super::facts::{ConfiguredValue, NodeFacts, StampFacts};
 use super::CheckSeverity::{DataLoss, NotReady, Unknown, Warning};
 use super::{CheckArea, StandbyCheck};
+use crate::device_roots::add_roots_of;
 use crate::operations::SWITCHOVER_LAG_MAX;
 
 /// Older facts still show problems, but no longer prove that there is none.
@@ -56,6 +57,8 @@ pub(super) fn decide(input: &CheckInput<'_>) -> StandbyCheck {
     if let Some(facts) = input.facts {
         input.check_levels(facts, &mut check);
         input.check_settings(facts, &mut check);
+        input.check_device_roots(facts, &mut check);
+        input.check_implicit_tenant(facts, &mut check);
         input.check_keys(facts, &mut check);
         input.check_destinations(facts, &mut check);
         input.check_disks(facts.standby, &mut check);
@@ -133,7 +136,10 @@ impl CheckInput<'_> {
     fn check_settings(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
         let is_relevant = |(_, value): &(&String, &ConfiguredValue)| {
             let moves = value.moves && facts.standby.levels.active >= Level::SETTINGS;
-            !moves && (self.tenant == TenantId::DEFAULT || !value.is_for_default_tenant)
+            let is_implicit = [facts.active, facts.standby]
+                .iter()
+                .all(|it| it.implicit_tenant == self.tenant);
+            !moves && (is_implicit || !value.is_for_default_tenant)
         };
         let values = facts.active.nodes.values().flat_map(|it| &it.configuration.values);
         let mut reported = None;
@@ -158,6 +164,50 @@ impl CheckInput<'_> {
         }
     }
 
+    fn check_device_roots(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
+        let needed = facts.active.device_roots(self.tenant, facts.active.nodes.values());
+        let missing = |node: &NodeFacts| {
+            let mut offered = facts.standby.device_roots(self.tenant, [node]);
+            add_roots_of(self.tenant, &facts.standby.peer_roots, &mut offered);
+            let lacking = needed.iter().filter(|(root, it)| offered.get(*root) < Some(*it));
+            Some(lacking.count()).filter(|count| *count > 0)
+        };
+        if let Some((place, count)) = self.find_gap(facts.standby, missing) {
+            let detail = format!(
+                "{count} of the tenant's device CAs (tls.device_roots_file) are not trusted on {place} yet; a standby \
+                 at feature level {} copies them within seconds",
+                Level::STAMP_DEVICE_ROOTS
+            );
+            check.add(CheckArea::Settings, NotReady, detail);
+        }
+    }
+
+    /// The configuration of the standby applies to its own implicit tenant, so only the tenant's names can move.
+    fn check_implicit_tenant(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
+        if facts.active.implicit_tenant != self.tenant || facts.standby.implicit_tenant == self.tenant {
+            return;
+        }
+        let (active, standby) = (self.active, self.standby);
+        let values = facts.active.nodes.values().flat_map(|it| &it.configuration.values);
+        let stays = |(_, it): &(&String, &ConfiguredValue)| {
+            it.is_for_default_tenant && it.items.iter().any(|name| !self.hosts.contains(name))
+        };
+        for key in BTreeSet::from_iter(values.filter(stays).map(|(key, _)| key)) {
+            let detail = format!(
+                "{key} of stamp {active} does not apply to the tenant on stamp {standby}; move the value to the \
+                 tenant with `holdfast tenant update`"
+            );
+            check.add(CheckArea::Settings, NotReady, detail);
+        }
+        if self.hosts.is_empty() {
+            let detail = format!(
+                "the tenant has no host name, so clients that do not name it reach another tenant on stamp {standby}; \
+                 add one with `holdfast tenant update`"
+            );
+            check.add(CheckArea::Settings, Warning, detail);
+        }
+    }
+
     fn check_keys(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
         let active = || facts.active.nodes.values();
         let lacking_key = |node: &NodeFacts| {
@@ -171,7 +221,7 @@ impl CheckInput<'_> {
             );
             check.add(CheckArea::Keys, NotReady, detail);
         }
-        let of_default = active().filter(|_| self.tenant == TenantId::DEFAULT);
+        let of_default = active().filter(|_| self.tenant == facts.active.implicit_tenant);
         let of_default = of_default.filter_map(|it| it.configuration.values.get("azure.hub_hosts"));
         let mut hosts: BTreeSet<&String> = of_default.flat_map(|it| &it.items).chain(self.hosts).collect();
         hosts.retain(|host| active().any(|node| is_certified(node, host)));

@@ -12,6 +12,7 @@ use cluster::fitness::UnhealthyReason;
 use serde::{Deserialize, Serialize};
 
 use super::CheckSeverity;
+use crate::device_roots::{add_roots_of, DeviceRoots, TenantsByRoot};
 use crate::protocol::NodeCall;
 use crate::report::LinkReport;
 use crate::rpc::decode;
@@ -27,6 +28,8 @@ pub struct NodeConfiguration {
     pub values: BTreeMap<String, ConfiguredValue>,
     /// The DNS names in the certificate for clients, in lowercase.
     pub certificate_names: Vec<String>,
+    /// The CAs in `tls.device_roots_file`, each in base64.
+    pub device_roots: BTreeSet<String>,
 }
 
 /// A standby needs at least the amount and the items of the active stamp.
@@ -75,6 +78,12 @@ pub(crate) struct StampFacts {
     pub used_destinations: BTreeMap<TenantId, Vec<String>>,
     /// Whether each linked stamp answers.
     pub links: BTreeMap<String, bool>,
+    /// The tenant of clients that name none.
+    pub implicit_tenant: TenantId,
+    /// The device CAs that it has recorded of the asking stamp, for the shared tenants.
+    pub peer_roots: TenantsByRoot,
+    /// The same of the stamps that served those tenants earlier.
+    pub former_roots: TenantsByRoot,
 }
 
 impl StampFacts {
@@ -92,7 +101,21 @@ impl StampFacts {
             unavailable_shards: 0,
             used_destinations: BTreeMap::new(),
             links: BTreeMap::new(),
+            implicit_tenant: TenantId::DEFAULT,
+            peer_roots: TenantsByRoot::new(),
+            former_roots: TenantsByRoot::new(),
         }
+    }
+
+    /// The device CAs that `nodes` of this stamp trust for the tenant, except those of the asking stamp.
+    pub fn device_roots<'a>(&self, tenant: TenantId, nodes: impl IntoIterator<Item = &'a NodeFacts>) -> DeviceRoots {
+        let is_implicit = tenant == self.implicit_tenant;
+        let configured = nodes.into_iter().flat_map(|it| &it.configuration.device_roots);
+        // If `default` is not implicit, the configured CAs issue no certificate for it.
+        let configured = configured.filter(|_| is_implicit || tenant != TenantId::DEFAULT);
+        let mut roots: DeviceRoots = configured.map(|root| (root.clone(), is_implicit)).collect();
+        add_roots_of(tenant, &self.former_roots, &mut roots);
+        roots
     }
 }
 
@@ -139,7 +162,11 @@ impl StampService {
         let (stamps, snapshot) = (self.stamps(), self.cluster.catalog_snapshot());
         let used = |tenant| Some((tenant, self.offer(&snapshot, tenant).ok()?.destinations));
         let is_up = |name| lock(&self.report).links.get(name).is_some_and(LinkReport::is_up);
+        let [peer_roots, former_roots] = self.recorded_roots(peer);
         StampFacts {
+            implicit_tenant: snapshot.tenants.implicit(),
+            peer_roots,
+            former_roots,
             levels: StampLevels {
                 active: self.cluster.level(),
                 supported: catalog.common_level(),

@@ -16,7 +16,7 @@ use cluster::catalog::stamps::{ReplicationPhase, Stamps, TenantReplication};
 use serde::{Deserialize, Serialize};
 
 use self::decision::{decide, CheckInput, ComparedFacts, FACTS_AGE_MAX};
-use self::facts::StampFacts;
+pub(crate) use self::facts::StampFacts;
 pub use self::facts::{ConfigurationLookup, ConfiguredValue, NodeConfiguration, StampLevels};
 pub use self::findings::{CheckArea, CheckFinding, CheckResult, CheckSeverity, StandbyCheck};
 use crate::protocol::{LinkRequest, NodeCall, UNSUPPORTED};
@@ -138,7 +138,7 @@ impl StampService {
             let stamps = self.stamps();
             let peers: Vec<&String> = stamps.peers.keys().filter(|it| shares_tenants(&stamps, it)).collect();
             if self.led_term().is_some() {
-                futures::future::join_all(peers.iter().map(|peer| self.compare_with(peer))).await;
+                futures::future::join_all(peers.iter().map(|peer| self.follow_device_roots_of(peer))).await;
             } else if !peers.is_empty() {
                 let response = self
                     .send_to_leader(ShardId::CATALOG, &NodeCall::Comparisons, DEADLINE)
@@ -152,6 +152,25 @@ impl StampService {
             tokio::time::sleep(TICK).await;
             self.pause_after(&stamps, INTERVAL).await;
         }
+    }
+
+    /// Compares the stamps, unless the last facts are younger than `age_max`, and returns the result of `read` for the
+    /// other stamp's. `None` if it has not answered.
+    pub(crate) async fn read_facts_of<T>(
+        &self,
+        peer: &str,
+        age_max: Duration,
+        read: impl FnOnce(&StampFacts) -> T,
+    ) -> Option<T> {
+        let started = tokio::time::Instant::now();
+        let recent = || {
+            let facts = lock(&self.comparisons).get(peer)?.facts.clone()?;
+            (facts.requested.get() <= age_max + started.elapsed()).then_some(facts)
+        };
+        if age_max.is_zero() || recent().is_none() {
+            self.compare_with(peer).await;
+        }
+        recent().map(|facts| read(&facts.theirs))
     }
 
     async fn compare_with(&self, peer: &str) {

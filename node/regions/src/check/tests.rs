@@ -42,6 +42,7 @@ fn stamp() -> StampFacts {
         configuration: NodeConfiguration {
             values: values.map(|(key, value)| (key.to_owned(), value)).into(),
             certificate_names: vec!["acme.iot.example".to_owned()],
+            device_roots: ["ca".to_owned()].into(),
         },
         root_keys: vec![RootId([1; 8])],
         destinations: [(TENANT, vec!["hook".to_owned(), "unused".to_owned()])].into(),
@@ -67,6 +68,11 @@ fn node(stamp: &mut StampFacts, id: NodeId) -> &mut NodeFacts {
 
 fn key<'a>(stamp: &'a mut StampFacts, name: &str) -> &'a mut ConfiguredValue {
     node(stamp, 2).configuration.values.get_mut(name).unwrap()
+}
+
+fn move_root(stamp: &mut StampFacts, tenant: TenantId) {
+    node(stamp, 2).configuration.device_roots.clear();
+    stamp.peer_roots.insert("ca".to_owned(), [(tenant, false)].into());
 }
 
 fn run(active: &StampFacts, standby: &StampFacts, change: fn(&mut CheckInput<'_>)) -> StandbyCheck {
@@ -144,8 +150,11 @@ fn every_node_of_the_standby_needs_what_the_active_stamp_has() {
         ("retention that moves", |it| key(it, "age").amount = 9, &[]),
         ("retention at level 2", |it| (key(it, "age").amount, it.levels.active) = (9, Level(2)),
          &[(Area::Settings, DataLoss), (Area::FeatureLevel, NotReady)]),
-        ("more trust roots", |it| _ = key(it, "roots").items.insert("c".to_owned()), &[]),
-        ("missing trust root", |it| _ = key(it, "roots").items.remove("b"), &[(Area::Settings, NotReady)]),
+        ("more items", |it| _ = key(it, "roots").items.insert("c".to_owned()), &[]),
+        ("missing item", |it| _ = key(it, "roots").items.remove("b"), &[(Area::Settings, NotReady)]),
+        ("device CA not copied", |it| node(it, 2).configuration.device_roots.clear(), &[(Area::Settings, NotReady)]),
+        ("device CA copied", |it| move_root(it, TENANT), &[]),
+        ("device CA of another tenant", |it| move_root(it, TenantId(8)), &[(Area::Settings, NotReady)]),
         ("hosts of another tenant", |it| key(it, "azure.hub_hosts").items.clear(), &[]),
         ("wildcard", |it| node(it, 2).configuration.certificate_names = vec!["*.iot.example".to_owned()], &[]),
         ("wildcard too high", |it| node(it, 2).configuration.certificate_names = vec!["*.example".to_owned()],
@@ -191,6 +200,23 @@ fn findings_name_the_key_and_the_nodes_and_outlast_the_link() {
     assert_findings("lost link", &check, expected);
     let detail = &check.findings[0].detail;
     assert!(detail.starts_with("bytes is x on node 2 of stamp us"), "{detail}");
+}
+
+#[test]
+fn a_tenant_that_is_implicit_on_one_stamp_needs_its_own_names() {
+    let (mut active, mut standby) = (stamp(), stamp());
+    active.implicit_tenant = TENANT;
+    standby.peer_roots.insert("ca".to_owned(), [(TENANT, true)].into());
+    let check = run(&active, &standby, |_| {});
+    assert_findings("hub host", &check, &[(Area::Settings, NotReady)]);
+    let check = run(&active, &standby, |it| it.hosts = &[]);
+    assert_findings(
+        "no host",
+        &check,
+        &[(Area::Settings, NotReady), (Area::Settings, Warning)],
+    );
+    let check = run(&active, &standby, |it| it.hosts = vec!["hub.example".to_owned()].leak());
+    assert_findings("own host", &check, &[]);
 }
 
 #[test]

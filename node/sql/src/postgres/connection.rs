@@ -146,7 +146,7 @@ impl PostgresServer {
                 .sign_in(&format!("@{database}"), token)
                 .or_else(|_| authenticator.sign_in("", token))?;
             principal.authorize(Operation::QuerySql)?;
-            if tenant == Some(principal.tenant) {
+            if tenant.is_some_and(|it| it == principal.tenant || it == principal.tenant.original()) {
                 return Ok(principal);
             }
             is_other_database.set(true);

@@ -1,0 +1,191 @@
+//! Records the device CAs of each stamp that has served a tenant, so that this stamp trusts them for that tenant and
+//! no other (`docs/adr/0140`). A record follows the stamp's configuration while the two share the tenant, and stays
+//! when that stamp is lost or unlinked.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actors::audit::AuditOrigin;
+use actors::id::TenantId;
+use actors::level::Level;
+use actors::ports::CallError;
+use cluster::catalog::{
+    DefinitionChange, DefinitionKind, DefinitionSource, DefinitionType, Definitions, InvalidDefinition,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::check::StampFacts;
+use crate::rpc::DEADLINE;
+use crate::{Result, StampError, StampRetention, StampService, TICK};
+
+/// CA certificates in base64, each with whether its certificates belong to the tenant if they name none.
+pub(crate) type DeviceRoots = BTreeMap<String, bool>;
+/// The [`DeviceRoots`] of several tenants.
+pub type TenantsByRoot = BTreeMap<String, BTreeMap<TenantId, bool>>;
+
+/// Named like the stamp's [`StampRetention`]. It exists, also without a CA, once that stamp has served the tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StampDeviceRoots {
+    pub stamp: String,
+    /// For the audit log.
+    tenant: String,
+    pub roots: DeviceRoots,
+}
+
+impl DefinitionType for StampDeviceRoots {
+    const KIND: DefinitionKind = DefinitionKind::StampDeviceRoots;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        source.json()
+    }
+}
+
+impl StampDeviceRoots {
+    /// The CAs in the records that `includes` selects by tenant and name.
+    pub fn by_root(definitions: &Definitions, includes: impl Fn(TenantId, &str) -> bool) -> TenantsByRoot {
+        let mut all = TenantsByRoot::new();
+        for stored in definitions
+            .list_all::<Self>()
+            .filter(|it| includes(it.tenant, &it.name))
+        {
+            for (root, is_implicit) in stored.read_or_skip().into_iter().flat_map(|it| it.roots) {
+                *all.entry(root).or_default().entry(stored.tenant).or_default() |= is_implicit;
+            }
+        }
+        all
+    }
+}
+
+pub(crate) fn add_roots_of(tenant: TenantId, all: &TenantsByRoot, roots: &mut DeviceRoots) {
+    for (root, tenants) in all {
+        if let Some(is_implicit) = tenants.get(&tenant) {
+            *roots.entry(root.clone()).or_default() |= is_implicit;
+        }
+    }
+}
+
+impl StampService {
+    /// The tenant's records, each with whether it still follows the configuration of its stamp.
+    pub fn device_roots(&self, tenant: TenantId) -> Vec<(StampDeviceRoots, bool)> {
+        let (definitions, current) = (self.definitions(), StampRetention::current_name(&self.stamps(), tenant));
+        let stored = definitions.list::<StampDeviceRoots>(tenant);
+        stored
+            .filter_map(|it| Some((it.read_or_skip()?, Some(&it.name) == current.as_ref())))
+            .collect()
+    }
+
+    /// Ends the trust in the CAs of the former stamps with this name.
+    pub async fn forget_device_roots(&self, tenant: TenantId, stamp: &str, by: AuditOrigin) -> Result<()> {
+        self.sync_catalog().await?;
+        let (definitions, current) = (self.definitions(), StampRetention::current_name(&self.stamps(), tenant));
+        let stored = definitions.list::<StampDeviceRoots>(tenant);
+        let (followed, former): (Vec<_>, Vec<_>) = stored
+            .filter(|it| it.read().is_ok_and(|it| it.stamp == stamp))
+            .partition(|it| Some(&it.name) == current.as_ref());
+        if former.is_empty() && followed.is_empty() {
+            return Err(StampError::NotFound(format!(
+                "the tenant has no device CAs of stamp {stamp}"
+            )));
+        }
+        if former.is_empty() {
+            return Err(StampError::Conflict(format!(
+                "the tenant is replicated with stamp {stamp}; remove the CA from tls.device_roots_file there, or if \
+                 that stamp is lost, first end the replication with `holdfast tenant replicate {} --stop --force`",
+                self.tenant_name(tenant)
+            )));
+        }
+        for stored in former {
+            let removal = DefinitionChange::Remove { at: stored.key() };
+            self.change_device_roots(removal, Some(by.clone())).await?;
+        }
+        self.sync_catalog().await
+    }
+
+    /// For the tenants that are shared with `peer`: the CAs that are recorded of it, and those of former stamps.
+    pub(crate) fn recorded_roots(&self, peer: &str) -> [TenantsByRoot; 2] {
+        let (definitions, stamps) = (self.definitions(), self.stamps());
+        [true, false].map(|is_current| {
+            StampDeviceRoots::by_root(&definitions, |tenant, name| {
+                stamps.tenants.get(&tenant).is_some_and(|it| it.peer == peer)
+                    && StampRetention::current_name(&stamps, tenant).is_some_and(|it| (it == name) == is_current)
+            })
+        })
+    }
+
+    /// Compares the stamps, and updates the existing records of `peer`.
+    pub(crate) async fn follow_device_roots_of(&self, peer: &str) {
+        let updates = |facts: &StampFacts| {
+            let stamps = self.stamps();
+            let recorded = stamps
+                .shared_with(peer)
+                .filter(|(id, _)| self.stored_roots(*id).is_some());
+            Vec::from_iter(recorded.filter_map(|(id, _)| self.roots_update(id, peer, facts)))
+        };
+        for (change, by) in self
+            .read_facts_of(peer, Duration::ZERO, updates)
+            .await
+            .unwrap_or_default()
+        {
+            if let Err(error) = self.change_device_roots(change, by).await {
+                tracing::debug!(%error, "failed to record the device CAs of a stamp; retrying");
+            }
+        }
+    }
+
+    /// Creates the record on a standby, because `peer` serves the tenant. A standby's own CAs are never recorded.
+    pub(crate) async fn adopt_device_roots(&self, tenant: TenantId, peer: &str) -> Result<()> {
+        if self.cluster.level() < Level::STAMP_DEVICE_ROOTS || self.stored_roots(tenant).is_some() {
+            return Ok(());
+        }
+        let update = self.read_facts_of(peer, TICK, |facts| self.roots_update(tenant, peer, facts));
+        match update.await.ok_or(CallError::Unknown)? {
+            Some((change, by)) => self.change_device_roots(change, by).await,
+            None => Ok(()),
+        }
+    }
+
+    fn definitions(&self) -> std::sync::Arc<Definitions> {
+        self.cluster.definitions().borrow().clone()
+    }
+
+    fn stored_roots(&self, tenant: TenantId) -> Option<DeviceRoots> {
+        let name = StampRetention::current_name(&self.stamps(), tenant)?;
+        let stored = self.definitions().find::<StampDeviceRoots>(tenant, &name)?;
+        Some(stored.read().map(|it| it.roots).unwrap_or_default())
+    }
+
+    /// `None` if the record is current. Only a change of trust is audited.
+    fn roots_update(
+        &self,
+        tenant: TenantId,
+        peer: &str,
+        facts: &StampFacts,
+    ) -> Option<(DefinitionChange, Option<AuditOrigin>)> {
+        let name = StampRetention::current_name(&self.stamps(), tenant)?;
+        let (stored, roots) = (
+            self.stored_roots(tenant),
+            facts.device_roots(tenant, facts.nodes.values()),
+        );
+        if stored.as_ref() == Some(&roots) {
+            return None;
+        }
+        let by = (stored.unwrap_or_default() != roots).then(|| self.actor("device CAs of the other stamp"));
+        let record = StampDeviceRoots {
+            stamp: peer.to_owned(),
+            tenant: self.tenant_name(tenant),
+            roots,
+        };
+        let text = serde_json::json!(record).to_string();
+        Some((
+            DefinitionChange::put(StampDeviceRoots::key(tenant, &name), text, None),
+            by,
+        ))
+    }
+
+    async fn change_device_roots(&self, change: DefinitionChange, by: Option<AuditOrigin>) -> Result<()> {
+        let outcome = self.cluster.admin(by, Box::new(change).into(), DEADLINE).await?;
+        outcome.map(drop).map_err(|rejection| {
+            StampError::Conflict(format!("failed to record the device CAs of a stamp: {rejection}"))
+        })
+    }
+}
