@@ -34,6 +34,27 @@ const {
 // A drill starts nodes, injects faults and verifies all data.
 const DRILL_TIMEOUT_MS = 240_000;
 
+// The responses are mocked, because a lost stamp needs a second cluster.
+async function failOverAll() {
+  const page = await signIn();
+  const states = { a: 'standby', b: 'copying', c: 'standby', own: 'active', taken: 'fenced' };
+  const replication = (tenant, state, peer) => ({ tenant, state, peer, lag_ms: 500, backlog_bytes: 0, conflicts: 0 });
+  const tenants = Object.entries(states).map(([tenant, state]) => replication(tenant, state, 'eu'));
+  tenants.push(replication('elsewhere', 'standby', 'asia'));
+  const json = { name: 'us', links: [{ name: 'eu', state: 'down', shards: 4, problems: [] }], tenants };
+  await page.route('**/api/v1/stamps', (route) => route.fulfill({ json }));
+  const requested = [];
+  await page.route('**/api/v1/tenants/*/failover', (route) => {
+    const tenant = route.request().url().split('/').at(-2);
+    requested.push([tenant, route.request().postDataJSON().accept_data_loss]);
+    return route.fulfill(tenant === 'b' ? { status: 409, json: { detail: 'no complete copy' } } : { json: {} });
+  });
+  await go(page, 'regions', 'Regions');
+  await confirm(page, 'Fail over all');
+  await dialog(page).getByText('Failed to take over 1 of 3 tenants. b: no complete copy').waitFor();
+  assert.deepEqual(requested.sort(), [['a', true], ['b', true], ['c', true]]);
+}
+
 // Starts simulated devices that keep sending when a node fails.
 function fleet() {
   const file = path.join(path.dirname(cluster.ca), 'console-fleet.toml');
@@ -177,6 +198,7 @@ const scenarios = {
       }
       assert.deepEqual(page.errors, []);
     }
+    await failOverAll();
   },
 
   // Drains and undrains a node using only the keyboard.

@@ -10,6 +10,7 @@ import { Action, Badge, Panel, RelativeTime, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
 import { Topology } from './cluster/topology';
 import { ConflictList } from './conflicts';
+import { FailOverAll } from './failover-all';
 
 const TONES: Record<string, Tone> = { up: 'good', down: 'bad', active: 'good', standby: 'plain', fenced: 'warn', moved: 'warn' };
 
@@ -44,6 +45,7 @@ export function Regions() {
             { title: 'Shards', cell: ({ shards }) => shards },
             { title: 'Feature level', cell: ({ feature_level }) => feature_level ?? '–' },
             { title: 'Problem', cell: ({ problems }) => problems.join('; ') || '–' },
+            { title: 'Actions', cell: ({ name }) => can('tenants:write') && <FailOverAll from={name} tenants={tenants} refresh={stamps.refresh} /> },
           ]}
         />
       </Panel>
