@@ -315,8 +315,8 @@ impl StampService {
                     format!("number ({})", known.id.0)
                 };
                 let advice = if known.id == TenantId::DEFAULT {
-                    "Rename one of the two with `holdfast backup restore --rename-default NAME`, which keeps its history \
-                     and identities (docs/disaster-recovery.md)"
+                    "Rename one of the two with `holdfast backup restore --rename-default NAME`, which keeps its \
+                     history and identities (docs/disaster-recovery.md)"
                 } else {
                     "Move the devices of one to a new tenant, with `holdfast device export --credentials` and \
                      `import`; its history stays behind"

@@ -1,6 +1,6 @@
 //! Decides whether a CA-issued certificate identifies a device of a tenant.
 //!
-//! A certificate that names no tenant, or `default`, belongs to the implicit tenant of the stamp whose configuration has
+//! A certificate that names no tenant, or `default`, belongs to the implicit tenant of the stamp that configured
 //! its CA. Two fleets that both began as `default` therefore do not accept each other's certificates.
 
 use actors::id::TenantId;

@@ -195,14 +195,14 @@ impl CheckInput<'_> {
         for key in BTreeSet::from_iter(values.filter(stays).map(|(key, _)| key)) {
             let detail = format!(
                 "{key} of stamp {active} does not apply to the tenant on stamp {standby}; move the value to the \
-                 tenant with `holdfast tenant update`"
+                 tenant with `holdfast tenant update NAME --host HOST --id-scope ID`"
             );
             check.add(CheckArea::Settings, NotReady, detail);
         }
         if self.hosts.is_empty() {
             let detail = format!(
                 "the tenant has no host name, so clients that do not name it reach another tenant on stamp {standby}; \
-                 add one with `holdfast tenant update`"
+                 add one with `holdfast tenant update NAME --host HOST`"
             );
             check.add(CheckArea::Settings, Warning, detail);
         }
