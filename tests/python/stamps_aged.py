@@ -1,4 +1,6 @@
-"""Runs the disaster recovery runbook twice on aged three-node stamps that are 150 ms apart, and reports its costs.
+"""Runs the disaster recovery runbook twice, and reports its costs.
+
+The stamps have three aged nodes each, run in production mode with their own root keys, and are 150 ms apart.
 
 Usage: stamps_aged.py runbook BINARY DIRECTORY BASE_PORT. `AGED_MB` sets the history per node (2000).
 """
@@ -26,6 +28,11 @@ ONE_WAY_SECS = 0.075
 OUTAGE_SECS = 60
 WRITERS = 8
 COPY_TIMEOUT_SECS = 3600
+SETTINGS = {
+    "HOLDFAST_SECURITY_MODE": "production",
+    "HOLDFAST_DEVICES_AUTO_REGISTER": "false",
+    "HOLDFAST_RETENTION_TELEMETRY_AGE": "1d",
+}
 
 
 async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -61,13 +68,20 @@ def delay_links_to(stamp: Stamp) -> None:
 
     loop, urls = asyncio.new_event_loop(), []
     for node in stamp.file()["nodes"]:
-        accept = functools.partial(relay, int(node["http"].split(":")[1]))
+        accept = functools.partial(relay, int(node["https"].split(":")[1]))
         server = loop.run_until_complete(asyncio.start_server(accept, "127.0.0.1", 0))
-        urls.append(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        urls.append(f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}")
     threading.Thread(target=loop.run_forever, daemon=True).start()
     stamp.environment["HOLDFAST_STAMP_URL"] = ",".join(urls)
     stamp.down()
     stamp.up()
+
+
+def share_root_keys(*stamps: Stamp) -> None:
+    files = [stamp.directory / "root_key" for stamp in stamps]
+    keys = [file.read_text() for file in files]
+    for file, own, other in zip(files, keys, reversed(keys), strict=True):
+        file.write_text(f"{own.strip()}\n{other}")
 
 
 class Fleet:
@@ -138,6 +152,14 @@ def await_standby(stamp: Stamp) -> None:
     poll(f"{stamp.name} is a current standby", is_current, COPY_TIMEOUT_SECS)
 
 
+def await_check(stamp: Stamp) -> None:
+    def is_ready() -> bool:
+        time.sleep(2)
+        return bool(stamp.request("GET", "/api/v1/tenants/default/replication/check")["result"] == "ready")
+
+    poll("the standby could serve the tenant", is_ready, COPY_TIMEOUT_SECS)
+
+
 def switch_over(active: Stamp, standby: Stamp, fleet: Fleet) -> None:
     await_standby(standby)
     with fleet.reporting_to(active):
@@ -151,16 +173,18 @@ def switch_over(active: Stamp, standby: Stamp, fleet: Fleet) -> None:
 
 def runbook(eu: Stamp, us: Stamp) -> None:
     for stamp in (eu, us):
-        stamp.environment["HOLDFAST_RETENTION_TELEMETRY_AGE"] = "1d"
+        stamp.environment |= SETTINGS
         stamp.timeout_secs = COPY_TIMEOUT_SECS
-        stamp.up("--nodes=3", "--shards=8", f"--base-port={stamp.port}", "--no-archive")
-    eu.run("cluster", "age", f"{AGED_MB}MB")
+        stamp.up("--nodes=3", "--shards=8", f"--base-port={stamp.port}")
+    timed("aging", lambda: eu.run("cluster", "age", f"{AGED_MB}MB"))
+    share_root_keys(eu, us)
     for stamp in (eu, us):
         delay_links_to(stamp)
     eu.link(us)
     eu.run("tenant", "replicate", "default", "--to", "us")
     timed("first copy", lambda: await_standby(us))
-    whole, fleet = fetched_bytes(us), Fleet()
+    timed("copy of the archive", lambda: await_check(eu))
+    whole, fleet = AGED_MB * 1e6, Fleet()
     for _ in range(2):
         switch_over(eu, us, fleet)
         switch_over(us, eu, fleet)
