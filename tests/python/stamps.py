@@ -418,6 +418,15 @@ def online_reshard(eu: Stamp, us: Stamp) -> None:
     assert eu.send("GET", "/api/v1/devices").status == 421
     assert sql(us, "SELECT v FROM telemetry WHERE device = 'retired'")["rows"] == [[0]]
     assert_resharded(us, receipts, records)
+
+    # An erasure also runs on the old cluster, and waits for it.
+    eu.down()
+    partial = us.result("erase", "create", "--device", "retired", "--where", "body.v = 0")["id"]
+    eventually("the erasure waits", lambda: "stamp unlink eu" in str(us.result("erase", "show", partial)))
+    eu.up()
+    eventually("the erasure is done", lambda: us.result("erase", "show", partial)["state"] == "done")
+    for item in us.result("erase", "list")["items"]:
+        eu.run("erase", "verify", item["id"])
     eu.run("tenant", "replicate", "default", "--stop")
     eventually("eu has deleted its copy", lambda: eu.replication()["state"] == "unreplicated")
     assert not eu.is_ready("default")

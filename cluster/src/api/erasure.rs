@@ -128,10 +128,18 @@ pub enum ErasureStep {
     DeleteRecord(TenantId, u64),
     /// Requires [`actors::level::Level::CONFLICT_ROWS`].
     Conflicts(DeviceKey),
+    /// Deletes a device that was registered by `until` from the copy of a tenant that has moved, which accepts no
+    /// commands. Requires [`actors::level::Level::ARCHIVE_DELETIONS`], as does the next step.
+    MovedDevice {
+        device: DeviceKey,
+        until: Timestamp,
+    },
+    /// Applies a step to such a copy.
+    InMovedCopy(Box<ErasureStep>),
 }
 
 impl ErasureStep {
-    /// The tenant whose data the step removes from a shard.
+    /// The tenant whose data the step removes from a shard, unless the step is never replicated.
     pub fn tenant(&self) -> Option<TenantId> {
         match self {
             Self::Messages { device, .. } | Self::JobExecutions(device, _) | Self::Conflicts(device) => {
@@ -140,7 +148,7 @@ impl ErasureStep {
             Self::FeedRecords(feed, _) => Some(feed.tenant),
             Self::DeadLetters(letters) => Some(letters.first()?.0 .0),
             Self::AuditRecords { tenant, .. } => Some(*tenant),
-            Self::PutRecord(_) | Self::DeleteRecord(..) => None,
+            Self::PutRecord(_) | Self::DeleteRecord(..) | Self::MovedDevice { .. } | Self::InMovedCopy(_) => None,
         }
     }
 }

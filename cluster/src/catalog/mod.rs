@@ -543,11 +543,17 @@ impl CatalogApply {
     }
 
     fn erase(&mut self, step: ErasureStep, rows: &mut RowWriter<'_>) -> io::Result<bool> {
+        let (step, is_moved) = match step {
+            ErasureStep::InMovedCopy(step) => (*step, true),
+            step => (step, false),
+        };
         match step {
             ErasureStep::PutRecord(record) => return erasure_records::put(&self.shared, &record, rows),
             ErasureStep::DeleteRecord(tenant, id) => erasure_records::delete(tenant, id, rows),
             // A standby receives the redacted records from the active stamp.
-            ErasureStep::AuditRecords { tenant, .. } if !self.tenants.stamps().phase(tenant).accepts_writes() => {
+            ErasureStep::AuditRecords { tenant, .. }
+                if !is_moved && !self.tenants.stamps().phase(tenant).accepts_writes() =>
+            {
                 return Ok(false)
             }
             ErasureStep::AuditRecords { tenant, lane, seqs, at } => {

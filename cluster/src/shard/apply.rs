@@ -35,6 +35,7 @@ use crate::raft::types::ApplyResult;
 use crate::skip_index::SkipIndex;
 use crate::storage::StateStore;
 
+mod moved_copy;
 mod queries;
 mod recovery;
 mod replication;
@@ -263,7 +264,13 @@ impl ShardApply {
                 self.tables.chains.redact((tenant, lane), &seqs, at, rows)?
             }
             ErasureStep::Conflicts(device) => self.delete_conflicts(&device, rows),
-            ErasureStep::PutRecord(_) | ErasureStep::DeleteRecord(..) => return Ok(false),
+            ErasureStep::InMovedCopy(step) if self.is_standby(step.tenant()) => {
+                return self.apply_erasure_step(*step, rows)
+            }
+            ErasureStep::PutRecord(_)
+            | ErasureStep::DeleteRecord(..)
+            | ErasureStep::MovedDevice { .. }
+            | ErasureStep::InMovedCopy(_) => return Ok(false),
         }
         Ok(true)
     }
@@ -618,7 +625,10 @@ impl GroupApplication for ShardApply {
             }
             payload::PAYLOAD_RENUMBER => self.renumber(payload::decode(&body)?, rows)?,
             payload::PAYLOAD_FEED => self.change_feeds(payload::decode(&body)?, rows)?,
-            payload::PAYLOAD_ERASURE => self.erase(payload::decode(&body)?, rows)?,
+            payload::PAYLOAD_ERASURE => match payload::decode(&body)? {
+                ErasureStep::MovedDevice { device, until } => self.delete_moved_device(at, device, until, rows)?,
+                step => self.erase(step, rows)?,
+            },
             payload::PAYLOAD_REPLICATION => {
                 let (tenant, command) = payload::decode(body.get(1..).unwrap_or_default())?;
                 self.apply_replication_with_forks(at, tenant, command, rows)?

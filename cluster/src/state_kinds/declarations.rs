@@ -253,8 +253,7 @@ declare! {
             [Compared, Restored, Separately, Derived, Undivided, NoDeviceData, NotExported, NoKeys];
         /// `!id u64`, so that the newest comes first. A running erasure sends it, and a standby fetches the others.
         Erasure: Catalog, b"xerasure-record/", Tenant =>
-            [Compared, Restored, Separately, Local, Undivided, Retained, NotExported, NoKeys,
-             gap reshard: "an erasure after an online resharding does not reach the old cluster"];
+            [Compared, Restored, Separately, Local, Undivided, Retained, NotExported, NoKeys];
         /// A copy of each unfinished erasure, keyed in the same way.
         UnfinishedErasure: Catalog, b"xerasure-unfinished/", Tenant =>
             [Compared, Restored, Derived, Local, Undivided, Retained, NotExported, NoKeys];

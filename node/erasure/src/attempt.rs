@@ -222,7 +222,7 @@ impl<'a> ErasureAttempt<'a> {
         if log != TierStatus::Done {
             return Ok(log);
         }
-        let peer = self.service.wait_for_peer(&self.record, &self.progress).await;
+        let peer = self.service.wait_for_stamps(&self.record, &self.progress).await;
         let local = self.purge_files().await?;
         Ok(if local == TierStatus::Done { peer } else { local })
     }

@@ -9,7 +9,8 @@ use actors::id::{DeviceId, DeviceKey, NodeId, ShardId};
 use actors::level::Level;
 use actors::ports::CallError;
 use actors::rules::{NotificationOutcome, RuleRequest};
-use cluster::api::{ErasureSearchPage, ErasureSubject, ErasureTargets, ReplicaSection};
+use cluster::api::{ErasureSearchPage, ErasureStep, ErasureSubject, ErasureTargets, ReplicaSection};
+use cluster::catalog::stamps::ReplicationPhase;
 use cluster::requests::erasure::{ListStoredIdentities, SearchReplica, SearchReplicaForAll};
 use cluster::state_kinds::{searched_sections, RowGroup};
 use cluster::Cluster;
@@ -248,6 +249,11 @@ impl ReplicaScan<'_> {
             (next, has_matched) = (page.next, has_matched || count > 0);
             if self.mode == ScanMode::Erase && count > 0 {
                 match subject.filter(|_| section == ReplicaSection::Device) {
+                    Some(subject) if self.has_moved() => {
+                        let (device, until) = (subject.device.clone(), subject.until);
+                        self.apply_to_moved_copy(shard, ErasureStep::MovedDevice { device, until })
+                            .await?;
+                    }
                     Some(subject) => self.erase_rule_state(&subject.device, page).await?,
                     None => self.apply_step(shard, page).await?,
                 }
@@ -258,11 +264,27 @@ impl ReplicaScan<'_> {
     }
 
     async fn apply_step(&self, shard: ShardId, page: ErasureSearchPage) -> Result<()> {
-        if let Some(step) = page.step {
+        let Some(step) = page.step else { return Ok(()) };
+        if self.has_moved() && !matches!(step, ErasureStep::FeedRecords(..)) {
+            self.apply_to_moved_copy(shard, ErasureStep::InMovedCopy(Box::new(step)))
+                .await?;
+        } else {
             self.cluster.apply_erasure_step(shard, step).await?;
-            tokio::time::sleep(STEP_PAUSE).await;
         }
+        tokio::time::sleep(STEP_PAUSE).await;
         Ok(())
+    }
+
+    /// Whether the rows are a copy that no other stamp updates any more.
+    fn has_moved(&self) -> bool {
+        let phase = self.cluster.tenants().borrow().stamps().phase(self.targets.tenant);
+        phase == ReplicationPhase::Moved && self.cluster.level() >= Level::ARCHIVE_DELETIONS
+    }
+
+    async fn apply_to_moved_copy(&self, shard: ShardId, step: ErasureStep) -> Result<()> {
+        let is_applied = self.cluster.apply_erasure_step(shard, step).await?;
+        let refused = || ErasureError::Unavailable("the shard refused to change the copy of the tenant".to_owned());
+        is_applied.then_some(()).ok_or_else(refused)
     }
 
     async fn erase_rule_state(&self, device: &DeviceKey, page: ErasureSearchPage) -> Result<()> {

@@ -1,7 +1,8 @@
 //! The steps of an erasure for a tenant that is replicated to another stamp (`docs/adr/0096`).
 //!
 //! The active stamp erases the rows, and the standby receives that as any other change. Each stamp then purges its own
-//! files, archive and backups under its own copy of the record. The original is done only when the copy is.
+//! files, archive and backups under its own copy of the record. The original is done only when the copy is. A stamp
+//! from which the tenant has moved also erases its rows by itself.
 
 use actors::id::TenantId;
 use cluster::api::{ErasureRecord, ErasureTargets};
@@ -33,25 +34,23 @@ impl ErasureService {
         }
     }
 
-    pub(crate) async fn wait_for_peer(&self, record: &ErasureRecord, progress: &ErasureProgress) -> TierStatus {
+    /// Waits for the standby, and for the stamps that the tenant has left.
+    pub(crate) async fn wait_for_stamps(&self, record: &ErasureRecord, progress: &ErasureProgress) -> TierStatus {
+        let peer = self.wait_for_peer(record, progress).await;
+        match self.stamps.erase_former_copies(&for_peer(record, progress)).await {
+            Some(reason) if peer == TierStatus::Done => TierStatus::Waiting(reason),
+            _ => peer,
+        }
+    }
+
+    async fn wait_for_peer(&self, record: &ErasureRecord, progress: &ErasureProgress) -> TierStatus {
         let Some((_, peer)) = self
             .replication_of(record.subject.device.tenant)
             .filter(|(phase, _)| !progress.is_from_peer && *phase != ReplicationPhase::Moved)
         else {
             return TierStatus::Done;
         };
-        let progress = ErasureProgress {
-            is_from_peer: true,
-            ..progress.restarted()
-        };
-        match self
-            .stamps
-            .erase_on_peer(ErasureRecord {
-                progress: progress.to_json(),
-                ..record.clone()
-            })
-            .await
-        {
+        match self.stamps.erase_on_peer(for_peer(record, progress)).await {
             Ok(true) => TierStatus::Done,
             Ok(false) => TierStatus::Waiting(format!("the erasure is running on stamp {peer}")),
             Err(error) => TierStatus::Waiting(format!("stamp {peer} keeps its copy for now: {error}")),
@@ -92,5 +91,17 @@ impl ErasureService {
         shard.is_log_trimmed = true;
         progress.erased_at = self.cluster.clock().now();
         Ok(TierStatus::Done)
+    }
+}
+
+/// The record with which another stamp starts the erasure.
+fn for_peer(record: &ErasureRecord, progress: &ErasureProgress) -> ErasureRecord {
+    let progress = ErasureProgress {
+        is_from_peer: true,
+        ..progress.restarted()
+    };
+    ErasureRecord {
+        progress: progress.to_json(),
+        ..record.clone()
     }
 }

@@ -49,6 +49,7 @@ impl StampService {
             let status = self.call_peer::<StampStatus>(peer, request).await;
             self.report_link(peer, &status, requested);
             if let Ok(status) = &status {
+                self.note_copies(peer, &stamps, status);
                 self.reconcile((peer, &stamps), status, requested, &marks).await;
             }
             let is_draining = |status: &StampStatus| status.tenants.values().any(|it| it.record.phase.is_transient());

@@ -85,11 +85,12 @@ impl StampService {
         })
     }
 
-    /// Fails if a switchover would end the replication while the standby lacks archived history.
+    /// Fails if a switchover would end the replication while the standby lacks archived history or an erasure.
     pub(crate) async fn check_history_moves(&self, tenant: TenantId, record: &TenantReplication) -> Result<()> {
         if self.shard_map_of(&record.peer) == Some(self.cluster.shard_map()) {
             return Ok(());
         }
+        self.check_erasures_finished(tenant, &record.peer).await?;
         match self.check_history(tenant, true).await {
             None => Ok(()),
             Some(HistoryGap { reason, .. }) => Err(StampError::Conflict(format!(

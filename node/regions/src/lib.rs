@@ -21,6 +21,7 @@ mod documents;
 mod erasures;
 mod exchange;
 mod follower;
+mod former_copies;
 mod forwarding;
 mod history;
 mod images;
@@ -177,6 +178,7 @@ pub struct StampService {
     default_tenant: Mutex<confirmation::DefaultTenantUse>,
     comparisons: Mutex<check::Comparisons>,
     history_gaps: Mutex<BTreeMap<TenantId, HistoryGap>>,
+    peer_copies: Mutex<BTreeMap<String, former_copies::PeerCopies>>,
     history: std::sync::OnceLock<Box<dyn ArchivedHistory>>,
 }
 
@@ -212,6 +214,7 @@ impl StampService {
             default_tenant: Mutex::default(),
             comparisons: Mutex::default(),
             history_gaps: Mutex::default(),
+            peer_copies: Mutex::default(),
             history: std::sync::OnceLock::new(),
         });
         let handler: Arc<dyn StampRequestHandler> = service.clone();

@@ -4,16 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use actors::device::{apply, decide, Command, Event, Policy, Precondition};
 use actors::id::{DeviceKey, ShardId};
-use actors::rules::discard_rule_state;
 use actors::time::Timestamp;
 use bytes::Bytes;
 
 use super::state_restore::GroupReplay;
 use super::RaftPosition;
 use crate::api::{ErasureSubject, ReplicaSection};
-use crate::erasure::{search_rows, stored_identities, ErasureMatcher};
+use crate::erasure::{deletion_events, search_rows, stored_identities, ErasureMatcher};
 use crate::feed;
 use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
@@ -66,23 +64,11 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
     let mut count = 0;
     for (key, at) in &identities {
         let (space, view) = group.shared.pinned()?;
-        let mut state = rows::load(&*view, space, key)?;
-        let registration = state.registration.as_ref();
-        let is_registered = registration.is_some();
-        // A deleted device may still have notifications.
-        if registration.map_or(state.rules.is_none(), |registration| registration.created_at > *at) {
+        let state = rows::load(&*view, space, key)?;
+        let (version, is_registered) = (state.version, state.registration.is_some());
+        let Some(events) = deletion_events(key, state, *at) else {
             continue;
-        }
-        // A deletion also cancels the device's job executions.
-        let delete = Command::DeleteDevice {
-            condition: Precondition::None,
         };
-        let events = decide(key, &state, &delete, &Policy::default(), *at);
-        let mut events = events.unwrap_or_else(|_| Vec::from_iter(is_registered.then_some(Event::DeviceDeleted)));
-        let version = state.version;
-        if events.iter().all(|event| apply(&mut state, event, *at).is_ok()) {
-            events.extend(discard_rule_state(key, &mut state, *at));
-        }
         let mut batch = BatchBuilder::default();
         batch.push(key, version, *at, &events);
         group.apply_next(group.at.term, Some(batch.take()))?;

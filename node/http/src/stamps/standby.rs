@@ -5,7 +5,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{HeaderName, HeaderValue, LOCATION};
 use actix_web::middleware::Next;
 use actix_web::{web, Error, HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _};
-use cluster::catalog::stamps::StampProfile;
+use cluster::catalog::stamps::{ReplicationPhase, StampProfile};
 use node_api::stamps::LAG_HEADER;
 use node_auth::access::permission::Permission;
 
@@ -27,6 +27,8 @@ const LOCAL_ROUTES: [&str; 3] = [
     "/api/v1/destinations",
     "/api/v1/erasures/{id}/verify",
 ];
+/// Routes that show and unblock the erasures on a stamp from which the tenant has moved.
+const MOVED_ROUTES: [&str; 3] = ["/api/v1/erasures", "/api/v1/archive/adopt", "/api/v1/archive/discard"];
 const EVENTS_ROUTE: &str = "/api/v1/events";
 
 pub struct StandbyTenant {
@@ -56,6 +58,9 @@ impl StandbyTenant {
             return None;
         }
         let is_read = request.method().is_safe() || permission == Permission::DevicesRead || is_among(&LOCAL_ROUTES);
+        if is_read && record.phase == ReplicationPhase::Moved && is_among(&MOVED_ROUTES) {
+            return None;
+        }
         Some(Self {
             active: active.clone(),
             active_url: url_of(app, active),
