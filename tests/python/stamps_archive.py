@@ -97,29 +97,32 @@ def history(eu: Stamp, us: Stamp) -> None:
     with hidden(raw_files(eu)):
         await_blocked_history(eu, us)
         eu.run("tenant", "switchover", "default", "--to", "us", "--force")
-        send(us, 3, "meter")
+        send(us, 3, "meter", "fan")
+        eventually("the staged rollup is added", lambda: ["fan", 13] in sql(us, TOTALS)["rows"])
+        archive(us)
         assert "may be missing" in sql(us, TOTALS)["notices"][0]
-    assert_equal(us, eu, {"meter": 13, "fan": 10, "car": 10})
+    assert_equal(us, eu, {"meter": 13, "fan": 13, "car": 10})
 
     # Recovery stores the tail again, except that of a device that was deleted meanwhile.
     lose_region(us, eu, "meter", "fan", "car")
     eu.request("DELETE", "/api/v1/devices/car")
     us.up()
-    totals = {"meter": 18, "fan": 15, "car": 15}
+    totals = {"meter": 18, "fan": 18, "car": 15}
     eu.replicate("default", us)
     assert_equal(eu, us, totals)
 
     # The active stamp fails when the returning one has the recovered messages, but not its files.
-    lose_region(eu, us, "meter")
+    lose_region(eu, us, "meter", "fan")
     before = raw_files(us)
-    send(us, 1, "meter")
+    send(us, 1, "meter", "fan")
     us.run("archive", "flush")
     with hidden(raw_files(us) - before):
         eu.up()
         await_blocked_history(us, eu)
         us.signal(signal.SIGKILL)
     eu.run("tenant", "failover", "default", "--accept-data-loss")
-    totals["meter"] += 6
+    totals |= {"meter": 24, "fan": 24}
+    archive(eu)
     eventually("the originals are removed", lambda: not sql(eu, TOTALS)["notices"])
     assert_totals(eu, totals)
     us.up()

@@ -115,7 +115,8 @@ pub struct DiscardFileBody {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct ArchiveAdoptParams {
-    /// Confirms that the archived files are given up if the location is empty.
+    /// Confirms that the archived files are given up if the location is empty, that rows may return whose erasure has
+    /// no record any more, or that the history stays incomplete after a takeover.
     #[serde(default)]
     pub confirm: bool,
     /// Confirms that this cluster's retention policies expire the adopted files.

@@ -8,7 +8,7 @@ use actors::time::Timestamp;
 use cluster::api::ManifestRecords;
 use node_objectstore::{BlobStoreError, StoreDirectory};
 
-use crate::deletions::missing_erasures_from;
+use crate::deletions::{missing_erasures_from, ExpiredErasures};
 use crate::error::{ArchiveError, Result};
 use crate::manifest::{ConfirmedCheckpoint, Manifest, ManifestHeader, ShardPosition};
 use crate::mirror::MirrorState;
@@ -56,6 +56,9 @@ impl TenantArchive {
                 self.url().unwrap_or_default()
             )));
         }
+        if !is_confirmed {
+            self.check_expired_erasures(&found, checkpoint.as_ref()).await?;
+        }
         self.mark_directory().await?;
         // From here on, no node of this cluster starts a checkpoint or commits a file.
         let own = self
@@ -97,6 +100,7 @@ impl TenantArchive {
                     positions: adopted.positions.clone(),
                 }),
                 data_version: header.data_version.max(source.data_version) + 1,
+                expired_erasures: ExpiredErasures::union(header.expired_erasures, source.expired_erasures),
                 mirror: source.mirror.as_ref().map(MirrorState::adopted),
                 ..ManifestHeader::default()
             };
@@ -105,6 +109,26 @@ impl TenantArchive {
         .await?;
         tracing::info!(tenant = self.name, files = adopted.files.len(), "adopted the archive");
         self.publish().await.map(drop)
+    }
+
+    /// The files of a standby are added to the active stamp's archive, so the erasures of both stamps count.
+    async fn check_expired_erasures(&self, found: &Manifest, checkpoint: Option<&String>) -> Result<()> {
+        let own = self.manifest().await?;
+        let missing_from = missing_erasures_from(found, checkpoint, &own, self.restored_ms()?);
+        if missing_from.is_none() || found.files.is_empty() {
+            return Ok(());
+        }
+        let here = own.header.as_ref().and_then(|header| header.expired_erasures);
+        let expired = ExpiredErasures::union(here, self.expired_erasures_of_peer().await?);
+        let Some(expired) = expired.filter(|it| it.may_return_in(found, missing_from)) else {
+            return Ok(());
+        };
+        Err(ArchiveError::Unconfirmed(format!(
+            "{} may contain rows that were erased up to {}, and the records of those erasures have expired; use a \
+             newer copy or an empty location, or add --yes (confirm=true) and create the erasures again",
+            self.url().unwrap_or_default(),
+            node_base::rfc3339::text(expired.finished_at)
+        )))
     }
 
     /// The adopted directory is the store from now on, also if it is new or was copied without its marker.

@@ -41,7 +41,7 @@ mod verification;
 mod worker;
 
 pub use columns::ColumnEdit;
-pub use deletions::{DeletionState, ErasedRows, ErasureScope};
+pub use deletions::{DeletionState, ErasedRows, ErasureScope, ExpiredErasures};
 pub use error::{describe_call_error, ArchiveError};
 pub use health::ArchiveProblems;
 pub use listing::FileListing;

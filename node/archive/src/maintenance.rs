@@ -46,6 +46,7 @@ impl TenantArchive {
                 return Err(ArchiveError::Unavailable("this node's clock is not settled".into()));
             }
             let mut steps = self.plan(&manifest, &skipped, is_forced)?;
+            self.hold_rollups(&manifest, &mut steps, is_forced).await?;
             if steps.is_empty() {
                 break;
             }

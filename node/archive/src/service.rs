@@ -23,7 +23,8 @@ use crate::policy::{self, EventTimeRule, PolicyOptions, PolicyPreview};
 use crate::tenant::TenantArchive;
 use crate::worker::{IdleWorkers, TaskPriority};
 use crate::{
-    deletions, scheduler, ArchiveProblems, DeletionState, ErasureScope, RetentionPolicy, TableSnapshot, WorkerProgram,
+    deletions, scheduler, ArchiveProblems, DeletionState, ErasureScope, ExpiredErasures, RetentionPolicy,
+    TableSnapshot, WorkerProgram,
 };
 
 /// The archive runs at a lower priority than device traffic.
@@ -215,6 +216,11 @@ impl Archive {
     /// shards. A call after `Done` starts again.
     pub async fn advance_deletion(&self, id: &str, targets: &ErasureTargets) -> Result<DeletionState> {
         self.tenant(targets.tenant)?.advance_erasure(id, targets).await
+    }
+
+    /// Call it before their records are deleted, so that an adoption does not return their rows unnoticed.
+    pub async fn note_expired_erasures(&self, tenant: TenantId, expired: ExpiredErasures) -> Result<()> {
+        self.tenant(tenant)?.note_expired_erasures(expired).await
     }
 
     /// How messages get their event time: the rules in the order of evaluation, and `max_lateness` in milliseconds.

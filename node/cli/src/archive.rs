@@ -34,7 +34,7 @@ pub enum ArchiveCommand {
     /// Make this cluster the writer of a paused archive
     #[command(after_help = "Example:\n  holdfast archive adopt --tenant acme")]
     Adopt {
-        /// Start a new archive if the location is empty, and give up the archived files
+        /// Accept a loss: an empty location, erased rows that may return, or incomplete history after a takeover
         #[arg(long)]
         yes: bool,
         /// Let this cluster's retention policies expire the adopted files

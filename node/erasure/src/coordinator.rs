@@ -9,6 +9,7 @@ use cluster::api::{ErasureQuery, ErasureRecord, ErasureStep};
 use cluster::fitness::UnhealthyReason;
 use futures::future::{FutureExt as _, LocalBoxFuture, Shared};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use node_archive::ExpiredErasures;
 use tokio::time::Instant;
 
 use crate::attempt::ErasureAttempt;
@@ -212,7 +213,10 @@ async fn expire_tenant(service: &ErasureService, tenant: TenantId) -> Result<()>
         limit: 10_000,
     };
     for record in service.read(query).await? {
-        if record.finished_at.is_some_and(|at| at < cutoff) {
+        if let Some(finished_at) = record.finished_at.filter(|at| *at < cutoff) {
+            let last_id = record.id;
+            let expired = ExpiredErasures { last_id, finished_at };
+            service.archive.note_expired_erasures(tenant, expired).await?;
             cluster
                 .apply_erasure_step(ShardId::CATALOG, ErasureStep::DeleteRecord(tenant, record.id))
                 .await?;

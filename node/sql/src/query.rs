@@ -209,7 +209,7 @@ impl QueryTask {
                     Some((_, SqlWorkerMessage::Rows(rows))) => spool.push(rows.into()),
                     // It is the first message, so the channel is not full.
                     Some((_, SqlWorkerMessage::Description(mut description))) => {
-                        description.notices.extend(source.notice());
+                        description.notices.extend(source.notices());
                         self.client.send(SqlWorkerMessage::Description(description)).await.map_err(|_| cancelled())?;
                     }
                 },

@@ -42,6 +42,7 @@ pub(crate) struct QuerySource<'a> {
     message_cursors: RefCell<BTreeMap<u64, UnarchivedRows>>,
     file_cursors: RefCell<BTreeMap<u64, FileListing>>,
     record_cursors: RefCell<BTreeMap<u64, RecordCursor>>,
+    rollup_notice: RefCell<Option<String>>,
 }
 
 impl<'a> QuerySource<'a> {
@@ -61,6 +62,7 @@ impl<'a> QuerySource<'a> {
             message_cursors: RefCell::default(),
             file_cursors: RefCell::default(),
             record_cursors: RefCell::default(),
+            rollup_notice: RefCell::default(),
         }
     }
 
@@ -116,8 +118,9 @@ impl<'a> QuerySource<'a> {
     }
 
     /// What the node knows about the completeness of the telemetry that the query has read.
-    pub fn notice(&self) -> Option<String> {
-        self.snapshot.get()?.history_notice()
+    pub fn notices(&self) -> impl Iterator<Item = String> {
+        let history = self.snapshot.get().and_then(TableSnapshot::history_notice);
+        history.into_iter().chain(self.rollup_notice.borrow().clone())
     }
 
     async fn snapshot(&self) -> Result<&TableSnapshot, SqlError> {
@@ -128,6 +131,11 @@ impl<'a> QuerySource<'a> {
     async fn files(&self, cursor: u64, scan: FileScan) -> Result<DataReply, SqlError> {
         // A scan for the newest rows rarely needs a second page.
         let page_files = if matches!(scan, FileScan::Newest(_)) { 32 } else { 4_096 };
+        if let FileScan::Days(time_ms) = &scan {
+            if let Some(notice) = self.snapshot().await?.rollup_notice(time_ms) {
+                self.rollup_notice.replace(Some(notice));
+            }
+        }
         let open = self.file_cursors.borrow_mut().remove(&cursor);
         let mut listing = match open {
             Some(listing) => listing,

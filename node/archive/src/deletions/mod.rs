@@ -5,6 +5,7 @@
 
 mod conditions;
 mod driver;
+mod expired;
 mod list;
 mod readers;
 mod repetition;
@@ -20,6 +21,7 @@ use cluster::api::ErasureTargets;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use driver::{run, DeletionWork};
+pub use expired::ExpiredErasures;
 pub(crate) use list::DeletionList;
 pub(crate) use readers::{PendingDeletions, ReaderLease};
 pub(crate) use repetition::missing_erasures_from;

@@ -26,7 +26,7 @@ use crate::policy::PolicySet;
 /// From 1970 to the year 9999, so that it can be converted to microseconds.
 pub(super) const ALL_TIME: Range<i64> = 0..253_402_300_800_000;
 /// How far an event time can be ahead of the arrival.
-const AHEAD_MS_MAX: i64 = 300_000;
+pub(super) const AHEAD_MS_MAX: i64 = 300_000;
 /// Between the node that stored a message and the node that archived it.
 pub(super) const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 

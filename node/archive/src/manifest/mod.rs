@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use worker_protocol::file::DataFile;
 use worker_protocol::schema::TableSchema;
 
-use crate::deletions::DeletionList;
+use crate::deletions::{DeletionList, ExpiredErasures};
 use crate::device_index::DeviceIndex;
 use crate::error::{ArchiveError, Result};
 use crate::health::{ArchiveFaults, FAULTS};
@@ -88,6 +88,9 @@ pub struct ManifestHeader {
     /// Set once the tenant is replicated, from feature level 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorState>,
+    /// From feature level 3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expired_erasures: Option<ExpiredErasures>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

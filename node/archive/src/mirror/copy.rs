@@ -11,8 +11,9 @@ use futures::{stream, StreamExt as _};
 use worker_protocol::file::DataFile;
 
 use super::peer::PeerRequest;
-use super::plan::{column_edits, Continuation, CopyPlan};
+use super::plan::{column_edits, file_key, Continuation, CopyPlan};
 use super::{awaits_deletions, has_pending_deletions, MirrorState, DOWNLOADS_MAX};
+use crate::deletions::ExpiredErasures;
 use crate::error::{ArchiveError, Result};
 use crate::folder::name_number;
 use crate::manifest::{record, Manifest, ManifestHeader, ShardPosition, FILE, HEADER, REMOVED, SCHEMA, SHARD, STAGED};
@@ -23,7 +24,7 @@ const COMMIT_BYTES_MAX: usize = 1 << 20;
 /// How long a round waits for replication to reach the positions of the active stamp's files.
 const FEED_WAIT: Duration = Duration::from_secs(30);
 const FEED_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One revision of the active stamp's manifest, and what the standby needs in order to install it.
 pub(super) struct Installation<'a> {
@@ -68,6 +69,7 @@ impl Installation<'_> {
         }
         header.replace_holds(&theirs.held_policies().map(str::to_owned).collect());
         header.mirror = Some(state);
+        header.expired_erasures = ExpiredErasures::union(header.expired_erasures, theirs.expired_erasures);
         let is_equal = records.is_empty()
             && current.header.as_ref() == Some(&header)
             && current.positions == self.positions
@@ -243,7 +245,8 @@ impl TenantArchive {
     }
 
     /// Continues in the folder of this cluster's earlier standby, whose manifest was deleted with it. Does nothing
-    /// unless the active stamp has all rows of that folder. Its files are staged, because they can have erased rows.
+    /// unless the active stamp has all rows of that folder. It stages only the files that the active stamp still has,
+    /// because the others can have erased rows.
     pub(super) async fn reuse_folder(&self, active: &Manifest) -> Result<()> {
         let (Some(name), Some(source)) = (self.checkpoints().await?.pop(), active.mirror()) else {
             return Ok(());
@@ -255,7 +258,10 @@ impl TenantArchive {
             return Ok(());
         }
         let stored = self.folder().await?.list_sizes("").await?;
-        let present = left.files.values().filter(|it| stored.get(&it.path) == Some(&it.bytes));
+        let current = BTreeSet::from_iter(active.files.keys().filter_map(|path| file_key(path)));
+        let present = left.files.values().filter(|file| {
+            stored.get(&file.path) == Some(&file.bytes) && file_key(&file.path).is_some_and(|it| current.contains(it))
+        });
         let without_header = |current: &Manifest, records| match current.header {
             None => Ok(records),
             Some(_) => Err(ArchiveError::Conflict),

@@ -13,9 +13,9 @@ use worker_protocol::row::MessageRow;
 use worker_protocol::task::FileTask;
 
 use super::copy::unchanged_state;
-use super::identity::row_identity;
+use super::identity::{first_arrival_ms, first_stored, row_identity};
 use super::plan::{merge_groups, MergeGroup};
-use super::{awaits_deletions, CLOCK_SKEW_MS_MAX};
+use super::{awaits_deletions, MirrorSession, MirrorState, CLOCK_SKEW_MS_MAX};
 use crate::deletions::Selector;
 use crate::error::{describe_call_error, ArchiveError, Result};
 use crate::manifest::{FileCommit, Manifest};
@@ -27,25 +27,53 @@ use crate::tenant::TenantArchive;
 /// The rows that are compared at a time. A batch extends to twice this size, so that equal rows stay together.
 const BATCH_BYTES: usize = 32 << 20;
 
+/// Where the files of a merge are.
+#[derive(Clone, Copy)]
+pub(super) enum MergeSource<'a> {
+    /// On the other stamp, which has this state.
+    Peer {
+        state: &'a MirrorState,
+        /// Whether its files are known to have all messages from before the takeover.
+        is_complete: bool,
+    },
+    /// In this stamp's store.
+    Staged,
+}
+
 /// One attempt. Repeating any part of it has no further effect.
-struct HistoryMerge<'a> {
+pub(super) struct HistoryMerge<'a> {
     archive: &'a TenantArchive,
     record: &'a TenantReplication,
+    source: MergeSource<'a>,
+    state: MirrorState,
     /// All erasures of the tenant, because the other stamp may have missed some.
     erasures: Vec<Selector>,
-    deletion_changes: u64,
     /// Uploads that no commit refers to.
     temporary: Vec<String>,
 }
 
+/// Whether a bucket whose raw rows have expired can have different values on each stamp, or one value twice.
+pub(super) fn is_ambiguous(own: &MirrorState, source: MergeSource<'_>, group: &MergeGroup<'_>) -> bool {
+    // The notice about the incomplete history covers staged files.
+    let MergeSource::Peer { state, is_complete } = source else {
+        return false;
+    };
+    let mut files = group.own.iter().chain(&group.theirs);
+    let is_unshared = files.any(|file| own.unshared.includes(file) || state.unshared.includes(file));
+    // An adopted folder can have messages that were never replicated, and no time separates them from later ones.
+    let is_adopted = own.took_over_ms.is_none() && state.has_been_complete;
+    let may_have_tail = is_adopted && !group.theirs.iter().all(|file| is_rolled_up(file));
+    own.epoch > 0 && (is_unshared || may_have_tail || (own.is_partial && !is_complete))
+}
+
+fn is_rolled_up(file: &DataFile) -> bool {
+    file.every_ms.is_some() || !file.rolled_up_ms.is_empty()
+}
+
 impl TenantArchive {
-    /// Does nothing while it has to wait. `done` has the paths in `other` that need not be read again.
-    pub(super) async fn merge_from(
-        &self,
-        record: &TenantReplication,
-        other: &Manifest,
-        done: &mut BTreeSet<String>,
-    ) -> Result<()> {
+    /// Does nothing while it has to wait.
+    pub(super) async fn merge_from(&self, record: &TenantReplication, session: &mut MirrorSession) -> Result<()> {
+        let (other, done) = (&*session.peer, &mut session.handled);
         let (own, theirs) = (self.claim().await?, other.mirror());
         let (Some(state), Some(theirs)) = (own.mirror(), theirs.filter(|it| it.epoch == record.epoch)) else {
             return Ok(());
@@ -54,15 +82,12 @@ impl TenantArchive {
             if awaits_deletions([&own, other], self.now_ms())? {
                 return Ok(());
             }
-            let mut merge = HistoryMerge {
-                archive: self,
-                record,
-                erasures: self.all_erasures().await?,
-                deletion_changes: state.deletion_changes,
-                temporary: Vec::new(),
+            let source = MergeSource::Peer {
+                state: theirs,
+                // After a failover, the new copy of its feeds replaces the messages that it has not archived yet.
+                is_complete: session.is_peer_flushed == Some(true) && record.current_failover().is_none(),
             };
-            // Otherwise messages that are still in the feeds would count as missing.
-            self.flush_all().await?;
+            let mut merge = HistoryMerge::begin(self, record, &own, source).await?;
             let known = state.source.as_ref().filter(|(id, _)| *id == theirs.id);
             let known_until_ms = known.map_or(0, |(_, newest_ms)| newest_ms.saturating_sub(CLOCK_SKEW_MS_MAX));
             let flushed = self.manifest().await?;
@@ -70,10 +95,7 @@ impl TenantArchive {
                 if group.theirs.iter().all(|file| done.contains(&file.path)) {
                     continue;
                 }
-                let merged = merge.merge_group(&flushed, &group).await;
-                self.folder().await?.delete(merge.temporary.iter()).await?;
-                merge.temporary.clear();
-                merged?;
+                merge.merge_group(&flushed, &group).await?;
                 self.note_obstacle(None).await;
                 done.extend(group.theirs.iter().map(|file| file.path.clone()));
             }
@@ -104,8 +126,35 @@ impl TenantArchive {
     }
 }
 
-impl HistoryMerge<'_> {
-    async fn merge_group(&mut self, own: &Manifest, group: &MergeGroup<'_>) -> Result<()> {
+impl<'a> HistoryMerge<'a> {
+    /// `own` is the manifest that has no pending deletions.
+    pub async fn begin(
+        archive: &'a TenantArchive,
+        record: &'a TenantReplication,
+        own: &Manifest,
+        source: MergeSource<'a>,
+    ) -> Result<Self> {
+        let erasures = archive.all_erasures().await?;
+        // Otherwise messages that are still in the feeds would count as missing.
+        archive.flush_all().await?;
+        Ok(Self {
+            archive,
+            record,
+            source,
+            state: own.mirror().cloned().ok_or(ArchiveError::Conflict)?,
+            erasures,
+            temporary: Vec::new(),
+        })
+    }
+
+    pub async fn merge_group(&mut self, own: &Manifest, group: &MergeGroup<'_>) -> Result<()> {
+        let merged = self.merge_files(own, group).await;
+        self.archive.folder().await?.delete(self.temporary.iter()).await?;
+        self.temporary.clear();
+        merged
+    }
+
+    async fn merge_files(&mut self, own: &Manifest, group: &MergeGroup<'_>) -> Result<()> {
         let mut widths = Vec::new();
         if group.has_expired_rows {
             let all = group.own.iter().chain(&group.theirs);
@@ -120,12 +169,47 @@ impl HistoryMerge<'_> {
     }
 
     async fn download(&mut self, file: &DataFile) -> Result<DataFile> {
+        if matches!(self.source, MergeSource::Staged) {
+            return Ok(file.clone());
+        }
         let copy = self.archive.download(file).await?;
         self.temporary.push(copy.path.clone());
         Ok(copy)
     }
 
-    /// Adds the rows of a raw file that this archive lacks. The rollups of `rolled_up_ms` already include them.
+    /// Rows that arrived from this time on are not in the other stamp's rollups.
+    fn took_over_ms(&self) -> i64 {
+        self.state.took_over_ms.map_or(i64::MAX, |time| time as i64)
+    }
+
+    /// Whether a row of the source is left to recovery, which has stored it here or will do so.
+    fn is_recovered(&self, row: &MessageRow) -> bool {
+        match (self.source, self.record.current_failover()) {
+            (MergeSource::Staged, Some(it)) => row.enqueued_at >= it.at.minus_millis(it.lag_ms).0 as i64,
+            _ => row.enqueued_at >= self.took_over_ms() && first_stored(row).is_some(),
+        }
+    }
+
+    /// A raw file with only the selected rows. It is `file` itself if that has no others.
+    async fn select(&self, file: &DataFile, selects: impl Fn(&MessageRow) -> bool) -> Result<Vec<DataFile>> {
+        let (archive, all) = (self.archive, DeviceRange::all_devices(i64::MIN..i64::MAX));
+        let mut is_other = |row: &MessageRow| !selects(row);
+        match archive.count_rows(file, &all, &mut is_other).await? {
+            0 => Ok(vec![file.clone()]),
+            others => {
+                let remaining = file.stats.rows.saturating_sub(others);
+                archive.copy_without(file, &all, &mut is_other, remaining).await
+            }
+        }
+    }
+
+    fn note_copies(&mut self, original: &DataFile, files: &[DataFile]) {
+        let copies = files.iter().filter(|file| file.path != original.path);
+        self.temporary.extend(copies.map(|file| file.path.clone()));
+    }
+
+    /// Adds the rows of a raw file that this archive lacks. The rollups of `rolled_up_ms` already include those from
+    /// before the takeover.
     async fn merge_rows(&self, file: &DataFile, rolled_up_ms: &[u64]) -> Result<()> {
         let (archive, mut done) = (self.archive, 0);
         while done < file.stats.rows {
@@ -142,15 +226,23 @@ impl HistoryMerge<'_> {
             };
             done += archive.scan_some_rows(file, done, &mut collect).await?;
             batch.retain(|row| self.erasures.iter().all(|it| it.fate(&file.policy, row).is_none()));
+            batch.retain(|row| !self.is_recovered(row));
             let manifest = archive.claim().await?;
-            let mut sink = RowSink::new(DataFile {
-                rolled_up_ms: rolled_up_ms.to_vec(),
-                ..file.clone()
+            let mut sinks = [rolled_up_ms.to_vec(), Vec::new()].map(|rolled_up_ms| {
+                RowSink::new(DataFile {
+                    rolled_up_ms,
+                    ..file.clone()
+                })
             });
             let missing = self.missing_rows(&manifest, batch).await?;
             let rows = missing.len() as u64;
-            missing.into_iter().for_each(|row| sink.push(row));
-            sink.write(archive).await?;
+            for row in missing {
+                let is_left_out = file.rolled_up_ms.is_empty() && row.enqueued_at >= self.took_over_ms();
+                sinks[usize::from(is_left_out)].push(row);
+            }
+            for sink in &mut sinks {
+                sink.write(archive).await?;
+            }
             if rows == 0 {
                 continue;
             }
@@ -161,8 +253,8 @@ impl HistoryMerge<'_> {
                     .change_mirror(|state| state.unchecked_from_ms = Some(from_ms(state.unchecked_from_ms)))
                     .await?;
             }
-            self.commit(FileCommit::replace(&manifest, Vec::new(), sink.files))
-                .await?;
+            let files = sinks.into_iter().flat_map(|sink| sink.files).collect();
+            self.commit(FileCommit::replace(&manifest, Vec::new(), files)).await?;
             tracing::info!(
                 tenant = archive.name,
                 rows,
@@ -193,17 +285,41 @@ impl HistoryMerge<'_> {
         Ok(batch)
     }
 
-    /// Takes each bucket from the stamp that has more values in it.
+    /// Takes each bucket from the stamp that has more values from before the takeover in it. Later rows are rolled up
+    /// afterwards.
     async fn merge_rollups(&mut self, own: &Manifest, group: &MergeGroup<'_>, widths: &[u64]) -> Result<()> {
         let archive = self.archive;
         let is_input =
             |file: &&&DataFile| file.every_ms.is_some() || !widths.iter().all(|it| file.rolled_up_ms.contains(it));
-        let mut theirs = Vec::new();
+        let (mut theirs, took_over_ms) = (Vec::new(), self.took_over_ms());
         for file in group.theirs.iter().filter(is_input) {
-            theirs.push(self.download(file).await?);
+            let copy = self.download(file).await?;
+            if is_rolled_up(file) {
+                theirs.push(copy);
+                continue;
+            }
+            let is_early = |row: &MessageRow| row.enqueued_at < took_over_ms && !self.is_recovered(row);
+            let early = self.select(&copy, is_early).await?;
+            self.note_copies(&copy, &early);
+            theirs.extend(early);
         }
-        let ours = Vec::from_iter(group.own.iter().filter(is_input).copied().cloned());
-        let mut commit = FileCommit::replace(own, ours.clone(), Vec::new());
+        let (mut ours, mut commit) = (Vec::new(), FileCommit::replace(own, Vec::new(), Vec::new()));
+        for file in group.own.iter().filter(is_input).copied() {
+            commit.remove.push(file.clone());
+            if is_rolled_up(file) {
+                ours.push(file.clone());
+                continue;
+            }
+            let early = self.select(file, |row| first_arrival_ms(row) < took_over_ms).await?;
+            self.note_copies(file, &early);
+            let late = self.select(file, |row| first_arrival_ms(row) >= took_over_ms).await?;
+            self.note_copies(file, &late);
+            ours.extend(early);
+            commit.add.extend(late);
+        }
+        if !ours.is_empty() && !theirs.is_empty() && is_ambiguous(&self.state, self.source, group) {
+            archive.note_inexact(group.days()).await?;
+        }
         for &width in widths {
             let (mut inputs, mut erased) = (Vec::new(), DeviceRange::default());
             self.erasures
@@ -211,13 +327,13 @@ impl HistoryMerge<'_> {
                 .for_each(|erasure| erased.extend(&erasure.buckets.aligned(width)));
             for file in self.rollups_of(own, &theirs, width).await? {
                 let kept = match archive.count_rows(&file, &erased, &mut |_| true).await? {
-                    0 => vec![file],
+                    0 => vec![file.clone()],
                     rows => {
                         let remaining = file.stats.rows.saturating_sub(rows);
                         archive.copy_without(&file, &erased, &mut |_| true, remaining).await?
                     }
                 };
-                self.temporary.extend(kept.iter().map(|file| file.path.clone()));
+                self.note_copies(&file, &kept);
                 inputs.extend(kept);
             }
             let stored = inputs.len();
@@ -236,6 +352,8 @@ impl HistoryMerge<'_> {
             raw.rolled_up_ms = Vec::from_iter(BTreeSet::from_iter(raw.rolled_up_ms.iter().chain(widths).copied()));
             commit.add.push(raw);
         }
+        self.temporary
+            .retain(|path| commit.add.iter().all(|file| file.path != *path));
         self.commit(commit).await
     }
 
@@ -256,7 +374,7 @@ impl HistoryMerge<'_> {
 
     /// An erasure that begins after the check finds the new files in the manifest.
     async fn commit(&self, commit: FileCommit) -> Result<()> {
-        if let Err(error) = unchanged_state(&*self.archive.manifest().await?, self.deletion_changes) {
+        if let Err(error) = unchanged_state(&*self.archive.manifest().await?, self.state.deletion_changes) {
             let uploads = commit.uploads().map(|file| &file.path);
             return self.archive.folder().await?.delete(uploads).await.and(Err(error));
         }

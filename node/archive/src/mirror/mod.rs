@@ -10,6 +10,8 @@ mod identity;
 mod merge;
 mod peer;
 mod plan;
+mod rollups;
+mod staged;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -21,11 +23,13 @@ use std::time::{Duration, Instant};
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
+use crate::deletions::ExpiredErasures;
 use crate::error::{ArchiveError, Result};
 use crate::manifest::Manifest;
 use crate::tenant::{random_hex, TenantArchive};
 use crate::Archive;
 pub use peer::{ArchiveLink, PeerError, PeerResult};
+pub(crate) use rollups::rollup_notice;
 use state::ArchiveFacts;
 pub(crate) use state::MirrorState;
 
@@ -57,6 +61,8 @@ struct MirrorSession {
     equal_at: Option<(u64, u64)>,
     /// The other stamp's files that were merged, and its policy changes that were copied.
     handled: BTreeSet<String>,
+    /// Whether the other stamp has archived its feeds, once it was asked to.
+    is_peer_flushed: Option<bool>,
     /// Since when a standby has waited with this number of staged files.
     waiting: Option<(Instant, usize)>,
 }
@@ -165,13 +171,34 @@ impl TenantArchive {
         })
     }
 
-    /// Accepts that the history is incomplete, on a stamp that serves the tenant.
+    /// Accepts that the history is incomplete or its rollups are inexact, on a stamp that serves the tenant.
     pub(crate) async fn give_up_history(&self) -> Result<()> {
         if self.replication().is_some_and(|it| !it.phase.accepts_writes()) {
             return Ok(());
         }
-        self.change_mirror(|state| (state.is_partial, state.has_been_complete) = (false, true))
-            .await
+        let manifest = self.manifest().await?;
+        let is_merging = self.replication().is_some() && manifest.mirror().is_some_and(|state| state.is_partial);
+        if is_merging && !manifest.staged.is_empty() {
+            return Err(ArchiveError::Unavailable(format!(
+                "{} files that were copied before the takeover are still being added to the archive; try again later",
+                manifest.staged.len()
+            )));
+        }
+        self.change_mirror(|state| {
+            (state.is_partial, state.has_been_complete, state.inexact_days) = (false, true, None);
+        })
+        .await
+    }
+
+    /// The erasures whose records have expired on the active stamp, if this is its standby.
+    pub(crate) async fn expired_erasures_of_peer(&self) -> Result<Option<ExpiredErasures>> {
+        if !self.can_mirror() || !self.replication().is_some_and(|it| it.phase.is_follower()) {
+            return Ok(None);
+        }
+        match self.refresh_peer_manifest(Arc::default()).await {
+            Err(PeerError::Disabled | PeerError::Unsupported) => Ok(None),
+            active => Ok(active?.header.as_ref().and_then(|header| header.expired_erasures)),
+        }
     }
 
     /// Does nothing without a state. The new data version makes the checkpoint follow.
@@ -341,12 +368,14 @@ impl TenantArchive {
         own: &Manifest,
         session: &mut MirrorSession,
     ) -> Result<bool> {
-        // The staged files are the only copy of their rows if the other stamp does not return.
-        if !own.mirror().is_some_and(|state| state.is_partial) {
+        let Some(state) = own.mirror() else { return Ok(false) };
+        if !state.is_partial {
             self.unstage(|_| true).await?;
         }
         self.check_for_originals(own).await?;
-        let Some(state) = own.mirror() else { return Ok(false) };
+        if state.is_partial && !own.staged.is_empty() {
+            return self.merge_staged(record).await.map(|()| false);
+        }
         // After a resharding, the old stamp keeps its archive until the operator deletes its copy.
         let has_grown = self.peer_shards(record) < Some(self.cluster().shard_count());
         let has_peer = record.phase.is_source() || state.is_partial || (has_grown && state.merged.is_none());
@@ -365,8 +394,12 @@ impl TenantArchive {
         {
             return Ok(true);
         }
+        // Buckets can be compared only if one stamp has all of their older values.
+        if state.is_partial && session.is_peer_flushed.is_none() {
+            session.is_peer_flushed = Some(self.flush_peer(&mut session.peer).await?);
+        }
         // The next round follows at once, because the standby waits for its check for originals.
-        self.merge_from(record, &session.peer, &mut session.handled).await?;
+        self.merge_from(record, session).await?;
         Ok(false)
     }
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use actors::id::TenantId;
+use actors::id::{ShardId, TenantId};
 use actors::wire::codec;
 use bytes::Bytes;
 use cluster::api::ManifestQuery;
@@ -15,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use worker_protocol::file::DataFile;
 
+use super::copy::CATALOG_TIMEOUT;
 use super::plan::local_record;
 use crate::error::{ArchiveError, Result};
 use crate::manifest::Manifest;
@@ -24,6 +26,7 @@ use crate::Archive;
 const CHUNK_BYTES: u64 = 1 << 20;
 /// The chunks of one file that are requested at a time.
 const CHUNKS_IN_FLIGHT: usize = 2;
+const FLUSH_WAIT: Duration = Duration::from_secs(60);
 
 /// Carries requests to [`Archive::serve_peer`] on the tenant's other stamp.
 pub trait ArchiveLink: Send + Sync + 'static {
@@ -54,12 +57,14 @@ pub(super) enum PeerRequest {
     Manifest(ManifestQuery),
     /// Returns `Bytes` whose checksums were verified.
     Read { path: String, range: Range<u64> },
-    /// To the active stamp. Starts a flush, and returns `()`.
+    /// Starts a flush, and returns `()`.
     Flush,
     /// To a standby. Returns a `StandbyHistory`.
     History,
     /// Returns the end of each shard's telemetry feed, as a `BTreeMap<ShardId, u64>`.
     FeedEnds,
+    /// Returns the same as an `Option`, which is `None` unless the stamp is the standby in this epoch.
+    ReplicatedEnds { epoch: u64 },
 }
 
 impl From<ArchiveError> for PeerError {
@@ -116,13 +121,22 @@ impl TenantArchive {
                 self.start_flush();
                 Ok(respond(()))
             }
-            PeerRequest::FeedEnds => {
-                let extents = self.extents(self.cluster().shard_map().shards().collect()).await?;
-                let ends = extents.into_iter().map(|(shard, extent)| (shard, extent.end));
-                Ok(respond(BTreeMap::from_iter(ends)))
+            PeerRequest::FeedEnds => Ok(respond(self.feed_ends().await?)),
+            PeerRequest::ReplicatedEnds { epoch } => {
+                // A promotion moves the ends of the feeds, so the role is read after them.
+                let ends = self.feed_ends().await?;
+                let is_current = self.cluster().freshness().sync(CATALOG_TIMEOUT).await;
+                let is_standby =
+                    is_current && self.is_standby() && self.replication().is_some_and(|it| it.epoch == epoch);
+                Ok(respond(is_standby.then_some(ends)))
             }
             PeerRequest::History => Ok(respond(self.standby_history().await?)),
         }
+    }
+
+    pub(super) async fn feed_ends(&self) -> Result<BTreeMap<ShardId, u64>> {
+        let extents = self.extents(self.cluster().shard_map().shards().collect()).await?;
+        Ok(extents.into_iter().map(|(shard, extent)| (shard, extent.end)).collect())
     }
 
     async fn read_for_peer(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
@@ -153,7 +167,9 @@ impl TenantArchive {
     pub(super) async fn call_peer<T: DeserializeOwned>(&self, request: PeerRequest) -> PeerResult<T> {
         let is_bulk = match &request {
             PeerRequest::Read { .. } | PeerRequest::Manifest(_) => true,
-            PeerRequest::Flush | PeerRequest::History | PeerRequest::FeedEnds => false,
+            PeerRequest::Flush | PeerRequest::History | PeerRequest::FeedEnds | PeerRequest::ReplicatedEnds { .. } => {
+                false
+            }
         };
         let link = self.context.link.get();
         let link = link.ok_or_else(|| PeerError::Unavailable("the node is starting".to_owned()))?;
@@ -170,6 +186,21 @@ impl TenantArchive {
             ));
         }
         Ok(manifest)
+    }
+
+    /// Has the other stamp archive what its feeds contain now. Returns whether it has done so in time.
+    pub(super) async fn flush_peer(&self, manifest: &mut Arc<Manifest>) -> PeerResult<bool> {
+        let ends: BTreeMap<ShardId, u64> = self.call_peer(PeerRequest::FeedEnds).await?;
+        let started = Instant::now();
+        while ends.iter().any(|(shard, end)| manifest.is_behind(*shard, *end)) {
+            if started.elapsed() > FLUSH_WAIT {
+                return Ok(false);
+            }
+            self.call_peer::<()>(PeerRequest::Flush).await?;
+            tokio::time::sleep(super::TICK).await;
+            *manifest = self.refresh_peer_manifest(manifest.clone()).await?;
+        }
+        Ok(true)
     }
 
     /// Copies a file of the other stamp to this one's store, and returns its record here. It is not committed.

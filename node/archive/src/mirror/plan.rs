@@ -9,13 +9,14 @@ use worker_protocol::file::DataFile;
 use worker_protocol::rollup_sources::overlapping_days;
 use worker_protocol::schema::TableSchema;
 
+use super::rollups::DaySpan;
 use crate::completeness::expired_values;
 use crate::error::{ArchiveError, Result};
 use crate::folder::{data_path, name_number, RANDOM_NAME_BYTES};
 use crate::manifest::{Manifest, ShardPosition};
 
 /// The random part of a file's name. Copies of a file share it, and differ in the time that precedes it.
-fn file_key(path: &str) -> Option<&str> {
+pub(super) fn file_key(path: &str) -> Option<&str> {
     name_number(path)?;
     let (_time, rest) = path.rsplit('/').next()?.split_once('-')?;
     rest.get(..2 * RANDOM_NAME_BYTES)
@@ -133,6 +134,12 @@ pub(super) struct MergeGroup<'a> {
     pub unknown: Vec<&'a DataFile>,
     /// Raw rows have expired on one of the stamps, so they do not show what the rollups lack.
     pub has_expired_rows: bool,
+}
+
+impl MergeGroup<'_> {
+    pub fn days(&self) -> Option<DaySpan> {
+        DaySpan::of(self.own.iter().chain(&self.theirs).copied())
+    }
 }
 
 /// `own` had everything that the other stamp wrote before `known_until_ms`.

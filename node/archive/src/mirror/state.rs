@@ -3,6 +3,8 @@
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication};
 use serde::{Deserialize, Serialize};
 
+use super::rollups::{DaySpan, UnsharedRollups};
+
 /// A part of the manifest's header. The other stamp reads it too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -26,6 +28,11 @@ pub struct MirrorState {
     pub unchecked_from_ms: Option<u64>,
     /// Whether that is because of a failover, and not only a precaution.
     pub was_fenced: bool,
+    /// When this stamp took over, until it has merged the other one's files.
+    pub took_over_ms: Option<u64>,
+    pub unshared: UnsharedRollups,
+    /// The days whose rollups may lack values, or have some twice.
+    pub inexact_days: Option<DaySpan>,
     /// Counts the changes of the list of deletions. A transfer that began before one cannot commit.
     pub deletion_changes: u64,
     /// The size of the files that the current transfer needs, including the staged ones.
@@ -47,15 +54,22 @@ impl MirrorState {
     /// The state for the tenant's current role. The caller fills in an empty `id`.
     pub(super) fn observe(known: Option<&Self>, record: &TenantReplication, facts: ArchiveFacts) -> Self {
         let (phase, is_follower) = (record.phase, record.phase.is_follower());
+        let promoted_ms = record.current_failover().map_or(record.since, |it| it.at).0;
         let mut state = known.cloned().unwrap_or_else(|| {
             let has_taken_over = record.epoch > 0 && phase != ReplicationPhase::Unreplicated;
             let is_partial = is_follower || (has_taken_over && !facts.has_positions);
+            // Earlier versions archived recovered messages twice.
+            let may_have_copies = record.epoch > 0 && facts.has_positions;
             Self {
                 epoch: record.epoch,
                 is_partial,
                 has_been_complete: !is_partial,
-                // Earlier versions archived recovered messages twice.
-                unchecked_from_ms: (record.epoch > 0 && facts.has_positions).then_some(0),
+                took_over_ms: (is_partial && !is_follower).then_some(promoted_ms),
+                unchecked_from_ms: may_have_copies.then_some(0),
+                unshared: UnsharedRollups {
+                    is_unknown: may_have_copies,
+                    ..UnsharedRollups::default()
+                },
                 ..Self::default()
             }
         });
@@ -65,6 +79,7 @@ impl MirrorState {
             let is_continued = is_promoted && was_synced;
             let has_everything = is_continued && !state.is_partial && record.current_failover().is_none();
             state.merged = state.source.clone().map(|(id, _)| id).filter(|_| has_everything);
+            state.took_over_ms = (is_promoted && state.merged.is_none()).then_some(promoted_ms);
             // A new copy of the feeds may have skipped what this archive lacked.
             state.is_partial |= is_promoted && facts.has_hole;
             (state.epoch, state.synced_since_ms, state.contained_in) = (record.epoch, None, None);
@@ -94,6 +109,9 @@ impl MirrorState {
     pub(super) fn set_synced(&mut self, record: &TenantReplication, active: Option<&Self>) {
         self.synced_since_ms = Some(record.since.0);
         self.is_partial = active.is_some_and(|active| active.is_partial);
+        if let Some(active) = active {
+            (self.unshared, self.inexact_days) = (UnsharedRollups::default(), active.inexact_days);
+        }
         self.has_been_complete |= !self.is_partial;
         (self.unchecked_from_ms, self.was_fenced) = (None, false);
         (self.transfer_bytes, self.obstacle) = (0, None);
@@ -119,7 +137,8 @@ impl MirrorState {
 
     /// Records that the active stamp has everything that `other` has.
     pub(super) fn set_merged(&mut self, other: &Self) {
-        self.merged = Some(other.id.clone());
+        (self.merged, self.took_over_ms) = (Some(other.id.clone()), None);
+        self.inexact_days = DaySpan::union(self.inexact_days, other.inexact_days);
         self.is_partial &= !other.has_been_complete;
         self.has_been_complete |= !self.is_partial;
         self.obstacle = None;
@@ -132,6 +151,8 @@ impl MirrorState {
             is_partial: self.is_partial,
             has_been_complete: self.has_been_complete,
             unchecked_from_ms: self.unchecked_from_ms,
+            unshared: self.unshared.clone(),
+            inexact_days: self.inexact_days,
             ..Self::default()
         }
     }

@@ -13,7 +13,9 @@ use worker_protocol::row::MessageRow;
 use super::copy::Installation;
 use super::gap::query_notice;
 use super::identity::RecoveredRows;
+use super::merge::{is_ambiguous, MergeSource};
 use super::plan::{local_record, merge_groups, Continuation, CopyPlan};
+use super::rollups::{DaySpan, UnsharedRollups};
 use super::state::{ArchiveFacts, MirrorState};
 use crate::error::ArchiveError;
 use crate::manifest::{Manifest, ManifestHeader, ShardPosition};
@@ -160,6 +162,59 @@ fn the_active_stamp_reads_only_files_that_may_have_other_rows() {
         let group = merge_groups(&own, &other, known_until_ms).pop();
         let found = group.map(|group| (group.unknown.len(), group.has_expired_rows));
         assert_eq!(found, expected, "{case}");
+    }
+}
+
+#[test]
+fn a_merge_warns_unless_one_stamp_has_all_earlier_values() {
+    let state = |took_over_ms, is_partial: bool| MirrorState {
+        epoch: 1,
+        took_over_ms,
+        is_partial,
+        has_been_complete: !is_partial,
+        ..MirrorState::default()
+    };
+    let (complete, partial, idle) = (state(Some(5), false), state(Some(5), true), state(None, false));
+    let unshared = |policy: &str, day| MirrorState {
+        unshared: UnsharedRollups {
+            is_unknown: false,
+            days: [(policy.to_owned(), DaySpan(day, day))].into(),
+        },
+        ..idle.clone()
+    };
+    // The last flags: the other stamp has archived all earlier messages, and the result.
+    for (case, own, theirs, is_complete, expected) in [
+        ("a failback", &complete, idle.clone(), false, false),
+        (
+            "a tail that was rolled up",
+            &complete,
+            unshared("default", 0),
+            false,
+            true,
+        ),
+        (
+            "the same on another day",
+            &complete,
+            unshared("default", 3),
+            false,
+            false,
+        ),
+        (
+            "the same in another policy",
+            &complete,
+            unshared("other", 0),
+            false,
+            false,
+        ),
+        ("an early switchover", &partial, idle.clone(), true, false),
+        ("an early failover", &partial, idle.clone(), false, true),
+        ("an adopted folder", &idle, idle.clone(), false, true),
+        ("a new standby", &idle, state(None, true), false, false),
+    ] {
+        let (ours, other) = (manifest([file(1, 5)]), manifest([file(2, 1)]));
+        let (group, state) = (merge_groups(&ours, &other, 0).remove(0), &theirs);
+        let source = MergeSource::Peer { state, is_complete };
+        assert_eq!(is_ambiguous(own, source, &group), expected, "{case}");
     }
 }
 
