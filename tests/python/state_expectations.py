@@ -6,10 +6,7 @@ REPLICATIONS = ["switchover", "failover", "online reshard"]
 RESTORES = ["restore", "offline reshard"]
 
 # Faults of the product: the operations, the probe, and what happens. Remove an entry with its fix.
-KNOWN_FAILURES = [
-    (REPLICATIONS + RESTORES, "uploads", "the files stay in the store of the original cluster"),
-    (["online reshard", "offline reshard"], "job totals", "the executions of erased devices are no longer counted"),
-]
+KNOWN_FAILURES: list[tuple[list[str], str, str]] = []
 
 EXPORTED = {
     *("devices", "device count", "gateways", "tags and desired"),

@@ -1,8 +1,10 @@
-"""Slow uploads, and the erasure of uploads. Usage: uploads.py SCENARIO BINARY DIRECTORY BASE_PORT"""
+"""Slow uploads, and the erasure and replication of uploads. Usage: uploads.py SCENARIO BINARY DIRECTORY BASE_PORT"""
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http.client import HTTPConnection
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -152,5 +154,88 @@ def unmounted_store(cluster: Stamp, _: Stamp) -> None:
     assert "uploads.url is not set" in cluster.run("erase", "verify", created, code=1)
 
 
+def stored(cluster: Stamp) -> dict[str, bytes]:
+    folder = Path(cluster.environment["HOLDFAST_UPLOADS_URL"], "default")
+    files: dict[str, bytes] = {}
+    with suppress(FileNotFoundError):
+        files = {str(it.relative_to(folder)): it.read_bytes() for it in folder.rglob("*") if it.is_file()}
+    return files
+
+
+def findings(cluster: Stamp) -> list[str]:
+    return [line for line in cluster.run("tenant", "check", "default", code=None).splitlines() if "uploaded" in line]
+
+
+def await_copies(active: Stamp, standby: Stamp) -> None:
+    active.replicate("default", standby)
+    eventually("the files are copied", lambda: stored(active) == stored(standby) and not findings(active))
+
+
+def two_stamps(eu: Stamp, us: Stamp) -> None:
+    root = eu.directory.parent
+    start(eu)
+    large = SECRET[::-1] * 600_000
+    for device, name, content in [("cam", "été/[1].bin", large), ("cam", "old", b"1"), ("car", "trip", SECRET)]:
+        assert Upload(eu, device, name).put(content) == 201
+    (root / "uploads/default/logger").mkdir()
+    for number in range(1_050):
+        (root / f"uploads/default/logger/{number}").touch()
+    us.create(shards=1)
+    eu.link(us)
+    eu.run("tenant", "replicate", "default", "--to", "us")
+    eventually("the check names the store", lambda: "stamp us has no uploads.url" in str(findings(eu)))
+    restart(us, uploads_url=str(root / "second"))
+    await_copies(eu, us)
+
+    # A URL outlives a switchover.
+    early = Upload(eu, "cam", "early")
+    eu.run("tenant", "switchover", "default", "--to", "us")
+    early.grant["hostName"] = us.file()["nodes"][0]["http"]
+    assert early.put(b"1") == 201
+    await_copies(us, eu)
+
+    # These files exist only on the stamp that fails.
+    eu.down()
+    for device, name, content in [("cam", "lag", b"1"), ("cam", "both", b"first"), ("car", "lag", SECRET)]:
+        assert Upload(us, device, name).put(content) == 201
+    us.down()
+    eu.up()
+    eu.run("tenant", "failover", "default", "--accept-data-loss")
+    assert Upload(eu, "cam", "both").put(b"later") == 201
+    erasure = eu.result("erase", "create", "--device", "car")["id"]
+    (root / "uploads/default/cam/old").unlink()
+    us.up()
+    eu.run("erase", "show", erasure, "--wait")
+    await_copies(eu, us)
+    files = stored(eu)
+    assert (files["cam/lag"], files["cam/both"], "cam/old" in files) == (b"1", b"later", False)
+    assert [it for it in root.rglob("car") if {"uploads", "second"} & set(it.relative_to(root).parts)] == []
+
+    # The standby's own retention is reported, and not undone.
+    (root / "second/default/logger/7").unlink()
+    eu.run("tenant", "replicate", "default", "--verify")
+    eventually("the deletion is reported", lambda: "1 uploaded files of stamp eu were deleted" in str(findings(eu)))
+    assert stored(eu).keys() - stored(us).keys() == {"logger/7"}
+
+    restart(us, uploads_url=str(root / "uploads"))
+    assert Upload(eu, "cam", "shared").put(b"1") == 201
+    await_copies(eu, us)
+    assert (us.metric("holdfast_upload_copies_total"), stored(eu)) == (0, files | {"cam/shared": b"1"})
+    us.down()
+
+    # Deletions during a backup do not fail it, and a restore does not undo them.
+    eu.run("artifact", "create", eu.scratch("image.bin", "image" * 8_000_000))
+    with ThreadPoolExecutor() as pool:
+        backup = pool.submit(eu.run, "backup", "create", "--to", str(root / "backup"))
+        eventually("the backup has started", lambda: list((root / "backup").glob("*")))
+        eu.run("artifact", "delete", "image.bin")
+        (root / "uploads/default/cam/shared").unlink()
+        backup.result()
+    restored = Stamp(eu.binary, root / "restored", us.port)
+    restored.environment["HOLDFAST_UPLOADS_URL"] = str(root / "third")
+    restored.run("backup", "restore", "--from", str(root / "backup"), "--nodes=1", f"--base-port={us.port}")
+    assert stored(restored) == files
+
+
 if __name__ == "__main__":
-    run_scenario([slow_devices, erasure, unmounted_store], sys.argv[1:])
+    run_scenario([slow_devices, erasure, unmounted_store, two_stamps], sys.argv[1:])

@@ -1,4 +1,4 @@
-//! Slow file uploads, and the erasure of uploaded files. The scenarios are in `tests/python/uploads.py`.
+//! Slow file uploads, and the erasure and replication of uploaded files. The scenarios are in `tests/python/uploads.py`.
 
 use holdfast_tests::clients::lab;
 use holdfast_tests::clients::store::{TestObjectStore, KEY_ID, SECRET};
@@ -31,4 +31,9 @@ fn an_erasure_deletes_uploads_in_a_bucket() {
 #[test]
 fn an_erasure_waits_for_an_unmounted_store() {
     run_script("HOLDFAST_PYTHON", "uploads.py", "unmounted_store");
+}
+
+#[test]
+fn uploaded_files_follow_their_tenant_and_deleted_ones_do_not_return() {
+    run_script("HOLDFAST_PYTHON", "uploads.py", "two_stamps");
 }

@@ -146,6 +146,8 @@ impl Level {
     pub const LARGE_ARCHIVES: Self = Self(3);
     /// Backups include firmware images.
     pub const BACKUP_IMAGES: Self = Self(3);
+    /// Stamps copy each other's uploaded files, and accept each other's upload URLs.
+    pub const UPLOAD_COPIES: Self = Self(3);
     /// A standby keeps its rows while it fetches the differences from the active stamp.
     pub const RESYNC: Self = Self(3);
     /// A tenant with an id in [`crate::id::TenantId::RENAMED`].

@@ -467,6 +467,22 @@ pub fn images_on_disk(store: &dyn StateStore) -> io::Result<ImageRegistry> {
     row_on_disk(store, RowKind::Images)
 }
 
+pub fn tenants_on_disk(store: &dyn StateStore) -> io::Result<Tenants> {
+    row_on_disk(store, RowKind::Tenants)
+}
+
+/// The erasure records of all tenants.
+pub fn erasure_records_on_disk(store: &dyn StateStore) -> io::Result<Vec<crate::api::ErasureRecord>> {
+    let mut records = Vec::new();
+    if let Some(range) = space_on_disk(store)?.map(|space| space.range(RowKind::Erasure)) {
+        store.view().scan(&range.from, &range.to, &mut |_, value| {
+            records.push(codec::decode(value).map_err(rows::invalid));
+            true
+        })?;
+    }
+    records.into_iter().collect()
+}
+
 fn row_on_disk<T: DeserializeOwned + Default>(store: &dyn StateStore, kind: RowKind) -> io::Result<T> {
     match space_on_disk(store)? {
         Some(space) => rows::read_key(store, &space.key(kind)),

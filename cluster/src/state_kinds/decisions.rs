@@ -97,6 +97,8 @@ pub enum InReshard {
     ManifestShard,
     /// None; each counts the rows that it gets.
     Recounted,
+    /// Each gets the counts of its executions, and the one with the ancestor's number also those of erased devices.
+    ByExecution,
     EveryShard,
     /// For state outside the shards.
     Undivided,

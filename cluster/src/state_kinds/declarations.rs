@@ -114,8 +114,7 @@ declare! {
             [Compared, Restored, Copied, Dropped, ByDevice, WithDevice, NotExported, NoKeys];
         /// By job.
         ExecutionCounts: Shard, b"xtally/", Encoded =>
-            [Compared, Restored, Copied, Derived, Recounted, NoDeviceData, NotExported, NoKeys,
-             gap reshard: "the executions of erased devices are no longer counted"];
+            [Compared, Restored, Copied, Derived, ByExecution, NoDeviceData, NotExported, NoKeys];
         /// `kind u8 | due_ms u64` before the tenant.
         DueIndex: Shard, b"u", Index(9) =>
             [Compared, Restored, Copied, Derived, ByDevice, WithDevice, NotExported, NoKeys];
@@ -231,8 +230,7 @@ declare! {
             [Compared, Restored, Derived, Derived, Undivided, NoDeviceData, NotExported, NoKeys];
         /// By kind and name.
         Definition: Catalog, b"xdefinition/", Encoded =>
-            [Compared, Restored, Documents(Definitions), Reapplied, Undivided, Retained, NotExported, DeviceCaKeys,
-             gap backup: "the root keys that a backup requires omit that of a device CA"];
+            [Compared, Restored, Documents(Definitions), Reapplied, Undivided, Retained, NotExported, DeviceCaKeys];
         JobsHead: Catalog, b"xjobs", Single =>
             [Compared, Restored, Derived, Derived, Undivided, NoDeviceData, NotExported, NoKeys];
         Job: Catalog, b"xjob/", Encoded =>
@@ -284,10 +282,9 @@ declare! {
         // The standby downloads the files that the active stamp's manifest lists.
         "archive" =>
             [Omitted, Omitted, Separately, Derived, Undivided, ByTier, NotExported, NoKeys];
+        // Each stamp downloads the files that the other has queued. A restore copies them from the original store.
         "uploaded files" =>
-            [Omitted, Omitted, Local, Local, Undivided, ByTier, NotExported, NoKeys,
-             gap backup: "the files are not restored",
-             gap replication: "the files and their upload URLs are unavailable on the other stamp"];
+            [Omitted, Omitted, Separately, Reapplied, Undivided, ByTier, NotExported, NoKeys];
         "node settings" =>
             [Omitted, Omitted, Local, Local, Undivided, NoDeviceData, NotExported, NoKeys,
              gap backup: "values that only the files have must be restored by hand"];

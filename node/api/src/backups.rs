@@ -116,6 +116,9 @@ pub struct OriginView {
     /// The firmware images of all tenants.
     #[serde(default)]
     pub images: Option<Vec<OriginImageView>>,
+    /// The node's `uploads.url`.
+    #[serde(default)]
+    pub upload_store: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

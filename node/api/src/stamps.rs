@@ -100,7 +100,7 @@ pub struct ReplicationView {
     pub shards: u16,
     /// Firmware images that the standby lacks.
     pub missing_images: u64,
-    /// Set while the standby, or this stamp after a takeover, lacks archived history.
+    /// Set while the standby, or this stamp after a takeover, lacks archived history, or else uploaded files.
     #[serde(default)]
     pub history_gap: Option<HistoryGapView>,
     /// When the digests of both stamps were last equal.
@@ -136,8 +136,8 @@ pub struct StandbyCheckView {
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct CheckFindingView {
-    /// `copy`, `link`, `lag`, `images`, `history`, `shards`, `settings`, `keys`, `destinations`, `feature_level`, `disk`,
-    /// `health` or `witness`.
+    /// `copy`, `link`, `lag`, `images`, `history`, `uploads`, `shards`, `settings`, `keys`, `destinations`, `feature_level`,
+    /// `disk`, `health` or `witness`.
     pub area: String,
     /// `data_loss`, `not_ready`, `unknown` or `warning`. A standby with only warnings is ready.
     pub severity: String,

@@ -58,6 +58,8 @@ pub struct BackupExportInfo {
     pub encrypted_with: Option<actors::device::RootId>,
     /// `None` if the node does not export firmware images.
     pub images: Option<Vec<CatalogImage>>,
+    /// The node's `uploads.url`.
+    pub upload_store: Option<String>,
 }
 
 impl BackupExporter {
@@ -79,6 +81,7 @@ impl BackupExporter {
             key_file: self.key_file.clone(),
             encrypted_with: self.groups.encryption_keys().map(|keys| keys.ids()[0]),
             images: self.groups.images(),
+            upload_store: self.groups.upload_store(),
         })
     }
 

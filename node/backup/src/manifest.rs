@@ -25,6 +25,9 @@ pub struct Manifest {
     /// The last time that all full backups disappeared from the store.
     #[serde(default)]
     pub history_loss: Option<HistoryLoss>,
+    /// The cluster's last `uploads.url`, from which a restore copies the uploaded files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upload_store: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

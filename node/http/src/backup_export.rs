@@ -34,6 +34,7 @@ pub async fn origin(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     };
     Ok(HttpResponse::Ok().json(OriginView {
         images: about.images.map(|images| images.into_iter().map(image_view).collect()),
+        upload_store: about.upload_store,
         history: about.history,
         shards: about.shards,
         now: about.now.0,

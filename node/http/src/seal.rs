@@ -43,6 +43,12 @@ impl SessionCookieCipher {
         }
     }
 
+    /// For state that other clusters with this key can open. It has no cookie.
+    pub fn with_key(key: LessSafeKey) -> Self {
+        let cookie = String::new();
+        Self { key, cookie }
+    }
+
     /// Returns the cookie's name.
     pub fn cookie(&self) -> &str {
         &self.cookie

@@ -14,6 +14,7 @@ mod probe;
 mod purge;
 mod settings;
 mod signing;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod unfinished;
@@ -38,6 +39,7 @@ pub use fault::StoreFaultInjector;
 pub use marker::StoreDirectory;
 pub use probe::{BlobStoreProbe, StoreProbeReport};
 pub use settings::{BlobStoreSettings, RedactedString, S3Settings};
+pub use stored::BlobVersion;
 pub use upload::{BlobUpload, PART_BYTES};
 
 /// Size of a read chunk. Two chunks are in memory at a time.
@@ -149,7 +151,7 @@ impl BlobStore {
 
     /// Starts uploading a large object. It becomes visible when [`BlobUpload::finish`] returns.
     pub fn upload(&self, name: &str) -> BlobUpload {
-        BlobUpload::new(self.store.clone(), name)
+        BlobUpload::new(self.store.clone(), name, Path::from(name))
     }
 
     /// Reads an object of at most 16 MiB. `None` if it does not exist.

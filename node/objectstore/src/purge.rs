@@ -46,7 +46,7 @@ impl BlobStore {
         .await
     }
 
-    async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         run: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T, BlobStoreError> {
@@ -84,7 +84,7 @@ fn remove(root: &Path, name: &str) -> io::Result<()> {
     fs::File::open(kept.unwrap_or(root))?.sync_all()
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -15,6 +15,7 @@ pub const PART_BYTES: usize = 8 << 20;
 pub struct BlobUpload {
     store: Arc<dyn ObjectStore>,
     name: String,
+    path: Path,
     parts: Option<Box<dyn MultipartUpload>>,
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
@@ -23,10 +24,11 @@ pub struct BlobUpload {
 }
 
 impl BlobUpload {
-    pub(super) fn new(store: Arc<dyn ObjectStore>, name: &str) -> Self {
+    pub(super) fn new(store: Arc<dyn ObjectStore>, name: &str, path: Path) -> Self {
         Self {
             store,
             name: name.to_owned(),
+            path,
             parts: None,
             buffered: Vec::new(),
             buffered_bytes: 0,
@@ -63,7 +65,7 @@ impl BlobUpload {
     async fn send(&mut self) -> Result<(), BlobStoreError> {
         let part = self.take();
         if self.parts.is_none() {
-            let started = self.store.put_multipart(&Path::from(self.name.as_str())).await;
+            let started = self.store.put_multipart(&self.path).await;
             self.parts = Some(started.map_err(|error| BlobStoreError::classify(&self.name, error))?);
         }
         let Some(parts) = &mut self.parts else { return Ok(()) };
@@ -83,7 +85,7 @@ impl BlobUpload {
             Some(parts) => parts.complete().await.map(|_| ()),
             None => {
                 let payload = self.take();
-                let put = self.store.put(&Path::from(self.name.as_str()), payload).await;
+                let put = self.store.put(&self.path, payload).await;
                 put.map(|_| ())
             }
         };

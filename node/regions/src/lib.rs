@@ -41,6 +41,7 @@ mod rpc;
 mod server;
 mod source;
 mod standby;
+mod uploads;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -72,6 +73,7 @@ pub use operations::{FailoverOptions, WitnessChange};
 pub use report::{Age, LinkReport, StampReport, TenantReport};
 pub use retention::StampRetention;
 pub use root_keys::RootKeyStore;
+pub use uploads::{UploadGap, UploadedFiles};
 
 /// Interval of status exchanges and reports while tenants are replicated.
 const TICK: Duration = Duration::from_millis(500);
@@ -180,6 +182,7 @@ pub struct StampService {
     history_gaps: Mutex<BTreeMap<TenantId, HistoryGap>>,
     peer_copies: Mutex<BTreeMap<String, former_copies::PeerCopies>>,
     history: std::sync::OnceLock<Box<dyn ArchivedHistory>>,
+    uploads: uploads::UploadChecks,
 }
 
 impl std::fmt::Debug for StampService {
@@ -216,6 +219,7 @@ impl StampService {
             history_gaps: Mutex::default(),
             peer_copies: Mutex::default(),
             history: std::sync::OnceLock::new(),
+            uploads: uploads::UploadChecks::default(),
         });
         let handler: Arc<dyn StampRequestHandler> = service.clone();
         cluster.set_stamp_handler(Arc::downgrade(&handler));
@@ -238,6 +242,7 @@ impl StampService {
             self.share_reports(),
             self.compare_stamps(),
             self.watch_history(),
+            self.watch_uploads(),
             self.stay_connected(),
             self.share_root_keys()
         );

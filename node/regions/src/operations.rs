@@ -216,6 +216,9 @@ impl StampService {
             return self.set_tenant(tenant, removing, false, by).await;
         }
         let record = self.replicated(tenant).await?;
+        if record.phase == ReplicationPhase::Moved && !force {
+            self.check_uploads_move(tenant, &record).await?;
+        }
         let now = self.now();
         let is_reachable = self
             .current_report()
@@ -335,6 +338,7 @@ impl StampService {
         }
         if !force {
             self.check_history_moves(tenant, &record).await?;
+            self.check_uploads_move(tenant, &record).await?;
         }
         let late = (lag > SWITCHOVER_LAG_MAX).then(|| {
             format!(

@@ -129,6 +129,12 @@ pub(crate) enum LinkRequest {
     ProbeCommits { tenant: TenantId },
     /// Returns a `Vec<ErasureRecord>`.
     Erasures(ErasureQuery),
+    /// Returns the `Bytes` of [`crate::UploadedFiles::serve`].
+    Uploads {
+        tenant: TenantId,
+        request: Bytes,
+        is_bulk: bool,
+    },
 }
 
 impl LinkRequest {
@@ -146,6 +152,7 @@ impl LinkRequest {
             | Self::DeviceStates { tenant, .. }
             | Self::Image { tenant, .. }
             | Self::Archive { tenant, .. }
+            | Self::Uploads { tenant, .. }
             | Self::Switchover { tenant, .. } => Some(*tenant),
             Self::Erase(record) => Some(record.subject.device.tenant),
             Self::Resync(request) => Some(request.tenant),
@@ -168,7 +175,7 @@ impl LinkRequest {
     }
 
     pub fn is_bulk(&self) -> bool {
-        if let Self::Archive { is_bulk, .. } = self {
+        if let Self::Archive { is_bulk, .. } | Self::Uploads { is_bulk, .. } = self {
             return *is_bulk;
         }
         let is_small = matches!(

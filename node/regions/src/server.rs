@@ -109,6 +109,9 @@ impl StampService {
         if let LinkRequest::Archive { tenant, request, .. } = request {
             return respond(self.serve_archive(&caller, tenant, request).await?);
         }
+        if let LinkRequest::Uploads { tenant, request, .. } = request {
+            return respond(self.serve_uploads(&caller, tenant, request).await?);
+        }
         let shard = match &request {
             LinkRequest::Copy {
                 after: CopyProgress::Copying {

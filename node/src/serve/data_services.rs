@@ -80,9 +80,12 @@ pub fn start(
     }
     let thread = super::stamps::LinkThread::start();
     let edges = super::edge::start(control, cluster, images, &thread);
+    let arbiter = thread.arbiter.clone();
     let (stamps, link) = super::stamps::start(control, cluster, thread);
     super::archive_link::connect(&archive, &stamps);
-    let uploads = node_uploads::UploadStore::new(config, cluster.definitions());
+    let uploads = node_uploads::UploadStore::new(config, cluster);
+    let interval = config.stamp.digest_interval;
+    node_uploads::UploadMirror::start((cluster, &arbiter), uploads.clone(), &stamps, interval);
     let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, uploads, stamps.clone());
     let test_runs = TestRunService::start(cluster.clone(), archive.clone(), stamps.clone());
     Ok(Some(DataServices {

@@ -361,7 +361,7 @@ fn start_listeners(
         starting,
         device_roots: authority,
         proxies: listeners::trusted_proxies(control),
-        uploads: node_uploads::UploadStore::new(config, cluster.definitions()),
+        uploads: node_uploads::UploadStore::new(config, cluster),
         origin: backup::origin(config, cluster),
         backups,
         data_services: servers.data.clone(),

@@ -7,13 +7,13 @@ use actors::id::{DeviceId, DeviceKey};
 use node_objectstore::{BlobMetadata, BlobStoreError};
 
 use crate::staging::{self, STAGING};
-use crate::UploadStore;
+use crate::{mirror, UploadStore};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct DeviceUploads {
-    /// Files, blocks, pieces and temporary files, of the devices that have any.
+    /// Files, blocks, pieces, temporary files and the records of copies, of the devices that have any.
     pub objects: BTreeMap<DeviceId, Vec<BlobMetadata>>,
     /// Blocks that may be those of the devices, but that another device may still commit.
     pub unattributed: Vec<BlobMetadata>,
@@ -42,10 +42,13 @@ impl UploadStore {
                 found.objects.entry(owner.clone()).or_default().push(object);
             }
         }
+        let folders = with_timeout(mirror::device_folders(store, tenant)).await?;
         for DeviceKey { device, .. } in devices {
-            let files = with_timeout(store.list_stored(&format!("{tenant}/{device}"))).await?;
-            if !files.is_empty() {
-                found.objects.entry(device.clone()).or_default().extend(files);
+            for folder in &folders {
+                let files = with_timeout(store.list_stored(&format!("{folder}/{device}"))).await?;
+                if !files.is_empty() {
+                    found.objects.entry(device.clone()).or_default().extend(files);
+                }
             }
         }
         Ok(found)

@@ -3,6 +3,7 @@
 mod budget;
 mod erasure;
 mod grant;
+mod mirror;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -11,12 +12,18 @@ mod writer;
 use std::sync::{Arc, Mutex};
 
 use actors::device::TelemetryMessage;
+use actors::id::{DeviceKey, TenantId};
+use actors::level::Level;
+use cluster::catalog::stamps::{ReplicationPhase, Stamps};
 use cluster::catalog::Definitions;
+use cluster::Cluster;
+use node_auth::keys::Keyring;
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_config::uploads::UploadSection;
 use node_config::NodeConfig;
 use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings, StoreDirectory};
+use ring::aead::LessSafeKey;
 use serde_json::json;
 use tokio::sync::{watch, OnceCell};
 use tokio::time::Instant;
@@ -25,6 +32,7 @@ use self::budget::{UploadBudget, UploadBudgetLimits};
 pub use self::erasure::DeviceUploads;
 pub use self::grant::{UploadGrant, UploadName};
 use self::grant::{NAME_BYTES_MAX, SEGMENT_BYTES_MAX};
+pub use self::mirror::UploadMirror;
 pub use self::writer::{RegistrationCheck, UploadBody, UploadWriter, REGISTRATION_CHECK_INTERVAL};
 
 /// Every request may buffer this much without a reservation.
@@ -71,7 +79,6 @@ pub enum UploadError {
     Store(#[from] BlobStoreError),
 }
 
-#[derive(Debug)]
 pub struct UploadStore {
     pub settings: UploadSection,
     location: BlobStoreSettings,
@@ -80,19 +87,32 @@ pub struct UploadStore {
     directory: Option<StoreDirectory>,
     /// Has the marker of a directory.
     definitions: watch::Receiver<Arc<Definitions>>,
+    /// `None` in unit tests.
+    cluster: Option<Cluster>,
+    root_keys: Option<Arc<Keyring>>,
     requests: UploadBudget,
     buffers: UploadBudget,
     joins: UploadBudget,
     cleaned_at: Mutex<Option<Instant>>,
 }
 
+impl std::fmt::Debug for UploadStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("UploadStore").field(&self.location.location).finish()
+    }
+}
+
 impl UploadStore {
     /// `None` without `uploads.url`.
-    pub fn new(config: &NodeConfig, definitions: watch::Receiver<Arc<Definitions>>) -> Option<Arc<Self>> {
+    pub fn new(config: &NodeConfig, cluster: &Cluster) -> Option<Arc<Self>> {
         let settings = config.uploads.clone();
         let location =
             node_backup::configured::blob_store_settings(settings.url.as_ref()?, &settings.store, config.security.mode);
-        Some(Arc::new(Self::at(location, settings, definitions)))
+        Some(Arc::new(Self {
+            cluster: Some(cluster.clone()),
+            root_keys: config.security.keyring.clone(),
+            ..Self::at(location, settings, cluster.definitions())
+        }))
     }
 
     fn at(
@@ -106,6 +126,8 @@ impl UploadStore {
             location,
             store: OnceCell::new(),
             definitions,
+            cluster: None,
+            root_keys: None,
             requests: UploadBudget::new("requests", REQUESTS),
             buffers: UploadBudget::new("buffer_bytes", MEMORY),
             joins: UploadBudget::new("join_bytes", MEMORY),
@@ -129,6 +151,44 @@ impl UploadStore {
             check_registration,
             _request: request,
         })
+    }
+
+    /// The key for the tenant's new grants, if another stamp must be able to open them.
+    pub fn sealing_key(&self, tenant: TenantId) -> Option<LessSafeKey> {
+        self.shared_keys()
+            .into_iter()
+            .next()
+            .filter(|_| self.is_replicated(tenant))
+    }
+
+    /// One for each root key, the current one first. Linked stamps have the same root keys.
+    pub fn shared_keys(&self) -> Vec<LessSafeKey> {
+        let Some(keyring) = &self.root_keys else {
+            return Vec::new();
+        };
+        let derive = |root| keyring.derive(root, &[], "holdfast: upload grants, version 1");
+        keyring.ids().into_iter().filter_map(derive).collect()
+    }
+
+    /// Whether a grant that a [shared key](Self::shared_keys) has opened is valid. Another stamp cannot issue one for a
+    /// tenant that this stamp has never replicated, or for another folder than the device's.
+    pub fn accepts_shared(&self, grant: &UploadGrant) -> bool {
+        let DeviceKey { tenant, device } = &grant.device;
+        self.cluster.as_ref().is_some_and(|cluster| {
+            let tenants = cluster.tenants().borrow().clone();
+            let folder = tenants.get(*tenant).map(|it| format!("{}/{device}/", it.name));
+            tenants.stamps().tenants.contains_key(tenant) && folder.is_some_and(|it| grant.object.starts_with(&it))
+        })
+    }
+
+    /// Whether another stamp copies the tenant's files.
+    fn is_replicated(&self, tenant: TenantId) -> bool {
+        let has_peer = |stamps: &Stamps| {
+            let record = stamps.tenants.get(&tenant);
+            record.is_some_and(|it| !it.is_detached() && it.phase != ReplicationPhase::Unreplicated)
+        };
+        let cluster = self.cluster.as_ref();
+        cluster.is_some_and(|it| it.level() >= Level::UPLOAD_COPIES && has_peer(it.tenants().borrow().stamps()))
     }
 
     pub fn requests_in_progress(&self) -> usize {

@@ -12,11 +12,11 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
-use node_objectstore::PART_BYTES;
+use node_objectstore::{BlobStore, PART_BYTES};
 
 use crate::budget::UploadReservation;
 use crate::staging::{self, STAGING};
-use crate::{log_store_error, UploadError, UploadGrant, UploadStore, BLOCKS_MAX, SMALL_BODY_BYTES};
+use crate::{log_store_error, mirror, UploadError, UploadGrant, UploadStore, BLOCKS_MAX, SMALL_BODY_BYTES};
 
 /// A write in progress notices the deletion of its device within this time.
 pub const REGISTRATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -182,10 +182,16 @@ impl UploadWriter<'_> {
             upload.abort().await;
             return Err(error);
         }
-        let (size, finished) = (upload.bytes, upload.finish().await);
+        let (size, mut finished) = (upload.bytes, upload.finish().await);
+        let mut written = vec![name.to_owned()];
+        if finished.is_ok() && name == self.grant.object && self.uploads.is_replicated(self.grant.device.tenant) {
+            let entry = mirror::queue_entry(self.grant.tenant_name(), self.grant.blob_name());
+            finished = mirror::put_entry(store, &BlobStore::stored_name(&entry), Bytes::new()).await;
+            written.push(entry);
+        }
         let registration = (self.check_registration)().await;
         if matches!(registration, Err(UploadError::DeviceDeleted)) {
-            store.delete(&[name.to_owned()]).await?;
+            store.delete(&written).await?;
         }
         registration?;
         Ok(finished.map(|()| size)?)

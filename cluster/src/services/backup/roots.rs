@@ -8,7 +8,9 @@ use actors::wire::codec;
 use serde::de::DeserializeOwned;
 
 use super::{BackupRow, PlainLogEntry};
-use crate::catalog::{AccessControl, Catalog, CatalogCommand, EnrollmentGroup};
+use crate::catalog::{
+    AccessControl, Catalog, CatalogCommand, Definition, DefinitionKey, DefinitionKind, EnrollmentGroup,
+};
 use crate::payload::PAYLOAD_APP;
 use crate::state_kinds::{InRewrap, RowKind};
 
@@ -51,8 +53,15 @@ pub fn roots_of((key, value): &BackupRow, roots: &mut BTreeSet<RootId>) -> io::R
                 .for_each(&mut add_root);
         }
         InRewrap::ActiveRoot => roots.extend(decode::<Option<RootId>>(value)?),
-        // The declaration of definitions lists the device CA as a gap.
-        InRewrap::DeviceCaKeys | InRewrap::NoKeys => {}
+        InRewrap::DeviceCaKeys => {
+            // Only a kind that this version does not know fails to decode.
+            let at = kind.strip_prefix(key).and_then(|at| decode::<DefinitionKey>(at).ok());
+            if matches!(at, Some((_, DefinitionKind::DeviceCa, _))) {
+                let ca: DeviceCaKeys = serde_json::from_str(&decode::<Definition>(value)?.text)?;
+                [ca.data_key, ca.serial_key].iter().flatten().for_each(add_root);
+            }
+        }
+        InRewrap::NoKeys => {}
     }
     Ok(())
 }
@@ -72,6 +81,44 @@ pub fn active_root_in_entry(entry: &PlainLogEntry) -> Option<RootId> {
     }
 }
 
+/// The wrapped members of a device CA's definition.
+#[derive(serde::Deserialize)]
+struct DeviceCaKeys {
+    data_key: Option<SecretKey>,
+    serial_key: Option<SecretKey>,
+}
+
 fn decode<T: DeserializeOwned>(value: &[u8]) -> io::Result<T> {
     codec::decode(value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::id::TenantId;
+    use actors::time::Timestamp;
+
+    use super::*;
+    use crate::keys::{KeySpace, GENERATION_PREFIX_LEN};
+
+    #[test]
+    fn the_keys_of_a_device_ca_require_their_root_keys() {
+        let wrapped = |root| SecretKey([&b"hfk1"[..], &[root; 8], &[0; 32 + 12 + 32 + 16]].concat());
+        let definition = Definition {
+            revision: 1,
+            text: serde_json::json!({ "data_key": wrapped(1), "serial_key": wrapped(2) }).to_string(),
+            changed: Timestamp(0),
+            changed_by: String::new(),
+        };
+        let space = KeySpace {
+            shard: actors::id::ShardId::CATALOG,
+            generation: 1,
+        };
+        for (kind, expected) in [(DefinitionKind::DeviceCa, &[1, 2][..]), (DefinitionKind::Table, &[])] {
+            let key = space.key_with(RowKind::Definition, &[&codec::encode(&(TenantId(1), kind, "ca"))]);
+            let mut roots = BTreeSet::new();
+            let row = (key[GENERATION_PREFIX_LEN..].to_vec(), codec::encode(&definition));
+            roots_of(&row, &mut roots).unwrap();
+            assert_eq!(roots, expected.iter().map(|root| RootId([*root; 8])).collect());
+        }
+    }
 }

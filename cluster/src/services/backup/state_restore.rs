@@ -73,6 +73,16 @@ impl StateRestore {
         crate::catalog::images_on_disk(&*self.store)
     }
 
+    /// The tenants of the restored catalog.
+    pub fn tenants(&self) -> io::Result<crate::catalog::Tenants> {
+        crate::catalog::tenants_on_disk(&*self.store)
+    }
+
+    /// The erasures of the restored catalog, including unfinished ones.
+    pub fn erasure_records(&self) -> io::Result<Vec<crate::api::ErasureRecord>> {
+        crate::catalog::erasure_records_on_disk(&*self.store)
+    }
+
     /// The image files in this directory, if it exists, are given to every new node.
     pub fn images_dir(&self) -> PathBuf {
         self.dir.with_extension(crate::images::files::DIRECTORY)

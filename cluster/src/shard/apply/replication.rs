@@ -10,7 +10,6 @@ use actors::wire::codec;
 
 use super::{ItemOutcome, ShardApply};
 use crate::api::{CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard};
-use crate::keys;
 use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::shard::batch_reader::BatchReader;
 use crate::shard::replication::split::ShardSplit;
@@ -425,9 +424,9 @@ impl ShardApply {
             return false;
         }
         for (key, value) in copied {
-            // Without a split, the counts of job executions are copied as rows.
-            if page.is_split || keys::core_of(&key).is_some() {
-                split_copy::count(tenant, &key, &value, &mut self.tables.census, &mut self.tables.tallies);
+            split_copy::count_device(tenant, &key, &value, &mut self.tables.census);
+            if page.is_split {
+                split_copy::count_execution(tenant, &key, &value, &mut self.tables.tallies);
             }
             rows.put(key, value.into());
         }

@@ -119,7 +119,8 @@ pub struct RoleChange {
 pub struct CopyPage {
     /// The keys exclude the shard and generation.
     pub rows: Vec<(Bytes, Bytes)>,
-    /// The rows were divided, so the receiver counts job executions itself.
+    /// The receiver counts job executions itself. Only earlier versions set it, because they send no counts with divided
+    /// rows.
     pub is_split: bool,
     /// The progress after this page.
     pub next: CopyProgress,

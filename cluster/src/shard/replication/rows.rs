@@ -124,7 +124,7 @@ impl TenantSnapshot {
             blocks,
             next,
             header: self.header.clone(),
-            is_split: self.split.is_some(),
+            is_split: false,
         })
     }
 
@@ -146,7 +146,7 @@ impl TenantSnapshot {
     pub fn page(&self, snapshot: (NodeId, u64), from: &[u8], bytes_max: usize) -> io::Result<CopyPage> {
         let all = copied_ranges(self.space, self.tenant);
         let (from, mut rows, mut next) = (full_key(self.space, from), Vec::new(), None);
-        let (mut bytes, mut scanned) = (0, 0);
+        let (mut bytes, mut scanned, mut failure) = (0, 0, None);
         for range in all.iter().filter(|range| from < range.to) {
             self.view
                 .scan(range.from.as_slice().max(&from), &range.to, &mut |key, value| {
@@ -158,7 +158,12 @@ impl TenantSnapshot {
                     scanned += key.len() + value.len();
                     let value = match self.split {
                         _ if keys::parse_index_tenant(key).is_some_and(|tenant| tenant != self.tenant) => None,
-                        Some(split) => split.row(key, value),
+                        Some(split) => split
+                            .row((&*self.view, self.space), key, value)
+                            .unwrap_or_else(|error| {
+                                failure = Some(error);
+                                None
+                            }),
                         None => Some(value.to_vec()),
                     };
                     if let Some(value) = value {
@@ -171,9 +176,10 @@ impl TenantSnapshot {
                 break;
             }
         }
+        failure.map_or(Ok(()), Err)?;
         Ok(CopyPage {
             rows,
-            is_split: self.split.is_some(),
+            is_split: false,
             header: next.is_none().then(|| self.header.clone()),
             next: CopyProgress::Copying {
                 snapshot,

@@ -2,19 +2,25 @@
 //!
 //! Devices and consumer groups follow their hash. Each new shard gets the whole feed, with an empty record in place of
 //! each record of another shard's device, so offsets stay valid and a group continues in every new partition at its
-//! offset in the old one. Audit chains, usage and SLO counts stay in the shard with their number.
+//! offset in the old one. Audit chains, usage, SLO counts and the counts of erased job executions stay in the shard
+//! with their number.
 
 use std::collections::BTreeMap;
+use std::io;
 
+use actors::device::jobs::ExecutionCounts;
+use actors::device::JobId;
 use actors::feed;
-use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{manifest_shard, DeadLetterChange, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition};
 use crate::feed::{dead_letters, ShardCommand};
-use crate::keys;
-use crate::state_kinds::InReshard;
+use crate::keys::{self, KeySpace};
+use crate::shard::job_executions::JobExecutionRow;
+use crate::state_kinds::{InReshard, RowKind};
+use crate::storage::StateView;
 
 /// One shard of the larger cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,9 +48,37 @@ impl ShardSplit {
         ShardMap::new(self.source_shards).contains(self.target)
     }
 
-    /// The row's value in the target shard; `None` if it does not belong there or is counted there again. A row whose
-    /// owner cannot be determined belongs to every shard.
-    pub fn row(self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    /// The value in the target shard of a row of `view`; `None` if it does not belong there or is counted there again.
+    pub fn row(
+        self,
+        (view, space): (&dyn StateView, KeySpace),
+        key: &[u8],
+        value: &[u8],
+    ) -> io::Result<Option<Vec<u8>>> {
+        let Some(job) = keys::after_kind(key, RowKind::ExecutionCounts) else {
+            return Ok(self.row_by_itself(key, value));
+        };
+        let invalid = |_| io::Error::new(io::ErrorKind::InvalidData, "failed to decode the counts of a job");
+        let (tenant, job): (TenantId, JobId) = codec::decode(job).map_err(invalid)?;
+        // What no execution accounts for belongs to erased devices.
+        let mut erased: ExecutionCounts = codec::decode(value).map_err(invalid)?;
+        let (mut own, range) = (ExecutionCounts::default(), space.job_executions(tenant, job, None));
+        view.scan(&range.from, &range.to, &mut |key, value| {
+            let reason = codec::decode::<JobExecutionRow>(value).ok().map(|row| row.share.reason);
+            erased.count(reason, None);
+            if keys::device_of(key).is_none_or(|device| self.has_device(&device)) {
+                own.count(None, reason);
+            }
+            true
+        })?;
+        if self.has_audit_chain() {
+            own.add(&erased);
+        }
+        Ok((own.total() > 0).then(|| codec::encode(&own)))
+    }
+
+    /// A row whose owner cannot be determined belongs to every shard.
+    fn row_by_itself(self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let Some(kind) = keys::kind_of(key) else {
             return Some(value.to_vec());
         };
@@ -75,7 +109,7 @@ impl ShardSplit {
             }
             InReshard::SameShard => self.has_audit_chain(),
             InReshard::ManifestShard => manifest_shard(tenant?, ShardMap::new(self.target_shards)) == self.target,
-            InReshard::Recounted => false,
+            InReshard::Recounted | InReshard::ByExecution => false,
             InReshard::EveryShard | InReshard::Undivided => true,
         };
         belongs.then(|| value.to_vec())

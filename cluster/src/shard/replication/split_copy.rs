@@ -30,7 +30,6 @@ pub fn copy(
         ..space
     };
     let mut census = TenantDeviceCounts::default();
-    let mut tallies = Tallies::default();
     let mut ops = Vec::new();
     let mut bytes = 0;
     let mut written = Ok(());
@@ -38,10 +37,17 @@ pub fn copy(
     source.scan(&all.from, &all.to, &mut |key, value| {
         let value = match keys::tenant_of(key) {
             Some(tenant) if tenants.contains(&tenant) || keys::parse_index_tenant(key).is_some() => split
-                .row(key, value)
-                .inspect(|value| count(tenant, key, value, &mut census, &mut tallies)),
-            Some(_) => Some(value.to_vec()),
-            None => split.row(key, value),
+                .row((source, space), key, value)
+                .map(|row| row.inspect(|value| count_device(tenant, key, value, &mut census))),
+            Some(_) => Ok(Some(value.to_vec())),
+            None => split.row((source, space), key, value),
+        };
+        let value = match value {
+            Ok(value) => value,
+            Err(error) => {
+                written = Err(error);
+                return false;
+            }
         };
         if let Some(value) = value {
             bytes += key.len() + value.len();
@@ -61,27 +67,25 @@ pub fn copy(
     store.write(StateBatch { ops })?;
     store.write(RowWriter::collect(target, |rows| {
         census.drain(rows);
-        tallies.drain(rows);
         Ok(())
     })?)?;
     Ok(census.counts().values().sum())
 }
 
-/// Adds a copied row to the counts that it belongs to.
-pub(in crate::shard) fn count(
-    tenant: TenantId,
-    key: &[u8],
-    value: &[u8],
-    census: &mut TenantDeviceCounts,
-    tallies: &mut Tallies,
-) {
+/// Adds a copied row to the count of devices, if it is a device's core row.
+pub(in crate::shard) fn count_device(tenant: TenantId, key: &[u8], value: &[u8], census: &mut TenantDeviceCounts) {
     if keys::core_of(key).is_some() && keys::parse_device(key).is_some_and(|key| key.device.is_device()) {
         census.count(
             tenant,
             false,
             crate::shard::rows::decode_core(value).is_ok_and(|(it, _)| it.registration.is_some()),
         );
-    } else if let Some(job) = keys::parse_execution_job(key) {
+    }
+}
+
+/// Adds a copied row to the counts of its job, if it is an execution.
+pub(in crate::shard) fn count_execution(tenant: TenantId, key: &[u8], value: &[u8], tallies: &mut Tallies) {
+    if let Some(job) = keys::parse_execution_job(key) {
         if let Ok(row) = codec::decode::<JobExecutionRow>(value) {
             tallies.count((tenant, job), None, row.share.reason);
         }

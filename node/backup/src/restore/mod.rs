@@ -7,6 +7,7 @@ mod group;
 mod images;
 mod shard_reader;
 mod source;
+mod uploads;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,6 +24,7 @@ use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 pub use shard_reader::{AccessReport, ShardReader};
+pub use uploads::RestoredUploads;
 
 use crate::erasure::Erasures;
 use crate::format::base::FullBackupReader;
@@ -124,6 +126,7 @@ pub struct RestoredBackupState {
     pub warnings: Vec<String>,
     /// Firmware images of the restored catalog that were never backed up.
     pub absent_images: Vec<ImageId>,
+    pub uploads: RestoredUploads,
     /// The last erasure after the restore point. The restored cluster cannot repeat such erasures in an archive.
     pub last_later_erasure: Option<Timestamp>,
 }
@@ -243,6 +246,7 @@ impl BackupRestoreRequest {
             .restore_images(&restoration.images()?.files(), &restoration.images_dir())
             .await?;
         warnings.extend(images.lost);
+        let uploads = self.find_uploads(&restoration, &shared.erased).await?;
         let access = self.access_report(work, &restoration).await;
         Ok(RestoredBackupState {
             access,
@@ -256,6 +260,7 @@ impl BackupRestoreRequest {
             rows_bytes: progress.rows(),
             warnings,
             absent_images: images.absent,
+            uploads,
             last_later_erasure: shared.erased.last_at().filter(|at| *at > plan.at),
         })
     }

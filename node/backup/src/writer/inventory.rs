@@ -219,6 +219,7 @@ async fn update_manifest(
         manifest.cluster_id = history.cluster_id().to_owned();
         manifest.update_history_loss(newest_before, oldest, shared.groups.now());
         manifest.shards = shared.groups.shard_count();
+        manifest.upload_store = shared.groups.upload_store().or(manifest.upload_store);
         manifest.keep_seconds = shared.settings.retention_of(shared.groups.as_ref()).as_secs();
         if let Some(active) = shared.groups.root_key() {
             manifest.update_root_keys(&active, shared.groups.now(), oldest.unwrap_or_default());

@@ -63,6 +63,11 @@ pub trait BackupShardSource: Send + Sync + 'static {
         Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
     }
 
+    /// The cluster's `uploads.url`.
+    fn upload_store(&self) -> Option<String> {
+        None
+    }
+
     /// Whether the disk has space for spooling.
     fn has_disk_space(&self) -> bool;
     /// The check value of the root key that wraps new keys, if there is one and it is known.
@@ -108,6 +113,7 @@ pub struct NodeBackupSource {
     keyring: Option<Arc<Keyring>>,
     /// The value of `backup.encryption`.
     encryption: Option<bool>,
+    upload_store: Option<String>,
 }
 
 impl NodeBackupSource {
@@ -118,6 +124,7 @@ impl NodeBackupSource {
             cluster_id: config.cluster.id.clone(),
             keyring: config.security.keyring.clone(),
             encryption: config.backup.encryption,
+            upload_store: config.uploads.url.as_ref().map(ToString::to_string),
         }
     }
 }
@@ -210,6 +217,10 @@ impl BackupShardSource for NodeBackupSource {
     fn image_chunk(&self, id: ImageId, offset: u64) -> BoxFuture<'_, io::Result<Bytes>> {
         let store = self.cluster.image_store();
         Box::pin(async move { store.read(id, offset, CHUNK_BYTES).await })
+    }
+
+    fn upload_store(&self) -> Option<String> {
+        self.upload_store.clone()
     }
 
     fn has_disk_space(&self) -> bool {

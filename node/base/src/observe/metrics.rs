@@ -421,6 +421,8 @@ metrics_table! {
          `invalid_token` or `unavailable`.";
     UPLOADED_BYTES Counter "holdfast_uploaded_bytes_total" ["tenant"] "bytes"
         "Size of the files that devices have uploaded.";
+    UPLOAD_COPIES Counter "holdfast_upload_copies_total" ["tenant", "outcome"] "files"
+        "Uploaded files of another stamp: `copied` to this one, `failed`, or `deleted` here after a deletion there.";
     UPLOAD_USAGE Gauge "holdfast_upload_usage" ["resource"] "requests or bytes"
         "What file uploads use of this node: `requests`, `buffer_bytes` or `join_bytes`.";
     STORAGE_ENCRYPTED Gauge "holdfast_storage_encrypted" [] "boolean"

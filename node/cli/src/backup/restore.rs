@@ -52,6 +52,9 @@ pub struct RestoreArgs {
     /// Restore without the root key; devices with keys will need new ones
     #[arg(long, conflicts_with = "root_key_file")]
     without_root_key: bool,
+    /// Do not copy the files that devices have uploaded from the original store to the new cluster's uploads.url
+    #[arg(long, conflicts_with_all = ["device", "devices", "condition"])]
+    without_uploads: bool,
     #[command(flatten)]
     target: ClusterTarget,
 }
@@ -78,6 +81,7 @@ pub async fn run(args: RestoreArgs, output: OutputMode) -> Result<(), CliError> 
         shards: args.shards,
         without_root_key: args.without_root_key,
         rename_default: args.rename_default.clone(),
+        without_uploads: args.without_uploads,
     };
     if args.this_node {
         let summary = restore_this_node(&source, &options).await?;

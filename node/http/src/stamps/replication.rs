@@ -201,10 +201,19 @@ async fn respond(
 pub async fn view_with_history(service: &StampService, tenant: &TenantRecord) -> ReplicationView {
     // In this order, a standby that is shown as complete has been asked for its history.
     let mut replication = view(service, tenant);
-    replication.history_gap = service.history_gap(tenant.id).await.map(|gap| HistoryGapView {
-        reason: gap.reason,
-        is_closing: gap.is_closing,
+    let (archive, uploads) = futures::join!(service.history_gap(tenant.id), service.upload_gap(tenant.id));
+    let uploads = uploads.and_then(|gap| match gap {
+        node_regions::UploadGap::Closing(reason) => Some((reason, true)),
+        node_regions::UploadGap::Blocked(reason) => Some((reason, false)),
+        node_regions::UploadGap::Deliberate(_) => None,
     });
+    // A transfer comes first, so that a client waits for it.
+    let gaps = archive
+        .map(|gap| (gap.reason, gap.is_closing))
+        .into_iter()
+        .chain(uploads);
+    let gap = gaps.min_by_key(|(_, is_closing)| !is_closing);
+    replication.history_gap = gap.map(|(reason, is_closing)| HistoryGapView { reason, is_closing });
     replication
 }
 

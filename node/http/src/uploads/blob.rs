@@ -165,10 +165,7 @@ async fn authorize(app: &HttpAppState, request: &HttpRequest, name: &str) -> Res
     };
     let is_valid =
         |it: &UploadGrant| it.blob_name() == name && app.backend.tenants().borrow().is_enabled(it.device.tenant);
-    let grant = app
-        .config
-        .seal
-        .open_for(SIGNATURE, &sig)
+    let grant = super::open_grant(app, SIGNATURE, &sig)
         .filter(is_valid)
         .ok_or_else(forbidden)?;
     match read_device(app, &grant).await {

@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{unexpected_reply, HttpAppState, HttpRequestContext};
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
+use crate::seal::SessionCookieCipher;
 
 const SIGNATURE: &str = "upload signature";
 const CORRELATION: &str = "upload correlation";
@@ -47,7 +48,8 @@ pub async fn start(
         other => return Err(unexpected_reply(&other)),
     };
     let ttl = store.settings.ttl;
-    let seal = &context.app.config.seal;
+    let shared = store.sealing_key(device.tenant).map(SessionCookieCipher::with_key);
+    let seal = shared.as_ref().unwrap_or(&context.app.config.seal);
     let grant = UploadGrant::new(&context.tenant_name(), device, registered_at, &name, ttl)?;
     store.delete_abandoned_blocks();
     Ok(HttpResponse::Ok().json(json!({
@@ -71,7 +73,7 @@ pub async fn finish(
     let grant: Option<UploadGrant> = path
         .get(1)
         .or(result.correlation_id.as_ref())
-        .and_then(|id| context.app.config.seal.open_for(CORRELATION, id));
+        .and_then(|id| open_grant(&context.app, CORRELATION, id));
     let grant = grant
         .filter(|it| it.device == device)
         .ok_or_else(|| HttpProblem::new(ProblemKind::InvalidBody, "the correlation id is unknown or has expired"))?;
@@ -85,6 +87,16 @@ pub async fn finish(
         context.call(&device, command, AccessKind::Write).await?;
     }
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Opens a grant of this cluster, or of the tenant's other stamp.
+fn open_grant(app: &HttpAppState, purpose: &str, sealed: &str) -> Option<UploadGrant> {
+    app.config.seal.open_for(purpose, sealed).or_else(|| {
+        let store = app.config.uploads.as_ref()?;
+        let open = |key| SessionCookieCipher::with_key(key).open_for(purpose, sealed);
+        let grant: UploadGrant = store.shared_keys().into_iter().find_map(open)?;
+        store.accepts_shared(&grant).then_some(grant)
+    })
 }
 
 fn store(app: &HttpAppState) -> Result<&std::sync::Arc<UploadStore>, HttpProblem> {

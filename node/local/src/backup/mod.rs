@@ -17,6 +17,7 @@ mod selection;
 pub mod source;
 pub mod store;
 mod this_node;
+mod uploads;
 pub mod verify;
 
 pub fn mib(bytes: u64) -> String {

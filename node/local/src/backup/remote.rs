@@ -1,10 +1,10 @@
 //! One-off backups to a location other than the cluster's own. The command reads each shard from its leader over HTTP
 //! and runs a node's backup writer in-process.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use actors::id::{ImageId, NodeId, ShardId};
@@ -46,6 +46,8 @@ struct RemoteGroups {
     runtime: Handle,
     /// Index of the node that responded last; it is tried first.
     last: Arc<AtomicUsize>,
+    /// The images that were deleted during the backup, each with a time after its deletion.
+    deleted_images: Mutex<BTreeMap<ImageId, Timestamp>>,
 }
 
 /// Returns a client for all nodes, because each shard is read from its leader.
@@ -101,26 +103,26 @@ pub async fn write(
         None => None,
     };
     let store = store.with_root_keys(keyring.clone());
-    let since = origin_info.now;
     let history = BackupHistory::named(&origin_info.history);
     let spool =
         tempfile::tempdir().map_err(|error| CliError::disk("failed to create a temporary directory", &error))?;
-    let remote = RemoteGroups {
+    let remote = Arc::new(RemoteGroups {
         client: Arc::new(client),
         keyring,
         origin_info: origin_info.clone(),
         fetched_at: Instant::now(),
         runtime: Handle::current(),
         last: Arc::default(),
-    };
+        deleted_images: Mutex::default(),
+    });
     let settings = BackupWriterSettings {
         interval: INTERVAL,
         retention: RETENTION,
         ..BackupWriterSettings::new(spool.path().to_owned())
     };
-    let writer = BackupWriter::start(Arc::new(remote), store.clone(), settings);
+    let writer = BackupWriter::start(remote.clone(), store.clone(), settings);
     let writer = Arc::new(writer.map_err(|error| CliError::disk("failed to start the backup", &error))?);
-    let written = wait_until_restorable(&writer, &store, &history, (since, origin_info.shards)).await;
+    let written = wait_until_restorable(&writer, &store, &history, &remote).await;
     // Stop on another thread: the writer needs this one to fetch the last entries.
     let _ = tokio::task::spawn_blocking(move || writer.stop()).await;
     let newest = written?;
@@ -152,6 +154,7 @@ async fn fetch_origin(client: &ApiClient) -> Result<BackupExportInfo, CliError> 
         images: origin
             .images
             .map(|images| images.into_iter().filter_map(image).collect()),
+        upload_store: origin.upload_store,
         history: origin.history,
         shards: origin.shards,
         now: Timestamp(origin.now),
@@ -164,13 +167,20 @@ async fn wait_until_restorable(
     writer: &BackupWriter,
     store: &BlobStore,
     history: &BackupHistory,
-    (since, shards): (Timestamp, u16),
+    remote: &RemoteGroups,
 ) -> Result<Timestamp, CliError> {
+    let shards = remote.origin_info.shards;
     let mut progress = ProgressLine::new();
     let mut last = (0, 0);
     let mut last_progress = Instant::now();
     loop {
         let state = writer.state();
+        // The restore point must not list an image that the backup lacks.
+        let since = remote
+            .deleted_images()
+            .values()
+            .copied()
+            .fold(remote.origin_info.now, Timestamp::max);
         // Strictly after: writes acknowledged in the restore point's last millisecond may be missing.
         if let Some(newest) = state
             .restorable
@@ -212,6 +222,27 @@ async fn wait_until_restorable(
 }
 
 impl RemoteGroups {
+    fn deleted_images(&self) -> MutexGuard<'_, BTreeMap<ImageId, Timestamp>> {
+        self.deleted_images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks the cluster whether the image has been deleted, and records the deletions.
+    async fn is_deleted(&self, id: ImageId) -> bool {
+        let client = self.client.clone();
+        let current = self.runtime.spawn(async move { fetch_origin(&client).await.ok() });
+        let current = current.await.ok().flatten();
+        let Some((images, now)) = current.and_then(|it| Some((it.images?, it.now))) else {
+            return false;
+        };
+        let mut deleted = self.deleted_images();
+        for image in self.origin_info.images.iter().flatten() {
+            if images.iter().all(|it| it.id != image.id) {
+                deleted.entry(image.id).or_insert(now);
+            }
+        }
+        deleted.contains_key(&id)
+    }
+
     /// Tries the nodes in order, starting with the one that responded last.
     async fn open_any(client: Arc<ApiClient>, last: Arc<AtomicUsize>, path: String) -> io::Result<reqwest::Response> {
         let nodes = client.endpoints().len();
@@ -305,7 +336,13 @@ impl BackupShardSource for RemoteGroups {
     }
 
     fn images(&self) -> Option<Vec<CatalogImage>> {
-        self.origin_info.images.clone()
+        let (mut images, deleted) = (self.origin_info.images.clone()?, self.deleted_images());
+        images.retain(|image| !deleted.contains_key(&image.id));
+        Some(images)
+    }
+
+    fn upload_store(&self) -> Option<String> {
+        self.origin_info.upload_store.clone()
     }
 
     fn image_chunk(&self, id: ImageId, offset: u64) -> BoxFuture<'_, io::Result<bytes::Bytes>> {
@@ -313,7 +350,13 @@ impl BackupShardSource for RemoteGroups {
         let response = self
             .runtime
             .spawn(async move { request.await?.bytes().await.map_err(io::Error::other) });
-        Box::pin(async move { export::image_chunk(&response.await??, self.keyring.as_ref()) })
+        Box::pin(async move {
+            let chunk = response.await?;
+            if chunk.is_err() && self.is_deleted(id).await {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            export::image_chunk(&chunk?, self.keyring.as_ref())
+        })
     }
 
     fn encryption_keys(&self) -> Option<&Arc<Keyring>> {

@@ -27,6 +27,7 @@ pub struct RestoreOptions {
     pub without_root_key: bool,
     /// The new name of the tenant `default`.
     pub rename_default: Option<String>,
+    pub without_uploads: bool,
 }
 
 /// Restores a backup to a new local cluster in `source.dir`.
@@ -66,7 +67,14 @@ pub async fn restore_cluster(
     let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);
     let nodes = (options.nodes, options.base_port);
     let kms = node.and_then(|config| config.security.kms);
+    let uploads = restored.uploads.clone();
     let directory = blocking(move || restore_target.finish(restored, nodes, (key, kms, clock::now()))).await?;
+    if !options.without_uploads {
+        let first = directory.file.nodes.first();
+        let config = first.and_then(|node| crate::environment::load_local(&node.config, &[]).ok());
+        let warning = super::uploads::restore(&uploads, config.as_ref(), &mut progress).await;
+        summary.warnings.extend(warning);
+    }
     summary.dir = directory.path;
     Ok(summary)
 }
@@ -120,6 +128,11 @@ pub async fn restore_this_node(
     progress.set_status("writing the node's data");
     let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);
     summary.joins = generation.joins;
+    // The running nodes have the files, and may have deleted some since. An interrupted copy is repeated with the restore.
+    if !options.without_uploads && !generation.joins {
+        let warning = super::uploads::restore(&restored.uploads, Some(node.config()), &mut progress).await;
+        summary.warnings.extend(warning);
+    }
     summary.dir = blocking(move || node.finish(restored, generation, (keeps_root, clock::now()))).await?;
     Ok(summary)
 }

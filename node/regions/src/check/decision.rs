@@ -12,6 +12,7 @@ use super::CheckSeverity::{DataLoss, NotReady, Unknown, Warning};
 use super::{CheckArea, StandbyCheck};
 use crate::device_roots::add_roots_of;
 use crate::operations::SWITCHOVER_LAG_MAX;
+use crate::UploadGap;
 
 /// Older facts still show problems, but no longer prove that there is none.
 pub(super) const FACTS_AGE_MAX: Duration = Duration::from_secs(20);
@@ -28,6 +29,7 @@ pub(super) struct CheckInput<'a> {
     /// Why archived history is missing.
     pub history_gap: Option<String>,
     pub witness: Option<&'a str>,
+    pub upload_gap: Option<UploadGap>,
     pub has_more_shards: bool,
     /// Why the other stamp does not answer.
     pub link_error: Option<String>,
@@ -105,6 +107,13 @@ impl CheckInput<'_> {
         }
         if let Some(reason) = &self.history_gap {
             check.add(CheckArea::History, NotReady, reason.clone());
+        }
+        match self.upload_gap.clone() {
+            Some(UploadGap::Closing(reason) | UploadGap::Blocked(reason)) => {
+                check.add(CheckArea::Uploads, NotReady, reason);
+            }
+            Some(UploadGap::Deliberate(reason)) => check.add(CheckArea::Uploads, Warning, reason),
+            None => {}
         }
         if self.has_more_shards {
             let detail =

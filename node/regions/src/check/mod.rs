@@ -77,6 +77,7 @@ impl StampService {
             missing_images: report.missing_images,
             history_gap: lock(&self.history_gaps).get(&tenant).map(|it| it.reason.clone()),
             witness: record.witness_in_force(),
+            upload_gap: lock(&self.uploads.gaps).get(&tenant).cloned(),
             has_more_shards: standby_shards > active_shards,
             link_error: link_error.or(error),
             problem: report.problem,
@@ -95,6 +96,7 @@ impl StampService {
             self.compare_with(&record.peer).await;
             self.current_report().await;
             self.history_gap(tenant).await;
+            self.await_uploads(tenant).await;
         }
     }
 

@@ -38,9 +38,10 @@ impl TenantItems<'_> {
                 result = match self.split {
                     _ if self.is_hidden(key) => Ok(true),
                     None => self.visit_row((key, value), &from, &mut retained_from, visit),
-                    Some(split) => split.row(key, value).map_or(Ok(true), |value| {
-                        self.visit_row((key, &value), &from, &mut retained_from, visit)
-                    }),
+                    Some(split) => match split.row((self.view, self.space), key, value) {
+                        Ok(Some(value)) => self.visit_row((key, &value), &from, &mut retained_from, visit),
+                        other => other.map(|_| true),
+                    },
                 };
                 matches!(result, Ok(true))
             };
