@@ -143,9 +143,8 @@ fn new_value(kind: RowKind, (key, value): (&[u8], &[u8]), rename: &DefaultRename
         // `finish_catalog` writes these, which the backup may not have.
         ImplicitTenant | Tenants => Ok(None),
         // A restore has deleted or reset these, or they have no entry for a tenant that is not replicated.
-        ReplicationLog | StagedEdits | Renumbering | CatalogFence | ErasedDevice | FailoverBaseline | Stamps => {
-            Ok(None)
-        }
+        ReplicationLog | StagedEdits | Renumbering | CatalogFence | ErasedDevice | FailoverBaseline
+        | DivergenceBaseline | Stamps => Ok(None),
         // These values name no tenant.
         Device | Twin | TwinFork | DeviceConflict | Telemetry | MessageQueue | Message | Feedback | Rejections
         | EdgeState | RuleState | Alarm | ClearedAlarm | JobState | JobExecution | QueuedExecution
