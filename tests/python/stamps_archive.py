@@ -139,6 +139,24 @@ def history(eu: Stamp, us: Stamp) -> None:
     assert_equal(eu, us, totals)
     us.run("archive", "verify")
 
+    # Unreplicated rows are rolled up under a long retention, and then expire.
+    us.down()
+    send(eu, 1, "meter")
+    archive(eu)
+    eu.run("retention", "put", "default", eu.scratch("policy.toml", f'keep = "0s"\n{ROLLUPS}'), "--yes")
+    archive(eu)
+    eu.signal(signal.SIGKILL)
+    us.up()
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    send(us, 2, "meter")
+    eu.up()
+    us.replicate("default", eu)
+    for stamp in (us, eu):
+        assert "count them twice" in str(sql(stamp, TOTALS)["notices"]), sql(stamp, TOTALS)
+        assert not sql(stamp, "SELECT count(*) FROM telemetry")["notices"]
+    us.run("archive", "adopt", "--yes")
+    eventually("the notice ends", lambda: not sql(eu, TOTALS)["notices"])
+
 
 if __name__ == "__main__":
     run_scenario([history], sys.argv[1:])

@@ -2,7 +2,7 @@
 //! positions. The two neither overlap nor leave a gap.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::sync::Arc;
 
 use actors::id::ShardId;
@@ -81,9 +81,9 @@ impl TableSnapshot {
         self.archive.history_notice(&self.manifest)
     }
 
-    /// Set if the rollups of these times may be inexact after a takeover.
-    pub fn rollup_notice(&self, time_ms: &RangeInclusive<i64>) -> Option<String> {
-        crate::mirror::rollup_notice(&self.manifest, time_ms)
+    /// Set if some rollups may be inexact after a takeover.
+    pub fn rollup_notice(&self) -> Option<String> {
+        crate::mirror::rollup_notice(&self.manifest)
     }
 
     /// Columns are only added while this stays the same. A standby replaces its columns with those of the active stamp.

@@ -70,9 +70,12 @@ impl<'a> QuerySource<'a> {
         match request {
             DataRequest::Snapshot { cached } => Ok(DataReply::Snapshot(listing(self.snapshot().await?, cached))),
             DataRequest::Files { cursor, scan } => self.files(cursor, scan).await,
-            DataRequest::IncompletePolicies(every_ms) => Ok(DataReply::Policies(
-                self.snapshot().await?.incomplete_policies(every_ms),
-            )),
+            DataRequest::IncompletePolicies(every_ms) => {
+                // Every query of a rollup asks this. Its notices are sent before its time range is known.
+                let snapshot = self.snapshot().await?;
+                self.rollup_notice.replace(snapshot.rollup_notice());
+                Ok(DataReply::Policies(snapshot.incomplete_policies(every_ms)))
+            }
             DataRequest::Read { path, ranges } => self.read(&path, &ranges).await,
             DataRequest::Messages { cursor, shard, scan } => self.messages(cursor, ShardId(shard), &scan).await,
             DataRequest::Comments(paths) => {
@@ -131,11 +134,6 @@ impl<'a> QuerySource<'a> {
     async fn files(&self, cursor: u64, scan: FileScan) -> Result<DataReply, SqlError> {
         // A scan for the newest rows rarely needs a second page.
         let page_files = if matches!(scan, FileScan::Newest(_)) { 32 } else { 4_096 };
-        if let FileScan::Days(time_ms) = &scan {
-            if let Some(notice) = self.snapshot().await?.rollup_notice(time_ms) {
-                self.rollup_notice.replace(Some(notice));
-            }
-        }
         let open = self.file_cursors.borrow_mut().remove(&cursor);
         let mut listing = match open {
             Some(listing) => listing,

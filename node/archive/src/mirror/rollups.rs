@@ -4,7 +4,6 @@
 //! expire only once both stamps have them. Where that was not possible, queries of the rollups carry a notice.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use actors::id::ShardId;
@@ -93,11 +92,9 @@ pub(super) fn files_with_expired_rows(manifest: &Manifest) -> Vec<&DataFile> {
     expired.flatten().collect()
 }
 
-/// The notice for a query that reads the rollups of these times.
-pub(crate) fn rollup_notice(manifest: &Manifest, time_ms: &RangeInclusive<i64>) -> Option<String> {
-    let read = Some(DaySpan(day(*time_ms.start()), day(*time_ms.end())));
-    let inexact = manifest.mirror()?.inexact_days;
-    let DaySpan(first, last) = inexact.filter(|_| DaySpan::overlap(inexact, read))?;
+/// The notice for a query that reads a rollup.
+pub(crate) fn rollup_notice(manifest: &Manifest) -> Option<String> {
+    let DaySpan(first, last) = manifest.mirror()?.inexact_days?;
     let [from, to] = [first, last + 1].map(|day| node_base::rfc3339::text(Timestamp(day.max(0) as u64 * DAY_MS)));
     Some(format!(
         "the rollups from {from} to {to} may lack values or count them twice, because raw rows had expired before the \
@@ -185,7 +182,7 @@ impl TenantArchive {
         }
     }
 
-    /// Makes queries of these days' rollups carry a notice.
+    /// Makes queries of rollups carry a notice with these days.
     pub(super) async fn note_inexact(&self, days: Option<DaySpan>) -> Result<()> {
         if days.is_none() {
             return Ok(());
