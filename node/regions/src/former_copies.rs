@@ -67,7 +67,7 @@ impl StampService {
             let is_down = lock(&self.report).links.get(peer).is_some_and(|it| it.error.is_some());
             let is_witness = record.witness.as_ref().is_some_and(|it| it.stamp == *peer);
             let may_be_origin = record.epoch > 0 && linked.profile.shards < self.cluster.shard_count() && !is_witness;
-            let unlink = format!("start that stamp, or run `holdfast stamp unlink {peer}` if it is gone for good");
+            let unlink = format!("start that stamp, or run `holdfast stamp unlink {peer}` if it will not return");
             let delete = format!("delete that copy with `holdfast tenant replicate {name} --stop --force` there");
             waits.push(match copy_action(phase, is_down, may_be_origin) {
                 CopyAction::Skip => continue,
