@@ -5,6 +5,7 @@ One fleet has every kind of state, and is renamed as docs/disaster-recovery.md d
 
 import contextlib
 import http.client
+import re
 import shutil
 import socket
 import ssl
@@ -12,10 +13,12 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import psycopg
 from certificates import EstClient, derived
 from edge_site import NAME as EDGE
 from polling import eventually
 from secure_cluster import config, execute
+from stamp_cluster import Stamp
 from state_fixture import HOST, KEY, TENANT, Cluster, Fixture
 from state_operations import compare, observe
 
@@ -45,7 +48,7 @@ def register_signed(cluster: Cluster) -> None:
     cluster.api("PUT", f"devices/{SIGNED}/credentials", {"type": "authority"})
 
 
-def connects(cluster: Cluster, device: str, files: tuple[Path, Path], host: str | None, user: str = "") -> bool:
+def connects(cluster: Stamp, device: str, files: tuple[Path, Path], host: str | None, user: str = "") -> bool:
     context = ssl.create_default_context(cafile=cluster.file()["ca"])
     context.check_hostname = False
     context.load_cert_chain(*files)
@@ -67,6 +70,57 @@ def knows_edge(cluster: Cluster) -> bool:
         return connection.getresponse().status == 101
 
 
+@contextlib.contextmanager
+def new_edge(fixture: Fixture, cloud: Cluster, name: str) -> Iterator[Stamp]:
+    """It serves the device with a certificate."""
+    edge = Stamp(fixture.binary, fixture.directory / name, fixture.port + 40)
+    fixture.callback(edge.down)
+    token = edge.scratch("edge-token", cloud.command("edge", "create", name, "--allow-direct"))
+    url = f"http://{cloud.file()['nodes'][0]['http']}"
+    edge.run("edge", "init", "--upstream", url, "--token-file", token, "--base-port", str(edge.port))
+    edge.up()
+    cloud.command("device", "update", SIGNED, "--gateway", name)
+    eventually("the edge has the device", lambda: edge.send("GET", f"/api/v1/devices/{SIGNED}").status == 200)
+    yield edge
+    edge.down()
+
+
+def check_namesake_edge(fixture: Fixture, cluster: Cluster) -> None:
+    """The edge from before the rename is told from one of the stamp's own fleet, without a host name."""
+    cluster.run("edge", "create", EDGE, "--tenant", "default")
+    edge = Stamp(fixture.binary, fixture.directory / "edge", fixture.port + 40)
+    fixture.callback(edge.down)
+    upstream = f'upstream = "http://{cluster.file()["nodes"][0]["http"]}"'
+    config(edge).write_text(
+        re.sub("(?m)^proxy = .*", "", re.sub("(?m)^upstream = .*", upstream, config(edge).read_text()))
+    )
+    edge.up()
+    eventually("the edge connects", lambda: edge.request("GET", f"/api/v1/edges/{EDGE}")["connected"])
+    edge.down()
+
+
+def check_default_is_ambiguous(cluster: Cluster, token: str) -> None:
+    assert cluster.send("GET", "/api/v1/devices/pump-1", token=token).status == 200
+    assert cluster.send("GET", "/api/v1/devices", token=token, tenant="default").status == 403
+    host, port = cluster.environment["HOLDFAST_LISTEN_POSTGRES"].split(":")
+    try:
+        psycopg.connect(host=host, port=port, dbname="default", user="bi", password=token).close()
+    except psycopg.OperationalError as error:
+        assert "has renamed its tenant default" in str(error), error
+    else:
+        raise AssertionError("a cluster-wide token has named default")
+
+
+def by_host(cluster: Cluster, host: str, method: str, device: str) -> tuple[int, str | None]:
+    """The status and the redirect of a request that selects its tenant only by the host name."""
+    connection = http.client.HTTPConnection(cluster.file()["nodes"][0]["http"], timeout=60)
+    headers = {"Host": host, "Authorization": f"Bearer {cluster.file()['token']}"}
+    connection.request(method, f"/api/v1/devices/{device}", headers=headers)
+    with contextlib.closing(connection):
+        response = connection.getresponse()
+        return response.status, response.getheader("Location")
+
+
 def rename(fixture: Fixture, home: Cluster, ca: DeviceCa) -> Cluster:
     home.back_up()
     home.down()
@@ -74,15 +128,22 @@ def rename(fixture: Fixture, home: Cluster, ca: DeviceCa) -> Cluster:
     renamed = fixture.cluster("renamed", slot=0)
     options = ["--from", f"{home.directory}-backup", "--root-key-file", str(home.directory / "root_key")]
     renamed.run("backup", "restore", *options, "--rename-default", TENANT, "--nodes=1", f"--base-port={renamed.port}")
+    assert not Path(f"{renamed.directory}-uploads", "default").exists()
     for store in ("archive", "uploads"):
         shutil.copytree(f"{home.directory}-{store}", f"{renamed.directory}-{store}")
         Path(f"{renamed.directory}-{store}", "default").rename(f"{renamed.directory}-{store}/{TENANT}")
     fixture.add_destinations(renamed)
     ca.configure(renamed)
+    renamed.environment["HOLDFAST_LISTEN_POSTGRES"] = f"127.0.0.1:{renamed.port + 15}"
     renamed.up()
     renamed.await_active()
     renamed.run("backup", "resume")
     renamed.command("archive", "adopt")
+    leftover = shutil.copytree(
+        f"{home.directory}-archive/default", f"{renamed.directory}-archive/default", dirs_exist_ok=True
+    )
+    assert "before its rename" in renamed.run("archive", "adopt", "--tenant", "default", "--yes", code=65)
+    shutil.rmtree(leftover)
     return renamed
 
 
@@ -136,6 +197,7 @@ def pair(fixture: Fixture) -> None:
     assert "--rename-default" in home.run("tenant", "replicate", "default", "--to", other.name, code=65)
     other.run("stamp", "unlink", home.name)
 
+    cluster_token = home.result("token", "create", "--name", "bi", "--role", "viewer")["token"]
     expected = observe(fixture, home)
     renamed = rename(fixture, home, ca)
     compare("rename", fixture, renamed, expected)
@@ -145,6 +207,7 @@ def pair(fixture: Fixture) -> None:
     assert renamed.send("GET", "/api/v1/devices/pump-1", token=fixture.token, tenant="default").status == 200
     assert connects(renamed, SIGNED, ca.files, None) and connects(renamed, "old-meter", (issued, key), None)
     assert knows_edge(renamed)
+    check_default_is_ambiguous(renamed, cluster_token)
 
     config(other).write_text(config(other).read_text().replace('["default"]', f'["{TENANT}"]'))
     other.run("cluster", "reload")
@@ -155,15 +218,26 @@ def pair(fixture: Fixture) -> None:
     for stamp in (renamed, other):
         stamp.run("tenant", "replicate", stamp.tenant, "--verify")
 
+    assert by_host(other, HOST, "DELETE", "absent") == (421, None)
+
     renamed.down()
     with as_tenant(other, TENANT):
         other.fail_over()
         compare("failover", fixture, other, expected)
         check_both_fleets(other, cas)
         assert knows_edge(other) and connects(other, "old-meter", (issued, key), HOST)
+        assert [by_host(other, host, "GET", "gauge")[0] for host in cas] == [200, 404]
+        check_namesake_edge(fixture, other)
         other.recover(renamed)
         other.switch_over(renamed)
 
+    # The record of the stamp's old link key must not keep the CA.
+    renamed.down()
+    (renamed.directory / "secret").write_text("ab" * 32)
+    renamed.up()
+    renamed.link(other)
+    eventually("there is a new record", lambda: len(other.result("tenant", "roots", TENANT)["items"]) == 2)
+    assert "are cluster-wide" in renamed.run("tenant", "check", TENANT, code=None)
     ca.remove(renamed)
     eventually("the CA is removed on both stamps", lambda: not other.result("tenant", "roots", TENANT)["items"])
     ca.configure(renamed)
@@ -174,6 +248,9 @@ def pair(fixture: Fixture) -> None:
     with as_tenant(renamed, "default"):
         renamed.fail_over()
     check_both_fleets(renamed, cas)
+    for tenant, host in ((TENANT, HOST), ("default", OTHER_HOST)):
+        with as_tenant(renamed, tenant), new_edge(fixture, renamed, f"edge-of-{tenant}") as edge:
+            assert [it for it in cas if connects(edge, SIGNED, cas[it].files, None)] == [host]
 
     # The CA of a lost stamp stays until the operator removes it.
     forget = ("tenant", "roots", "default", "--forget", other.name)

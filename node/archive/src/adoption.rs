@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::id::{ShardId, ShardMap};
+use actors::id::{ShardId, ShardMap, TenantId};
 use actors::level::Level;
 use actors::time::Timestamp;
 use cluster::api::ManifestRecords;
@@ -43,6 +43,7 @@ impl TenantArchive {
         }
         let checkpoint = self.checkpoints().await?.pop();
         let found = self.manifest_to_adopt(checkpoint.as_ref()).await?;
+        self.check_not_of_renamed_tenant(&found).await?;
         let (is_empty, mut held) = (found.files.is_empty(), BTreeSet::new());
         if !confirms_expiry {
             self.check_hold_is_effective(&found)?;
@@ -109,6 +110,35 @@ impl TenantArchive {
         .await?;
         tracing::info!(tenant = self.name, files = adopted.files.len(), "adopted the archive");
         self.publish().await.map(drop)
+    }
+
+    /// The tenant whose folder had this one's name before a rename.
+    pub(crate) fn renamed_tenant(&self) -> Option<(TenantId, String)> {
+        let tenants = self.cluster().tenants().borrow().clone();
+        let renamed = tenants
+            .get(tenants.implicit())
+            .filter(|it| it.id.is_renamed() && self.id == TenantId::DEFAULT)?;
+        Some((renamed.id, renamed.name.clone()))
+    }
+
+    /// A folder that was copied instead of moved would add one fleet's history to the other's.
+    async fn check_not_of_renamed_tenant(&self, found: &Manifest) -> Result<()> {
+        let Some(((id, name), found)) = self.renamed_tenant().zip(found.header.as_ref()) else {
+            return Ok(());
+        };
+        let renamed = Self::new(self.context.clone(), id, name.clone()).manifest().await?;
+        if renamed
+            .header
+            .as_ref()
+            .is_some_and(|it| it.id == found.id || it.lineage == found.lineage)
+        {
+            return Err(ArchiveError::Invalid(format!(
+                "{} has the history of tenant {name} from before its rename; move that folder to {name}, or delete it \
+                 if you have copied it",
+                self.url().unwrap_or_default()
+            )));
+        }
+        Ok(())
     }
 
     /// The files of a standby are added to the active stamp's archive, so the erasures of both stamps count.

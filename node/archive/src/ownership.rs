@@ -78,8 +78,12 @@ impl TenantArchive {
                 .send_modify(|health| health.failures.retain(|_, error| !is_pause(error)));
             return Ok(manifest);
         };
+        let leftover = self
+            .renamed_tenant()
+            .map(|(_, name)| format!(". If the folder is left from the rename to {name}, remove it from the store"));
         let pause = ArchiveError::Paused(format!(
-            "{cause}. If no other cluster uses the archive, run `holdfast archive adopt` with `--tenant {}`",
+            "{cause}{}. If no other cluster uses the archive, run `holdfast archive adopt` with `--tenant {}`",
+            leftover.unwrap_or_default(),
             self.name
         ));
         // Becomes a health issue at once, even if the background work is idle.

@@ -31,6 +31,10 @@ const TOKEN_PREFIX: &str = "hft-";
 /// How long an unknown credential waits for the catalog's latest changes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why an application's cluster-wide token cannot name `default`: it may mean either fleet.
+pub const AMBIGUOUS_DEFAULT: &str = "this cluster has renamed its tenant default, and another fleet may have that \
+    name now; use a token of the intended tenant, from `holdfast token create --tenant NAME`";
+
 /// An authenticated consumer of a tenant's feeds.
 #[derive(Clone, Debug)]
 pub struct FeedPrincipal {
@@ -282,6 +286,7 @@ impl ConsumerAuthenticator {
     }
 
     fn by_token(&self, user: &str, password: &str) -> Result<FeedPrincipal, ConsumerRejection> {
+        let mut is_application = false;
         let (credential, token_tenant, permissions) = if self.is_operator_token(password) {
             (
                 ConsumerCredential::Config(hash(password)),
@@ -296,6 +301,7 @@ impl ConsumerAuthenticator {
             let access = self.backend.access().borrow().clone();
             let token = verify_token(&access, id, secret, now()).map_err(|error| access_denied(error.to_string()))?;
             let (id, expires) = (id.to_owned(), token.expires);
+            is_application = token.subject().is_none();
             let permissions = Permissions::granted_for_tenant(token.tenant, &token.role, &token.scopes);
             (ConsumerCredential::Token { id, expires }, token.tenant, permissions)
         };
@@ -309,6 +315,9 @@ impl ConsumerAuthenticator {
             // The @ may be part of the user name itself.
             (Some(own), _) => own,
             (None, None) => tenants.implicit(),
+            (None, Some(Some(TenantId::DEFAULT))) if is_application && tenants.implicit().is_renamed() => {
+                return Err(access_denied(AMBIGUOUS_DEFAULT));
+            }
             (None, Some(Some(requested))) => requested,
             (None, Some(None)) => return Err(access_denied("the tenant after the @ in the user name does not exist")),
         };

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::header::AUTHORIZATION;
+use actix_web::http::header::{AUTHORIZATION, HOST};
 use actix_web::http::StatusCode;
 use actix_web::middleware::Next;
 use actix_web::{web, Error, HttpMessage as _, ResponseError as _};
@@ -25,6 +25,7 @@ use cluster::catalog::Tenants;
 use node_api::TENANT_HEADER;
 use node_auth::access::permission::{AccessRole, Permission, Permissions};
 use node_auth::access::{verify_token, InvalidApiToken};
+use node_auth::consumer_auth::AMBIGUOUS_DEFAULT;
 use node_auth::identity::policy::VerifiedPolicyKey;
 use node_auth::identity::sas;
 use node_base::clock::now;
@@ -333,12 +334,38 @@ fn known(
         ProblemKind::TenantNotFound if !app.backend.caught_up() => stale_catalog::not_current(),
         _ => problem,
     })?;
+    let tenants = app.backend.tenants().borrow().clone();
+    if selected_tenant == Some(TenantId::DEFAULT)
+        && tenants.implicit().is_renamed()
+        && is_cluster_application(app, &caller, permissions)
+    {
+        return Err(HttpProblem::new(ProblemKind::Forbidden, AMBIGUOUS_DEFAULT));
+    }
     Ok(Principal {
-        tenant: selected_tenant.unwrap_or_else(|| app.backend.tenants().borrow().implicit()),
+        tenant: selected_tenant.unwrap_or_else(|| unnamed_tenant(app, request, &tenants)),
         selected_tenant,
         caller,
         permissions,
     })
+}
+
+/// Whether the caller has a cluster-wide token that is neither a sign-in nor an administrator's.
+fn is_cluster_application(app: &HttpAppState, caller: &Caller, permissions: Permissions) -> bool {
+    let Caller::Token { id, of: None, .. } = caller else {
+        return false;
+    };
+    let access = app.backend.access().borrow().clone();
+    !permissions.has(Permission::ClusterWrite) && access.tokens.get(id).is_some_and(|it| it.subject().is_none())
+}
+
+/// The tenant of a cluster-wide caller that names none. The host name tells apart the fleets that began as `default`.
+fn unnamed_tenant(app: &HttpAppState, request: &ServiceRequest, tenants: &Tenants) -> TenantId {
+    let host = request.headers().get(HOST).and_then(|it| it.to_str().ok());
+    let host = host.or(request.uri().host());
+    let by_host = host.and_then(|host| app.config.hub.tenant_for_configured_host(host, tenants));
+    by_host
+        .filter(|id| id.original() == TenantId::DEFAULT)
+        .unwrap_or_else(|| tenants.implicit())
 }
 
 /// Returns the tenant named in the request's header.

@@ -124,7 +124,7 @@ pub async fn authenticate_device(
     // Skip the credential read if the rate limit would reject the request anyway.
     check_rate_limit(app, tenant_id)?;
     if let Some(certificate) = &claim.certificate {
-        let edge_tenant = app.config.hub.edge_tenant.as_deref();
+        let edge_tenant = app.config.hub.edge_tenant.as_ref();
         let scope = CertificateScope::of(tenant_id, &app.backend.tenants().borrow(), edge_tenant);
         claim.proof = certificate.proof(&claim.device, &scope);
     }
@@ -195,7 +195,9 @@ fn resolve_tenant(app: &HttpAppState, request: &HttpRequest, host: Option<&str>)
             .hub
             .tenant_for_host(host, &tenants)
             .map(ClaimedTenant::Tenant),
-        (None, Some(name)) if app.config.hub.edge_tenant.as_deref() == Some(name) => Some(ClaimedTenant::Unspecified),
+        (None, Some(name)) if app.config.hub.edge_tenant.as_ref().is_some_and(|it| it.name == name) => {
+            Some(ClaimedTenant::Unspecified)
+        }
         (None, Some(name)) => tenants.by_name(name).map(|tenant| ClaimedTenant::Tenant(tenant.id)),
         (None, None) => Some(ClaimedTenant::Unspecified),
     };

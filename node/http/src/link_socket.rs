@@ -20,6 +20,7 @@ use crate::problem::{HttpProblem, ProblemKind};
 struct EdgeParams {
     edge: DeviceId,
     tenant: u32,
+    expects: Option<String>,
 }
 
 pub async fn upgrade(
@@ -36,27 +37,26 @@ pub async fn upgrade(
             services.link.accept().ok_or_else(not_ready)?,
             (PING_INTERVAL, SERVER_SILENCE_MAX),
         ),
-        Ok(web::Query(EdgeParams { edge, tenant })) => match services
-            .edges
-            .server
-            .accept(resolve_edge(&app, &request, DeviceKey::new(TenantId(tenant), edge)))
-            .await
-        {
-            // Unlike 404, this cannot come from a wrong URL.
-            Err(EdgeError::NotFound(detail)) => return Err(HttpProblem::new(ProblemKind::EdgeGone, detail)),
-            accepted => (
-                accepted.map_err(|_| not_ready())?,
-                (node_link::edge::PING_INTERVAL, node_link::edge::SILENCE_MAX),
-            ),
-        },
+        Ok(web::Query(EdgeParams { edge, tenant, expects })) => {
+            let (edge, namesakes) = resolve_edge(&app, &request, DeviceKey::new(TenantId(tenant), edge));
+            match services.edges.server.accept(edge, namesakes, expects.as_deref()).await {
+                // Unlike 404, this cannot come from a wrong URL.
+                Err(EdgeError::NotFound(detail)) => return Err(HttpProblem::new(ProblemKind::EdgeGone, detail)),
+                accepted => (
+                    accepted.map_err(|_| not_ready())?,
+                    (node_link::edge::PING_INTERVAL, node_link::edge::SILENCE_MAX),
+                ),
+            }
+        }
     };
     actix_web::rt::spawn(pump(session, incoming.max_frame_size(CHUNK_BYTES), pipe, timing));
     Ok(response)
 }
 
 /// An edge that enrolled before its tenant was renamed has the id of `default`. It belongs to the tenant with that
-/// original id that has an edge of its name; among several, to that of the host name, or else to the implicit one.
-fn resolve_edge(app: &HttpAppState, request: &HttpRequest, claimed: DeviceKey) -> DeviceKey {
+/// original id that has an edge of its name. Among several, that of the host name or else the implicit one is
+/// preferred, and the others are returned too.
+fn resolve_edge(app: &HttpAppState, request: &HttpRequest, claimed: DeviceKey) -> (DeviceKey, Vec<DeviceKey>) {
     let (tenants, definitions) = (app.backend.tenants().borrow().clone(), app.backend.definitions());
     let hub = &app.config.hub;
     let by_host = hub.tenant_for_configured_host(request.connection_info().host(), &tenants);
@@ -66,7 +66,12 @@ fn resolve_edge(app: &HttpAppState, request: &HttpRequest, claimed: DeviceKey) -
         id.original() == claimed.tenant && definitions.get(&key()).is_some()
     };
     let tenant = preferred.chain(tenants.all().map(|it| it.id)).find(has_edge);
-    DeviceKey::new(tenant.unwrap_or(claimed.tenant), claimed.device)
+    let others = tenants
+        .all()
+        .map(|it| it.id)
+        .filter(|id| Some(*id) != tenant && has_edge(id));
+    let key = |id| DeviceKey::new(id, claimed.device.clone());
+    (key(tenant.unwrap_or(claimed.tenant)), others.map(key).collect())
 }
 
 async fn pump(

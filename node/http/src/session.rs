@@ -120,7 +120,11 @@ fn view(context: &HttpRequestContext, until: Option<Timestamp>) -> SessionView {
         .caller
         .of()
         .and_then(|own| Some(tenants.borrow().get(own)?.name.clone()));
-    let implicit = Some(tenants.borrow().implicit()).filter(|id| id.is_renamed() && principal.caller.of().is_none());
+    let implicit = match principal.selected_tenant {
+        Some(_) => tenants.borrow().implicit(),
+        None => principal.tenant,
+    };
+    let implicit = Some(implicit).filter(|id| id.is_renamed() && principal.caller.of().is_none());
     let implicit_tenant = implicit.and_then(|id| Some(tenants.borrow().get(id)?.name.clone()));
     let config = context.app.control.get().map(|control| control.start());
     let current = context.app.control.get().map(|control| control.current());

@@ -646,7 +646,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if self.client_disconnected {
             self.socket.output.clear();
         } else if let Some(code) = end.code() {
-            let server = (end == DisconnectCause::TenantInactive).then(|| self.shared.redirect(self.key.tenant));
+            let server = (end == DisconnectCause::TenantInactive).then(|| self.shared.redirect(self.key.tenant, false));
             self.protocol
                 .disconnect(&mut self.socket.output, code, end.label(), server.flatten());
         }

@@ -19,6 +19,7 @@ use bytes::BytesMut;
 use cluster::audit::CLUSTER;
 use cluster::quota::ConnectionSlot;
 use node_auth::identity::policy::{self, VerifiedPolicyKey, DEVICE_CONNECT};
+use node_auth::identity::tenant::{claimed, ClaimedTenant};
 use node_auth::identity::{AuthFailure, Certificate, ClaimedIdentity, ConnectClaim, Dialect, IdentityRejection};
 use node_base::client_address::ClientAddress;
 use node_base::clock::now;
@@ -344,8 +345,11 @@ async fn open(
     let tenant = identity.tenant;
     // Before authentication, because a standby may not have the device's current credentials.
     let redirected = || {
+        let current = tenants.borrow().clone();
+        current.stamps().redirect(tenant)?;
+        let named = claimed(request.username.as_deref(), &request.client_id, &current);
         Some(ConnectDenial {
-            server: Some(shared.redirect(tenant)?),
+            server: shared.redirect(tenant, matches!(named, Ok(ClaimedTenant::Tenant(id)) if id == tenant)),
             ..ConnectRejection::Redirected.into()
         })
     };

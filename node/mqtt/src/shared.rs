@@ -194,14 +194,12 @@ impl Drop for CounterGuard<'_> {
 }
 
 impl GatewayContext {
-    /// The MQTT address of the stamp that serves the tenant instead of this one.
-    pub fn redirect(&self, tenant: actors::id::TenantId) -> Option<bytestring::ByteString> {
-        let tenants = self.devices.tenants();
-        let address = tenants
-            .borrow()
-            .stamps()
-            .redirect(tenant)
-            .map(|stamp| stamp.mqtt.as_str().into());
-        address
+    /// The MQTT address of the stamp that serves the tenant instead of this one, unless the client could reach another
+    /// tenant there. `is_named` is whether its user name is known to name the tenant.
+    pub fn redirect(&self, tenant: actors::id::TenantId, is_named: bool) -> Option<bytestring::ByteString> {
+        let tenants = self.devices.tenants().borrow().clone();
+        let is_safe = is_named || !node_auth::identity::tenant::has_other_fleet_on_peer(tenant, &tenants);
+        let active = tenants.stamps().redirect(tenant).filter(|_| is_safe)?;
+        Some(active.mqtt.as_str().into())
     }
 }

@@ -2,7 +2,7 @@
 //! no other (`docs/adr/0140`). A record follows the stamp's configuration while the two share the tenant, and stays
 //! when that stamp is lost or unlinked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actors::audit::AuditOrigin;
@@ -24,12 +24,18 @@ pub(crate) type DeviceRoots = BTreeMap<String, bool>;
 pub type TenantsByRoot = BTreeMap<String, BTreeMap<TenantId, bool>>;
 
 /// Named like the stamp's [`StampRetention`]. It exists, also without a CA, once that stamp has served the tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StampDeviceRoots {
     pub stamp: String,
     /// For the audit log.
     tenant: String,
     pub roots: DeviceRoots,
+    /// Whether this stamp had never served the tenant when it created the record.
+    #[serde(default)]
+    pub(crate) is_inherited: bool,
+    /// See [`crate::former_roots`].
+    #[serde(default)]
+    pub(crate) seen_in: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl DefinitionType for StampDeviceRoots {
@@ -42,7 +48,7 @@ impl DefinitionType for StampDeviceRoots {
 
 impl StampDeviceRoots {
     /// The CAs in the records that `includes` selects by tenant and name.
-    pub fn by_root(definitions: &Definitions, includes: impl Fn(TenantId, &str) -> bool) -> TenantsByRoot {
+    pub(crate) fn by_root(definitions: &Definitions, includes: impl Fn(TenantId, &str) -> bool) -> TenantsByRoot {
         let mut all = TenantsByRoot::new();
         for stored in definitions
             .list_all::<Self>()
@@ -118,8 +124,9 @@ impl StampService {
             let stamps = self.stamps();
             let recorded = stamps
                 .shared_with(peer)
-                .filter(|(id, _)| self.stored_roots(*id).is_some());
-            Vec::from_iter(recorded.filter_map(|(id, _)| self.roots_update(id, peer, facts)))
+                .filter(|(id, _)| self.stored_record(*id).is_some());
+            let current = recorded.filter_map(|(id, _)| self.roots_update(id, peer, facts));
+            Vec::from_iter(current.chain(self.former_updates_from_peer(peer, facts)))
         };
         for (change, by) in self
             .read_facts_of(peer, Duration::ZERO, updates)
@@ -134,7 +141,7 @@ impl StampService {
 
     /// Creates the record on a standby, because `peer` serves the tenant. A standby's own CAs are never recorded.
     pub(crate) async fn adopt_device_roots(&self, tenant: TenantId, peer: &str) -> Result<()> {
-        if self.cluster.level() < Level::STAMP_DEVICE_ROOTS || self.stored_roots(tenant).is_some() {
+        if self.cluster.level() < Level::STAMP_DEVICE_ROOTS || self.stored_record(tenant).is_some() {
             return Ok(());
         }
         let update = self.read_facts_of(peer, TICK, |facts| self.roots_update(tenant, peer, facts));
@@ -144,14 +151,15 @@ impl StampService {
         }
     }
 
-    fn definitions(&self) -> std::sync::Arc<Definitions> {
+    pub(crate) fn definitions(&self) -> std::sync::Arc<Definitions> {
         self.cluster.definitions().borrow().clone()
     }
 
-    fn stored_roots(&self, tenant: TenantId) -> Option<DeviceRoots> {
+    /// The record of the stamp with which the tenant is replicated now.
+    pub(crate) fn stored_record(&self, tenant: TenantId) -> Option<StampDeviceRoots> {
         let name = StampRetention::current_name(&self.stamps(), tenant)?;
         let stored = self.definitions().find::<StampDeviceRoots>(tenant, &name)?;
-        Some(stored.read().map(|it| it.roots).unwrap_or_default())
+        Some(stored.read().unwrap_or_default())
     }
 
     /// `None` if the record is current. Only a change of trust is audited.
@@ -163,9 +171,13 @@ impl StampService {
     ) -> Option<(DefinitionChange, Option<AuditOrigin>)> {
         let name = StampRetention::current_name(&self.stamps(), tenant)?;
         let (stored, roots) = (
-            self.stored_roots(tenant),
+            self.stored_record(tenant),
             facts.device_roots(tenant, facts.nodes.values()),
         );
+        let is_inherited = stored
+            .as_ref()
+            .map_or(!facts.recorded_tenants.contains(&tenant), |it| it.is_inherited);
+        let stored = stored.map(|it| it.roots);
         if stored.as_ref() == Some(&roots) {
             return None;
         }
@@ -174,6 +186,8 @@ impl StampService {
             stamp: peer.to_owned(),
             tenant: self.tenant_name(tenant),
             roots,
+            is_inherited,
+            seen_in: BTreeMap::new(),
         };
         let text = serde_json::json!(record).to_string();
         Some((
@@ -182,7 +196,7 @@ impl StampService {
         ))
     }
 
-    async fn change_device_roots(&self, change: DefinitionChange, by: Option<AuditOrigin>) -> Result<()> {
+    pub(crate) async fn change_device_roots(&self, change: DefinitionChange, by: Option<AuditOrigin>) -> Result<()> {
         let outcome = self.cluster.admin(by, Box::new(change).into(), DEADLINE).await?;
         outcome.map(drop).map_err(|rejection| {
             StampError::Conflict(format!("failed to record the device CAs of a stamp: {rejection}"))

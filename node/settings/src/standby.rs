@@ -1,7 +1,10 @@
 //! Describes this node's configuration for the check of a standby.
 
+use std::collections::BTreeSet;
+
 use cluster::catalog::Catalog;
 use node_config::control::Control;
+use node_config::destinations::{Destination, DestinationTarget, WebhookFormat};
 use node_config::keys::{self, KeyDeclaration, OnStandby};
 use node_config::standby::ComparableValue;
 use node_regions::{CheckSeverity, ConfiguredValue, NodeConfiguration};
@@ -37,7 +40,30 @@ pub fn node_configuration(control: &Control, catalog: &Catalog) -> NodeConfigura
         values: keys::all().filter_map(entry).collect(),
         certificate_names: names.map(str::to_ascii_lowercase).collect(),
         device_roots: node_config::standby::device_roots(&current),
+        recipients: current
+            .destinations
+            .iter()
+            .map(|(name, it)| (name.clone(), recipient_hash(it)))
+            .collect(),
     }
+}
+
+fn recipient_hash(destination: &Destination) -> u64 {
+    let address = match &destination.target {
+        DestinationTarget::Webhook(url) => url.to_string(),
+        DestinationTarget::Kafka { brokers, topic, .. } => {
+            format!(
+                "{:?} {topic}",
+                BTreeSet::from_iter(brokers.iter().map(ToString::to_string))
+            )
+        }
+        DestinationTarget::Mqtt { broker, topic, .. } => format!("{broker} {topic:?}"),
+        DestinationTarget::Mail { .. } => destination.mail.as_ref().map(|it| it.to.join(",")).unwrap_or_default(),
+    };
+    // All PagerDuty accounts have the same URL.
+    let is_pager = destination.format == Some(WebhookFormat::PagerDuty);
+    let routing_key = destination.secret.as_ref().filter(|_| is_pager).map(|it| &it.0);
+    NodeConfiguration::recipient_hash(&format!("{address} {routing_key:?}"))
 }
 
 /// A limit per node holds more data in a cluster with more nodes than replicas.

@@ -5,21 +5,23 @@ use std::sync::{Arc, PoisonError, RwLock};
 use actors::id::TenantId;
 use cluster::Cluster;
 use node_auth::identity::SecurityMode;
+use node_auth::tls::decode_root;
 use node_config::control::Control;
 use node_config::NodeConfig;
 use node_edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings};
 use node_http::EdgeServices;
 use node_images::ImageServer;
 use node_link::edge::{UplinkClient, UplinkServer};
+use node_regions::RecordedRoots;
 
 use super::stamps::LinkThread;
 
 pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thread: &LinkThread) -> EdgeServices {
     let (config, latest) = (control.start(), LatestConfig::follow(control));
-    let current = latest.clone();
+    let (current, node) = (latest.clone(), cluster.clone());
     let settings = HubSettings {
         is_production: config.security.mode == SecurityMode::Production,
-        device_ca: Arc::new(move || device_ca(&current.get())),
+        device_ca: Arc::new(move |tenant| device_ca(&current.get(), &node, tenant)),
     };
     let hub = EdgeHub::start(cluster, settings, &thread.arbiter);
     let uplink = config.edge.as_ref().and_then(|section| {
@@ -70,12 +72,11 @@ impl LatestConfig {
     }
 }
 
-fn device_ca(config: &NodeConfig) -> Option<String> {
-    let roots: Vec<_> = config
-        .tls
-        .device_roots
-        .iter()
-        .map(|der| pem::Pem::new("CERTIFICATE", der.to_vec()))
-        .collect();
+fn device_ca(config: &NodeConfig, cluster: &Cluster, tenant: TenantId) -> Option<String> {
+    let recorded = RecordedRoots::read(&cluster.definitions().borrow());
+    let implicit = cluster.tenants().borrow().implicit();
+    let roots = recorded.for_edge(tenant, implicit, &node_config::standby::device_roots(config));
+    let roots = roots.iter().filter_map(|root| decode_root(root).ok());
+    let roots: Vec<_> = roots.map(|der| pem::Pem::new("CERTIFICATE", der.to_vec())).collect();
     (!roots.is_empty()).then(|| pem::encode_many(&roots))
 }

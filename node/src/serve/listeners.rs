@@ -111,7 +111,10 @@ pub fn hub(config: &NodeConfig) -> HubHosts {
     HubHosts {
         hosts: config.azure.hub_hosts.clone(),
         is_open: config.security.mode == SecurityMode::Development,
-        edge_tenant: config.edge.as_ref().map(|edge| edge.tenant.clone()),
+        edge_tenant: config.edge.as_ref().map(|edge| node_auth::identity::EdgeTenant {
+            name: edge.tenant.clone(),
+            is_renamed: node_local::uplink::uplink_route(edge).is_ok_and(|it| it.access.edge.tenant.is_renamed()),
+        }),
     }
 }
 

@@ -14,7 +14,7 @@ use node_auth::tls::{CertificateInfo, DeviceTrustStore, ServerTls};
 use node_base::observe::metrics::names;
 use node_config::certificate_watcher::CertificateWatcher;
 use node_config::control::Control;
-use node_regions::StampDeviceRoots;
+use node_regions::RecordedRoots;
 use tracing::{info, warn};
 
 use super::{peer_handshakes, ServeError};
@@ -63,7 +63,9 @@ async fn follow_stamp_roots(cluster: Cluster, authority: DeviceTrustStore) {
         let records = current.all(DefinitionKind::StampDeviceRoots);
         let revisions = Some(Vec::from_iter(records.map(|(_, it)| it.revision)));
         if applied != revisions {
-            authority.replace_scoped(&StampDeviceRoots::by_root(&current, |_, _| true));
+            let recorded = RecordedRoots::read(&current);
+            let foreign = recorded.foreign(cluster.tenants().borrow().implicit());
+            authority.replace_scoped(&recorded.by_root, &foreign);
             applied = revisions;
         }
         if definitions.changed().await.is_err() {

@@ -47,7 +47,7 @@ pub fn start_hub(cluster: &Cluster, env: &SimulatedEnv) -> Arc<EdgeHub> {
         cluster,
         HubSettings {
             is_production: false,
-            device_ca: Arc::new(|| None),
+            device_ca: Arc::new(|_| None),
         },
         &env.arbiter,
     );

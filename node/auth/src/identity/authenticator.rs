@@ -153,7 +153,7 @@ impl Authenticator {
             .username
             .map(|name| azure::split_model_suffix(name, claim.client_id))
             .unzip();
-        let edge_tenant = self.hub.edge_tenant.as_deref();
+        let edge_tenant = self.hub.edge_tenant.as_ref();
         let (dialect, host, claimed_tenant) = match &name {
             Some(name) => {
                 if !claim

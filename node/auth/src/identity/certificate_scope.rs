@@ -6,7 +6,7 @@
 use actors::id::TenantId;
 use cluster::catalog::{tenants, Tenants};
 
-use super::Certificate;
+use super::{Certificate, EdgeTenant};
 use crate::tls::CertificateIdentity;
 
 /// The tenant in which a certificate is presented.
@@ -18,13 +18,15 @@ pub struct CertificateScope {
 }
 
 impl CertificateScope {
-    /// On an edge, `edge_tenant` is the upstream name of its only tenant.
-    pub fn of(tenant: TenantId, tenants: &Tenants, edge_tenant: Option<&str>) -> Self {
-        let name = edge_tenant.or(tenants.get(tenant).map(|it| it.name.as_str()));
+    /// An edge has only the CAs that upstream has selected for its tenant.
+    pub fn of(tenant: TenantId, tenants: &Tenants, edge: Option<&EdgeTenant>) -> Self {
+        let name = edge.map(|it| &it.name).or(tenants.get(tenant).map(|it| &it.name));
         Self {
             tenant,
-            name: name.unwrap_or_default().to_owned(),
-            is_implicit: edge_tenant.map_or(tenant == tenants.implicit(), |name| name == tenants::DEFAULT),
+            name: name.cloned().unwrap_or_default(),
+            is_implicit: edge.map_or(tenant == tenants.implicit(), |it| {
+                it.is_renamed || it.name == tenants::DEFAULT
+            }),
         }
     }
 

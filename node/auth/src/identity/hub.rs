@@ -9,8 +9,16 @@ pub struct HubHosts {
     pub hosts: Vec<String>,
     /// If `hosts` is empty, maps any host to the default tenant. Development mode only.
     pub is_open: bool,
-    /// On an edge, the upstream name of its only tenant. Any host name is accepted there: devices name the hub, the edge or both.
-    pub edge_tenant: Option<String>,
+    /// Set on an edge. Any host name is accepted there: devices name the hub, the edge or both.
+    pub edge_tenant: Option<EdgeTenant>,
+}
+
+/// An edge's only tenant, as upstream knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EdgeTenant {
+    pub name: String,
+    /// Whether it was `default` before a rename.
+    pub is_renamed: bool,
 }
 
 impl HubHosts {

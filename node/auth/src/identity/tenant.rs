@@ -48,6 +48,17 @@ pub fn resolve(
         .ok_or(IdentityRejection::NotAuthorised(AuthFailure::UnknownTenant))
 }
 
+/// Whether the stamp with which the tenant is replicated has another fleet that began as `default`. A client that does
+/// not name the tenant may reach that fleet there, so it must not be redirected.
+pub fn has_other_fleet_on_peer(tenant: TenantId, tenants: &Tenants) -> bool {
+    let stamps = tenants.stamps();
+    let record = stamps
+        .tenants
+        .get(&tenant)
+        .filter(|_| tenant.original() == TenantId::DEFAULT);
+    record.is_some_and(|it| stamps.shared_with(&it.peer).any(|(id, _)| id.is_renamed()))
+}
+
 /// Like [`resolve`], but the tenant may be disabled.
 pub(super) fn named(claim: ClaimedTenant, requested: RequestedHosts<'_>, tenants: &Tenants) -> Option<TenantId> {
     let hosts = [requested.server_name, requested.web_host].into_iter().flatten();

@@ -1,12 +1,13 @@
 //! Verifies client certificates against the trusted device CAs and extracts the device identity.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use actors::id::TenantId;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
+use cluster::catalog::tenants;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::WebPkiClientVerifier;
@@ -27,6 +28,7 @@ pub type RootTenants = BTreeMap<TenantId, bool>;
 struct ScopedRoot {
     verifier: Arc<dyn ClientCertVerifier>,
     tenants: Arc<RootTenants>,
+    is_foreign: bool,
 }
 
 /// The identity in a certificate whose CA is trusted only for some tenants.
@@ -82,14 +84,16 @@ impl DeviceTrustStore {
         }
     }
 
-    /// Replaces the CAs of other stamps, which are given in the form of [`encode_root`].
-    pub fn replace_scoped(&self, roots: &BTreeMap<String, RootTenants>) {
+    /// Replaces the CAs of other stamps, which are given in the form of [`encode_root`]. The `foreign` ones among
+    /// them issue no certificate for this stamp's implicit tenant, even if they are also configured here.
+    pub fn replace_scoped(&self, roots: &BTreeMap<String, RootTenants>, foreign: &BTreeSet<String>) {
         let mut usable = Vec::new();
         for (root, tenants) in roots {
             match decode_root(root).and_then(|der| verifier(&[der])) {
                 Ok(verifier) => usable.push(ScopedRoot {
                     verifier,
                     tenants: Arc::new(tenants.clone()),
+                    is_foreign: foreign.contains(root),
                 }),
                 Err(error) => tracing::warn!(%error, "failed to load a device CA of another stamp"),
             }
@@ -115,7 +119,15 @@ impl DeviceTrustStore {
 
     /// The identity in a certificate, if it is currently valid for client authentication and chains to a trusted CA.
     pub fn issued_for(&self, chain: &[CertificateDer<'static>]) -> Option<CertificateIdentity> {
-        issued(self.get()?.as_ref(), chain)
+        let identity = issued(self.get()?.as_ref(), chain)?;
+        if identity.tenant.as_deref().is_some_and(|name| name != tenants::DEFAULT) {
+            return Some(identity);
+        }
+        let roots = self.scoped.read().unwrap_or_else(PoisonError::into_inner);
+        let is_foreign = roots
+            .iter()
+            .any(|it| it.is_foreign && issued(it.verifier.as_ref(), chain).is_some());
+        (!is_foreign).then_some(identity)
     }
 }
 

@@ -127,7 +127,9 @@ async fn enroll_again(
     let section = config.edge.filter(|section| section.name == name).ok_or_else(other)?;
     // The key file may be lost.
     if let Ok(old) = uplink_route(&section) {
-        if old.access.edge != route.access.edge {
+        let (tenant, new) = (old.access.edge.tenant, &route.access);
+        let is_renamed = tenant == new.edge.tenant.original() && old.access.upstream_key == new.upstream_key;
+        if old.access.edge != new.edge && !is_renamed {
             return Err(other());
         }
         route.proxy = route.proxy.or(old.proxy);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use actors::audit::AuditOrigin;
 use actors::device::{Command, DeviceCredentials, DeviceState, KeyOwner, Refusal, RegistrationStatus};
 use actors::edge::{EdgeCommand, EdgeContact};
-use actors::id::DeviceKey;
+use actors::id::{DeviceKey, TenantId};
 use actors::ports::CallError;
 use actors::wire::codec;
 use bytes::Bytes;
@@ -43,7 +43,7 @@ const ERA_SHIFT: u32 = 24;
 #[derive(Clone)]
 pub struct HubSettings {
     pub is_production: bool,
-    pub device_ca: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    pub device_ca: Arc<dyn Fn(TenantId) -> Option<String> + Send + Sync>,
 }
 
 pub struct EdgeHub {
@@ -185,7 +185,7 @@ impl EdgeHub {
         Ok(Enrollment {
             tenant: self.tenant_name(edge),
             is_production: self.settings.is_production,
-            device_ca: (self.settings.device_ca)(),
+            device_ca: (self.settings.device_ca)(edge.tenant),
         })
     }
 

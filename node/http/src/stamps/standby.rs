@@ -8,8 +8,9 @@ use actix_web::{web, Error, HttpMessage as _, HttpRequest, HttpResponse, Respons
 use cluster::catalog::stamps::{ReplicationPhase, StampProfile};
 use node_api::stamps::LAG_HEADER;
 use node_auth::access::permission::Permission;
+use node_auth::identity::tenant::has_other_fleet_on_peer;
 
-use crate::auth::{AuthRequirement, Principal};
+use crate::auth::{named, AuthRequirement, Caller, Principal};
 use crate::context::HttpAppState;
 use crate::problem::{HttpProblem, ProblemKind};
 
@@ -37,6 +38,8 @@ pub struct StandbyTenant {
     /// `None` if the copy is no longer updated.
     lag_ms: Option<u64>,
     can_serve: bool,
+    /// Whether the same request would reach the same tenant at `active_url`.
+    can_follow: bool,
 }
 
 impl StandbyTenant {
@@ -61,7 +64,19 @@ impl StandbyTenant {
         if is_read && record.phase == ReplicationPhase::Moved && is_among(&MOVED_ROUTES) {
             return None;
         }
+        let tenants = app.backend.tenants().borrow().clone();
+        let by_header = named(request.request())
+            .ok()
+            .flatten()
+            .and_then(|name| tenants.by_name(name));
+        let by_token = matches!(
+            request.extensions().get::<Principal>()?.caller,
+            Caller::Token { of: Some(_), .. }
+        );
         Some(Self {
+            can_follow: by_token
+                || by_header.is_some_and(|it| it.id == tenant)
+                || !has_other_fleet_on_peer(tenant, &tenants),
             active: active.clone(),
             active_url: url_of(app, active),
             lag_ms: service.lag(tenant, record).map(super::millis),
@@ -99,6 +114,13 @@ impl StandbyTenant {
 
     fn redirect(&self, request: &HttpRequest) -> HttpResponse {
         let url = &self.active_url;
+        if !self.can_follow {
+            let mut problem = moved_to(&self.active.name, url);
+            problem
+                .detail
+                .push_str(", and name the tenant in Holdfast-Tenant, because that stamp has two fleets");
+            return problem.error_response();
+        }
         let mut response = moved_to(&self.active.name, url).error_response();
         let path = request.uri().path_and_query().map_or("", |path| path.as_str());
         if let Ok(location) = HeaderValue::from_str(&format!("{url}{path}")) {

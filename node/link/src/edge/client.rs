@@ -9,6 +9,7 @@ use node_edge::UplinkTransport;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 use rustls::pki_types::CertificateDer;
 
+use super::identity::key_hint;
 use super::{EdgeAccess, PING_INTERVAL, SILENCE_MAX};
 use crate::connection::{Connection, Dialer};
 use crate::tls::{self, LinkKey};
@@ -77,11 +78,12 @@ impl UplinkClient {
             roots,
         } = (self.route)()?;
         let name = utf8_percent_encode(access.edge.device.as_str(), NON_ALPHANUMERIC);
+        let (tenant, expected) = (access.edge.tenant.0, key_hint(&access.upstream_key));
         let dialer = Dialer {
             config: LinkKey::from_seed(&access.secret).client_config(access.upstream_key),
             wrong_key: "it is not the cluster that issued the token, or the edge was deleted and created again",
             tunnel: TunnelOptions {
-                query: format!("edge={name}&tenant={}&bulk={is_bulk}", access.edge.tenant.0),
+                query: format!("edge={name}&tenant={tenant}&bulk={is_bulk}&expects={expected}"),
                 url_key: "edge.upstream",
                 https: tls::outer_config(roots),
                 proxy: proxy.map_or(ProxyChoice::Environment, ProxyChoice::Fixed),

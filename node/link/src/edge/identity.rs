@@ -80,6 +80,11 @@ impl EdgeAccess {
     }
 }
 
+/// The form in which an edge tells which public key it expects from upstream.
+pub(super) fn key_hint(public_key: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(public_key)
+}
+
 #[cfg(test)]
 mod tests {
     use actors::id::{DeviceId, TenantId};

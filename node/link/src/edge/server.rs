@@ -13,6 +13,7 @@ use tokio::io::DuplexStream;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch, OwnedSemaphorePermit, Semaphore};
 
+use super::identity::key_hint;
 use crate::server::handshake;
 use crate::tls::LinkKey;
 use crate::CHUNK_BYTES;
@@ -47,8 +48,14 @@ impl UplinkServer {
         }
     }
 
-    /// Returns the stream to connect to a client that claims to be `edge`.
-    pub async fn accept(&self, edge: DeviceKey) -> Result<DuplexStream, EdgeError> {
+    /// Returns the stream to connect to a client that claims to be `edge`, or one of its `namesakes` in other
+    /// tenants. `expected` is the upstream key that the client expects, which earlier versions do not send.
+    pub async fn accept(
+        &self,
+        mut edge: DeviceKey,
+        namesakes: Vec<DeviceKey>,
+        expected: Option<&str>,
+    ) -> Result<DuplexStream, EdgeError> {
         let permit = self
             .unauthenticated
             .clone()
@@ -57,6 +64,13 @@ impl UplinkServer {
             .filter(|_| !*self.stopped.borrow());
         let permit =
             permit.ok_or_else(|| EdgeError::Unavailable("this node accepts no edge connection now".to_owned()))?;
+        for other in namesakes.into_iter().filter(|_| expected.is_some()) {
+            let seed = self.hub.server_seed(&other).await;
+            if seed.is_ok_and(|seed| Some(&*key_hint(&LinkKey::from_seed(&seed).public_key())) == expected) {
+                edge = other;
+                break;
+            }
+        }
         let key = LinkKey::from_seed(&self.hub.server_seed(&edge).await?);
         let ((outer, inner), server) = (tokio::io::duplex(4 * CHUNK_BYTES), self.clone());
         self.runtime.spawn(async move {

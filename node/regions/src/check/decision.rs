@@ -10,7 +10,7 @@ use cluster::catalog::stamps::ReplicationPhase;
 use super::facts::{ConfiguredValue, NodeFacts, StampFacts};
 use super::CheckSeverity::{DataLoss, NotReady, Unknown, Warning};
 use super::{CheckArea, StandbyCheck};
-use crate::device_roots::add_roots_of;
+use crate::device_roots::{add_roots_of, DeviceRoots};
 use crate::operations::SWITCHOVER_LAG_MAX;
 use crate::UploadGap;
 
@@ -61,6 +61,9 @@ pub(super) fn decide(input: &CheckInput<'_>) -> StandbyCheck {
         input.check_settings(facts, &mut check);
         input.check_device_roots(facts, &mut check);
         input.check_implicit_tenant(facts, &mut check);
+        input.check_other_fleet(facts, &mut check);
+        input.check_tokens(facts.active, &mut check);
+        input.check_former_roots(facts, &mut check);
         input.check_keys(facts, &mut check);
         input.check_destinations(facts, &mut check);
         input.check_disks(facts.standby, &mut check);
@@ -191,27 +194,18 @@ impl CheckInput<'_> {
         }
     }
 
-    /// The configuration of the standby applies to its own implicit tenant, so only the tenant's names can move.
-    fn check_implicit_tenant(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
-        if facts.active.implicit_tenant != self.tenant || facts.standby.implicit_tenant == self.tenant {
-            return;
+    fn check_former_roots(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
+        let (stamps, mut roots) = ([facts.active, facts.standby], DeviceRoots::new());
+        for stamp in stamps {
+            add_roots_of(self.tenant, &stamp.former_roots, &mut roots);
         }
-        let (active, standby) = (self.active, self.standby);
-        let values = facts.active.nodes.values().flat_map(|it| &it.configuration.values);
-        let stays = |(_, it): &(&String, &ConfiguredValue)| {
-            it.is_for_default_tenant && it.items.iter().any(|name| !self.hosts.contains(name))
-        };
-        for key in BTreeSet::from_iter(values.filter(stays).map(|(key, _)| key)) {
+        let nodes = || stamps.iter().flat_map(|it| it.nodes.values());
+        roots.retain(|root, _| nodes().all(|node| !node.configuration.device_roots.contains(root)));
+        if !roots.is_empty() {
             let detail = format!(
-                "{key} of stamp {active} does not apply to the tenant on stamp {standby}; move the value to the \
-                 tenant with `holdfast tenant update NAME --host HOST --id-scope ID`"
-            );
-            check.add(CheckArea::Settings, NotReady, detail);
-        }
-        if self.hosts.is_empty() {
-            let detail = format!(
-                "the tenant has no host name, so clients that do not name it reach another tenant on stamp {standby}; \
-                 add one with `holdfast tenant update NAME --host HOST`"
+                "{} of the tenant's device CAs are in no tls.device_roots_file, but are trusted because a former stamp \
+                 had them; `holdfast tenant roots NAME` on each stamp lists them, and --forget removes them",
+                roots.len()
             );
             check.add(CheckArea::Settings, Warning, detail);
         }
@@ -331,7 +325,11 @@ impl CheckInput<'_> {
     }
 
     /// Names the nodes of the standby that have a gap, and returns the first gap.
-    fn find_gap<T>(&self, standby: &StampFacts, gap: impl Fn(&NodeFacts) -> Option<T>) -> Option<(String, T)> {
+    pub(super) fn find_gap<T>(
+        &self,
+        standby: &StampFacts,
+        gap: impl Fn(&NodeFacts) -> Option<T>,
+    ) -> Option<(String, T)> {
         let gaps = standby.nodes.iter().filter_map(|(id, node)| Some((*id, gap(node)?)));
         let (nodes, gaps): (Vec<NodeId>, Vec<T>) = gaps.unzip();
         let first = gaps.into_iter().next()?;

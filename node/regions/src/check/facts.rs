@@ -8,12 +8,15 @@ use std::time::Duration;
 use actors::device::RootId;
 use actors::id::{NodeId, TenantId};
 use actors::level::Level;
+use cluster::catalog::access::ApiToken;
+use cluster::catalog::DefinitionKind;
 use cluster::fitness::UnhealthyReason;
 use serde::{Deserialize, Serialize};
 
 use super::CheckSeverity;
 use crate::device_roots::{add_roots_of, DeviceRoots, TenantsByRoot};
 use crate::protocol::NodeCall;
+use crate::recorded_roots::{configured_roots, RecordedRoots};
 use crate::report::LinkReport;
 use crate::rpc::decode;
 use crate::{lock, StampService};
@@ -30,6 +33,14 @@ pub struct NodeConfiguration {
     pub certificate_names: Vec<String>,
     /// The CAs in `tls.device_roots_file`, each in base64.
     pub device_roots: BTreeSet<String>,
+    /// By destination, a hash of who receives its data.
+    pub recipients: BTreeMap<String, u64>,
+}
+
+impl NodeConfiguration {
+    pub fn recipient_hash(recipient: &str) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(recipient.as_bytes())
+    }
 }
 
 /// A standby needs at least the amount and the items of the active stamp.
@@ -58,6 +69,8 @@ pub(crate) struct NodeFacts {
     pub root_keys: Vec<RootId>,
     /// Those that the node offers to each shared tenant.
     pub destinations: BTreeMap<TenantId, Vec<String>>,
+    /// Those that it offers to several tenants that began as `default`.
+    pub common_destinations: BTreeSet<String>,
     pub is_disk_low: bool,
     pub is_ready: bool,
     pub health_issues: Vec<String>,
@@ -84,6 +97,14 @@ pub(crate) struct StampFacts {
     pub peer_roots: TenantsByRoot,
     /// The same of the stamps that served those tenants earlier.
     pub former_roots: TenantsByRoot,
+    /// The shared tenants that it knows the asking stamp to have served.
+    pub recorded_tenants: BTreeSet<TenantId>,
+    /// See [`RecordedRoots::foreign`].
+    pub foreign_roots: BTreeSet<String>,
+    /// The valid cluster-wide tokens that are neither sign-ins nor administrators'.
+    pub application_tokens: u64,
+    /// The names of edges that several tenants have which began as `default`.
+    pub common_edges: BTreeSet<String>,
 }
 
 impl StampFacts {
@@ -104,16 +125,17 @@ impl StampFacts {
             implicit_tenant: TenantId::DEFAULT,
             peer_roots: TenantsByRoot::new(),
             former_roots: TenantsByRoot::new(),
+            recorded_tenants: BTreeSet::new(),
+            foreign_roots: BTreeSet::new(),
+            application_tokens: 0,
+            common_edges: BTreeSet::new(),
         }
     }
 
     /// The device CAs that `nodes` of this stamp trust for the tenant, except those of the asking stamp.
     pub fn device_roots<'a>(&self, tenant: TenantId, nodes: impl IntoIterator<Item = &'a NodeFacts>) -> DeviceRoots {
-        let is_implicit = tenant == self.implicit_tenant;
         let configured = nodes.into_iter().flat_map(|it| &it.configuration.device_roots);
-        // If `default` is not implicit, the configured CAs issue no certificate for it.
-        let configured = configured.filter(|_| is_implicit || tenant != TenantId::DEFAULT);
-        let mut roots: DeviceRoots = configured.map(|root| (root.clone(), is_implicit)).collect();
+        let mut roots = configured_roots(tenant, self.implicit_tenant, &self.foreign_roots, configured);
         add_roots_of(tenant, &self.former_roots, &mut roots);
         roots
     }
@@ -131,7 +153,10 @@ impl StampService {
         ];
         let mut issues = self.cluster.health().current();
         issues.retain(|issue| omitted.iter().all(|reason| reason.name() != issue.reason));
+        let tenants = self.cluster.tenants().borrow().clone();
+        let fleets = tenants.all().filter(|it| it.id.original() == TenantId::DEFAULT);
         NodeFacts {
+            common_destinations: repeated(fleets.flat_map(|it| (self.settings.destinations)(&it.name))),
             configuration: (self.settings.configuration)(),
             root_keys: self.settings.root_keys.ids(),
             destinations: stamps.shared_with(peer).map(|(id, _)| offered(id)).collect(),
@@ -163,8 +188,26 @@ impl StampService {
         let used = |tenant| Some((tenant, self.offer(&snapshot, tenant).ok()?.destinations));
         let is_up = |name| lock(&self.report).links.get(name).is_some_and(LinkReport::is_up);
         let [peer_roots, former_roots] = self.recorded_roots(peer);
+        let recorded = stamps
+            .shared_with(peer)
+            .map(|(id, _)| id)
+            .filter(|id| self.stored_record(*id).is_some());
+        let (definitions, implicit_tenant) = (self.definitions(), snapshot.tenants.implicit());
+        let edges = definitions.all(DefinitionKind::Edge).map(|(key, _)| key);
+        let edges = edges.filter(|(tenant, ..)| tenant.original() == TenantId::DEFAULT);
+        let (access, now) = (self.cluster.access().borrow().clone(), self.cluster.clock().now());
+        let is_application = |token: &ApiToken| {
+            token.tenant.is_none()
+                && token.subject().is_none()
+                && token.expires > now
+                && !matches!(&*token.role, "owner" | "operator")
+        };
         StampFacts {
-            implicit_tenant: snapshot.tenants.implicit(),
+            implicit_tenant,
+            recorded_tenants: recorded.collect(),
+            foreign_roots: RecordedRoots::read(&definitions).foreign(implicit_tenant),
+            application_tokens: access.tokens.iter().filter(|(_, token)| is_application(token)).count() as u64,
+            common_edges: repeated(edges.map(|(.., name)| name.clone())),
             peer_roots,
             former_roots,
             levels: StampLevels {
@@ -180,4 +223,9 @@ impl StampService {
             links: stamps.peers.keys().map(|name| (name.clone(), is_up(name))).collect(),
         }
     }
+}
+
+fn repeated(names: impl Iterator<Item = String>) -> BTreeSet<String> {
+    let mut seen = BTreeSet::new();
+    names.filter(|name| !seen.insert(name.clone())).collect()
 }

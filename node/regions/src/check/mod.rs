@@ -4,6 +4,7 @@
 mod decision;
 mod facts;
 mod findings;
+mod fleets;
 #[cfg(test)]
 mod tests;
 
@@ -141,6 +142,7 @@ impl StampService {
             let peers: Vec<&String> = stamps.peers.keys().filter(|it| shares_tenants(&stamps, it)).collect();
             if self.led_term().is_some() {
                 futures::future::join_all(peers.iter().map(|peer| self.follow_device_roots_of(peer))).await;
+                self.follow_own_device_roots().await;
             } else if !peers.is_empty() {
                 let response = self
                     .send_to_leader(ShardId::CATALOG, &NodeCall::Comparisons, DEADLINE)

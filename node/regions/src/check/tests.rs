@@ -43,6 +43,7 @@ fn stamp() -> StampFacts {
             values: values.map(|(key, value)| (key.to_owned(), value)).into(),
             certificate_names: vec!["acme.iot.example".to_owned()],
             device_roots: ["ca".to_owned()].into(),
+            recipients: [("hook".to_owned(), 1)].into(),
         },
         root_keys: vec![RootId([1; 8])],
         destinations: [(TENANT, vec!["hook".to_owned(), "unused".to_owned()])].into(),
@@ -219,6 +220,52 @@ fn a_tenant_that_is_implicit_on_one_stamp_needs_its_own_names() {
     );
     let check = run(&active, &standby, |it| it.hosts = vec!["hub.example".to_owned()].leak());
     assert_findings("own host", &check, &[]);
+    let check = run(&active, &standby, |it| {
+        (it.hosts, it.has_more_shards) = (vec!["hub.example".to_owned()].leak(), true)
+    });
+    assert_findings(
+        "resharding",
+        &check,
+        &[(Area::Shards, Warning), (Area::Settings, Warning)],
+    );
+}
+
+#[test]
+fn what_belongs_to_another_fleet_or_stamp_is_reported() {
+    const DEFAULT: TenantId = TenantId::DEFAULT;
+    fn redirect(standby: &mut StampFacts, is_common: bool) {
+        let node = node(standby, 2);
+        node.configuration.recipients.insert("hook".to_owned(), 2);
+        node.common_destinations.extend(is_common.then(|| "hook".to_owned()));
+    }
+    type Case = (&'static str, fn(&mut StampFacts, &mut StampFacts), Expected);
+    #[rustfmt::skip]
+    let cases: &[Case] = &[
+        ("one recipient for both", |_, it| _ = node(it, 2).common_destinations.insert("hook".to_owned()), &[]),
+        ("two recipients for both", |_, it| redirect(it, true), &[(Area::Destinations, NotReady)]),
+        ("two recipients", |_, it| redirect(it, false), &[(Area::Destinations, Warning)]),
+        ("one fleet", |_, it| (it.implicit_tenant, ()) = (DEFAULT, redirect(it, false)), &[]),
+        ("edges", |_, it| _ = it.common_edges.insert("plant".to_owned()), &[(Area::Settings, Warning)]),
+        ("tokens", |it, _| it.application_tokens = 1, &[(Area::Settings, Warning)]),
+        ("tokens of the standby", |_, it| it.application_tokens = 1, &[]),
+        ("former CA in a file", |_, it| _ = it.former_roots.insert("ca".to_owned(), [(DEFAULT, true)].into()), &[]),
+        ("former CA", |_, it| _ = it.former_roots.insert("old".to_owned(), [(DEFAULT, true)].into()),
+         &[(Area::Settings, Warning)]),
+    ];
+    for (case, change, expected) in cases {
+        let (mut active, mut standby) = (stamp(), stamp());
+        active.used_destinations.insert(DEFAULT, vec!["hook".to_owned()]);
+        node(&mut standby, 2)
+            .destinations
+            .insert(DEFAULT, vec!["hook".to_owned()]);
+        standby.implicit_tenant = TENANT;
+        standby.peer_roots.insert("ca".to_owned(), [(DEFAULT, true)].into());
+        change(&mut active, &mut standby);
+        let check = run(&active, &standby, |it| {
+            (it.tenant, it.hosts) = (DEFAULT, vec!["hub.example".to_owned()].leak())
+        });
+        assert_findings(case, &check, expected);
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use actors::audit::AuditOrigin;
 use cluster::audit::{AuditRecordKind, CLUSTER};
 use cluster::quota::SlotPool;
 use node_auth::access::operation::Operation;
-use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal};
+use node_auth::consumer_auth::{ConsumerAuthenticator, ConsumerRejection, FeedPrincipal, AMBIGUOUS_DEFAULT};
 use node_auth::tls::TlsHandshakeLimiter;
 use node_base::audit::{AuditBuffer, AuditDetails};
 use node_base::clock::now;
@@ -142,9 +142,12 @@ impl PostgresServer {
                 .borrow()
                 .by_name(database)
                 .map(|tenant| tenant.id);
-            let principal = authenticator
-                .sign_in(&format!("@{database}"), token)
-                .or_else(|_| authenticator.sign_in("", token))?;
+            let principal = match authenticator.sign_in(&format!("@{database}"), token) {
+                Err(ConsumerRejection::Denied(reason)) if reason != AMBIGUOUS_DEFAULT => {
+                    authenticator.sign_in("", token)?
+                }
+                result => result?,
+            };
             principal.authorize(Operation::QuerySql)?;
             if tenant.is_some_and(|it| it == principal.tenant || it == principal.tenant.original()) {
                 return Ok(principal);
