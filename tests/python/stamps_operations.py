@@ -330,8 +330,9 @@ def order_firmware(stamp: Stamp, device: str) -> str:
 def automation(eu: Stamp, us: Stamp) -> None:
     """Jobs, rules and a replaced device across a failover and a failback."""
     start(eu, us)
-    for device in ("pump-1", "fan", "edited", "early", "late", "sold", "sold-idle"):
+    for device in ("pump-1", "fan", "edited", "early", "late", "sold", "sold-idle", "revived"):
         eu.request("PUT", f"/api/v1/devices/{device}", {})
+    eu.request("DELETE", "/api/v1/devices/revived")
     eu.request("PATCH", "/api/v1/devices/sold/twin/desired", {"password": "old"})
     eu.run("rule", "put", eu.scratch("hot.toml", 'raise = "body.t > 80"\nthen = [{twin = {desired = {on = true}}}]\n'))
     link = order_firmware(eu, "early")
@@ -346,6 +347,8 @@ def automation(eu: Stamp, us: Stamp) -> None:
     eu.request("PUT", "/api/v1/devices/pump-1", {})
     eu.request("PATCH", "/api/v1/devices/sold/twin/desired", {"speed": 2})
     eu.request("POST", "/api/v1/devices/sold-idle/telemetry", 1)
+    for device in ("scrapped", "revived"):
+        eu.request("PUT", f"/api/v1/devices/{device}", {})
     eu.down()
 
     us.up()
@@ -357,8 +360,11 @@ def automation(eu: Stamp, us: Stamp) -> None:
     for device in ("sold", "sold-idle"):
         us.request("DELETE", f"/api/v1/devices/{device}")
         us.request("PUT", f"/api/v1/devices/{device}", {})
+    us.request("PUT", "/api/v1/devices/scrapped", {})
+    us.request("DELETE", "/api/v1/devices/scrapped")
     eu.up()
     us.replicate("default", eu)
+    assert [us.send("GET", f"/api/v1/devices/{it}").status for it in ("scrapped", "revived")] == [404, 200]
     assert (desired(us, "sold"), us.telemetry("sold-idle")) == ({}, [])
     assert us.telemetry("pump-1") == [1] and us.request("GET", "/api/v1/devices/pump-1/credentials")["primary_key"]
     merged = [desired(us, device) for device in ("late", "fan", "edited")]
@@ -366,7 +372,7 @@ def automation(eu: Stamp, us: Stamp) -> None:
     assert {it["device"] for it in us.request("GET", "/api/v1/alarms?rule=hot")["items"]} == {"fan", "edited"}
     conflicts = {(it["device"], it["object"]) for it in us.result("tenant", "conflicts", "default")["items"]}
     expected = {("pump-1", "deletion"), ("pump-1", "credentials"), ("sold", "registration"), ("sold", "desired")}
-    assert {it for it in conflicts if it[0]} == expected, conflicts
+    assert {it for it in conflicts if it[0]} == expected | {("scrapped", "registration")}, conflicts
 
 
 def production(eu: Stamp, us: Stamp) -> None:

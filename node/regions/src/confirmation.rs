@@ -95,7 +95,7 @@ impl StampService {
         })
     }
 
-    /// The linked stamp that serves a tenant of which this one has a restored copy, and wants this one as its standby.
+    /// The linked stamp that serves a tenant of which this one has a restored copy.
     pub(crate) async fn rival_of(&self, tenant: TenantId) -> Result<Option<String>> {
         self.sync_catalog().await?;
         let (stamps, snapshot) = (self.stamps(), self.cluster.catalog_snapshot());
@@ -106,8 +106,7 @@ impl StampService {
         };
         let is_rival = |theirs: &TenantStatus| {
             let offered = &theirs.offer.tenant;
-            theirs.record.phase == ReplicationPhase::Active
-                && (&offered.name, offered.created) == (&own.name, own.created)
+            theirs.record.phase.accepts_writes() && (&offered.name, offered.created) == (&own.name, own.created)
         };
         for peer in stamps.peers.keys() {
             let status = self.status_of(peer).await;

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{
-    check_telemetry, Command, Event, MessageQueued, RecoveredAlarm, RecoveredChanges, RecoveryCommand, Refusal,
-    SectionHistory, SectionStep, TelemetryMessage, TwinSection, TwinSectionChanged,
+    check_telemetry, Command, DeviceState, Event, MessageQueued, RecoveredAlarm, RecoveredChanges, RecoveryCommand,
+    Refusal, SectionHistory, SectionStep, TelemetryMessage, TwinSection, TwinSectionChanged,
 };
 use actors::edge::{EdgeCommand, EdgeEvent, EdgeIdentity, UploadCursor, EDGE_TIME_PROPERTY};
 use actors::id::{DeviceId, DeviceKey, TenantId};
@@ -58,8 +58,10 @@ struct DeviceTail {
     raised: Vec<(Box<str>, Alarm)>,
     /// Those of them that are still open.
     alarms: Vec<RecoveredAlarm>,
-    /// The device was deleted here, and another one has its id.
-    is_replaced: bool,
+    /// The device was deleted here after the failover. Another one may have its id.
+    is_deleted_here: bool,
+    /// The version that the other stamp's tombstone had when the device was created there.
+    created_over: Option<u64>,
     has_new_enrollment: bool,
     edge: Option<EdgeIdentity>,
     queued: Vec<MessageQueued>,
@@ -153,6 +155,11 @@ impl DeviceTail {
             json: change.json,
             is_automated,
         });
+    }
+
+    /// Whether the page creates a device that this stamp has since had and deleted, as when the page is repeated.
+    fn has_later_tombstone(&self, own: &DeviceState) -> bool {
+        own.is_tombstone() && self.created_over.is_some_and(|version| version < own.version)
     }
 
     fn has_changes(&self) -> bool {
@@ -282,6 +289,13 @@ impl PageContents {
         };
         count_usage(&item.events, &mut self.usage);
         let tail = self.devices.entry(key.device.clone()).or_default();
+        if item
+            .events
+            .iter()
+            .any(|it| matches!(it, Event::DeviceRegistered { .. }))
+        {
+            tail.created_over = Some(item.prev_version);
+        }
         let mut is_recovered = false;
         let count = item.events.len();
         let upload = item.events.iter().find_map(upload_cursor);
@@ -392,9 +406,10 @@ impl StampService {
         }
         replica.barrier().await?;
         let (mut changed, mut created) = (Vec::new(), BTreeSet::new());
-        for (device, tail) in &devices {
-            let own = replica.device(&DeviceKey::new(tenant, device.clone()))?.registration;
-            let is_created = own.is_some_and(|it| it.created_at >= since) && !tail.changes.was_created;
+        for (device, tail) in &mut devices {
+            let own = replica.device(&DeviceKey::new(tenant, device.clone()))?;
+            tail.is_deleted_here = tail.has_later_tombstone(&own);
+            let is_created = own.registration.is_some_and(|it| it.created_at >= since) && !tail.changes.was_created;
             created.extend(is_created.then(|| device.clone()));
             changed.extend((is_created || tail.has_changes()).then(|| device.clone()));
         }
@@ -408,7 +423,7 @@ impl StampService {
                     theirs.ancestors = Default::default();
                 }
                 let tail = devices.entry(device.clone()).or_default();
-                tail.is_replaced = theirs.is_replicated && created.contains(device);
+                tail.is_deleted_here |= theirs.is_replicated && created.contains(device);
                 tail.complete(theirs, since, level >= Level::TWIN_FORKS);
                 // They are counted when they are queued again.
                 usage.messages_to_devices -= tail.changes.messages.len() as i64;
@@ -449,14 +464,15 @@ impl StampService {
         if !audit.is_empty() {
             self.cluster.write_audit_notes(audit, DEVICE_DEADLINE).await?;
         }
-        self.pace(&peer, page.bytes()).await;
         if usage != UsageCounts::default() && level >= Level::TWIN_FORKS {
             let id = xxhash_rust::xxh3::xxh3_64(batch_key.as_bytes());
             replica
                 .record_usage(tenant, self.now(), UsageEvent::Recovered { id, counts: usage })
                 .await?;
         }
-        Ok(advance(Some(page.end()), through).await?)
+        let is_accepted = advance(Some(page.end()), through).await?;
+        self.pace(&peer, page.bytes()).await;
+        Ok(is_accepted)
     }
 
     /// Leaves out what has been erased here since the failover.
@@ -506,8 +522,8 @@ impl StampService {
         mut tail: DeviceTail,
         batch_key: &str,
     ) -> Result<Vec<Conflict>> {
-        if tail.is_replaced {
-            return Ok(unapplied::conflicts_of_replaced(&key.device, tail));
+        if tail.is_deleted_here {
+            return Ok(unapplied::conflicts_of_deleted(&key.device, tail));
         }
         if tail.is_edge_revoked {
             // It is rejected if the edge does not exist here.

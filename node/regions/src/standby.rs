@@ -163,7 +163,11 @@ impl StampService {
             .await?;
         }
         let is_stalled = self.shards().any(|shard| !self.cluster.can_store_in(shard));
-        let stalled = || "the standby waits for its disks; check their free space and health".to_owned();
+        let stalled = || {
+            "the standby waits for its disks, and receives no deletions either; repair or enlarge them, or delete the \
+             copy with `holdfast tenant replicate NAME --stop` on the active stamp"
+                .to_owned()
+        };
         Ok(catalog_problem.or_else(|| is_stalled.then(stalled)))
     }
 

@@ -59,8 +59,8 @@ pub(super) fn conflicts(device: &DeviceId, tail: &DeviceTail, state: &DeviceStat
     found
 }
 
-/// The new device gets nothing. As for any deleted device, the changes are listed and the telemetry is dropped.
-pub(super) fn conflicts_of_replaced(device: &DeviceId, mut tail: DeviceTail) -> Vec<Conflict> {
+/// The changes are listed, and the telemetry is dropped. A new device with the id gets nothing.
+pub(super) fn conflicts_of_deleted(device: &DeviceId, mut tail: DeviceTail) -> Vec<Conflict> {
     let mut found = std::mem::take(&mut tail.conflicts);
     if tail.has_changes() {
         found.extend(conflicts(device, &tail, &DeviceState::default()));
