@@ -217,6 +217,16 @@ def two_stamps(eu: Stamp, us: Stamp) -> None:
     eventually("the deletion is reported", lambda: "1 uploaded files of stamp eu were deleted" in str(findings(eu)))
     assert stored(eu).keys() - stored(us).keys() == {"logger/7"}
 
+    # A new standby is filled again, and what it has from a restore does not reach the active stamp.
+    eu.run("tenant", "replicate", "default", "--stop")
+    (root / "second/default/car").mkdir()
+    for name, content in [("cam/both", b"stale"), ("cam/lag", b"longer"), ("cam/old", b"1"), ("car/trip", SECRET)]:
+        (root / "second/default" / name).write_bytes(content)
+    eu.replicate("default", us)
+    eventually("the deleted file is reported", lambda: "1 uploaded files of stamp us may be" in str(findings(eu)))
+    eventually("the other files are the active stamp's", lambda: stored(us) == files | {"cam/old": b"1"})
+    assert stored(eu) == files
+
     restart(us, uploads_url=str(root / "uploads"))
     assert Upload(eu, "cam", "shared").put(b"1") == 201
     await_copies(eu, us)
@@ -235,6 +245,23 @@ def two_stamps(eu: Stamp, us: Stamp) -> None:
     restored.environment["HOLDFAST_UPLOADS_URL"] = str(root / "third")
     restored.run("backup", "restore", "--from", str(root / "backup"), "--nodes=1", f"--base-port={us.port}")
     assert stored(restored) == files
+
+    # After a forced resharding, the old cluster stays until the new one has the files.
+    larger = Stamp(eu.binary, root / "larger", us.port)
+    eu.run("tenant", "replicate", "default", "--stop", "--force")
+    try:
+        larger.create(shards=2)
+        eu.link(larger)
+        eu.run("tenant", "replicate", "default", "--to", "larger")
+        switchover = ("tenant", "switchover", "default", "--to", "larger", "--force")
+        eventually("the standby is complete", lambda: "no complete copy" not in eu.run(*switchover, code=None))
+        stop = ("tenant", "replicate", "default", "--stop")
+        assert "has not compared the uploaded files" in eu.run(*stop, code=None)
+        restart(larger, uploads_url=str(root / "fourth"))
+        eventually("the files are copied", lambda: stored(larger) == files)
+        eu.run(*stop)
+    finally:
+        larger.down()
 
 
 if __name__ == "__main__":

@@ -39,7 +39,7 @@ pub enum UploadGap {
     Closing(String),
     /// An operator may have to act.
     Blocked(String),
-    /// The files were deleted there.
+    /// The stores differ, and stay so: files were deleted on the standby, or may be outdated there.
     Deliberate(String),
 }
 
@@ -97,8 +97,8 @@ impl StampService {
             _ => format!("a switchover to stamp {peer} ends the replication; --force switches over anyway"),
         };
         match self.await_uploads(tenant).await {
-            None | Some(UploadGap::Deliberate(_)) => Ok(()),
-            Some(UploadGap::Closing(reason) | UploadGap::Blocked(reason)) => {
+            None => Ok(()),
+            Some(UploadGap::Closing(reason) | UploadGap::Blocked(reason) | UploadGap::Deliberate(reason)) => {
                 Err(StampError::Conflict(format!("{reason}; {outcome}")))
             }
         }

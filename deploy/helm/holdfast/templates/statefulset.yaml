@@ -86,7 +86,9 @@ spec:
               data=/var/lib/holdfast/data
               if [ -e "$data/identity" ] && [ ! -e "$data/.restoring" ]; then exit 0; fi
               exec holdfast backup restore --config /etc/holdfast/node.toml --this-node --to "$RESTORE_TO" \
-                ${RESTORE_NAME:+--name "$RESTORE_NAME"}
+                ${RESTORE_NAME:+--name "$RESTORE_NAME"} ${RESTORE_FROM:+--from "$RESTORE_FROM"} \
+                ${RESTORE_RENAME_DEFAULT:+--rename-default "$RESTORE_RENAME_DEFAULT"} \
+                $([ "$RESTORE_WITHOUT_UPLOADS" != true ] || echo --without-uploads)
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

@@ -28,6 +28,15 @@ impl FileOwner {
         lchown(path, Some(self.uid), Some(self.gid))
     }
 
+    /// Changes the owner of `dir` if only root can use it, as after its creation by this process.
+    pub fn assign_if_private(self, dir: &Path) -> io::Result<()> {
+        let metadata = fs::symlink_metadata(dir)?;
+        if (metadata.uid(), metadata.mode() & 0o777) == (0, 0o700) {
+            self.assign(dir)?;
+        }
+        Ok(())
+    }
+
     /// Changes the owner of `path` recursively, if it exists. Does not follow symbolic links.
     pub fn assign_all(self, path: &Path) -> io::Result<()> {
         let metadata = match fs::symlink_metadata(path) {

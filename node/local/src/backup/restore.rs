@@ -72,7 +72,12 @@ pub async fn restore_cluster(
     if !options.without_uploads {
         let first = directory.file.nodes.first();
         let config = first.and_then(|node| crate::environment::load_local(&node.config, &[]).ok());
-        let warning = super::uploads::restore(&uploads, config.as_ref(), &mut progress).await;
+        let warning = super::uploads::restore(
+            &uploads,
+            (config.as_ref(), options.rename_default.as_deref()),
+            &mut progress,
+        )
+        .await;
         summary.warnings.extend(warning);
     }
     summary.dir = directory.path;
@@ -130,7 +135,12 @@ pub async fn restore_this_node(
     summary.joins = generation.joins;
     // The running nodes have the files, and may have deleted some since. An interrupted copy is repeated with the restore.
     if !options.without_uploads && !generation.joins {
-        let warning = super::uploads::restore(&restored.uploads, Some(node.config()), &mut progress).await;
+        let target = (Some(node.config()), options.rename_default.as_deref());
+        let warning = super::uploads::restore(&restored.uploads, target, &mut progress).await;
+        summary.warnings.extend(warning);
+        let warning = node
+            .owner
+            .and_then(|owner| super::uploads::assign(&restored, node.config(), owner));
         summary.warnings.extend(warning);
     }
     summary.dir = blocking(move || node.finish(restored, generation, (keeps_root, clock::now()))).await?;

@@ -28,7 +28,7 @@ const LOCKS: [&str; 2] = [lock::NAME, "lock"];
 pub struct NodeRestore {
     config: NodeConfig,
     /// The node's user, if root runs the restore.
-    owner: Option<FileOwner>,
+    pub owner: Option<FileOwner>,
     /// Keeps the node and other restores out of the directory.
     _lock: DataLock,
 }

@@ -1,8 +1,11 @@
 //! Compares the standby's store with that of the active stamp, a page at a time. This finds the files from before the
-//! replication, and those that other programs have added or deleted.
+//! replication, and those that other programs have added or deleted. After a resharding, the new cluster completes
+//! its first comparison, and only requests files.
 
 use std::collections::BTreeSet;
 
+use actors::time::Timestamp;
+use cluster::catalog::stamps::ReplicationPhase;
 use node_base::clock::now;
 
 use super::decisions::{decide_difference, Difference};
@@ -16,6 +19,9 @@ impl TenantCopy<'_> {
     pub async fn compare(&self, state: &mut MirrorState, basis: ComparisonBasis) -> Result<bool> {
         let last = state.compared.clone().filter(|it| it.basis == basis);
         let interval_ms = self.mirror.comparison_interval.as_millis() as u64;
+        if last.is_some() && self.phase != ReplicationPhase::Standby {
+            return Ok(false);
+        }
         let mut running = match state.comparing.clone().filter(|it| it.basis == basis) {
             Some(running) => running,
             None if last
@@ -32,15 +38,18 @@ impl TenantCopy<'_> {
         if running.after.is_empty() && self.folder.delete_stale_receipts(&self.peer).await? {
             return Ok(true);
         }
-        match self.compare_page(&state.store, &mut running).await? {
+        match self.compare_page(state, &mut running).await? {
             Some(after) => state.comparing = Some(RunningComparison { after, ..running }),
             None => {
+                let request = MirrorRequest::Compared(running.basis.clone());
+                self.mirror.call::<()>(self.tenant, request).await?;
                 state.comparing = None;
                 state.compared = Some(FinishedComparison {
                     basis: running.basis,
                     first_at: last.map_or_else(now, |it| it.first_at),
                     last_at: now(),
                     deleted: running.deleted,
+                    withheld: running.withheld,
                 });
             }
         }
@@ -48,24 +57,37 @@ impl TenantCopy<'_> {
     }
 
     /// Returns the name at which the page ended, unless it was the last one.
-    async fn compare_page(&self, own_store: &str, running: &mut RunningComparison) -> Result<Option<String>> {
+    async fn compare_page(&self, state: &MirrorState, running: &mut RunningComparison) -> Result<Option<String>> {
         // This store first, so that each of its copies was listed before the file that it came from.
         let own = self.folder.list(&self.peer, &running.after).await?;
         let request = MirrorRequest::List {
             after: running.after.clone(),
-            peer: own_store.to_owned(),
+            peer: state.store.clone(),
         };
         let theirs: ListingPage = self.mirror.call(self.tenant, request).await?;
         let end = own.end.iter().chain(&theirs.end).min();
         let names = own.files.keys().chain(theirs.files.keys());
         let names: BTreeSet<&String> = names.filter(|name| end.is_none_or(|end| *name <= end)).collect();
-        let mut wanted = Vec::new();
+        // A new store of the active stamp needs every file.
+        let joined = state.joined.as_ref().filter(|it| it.1 == self.peer).map(|it| it.0);
+        let (mut wanted, mut surplus) = (Vec::new(), Vec::new());
         for name in names {
             let [standby, active] = [&own, &theirs].map(|page| page.files.get(name).copied().unwrap_or_default());
-            match decide_difference(standby, active) {
-                Difference::None => {}
-                Difference::Request => wanted.push(name.clone()),
-                Difference::Offer => self.folder.enqueue(name).await?,
+            match decide_difference(standby, active, joined) {
+                Difference::Request => {
+                    // The receipt would prevent the download.
+                    if standby.received.is_some() && !standby.is_copy() {
+                        self.folder.delete_receipt(&self.peer, name).await?;
+                    }
+                    wanted.push(name.clone());
+                }
+                _ if self.phase != ReplicationPhase::Standby => {}
+                difference @ (Difference::None | Difference::Offer | Difference::Withhold) => {
+                    match standby.file.filter(|_| active.file.is_none() && !standby.is_queued) {
+                        Some((_, modified)) => surplus.push((name, modified, difference)),
+                        None => running.withheld += u64::from(difference == Difference::Withhold),
+                    }
+                }
                 Difference::DeletedHere => running.deleted += 1,
                 Difference::ForgetReceipt => self.folder.delete_receipt(&self.peer, name).await?,
                 Difference::DeleteCopy => {
@@ -82,6 +104,36 @@ impl TenantCopy<'_> {
                 .call::<()>(self.tenant, MirrorRequest::Enqueue(wanted))
                 .await?;
         }
+        running.withheld += self.resolve_surplus(&surplus, joined).await?;
         Ok(end.cloned())
+    }
+
+    /// Handles the files that only the standby has, and returns how many are withheld. An erasure has missed those that
+    /// were restored, or were here between two replications.
+    async fn resolve_surplus(
+        &self,
+        files: &[(&String, Timestamp, Difference)],
+        joined: Option<Timestamp>,
+    ) -> Result<u64> {
+        if files.is_empty() {
+            return Ok(0);
+        }
+        let request = MirrorRequest::Erasures(files.iter().map(|it| it.0.clone()).collect());
+        let erasures: Vec<Option<Timestamp>> = self.mirror.call(self.tenant, request).await?;
+        let mut withheld = 0;
+        for (&(name, modified, difference), erased_until) in files.iter().zip(erasures) {
+            let is_undated = difference == Difference::Withhold && Some(modified) <= joined;
+            if erased_until.is_some_and(|until| modified <= until || is_undated) {
+                let current = self.folder.version(name).await?;
+                if current.is_some_and(|it| it.modified <= modified) {
+                    self.delete_copy(name).await?;
+                }
+            } else if difference == Difference::Offer {
+                self.folder.enqueue(name).await?;
+            } else {
+                withheld += u64::from(difference == Difference::Withhold);
+            }
+        }
+        Ok(withheld)
     }
 }

@@ -1,5 +1,6 @@
 //! Decides what happens to a file that differs between two stamps, and what the check of the standby reports.
 
+use actors::time::Timestamp;
 use node_objectstore::BlobVersion;
 use node_regions::UploadGap;
 
@@ -49,6 +50,8 @@ pub enum Difference {
     Request,
     /// Queue it here.
     Offer,
+    /// It may be outdated, so it is reported instead of offered.
+    Withhold,
     /// The active stamp has deleted the file.
     DeleteCopy,
     /// It was deleted here, and is not copied again.
@@ -57,27 +60,41 @@ pub enum Difference {
     ForgetReceipt,
 }
 
-/// Only copies are deleted, never a file that a device or another program has written to the store.
-pub fn decide_difference(standby: ListedFile, active: ListedFile) -> Difference {
+/// Only copies are deleted, and no file of the active stamp is replaced: the time of a restored or copied file says
+/// nothing about its age. What the standby had when it `joined` the replication is not trusted.
+pub fn decide_difference(standby: ListedFile, active: ListedFile, joined: Option<Timestamp>) -> Difference {
     if standby.is_queued || active.is_queued {
         return Difference::None;
     }
     match (standby.file, active.file) {
+        (Some(own), Some(theirs)) if own == theirs => Difference::None,
         (Some((own_bytes, own_at)), Some((bytes, at))) => {
-            if !active.is_copy() && at > own_at {
+            let is_later_original = !standby.is_copy() && own_at > at;
+            if !active.is_copy() && at > own_at || is_later_original && Some(own_at) <= joined {
                 Difference::Request
-            } else if !standby.is_copy() && own_at > at && (own_bytes != bytes || active.is_copy()) {
-                Difference::Offer
+            } else if is_later_original && (own_bytes != bytes || active.is_copy()) {
+                Difference::Withhold
             } else if own_bytes != bytes {
                 Difference::Request
             } else {
                 Difference::None
             }
         }
-        (None, Some((_, at))) if active.is_copy() || standby.received >= Some(at) => Difference::DeletedHere,
-        (None, Some(_)) => Difference::Request,
+        (None, Some((_, at))) => {
+            let sent = active.received.filter(|_| active.is_copy());
+            let present_at = standby.received.filter(|received| *received >= at).max(sent);
+            if present_at > joined {
+                Difference::DeletedHere
+            } else {
+                Difference::Request
+            }
+        }
         (Some(_), None) if standby.is_copy() => Difference::DeleteCopy,
         (Some((_, own_at)), None) if active.received >= Some(own_at) => Difference::None,
+        // A receipt shows that the active stamp has had a file of this name, and has deleted it.
+        (Some((_, own_at)), None) if Some(own_at) <= joined || active.received.or(standby.received).is_some() => {
+            Difference::Withhold
+        }
         (Some(_), None) => Difference::Offer,
         (None, None) if standby.received.is_some() => Difference::ForgetReceipt,
         (None, None) => Difference::None,
@@ -93,9 +110,12 @@ pub fn find_gap(active: StampStore<'_>, standby: StampStore<'_>, tolerance_ms: u
     if !has_files(active) && !has_files(standby) {
         return None;
     }
+    let samples = [active, standby].map(|(_, store)| store.and_then(|it| it.sample.as_ref()));
+    let is_shared = samples[0].is_some() && samples[0] == samples[1];
     for ((name, store), other) in [(standby, active), (active, standby)] {
         let reason = match store {
             None if has_files(other) => "has no uploads.url",
+            Some(store) if !store.is_supported && is_shared => return None,
             Some(store) if !store.is_supported => "needs an upgrade and `holdfast cluster upgrade --finish`",
             _ => continue,
         };
@@ -113,15 +133,23 @@ pub fn find_gap(active: StampStore<'_>, standby: StampStore<'_>, tolerance_ms: u
         ));
     };
     let tolerance_ms = tolerance_ms.min(*compared_ms);
-    let deleted = (copy.deleted > 0).then(|| {
-        UploadGap::Deliberate(format!(
+    let mut reasons = Vec::new();
+    if copy.deleted > 0 {
+        reasons.push(format!(
             "{} uploaded files of stamp {} were deleted from the store of stamp {}, and are not copied again",
             copy.deleted, active.0, standby.0
-        ))
-    });
+        ));
+    }
+    if copy.withheld > 0 {
+        reasons.push(format!(
+            "{} uploaded files of stamp {} may be outdated, and are not copied to stamp {}; delete or copy them \
+             (docs/regions.md)",
+            copy.withheld, standby.0, active.0
+        ));
+    }
     queue_gap(source, standby, tolerance_ms)
         .or_else(|| queue_gap(copy, active, tolerance_ms))
-        .or(deleted)
+        .or_else(|| (!reasons.is_empty()).then(|| UploadGap::Deliberate(reasons.join("; "))))
 }
 
 /// The files of `source` that `receiver` has not confirmed.
@@ -143,8 +171,6 @@ fn progress(reason: String, receiver: Option<&StoreStatus>) -> UploadGap {
 
 #[cfg(test)]
 mod tests {
-    use actors::time::Timestamp;
-
     use super::super::protocol::ComparisonBasis;
     use super::*;
 
@@ -183,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_comparison_deletes_only_copies_and_restores_no_deleted_file() {
-        use Difference::{DeleteCopy, DeletedHere, ForgetReceipt, Offer, Request};
+        use Difference::{DeleteCopy, DeletedHere, ForgetReceipt, Offer, Request, Withhold};
         let listed = |file: Option<(u64, u64)>, received: Option<u64>| ListedFile {
             file: file.map(|(bytes, at)| (bytes, Timestamp(at))),
             received: received.map(Timestamp),
@@ -202,7 +228,25 @@ mod tests {
             ("copied, after a switchover", original(1), copy(2), Difference::None),
             ("a shared store", original(1), original(1), Difference::None),
             ("written between two replications", copy(2), original(3), Request),
-            ("the same on the old stamp", original(3), copy(2), Offer),
+            ("the same on the old stamp", original(3), copy(2), Withhold),
+            (
+                "later, with another size",
+                listed(Some((2, 3)), None),
+                original(1),
+                Withhold,
+            ),
+            (
+                "a copy whose time was not kept",
+                listed(Some((1, 3)), Some(2)),
+                absent,
+                Withhold,
+            ),
+            (
+                "an original whose time was not kept",
+                original(3),
+                deleted_copy,
+                Withhold,
+            ),
             ("truncated", listed(Some((0, 2)), Some(2)), original(1), Request),
             ("deleted on the active stamp", copy(2), absent, DeleteCopy),
             (
@@ -217,7 +261,42 @@ mod tests {
             ("written again after that", deleted_copy, original(3), Request),
             ("expired on both", deleted_copy, absent, ForgetReceipt),
         ] {
-            assert_eq!(decide_difference(standby, active), expected, "{case}");
+            assert_eq!(decide_difference(standby, active, None), expected, "{case}");
+        }
+        // The stamp became a new standby at 5.
+        for (case, standby, active, expected) in [
+            ("restored", original(4), original(1), Request),
+            (
+                "restored, with another size",
+                listed(Some((2, 4)), None),
+                original(1),
+                Request,
+            ),
+            ("restored, and once copied from here", original(4), copy(2), Request),
+            ("restored, and deleted since", original(4), absent, Withhold),
+            ("a shared store", original(1), original(1), Difference::None),
+            (
+                "copied in an earlier replication",
+                copy(2),
+                original(1),
+                Difference::None,
+            ),
+            (
+                "uploaded in an earlier replication",
+                original(1),
+                copy(2),
+                Difference::None,
+            ),
+            ("removed after a stop", deleted_copy, original(1), Request),
+            ("an original, removed after a stop", absent, copy(2), Request),
+            ("deleted again", listed(None, Some(6)), copy(2), DeletedHere),
+            ("added by another program", original(6), absent, Offer),
+        ] {
+            assert_eq!(
+                decide_difference(standby, active, Some(Timestamp(5))),
+                expected,
+                "{case}"
+            );
         }
     }
 
@@ -243,7 +322,19 @@ mod tests {
         };
         assert_eq!(check(|_, _| (), false), "blocked");
         assert_eq!(check(|active, _| active.has_files = false, false), "");
-        let cases: [(Change, &str); 9] = [
+        let cases: [(Change, &str); 11] = [
+            (
+                |a, b| {
+                    let version = BlobVersion {
+                        bytes: 1,
+                        modified: Timestamp(1),
+                        etag: Some("1".to_owned()),
+                    };
+                    a.sample = Some(("cam/shared".to_owned(), version));
+                    (b.sample, b.is_supported) = (a.sample.clone(), false);
+                },
+                "",
+            ),
             (|_, _| (), ""),
             (|_, b| *b = StoreStatus::default(), "blocked"),
             (|a, _| a.basis.iter_mut().for_each(|it| it.timeline = 2), "closing"),
@@ -259,6 +350,7 @@ mod tests {
                 "blocked",
             ),
             (|_, b| b.deleted = 1, "deliberate"),
+            (|_, b| b.withheld = 1, "deliberate"),
         ];
         for (number, (change, expected)) in cases.into_iter().enumerate() {
             assert_eq!(check(change, true), expected, "case {number}");

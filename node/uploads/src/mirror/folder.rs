@@ -5,6 +5,7 @@
 //! _replication/TENANT/queue/DEVICE/NAME            empty; the other stamp has not confirmed the file
 //! _replication/TENANT/received/STORE/DEVICE/NAME   a receipt: the version that came from the store with this id
 //! _replication/TENANT/STAMP.json                   the id of this store, and the progress of the comparison
+//! _replication/TENANT/STAMP.compared.json          the other stamp's last complete comparison with this store
 //! ```
 
 use actors::time::Timestamp;
@@ -55,6 +56,11 @@ pub async fn put_entry(store: &BlobStore, stored_name: &str, content: Bytes) -> 
 pub struct MirrorState {
     pub store: StoreId,
     pub saved_at: Timestamp,
+    /// That of this stamp's record. It changes with each new standby.
+    pub timeline: u64,
+    /// When this stamp became a new standby, and the other stamp's store at that time. Earlier files and receipts come
+    /// from a restore or an earlier replication, so they may be outdated.
+    pub joined: Option<(Timestamp, StoreId)>,
     pub compared: Option<FinishedComparison>,
     pub comparing: Option<RunningComparison>,
     pub failure: Option<String>,
@@ -66,6 +72,7 @@ pub struct FinishedComparison {
     pub first_at: Timestamp,
     pub last_at: Timestamp,
     pub deleted: u64,
+    pub withheld: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +80,7 @@ pub struct RunningComparison {
     pub basis: ComparisonBasis,
     pub after: String,
     pub deleted: u64,
+    pub withheld: u64,
 }
 
 pub struct TenantFolder {
@@ -177,12 +185,34 @@ impl TenantFolder {
         Ok(page)
     }
 
+    fn record_name(&self, stamp: &str, extension: &str) -> String {
+        format!("{RECORDS}/{}/{stamp}.{extension}", self.tenant)
+    }
+
     fn state_name(&self) -> String {
-        format!("{RECORDS}/{}/{}.json", self.tenant, self.stamp)
+        self.record_name(&self.stamp, "json")
     }
 
     pub async fn state(&self) -> Result<Option<MirrorState>> {
         self.store.get_json_if_valid(&self.state_name()).await
+    }
+
+    /// Whether the stamp `peer` uses this store, too.
+    pub async fn is_shared(&self, peer: &str, peer_store: &str) -> Result<bool> {
+        let state: Option<MirrorState> = self.store.get_json_if_valid(&self.record_name(peer, "json")).await?;
+        Ok(state.is_some_and(|it| it.store == peer_store))
+    }
+
+    pub async fn peer_comparison(&self) -> Result<Option<ComparisonBasis>> {
+        self.store
+            .get_json_if_valid(&self.record_name(&self.stamp, "compared.json"))
+            .await
+    }
+
+    pub async fn save_peer_comparison(&self, basis: &ComparisonBasis) -> Result<()> {
+        self.store
+            .put_json(&self.record_name(&self.stamp, "compared.json"), basis)
+            .await
     }
 
     pub async fn save(&self, state: &mut MirrorState) -> Result<()> {

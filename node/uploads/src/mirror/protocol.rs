@@ -32,17 +32,26 @@ pub enum MirrorRequest {
     List { after: String, peer: StoreId },
     /// Returns `()`.
     Enqueue(Vec<String>),
+    /// Returns a `Vec<Option<Timestamp>>` with the last erasure of each file's device.
+    Erasures(Vec<String>),
+    /// The caller has queued every file that it lacks. Returns `()`.
+    Compared(ComparisonBasis),
 }
 
 impl MirrorRequest {
     pub fn is_bulk(&self) -> bool {
-        matches!(self, Self::Read { .. } | Self::List { .. } | Self::Enqueue(_))
+        matches!(
+            self,
+            Self::Read { .. } | Self::List { .. } | Self::Enqueue(_) | Self::Erasures(_)
+        )
     }
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct QueuePage {
     pub basis: ComparisonBasis,
+    /// The tenant has left this stamp in a resharding.
+    pub has_moved: bool,
     /// The version is `None` if the file was deleted or erased.
     pub files: Vec<(String, Option<BlobVersion>)>,
 }
@@ -85,6 +94,8 @@ pub struct StoreStatus {
     pub is_supported: bool,
     pub basis: Option<ComparisonBasis>,
     pub has_files: bool,
+    /// The first file. Equal versions show that the stamps share the store, which equal directory names do not.
+    pub sample: Option<(String, BlobVersion)>,
     /// At most [`LISTING_PAGE`].
     pub queued: usize,
     /// The age of the oldest of those.
@@ -93,6 +104,8 @@ pub struct StoreStatus {
     pub compared: Option<(ComparisonBasis, u64)>,
     /// The other store's files that were deleted here.
     pub deleted: u64,
+    /// The files here that the other store lacks or has in another version, and that are not copied to it.
+    pub withheld: u64,
     /// Why this stamp fails to download files.
     pub failure: Option<String>,
 }

@@ -59,6 +59,15 @@ impl UploadMirror {
                 }
                 respond(())
             }
+            MirrorRequest::Erasures(names) => {
+                self.erased.refresh(&self.cluster, tenant).await?;
+                let erasures = names.iter().map(|name| Some(self.erased.of_file(tenant, name)?.1));
+                respond(erasures.collect::<Vec<_>>())
+            }
+            MirrorRequest::Compared(basis) => {
+                folder.await?.save_peer_comparison(&basis).await?;
+                respond(())
+            }
         }
     }
 
@@ -70,7 +79,14 @@ impl UploadMirror {
         let names: Vec<String> = entries.into_iter().map(|entry| entry.name).collect();
         let versions = self.offered_versions(tenant, folder, &names).await?;
         let files = names.into_iter().zip(versions).collect();
-        Ok(Some(QueuePage { basis, files }))
+        let has_moved = self
+            .record(tenant)
+            .is_some_and(|it| it.phase == ReplicationPhase::Moved);
+        Ok(Some(QueuePage {
+            basis,
+            has_moved,
+            files,
+        }))
     }
 
     /// `None` for a file that is missing, or that an erasure is about to delete.
@@ -109,6 +125,11 @@ impl UploadMirror {
         let state = folder.state().await?;
         let queued = folder.store.list_page(&folder.queue(), "", LISTING_PAGE).await?;
         let has_files = folder.store.has_objects(&folder.tenant).await?;
+        let mut sample = None;
+        if let Some(first) = folder.store.list_page(&folder.tenant, "", 1).await?.pop() {
+            let version = folder.version(&first.name).await?.filter(|it| it.etag.is_some());
+            sample = version.map(|version| (first.name, version));
+        }
         let age = |at: actors::time::Timestamp| now().0.saturating_sub(at.0);
         let basis = self.basis(tenant, state.as_ref());
         let MirrorState { compared, failure, .. } = state.unwrap_or_default();
@@ -117,12 +138,36 @@ impl UploadMirror {
             is_supported: self.is_supported(),
             basis,
             has_files,
+            sample,
             queued: queued.len(),
             queued_ms: queued.iter().map(|entry| age(entry.modified)).max().unwrap_or(0),
             deleted: compared.as_ref().map_or(0, |it| it.deleted),
+            withheld: compared.as_ref().map_or(0, |it| it.withheld),
             compared: compared.map(|it| (it.basis, age(it.first_at))),
             failure,
         }))
+    }
+
+    /// The new cluster no longer answers for the tenant, so this relies on the comparison that it has reported.
+    async fn gap_after_move(&self, tenant: TenantId, peer: &str) -> Result<Option<UploadGap>> {
+        if self.uploads.is_none() {
+            return Ok(None);
+        }
+        // The comparison first, for the same reason as in `status`.
+        let compared = self.folder(tenant).await?.peer_comparison().await?;
+        Ok(
+            match self
+                .status(tenant)
+                .await?
+                .filter(|own| own.has_files && own.is_supported)
+            {
+                None => None,
+                Some(own) if compared.is_some() && compared == own.basis => queue_gap(&own, (peer, None), 0),
+                Some(_) => Some(UploadGap::Closing(format!(
+                "stamp {peer} has not compared the uploaded files yet; it needs uploads.url and the link to this stamp"
+            ))),
+            },
+        )
     }
 
     pub(super) async fn gap(&self, tenant: TenantId, tolerance: Duration) -> Result<Option<UploadGap>> {
@@ -132,8 +177,7 @@ impl UploadMirror {
         };
         let tolerance_ms = tolerance.as_millis() as u64;
         if record.phase == ReplicationPhase::Moved {
-            let own = self.status(tenant).await?;
-            return Ok(own.and_then(|own| queue_gap(&own, (&record.peer, None), 0)));
+            return self.gap_after_move(tenant, &record.peer).await;
         }
         // The standby first, for the same reason as in `status`.
         let is_standby = record.phase == ReplicationPhase::Standby;

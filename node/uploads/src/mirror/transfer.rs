@@ -45,7 +45,7 @@ impl UploadMirror {
         let is_current = || self.duty(tenant).is_some_and(|it| it.revision == record.revision);
         let mut cursor = QueueCursor::default();
         while is_current() {
-            let result = self.step(tenant, record.phase, &mut cursor).await;
+            let result = self.step(tenant, record, &mut cursor).await;
             let logged = self.failures().remove(&tenant);
             let pause = match result {
                 Ok(true) => continue,
@@ -76,7 +76,8 @@ impl UploadMirror {
     }
 
     /// Handles a page of the queue and a page of the comparison. Returns whether more work is waiting.
-    async fn step(&self, tenant: TenantId, phase: ReplicationPhase, cursor: &mut QueueCursor) -> Result<bool> {
+    async fn step(&self, tenant: TenantId, record: &TenantReplication, cursor: &mut QueueCursor) -> Result<bool> {
+        let phase = record.phase;
         let request = MirrorRequest::Queue {
             after: cursor.after.clone(),
         };
@@ -87,9 +88,18 @@ impl UploadMirror {
         if stored.is_none() || now() > state.saved_at.plus_millis(STATE_AGE_MAX_MS) {
             folder.save(&mut state).await?;
         }
-        let (Some(QueuePage { basis, files }), before) = (page, state.clone()) else {
+        let Some(QueuePage {
+            basis,
+            has_moved,
+            files,
+        }) = page
+        else {
             return Ok(false);
         };
+        if state.timeline != record.timeline {
+            self.join((tenant, record), (folder, &basis.store), &mut state).await?;
+        }
+        let before = state.clone();
         let copy = TenantCopy {
             mirror: self,
             tenant,
@@ -113,7 +123,7 @@ impl UploadMirror {
             }
         }
         let mut has_more = has_advanced || !cursor.after.is_empty() && cursor.failure.is_none();
-        if phase == ReplicationPhase::Standby {
+        if phase == ReplicationPhase::Standby || phase == ReplicationPhase::Unreplicated && has_moved {
             match copy.compare(&mut state, basis).await {
                 Ok(has_compared) => has_more |= has_compared,
                 Err(MirrorError::Link(_)) => {}
@@ -132,6 +142,35 @@ impl UploadMirror {
             Some(failure) if !has_more => Err(MirrorError::Failed(failure)),
             _ => Ok(has_more),
         }
+    }
+
+    /// Records a new timeline. Fails if the folder of a new standby has the files of another fleet.
+    async fn join(
+        &self,
+        (tenant, record): (TenantId, &TenantReplication),
+        (folder, peer): (&TenantFolder, &StoreId),
+        state: &mut MirrorState,
+    ) -> Result<()> {
+        let was_active = record.confirmed_revision > 0 || record.failover.is_some();
+        if record.phase.is_follower() && !was_active {
+            let implicit = self.cluster.tenants().borrow().implicit();
+            if tenant == TenantId::DEFAULT
+                && implicit != tenant
+                && state.timeline == 0
+                && folder.store.has_objects(&folder.tenant).await?
+                && !folder.is_shared(&record.peer, peer).await?
+            {
+                let renamed = self.cluster.tenant_name(implicit).unwrap_or_default();
+                return Err(MirrorError::Failed(format!(
+                    "the folder default in the uploads.url of stamp {} may have files of the renamed tenant {renamed}; \
+                     move those to the folder {renamed}, and remove the others",
+                    folder.stamp
+                )));
+            }
+            state.joined = Some((now(), peer.clone()));
+        }
+        state.timeline = record.timeline;
+        Ok(folder.save(state).await?)
     }
 }
 
