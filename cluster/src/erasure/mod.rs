@@ -1,14 +1,12 @@
 //! Finds the data of an erasure in a replica (`docs/adr/0095`). A search returns the log entries that remove it; the
 //! state machines apply them. An inspection verifies the result.
 
-mod deletion;
 mod inspection;
 mod matcher;
 mod search;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use deletion::deletion_events;
 pub(crate) use inspection::inspect_rows;
 pub use matcher::{ErasureMatcher, ErasureVerdict};
 pub(crate) use search::{search_log, search_rows, stored_identities};

@@ -11,6 +11,7 @@ pub mod capitals;
 mod census;
 pub mod conflicts;
 pub mod due;
+pub mod erased_device;
 pub mod excess;
 pub mod expiry;
 pub mod fence;

@@ -33,7 +33,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why an application's cluster-wide token cannot name `default`: it may mean either fleet.
 pub const AMBIGUOUS_DEFAULT: &str = "this cluster has renamed its tenant default, and another fleet may have that \
-    name now; use a token of the intended tenant, from `holdfast token create --tenant NAME`";
+    name now; use a token of the intended tenant, \
+    from `holdfast token create --tenant NAME --name NAME --role ROLE`";
 
 /// An authenticated consumer of a tenant's feeds.
 #[derive(Clone, Debug)]

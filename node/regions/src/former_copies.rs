@@ -32,6 +32,8 @@ enum CopyAction {
 fn copy_action(phase: Option<ReplicationPhase>, is_down: bool, may_be_origin: bool) -> CopyAction {
     match phase {
         None if is_down && !may_be_origin => CopyAction::Skip,
+        // It deletes its copy when it returns.
+        Some(phase) if is_down && (phase.is_follower() || phase == ReplicationPhase::Removing) => CopyAction::Skip,
         None => CopyAction::AwaitContact,
         Some(ReplicationPhase::Moved) => CopyAction::Erase,
         Some(phase) if phase.accepts_writes() || phase.is_transient() => CopyAction::Skip,
@@ -123,7 +125,7 @@ impl StampService {
 
 #[cfg(test)]
 mod tests {
-    use cluster::catalog::stamps::ReplicationPhase::{Active, Fenced, Moved, Removing, Unreplicated};
+    use cluster::catalog::stamps::ReplicationPhase::{Active, Fenced, Moved, Removing, Standby, Unreplicated};
 
     use super::CopyAction::{AwaitContact, AwaitDeletion, Erase, Skip};
     use super::*;
@@ -138,6 +140,9 @@ mod tests {
             (Some(Active), false, false, Skip),
             (Some(Fenced), false, false, AwaitDeletion(Fenced)),
             (Some(Removing), false, true, AwaitDeletion(Removing)),
+            (Some(Removing), true, false, Skip),
+            (Some(Standby), true, false, Skip),
+            (Some(Fenced), true, false, AwaitDeletion(Fenced)),
             (None, true, true, AwaitContact),
             (None, false, false, AwaitContact),
             (None, true, false, Skip),

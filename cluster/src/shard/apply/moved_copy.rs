@@ -8,9 +8,9 @@ use actors::time::Timestamp;
 
 use super::{ItemOutcome, ShardApply};
 use crate::api::ShardRole;
-use crate::erasure::deletion_events;
 use crate::raft::machine::{RaftPosition, RowWriter};
 use crate::shard::batch::ShardBatchItem;
+use crate::shard::erased_device::deletion_events;
 use crate::shard::rows;
 
 impl ShardApply {

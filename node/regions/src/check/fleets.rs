@@ -36,7 +36,7 @@ impl CheckInput<'_> {
         } else if self.has_more_shards {
             let detail = format!(
                 "clients that use neither the tenant's name nor its host name reach another tenant on stamp {standby}; \
-                 to keep them, add shards with `holdfast backup restore --shards` instead"
+                 to keep them, add shards with `holdfast backup restore --from URL --shards N` instead"
             );
             check.add(CheckArea::Settings, Warning, detail);
         }
@@ -84,7 +84,7 @@ impl CheckInput<'_> {
         if active.implicit_tenant == self.tenant && active.application_tokens > 0 {
             let detail = format!(
                 "{} developer and viewer tokens of stamp {} are cluster-wide, so stamp {} rejects them; give \
-                 applications tokens from `holdfast token create --tenant NAME`",
+                 applications tokens from `holdfast token create --tenant NAME --name NAME --role ROLE`",
                 active.application_tokens, self.active, self.standby
             );
             check.add(CheckArea::Settings, Warning, detail);
