@@ -219,12 +219,18 @@ def two_stamps(eu: Stamp, us: Stamp) -> None:
 
     # A new standby is filled again, and what it has from a restore does not reach the active stamp.
     eu.run("tenant", "replicate", "default", "--stop")
-    (root / "second/default/car").mkdir()
+    eu.request("PUT", "/api/v1/devices/sold", {})
+    eu.run("erase", "create", "--device", "sold", "--wait")
+    eu.request("PUT", "/api/v1/devices/sold", {})
+    for device in ("car", "sold"):
+        (root / "second/default" / device).mkdir()
+    (root / "second/default/sold/trip").write_bytes(b"2")
     for name, content in [("cam/both", b"stale"), ("cam/lag", b"longer"), ("cam/old", b"1"), ("car/trip", SECRET)]:
         (root / "second/default" / name).write_bytes(content)
     eu.replicate("default", us)
-    eventually("the deleted file is reported", lambda: "1 uploaded files of stamp us may be" in str(findings(eu)))
-    eventually("the other files are the active stamp's", lambda: stored(us) == files | {"cam/old": b"1"})
+    eventually("the deleted file is reported", lambda: "2 uploaded files of stamp us may be" in str(findings(eu)))
+    withheld = {"cam/old": b"1", "sold/trip": b"2"}
+    eventually("the other files are the active stamp's", lambda: stored(us) == files | withheld)
     assert stored(eu) == files
 
     restart(us, uploads_url=str(root / "uploads"))

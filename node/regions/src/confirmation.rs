@@ -104,9 +104,13 @@ impl StampService {
         let Some(own) = snapshot.tenants.get(tenant).filter(|_| is_restored) else {
             return Ok(None);
         };
+        let epoch = stamps.tenants.get(&tenant).map_or(0, |it| it.epoch);
         let is_rival = |theirs: &TenantStatus| {
             let offered = &theirs.offer.tenant;
-            theirs.record.phase.accepts_writes() && (&offered.name, offered.created) == (&own.name, own.created)
+            // Every `default` has the same name and time, so a stamp that has stopped must have taken over.
+            let has_stopped = theirs.record.phase == ReplicationPhase::Unreplicated && theirs.record.epoch > epoch;
+            (theirs.record.phase == ReplicationPhase::Active || has_stopped)
+                && (&offered.name, offered.created) == (&own.name, own.created)
         };
         for peer in stamps.peers.keys() {
             let status = self.status_of(peer).await;

@@ -30,7 +30,8 @@ pub struct StampDeviceRoots {
     /// For the audit log.
     tenant: String,
     pub roots: DeviceRoots,
-    /// Whether this stamp had never served the tenant when it created the record.
+    /// Whether this stamp may replace that of a renamed fleet: it had never served the tenant when it created the
+    /// record, and is not that stamp's partner.
     #[serde(default)]
     pub(crate) is_inherited: bool,
     /// See [`crate::former_roots`].
@@ -174,9 +175,10 @@ impl StampService {
             self.stored_record(tenant),
             facts.device_roots(tenant, facts.nodes.values()),
         );
-        let is_inherited = stored
-            .as_ref()
-            .map_or(!facts.recorded_tenants.contains(&tenant), |it| it.is_inherited);
+        let is_partner =
+            facts.implicit_tenant.is_renamed() && self.shard_map_of(peer) == Some(self.cluster.shard_map());
+        let is_new = !is_partner && !facts.recorded_tenants.contains(&tenant);
+        let is_inherited = stored.as_ref().map_or(is_new, |it| it.is_inherited);
         let stored = stored.map(|it| it.roots);
         if stored.as_ref() == Some(&roots) {
             return None;

@@ -6,7 +6,7 @@ use actors::id::TenantId;
 
 use super::decision::{CheckInput, ComparedFacts};
 use super::facts::{ConfiguredValue, NodeFacts, StampFacts};
-use super::CheckSeverity::{NotReady, Warning};
+use super::CheckSeverity::{DataLoss, NotReady, Warning};
 use super::{CheckArea, StandbyCheck};
 
 impl CheckInput<'_> {
@@ -57,7 +57,7 @@ impl CheckInput<'_> {
                 is_other.then(|| node.common_destinations.contains(name))
             };
             let (place, severity) = match self.find_gap(facts.standby, differs) {
-                Some((place, true)) => (place, NotReady),
+                Some((place, true)) => (place, DataLoss),
                 Some((place, false)) if facts.active.implicit_tenant != facts.standby.implicit_tenant => {
                     (place, Warning)
                 }
@@ -68,6 +68,18 @@ impl CheckInput<'_> {
                  other fleet's; give each fleet's destination its own name, and only that fleet in its tenants"
             );
             check.add(CheckArea::Destinations, severity, detail);
+        }
+        let mut configured = facts
+            .active
+            .nodes
+            .values()
+            .flat_map(|it| &it.configuration.device_roots);
+        if self.tenant == TenantId::DEFAULT && configured.any(|it| facts.active.foreign_roots.contains(it)) {
+            let detail = format!(
+                "a CA in tls.device_roots_file of stamp {active} belongs to the renamed fleet, so this tenant rejects its \
+                 certificates; if the fleets share that CA, give this one its own"
+            );
+            check.add(CheckArea::Settings, Warning, detail);
         }
         let edges = &facts.standby.common_edges;
         if let Some(name) = edges.first().filter(|_| facts.standby.implicit_tenant != self.tenant) {

@@ -242,11 +242,12 @@ fn what_belongs_to_another_fleet_or_stamp_is_reported() {
     #[rustfmt::skip]
     let cases: &[Case] = &[
         ("one recipient for both", |_, it| _ = node(it, 2).common_destinations.insert("hook".to_owned()), &[]),
-        ("two recipients for both", |_, it| redirect(it, true), &[(Area::Destinations, NotReady)]),
+        ("two recipients for both", |_, it| redirect(it, true), &[(Area::Destinations, DataLoss)]),
         ("two recipients", |_, it| redirect(it, false), &[(Area::Destinations, Warning)]),
         ("one fleet", |_, it| (it.implicit_tenant, ()) = (DEFAULT, redirect(it, false)), &[]),
         ("edges", |_, it| _ = it.common_edges.insert("plant".to_owned()), &[(Area::Settings, Warning)]),
         ("tokens", |it, _| it.application_tokens = 1, &[(Area::Settings, Warning)]),
+        ("ignored CA", |it, _| _ = it.foreign_roots.insert("ca".to_owned()), &[(Area::Settings, Warning)]),
         ("tokens of the standby", |_, it| it.application_tokens = 1, &[]),
         ("former CA in a file", |_, it| _ = it.former_roots.insert("ca".to_owned(), [(DEFAULT, true)].into()), &[]),
         ("former CA", |_, it| _ = it.former_roots.insert("old".to_owned(), [(DEFAULT, true)].into()),

@@ -123,7 +123,13 @@ impl TenantCopy<'_> {
         let mut withheld = 0;
         for (&(name, modified, difference), erased_until) in files.iter().zip(erasures) {
             let is_undated = difference == Difference::Withhold && Some(modified) <= joined;
-            if erased_until.is_some_and(|until| modified <= until || is_undated) {
+            let is_erased = match erased_until {
+                Some(until) if modified <= until => true,
+                // It may belong to a later device with the same id.
+                Some(_) if is_undated => self.is_erased(name, modified).await?,
+                _ => false,
+            };
+            if is_erased {
                 let current = self.folder.version(name).await?;
                 if current.is_some_and(|it| it.modified <= modified) {
                     self.delete_copy(name).await?;

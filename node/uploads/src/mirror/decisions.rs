@@ -10,8 +10,8 @@ use super::protocol::{ListedFile, StoreStatus, LISTING_PAGE};
 #[derive(Clone, Debug, Default)]
 pub struct LocalFile {
     pub version: Option<BlobVersion>,
-    /// The other stamp's version that was last received.
-    pub received: Option<BlobVersion>,
+    /// The other stamp's version that was last received, and when.
+    pub received: Option<(BlobVersion, Timestamp)>,
     pub is_queued: bool,
 }
 
@@ -26,12 +26,13 @@ pub enum Transfer {
 
 pub fn decide_transfer(local: &LocalFile, offered: &BlobVersion, is_active: bool) -> Transfer {
     let own = local.version.as_ref();
+    let (received, received_at) = local.received.as_ref().map(|(version, at)| (version, *at)).unzip();
     // As when the stamps share the store.
     let is_same = own == Some(offered) && offered.etag.is_some();
     // If it is missing, it has been deleted here since.
-    let was_received = local.received.as_ref() == Some(offered) && own.is_none_or(|it| it.bytes == offered.bytes);
-    // The time of a copy says nothing about the time of its upload.
-    let is_upload = local.is_queued || local.received.is_none();
+    let was_received = received == Some(offered) && own.is_none_or(|it| it.bytes == offered.bytes);
+    // The time of a copy says nothing about the time of its upload. Without a standby, uploads are not queued.
+    let is_upload = local.is_queued || own.map(|it| it.modified) > received_at;
     let is_newer = is_upload && own.is_some_and(|it| it.modified > offered.modified);
     if is_same || was_received || is_active && is_newer {
         Transfer::Skip
@@ -182,7 +183,7 @@ mod tests {
             modified: Timestamp(at),
             etag: Some(at.to_string()),
         };
-        // The offered file was written at 5.
+        // The offered file was written at 5, and every receipt at 6.
         for (case, (own, received, is_queued), expected) in [
             ("new", (None, None, false), [Download, Download]),
             ("a shared store", (Some(5), None, true), [Skip, Skip]),
@@ -196,10 +197,11 @@ mod tests {
             ),
             ("an earlier upload", (Some(4), None, true), [Download, Wait]),
             ("a later upload", (Some(6), Some(2), true), [Skip, Wait]),
+            ("uploaded after a stop", (Some(7), Some(2), false), [Skip, Download]),
         ] {
             let local = LocalFile {
                 version: own.map(version),
-                received: received.map(version),
+                received: received.map(|at| (version(at), Timestamp(6))),
                 is_queued,
             };
             let decided = [true, false].map(|is_active| decide_transfer(&local, &version(5), is_active));

@@ -119,14 +119,14 @@ impl TenantFolder {
         format!("{RECORDS}/{}/received/{peer}", self.tenant)
     }
 
-    /// The version that was received. `None` also if the receipt is corrupt.
-    pub async fn receipt(&self, peer: &str, name: &str) -> Result<Option<BlobVersion>> {
+    /// The version that was received, and when. `None` also if the receipt is corrupt.
+    pub async fn receipt(&self, peer: &str, name: &str) -> Result<Option<(BlobVersion, Timestamp)>> {
         let name = format!("{}/{name}", self.receipts(peer));
         let Some(version) = self.store.version_stored(&name).await? else {
             return Ok(None);
         };
         let content = self.store.read_stored(&name, &version, (0, CHUNK_BYTES)).await?;
-        Ok(content.and_then(|content| serde_json::from_slice(&content).ok()))
+        Ok(content.and_then(|content| Some((serde_json::from_slice(&content).ok()?, version.modified))))
     }
 
     pub async fn put_receipt(&self, peer: &str, name: &str, version: &BlobVersion) -> Result<()> {

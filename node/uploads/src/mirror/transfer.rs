@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actors::id::TenantId;
+use actors::time::Timestamp;
 use bytes::Bytes;
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication};
 use futures::{stream, StreamExt as _};
@@ -195,12 +196,12 @@ impl TenantCopy<'_> {
             match decide_transfer(&local, offered, self.is_active()) {
                 Transfer::Wait => return Ok(false),
                 Transfer::Skip => {}
-                Transfer::Download if self.is_erased(name, offered).await? => {}
+                Transfer::Download if self.is_erased(name, offered.modified).await? => {}
                 Transfer::Download if self.download(name, offered, local.version.as_ref()).await? => is_written = true,
                 Transfer::Download => return Ok(false),
             }
             // An erasure either lists the copy, or is found here.
-            if is_written && self.is_erased(name, offered).await? {
+            if is_written && self.is_erased(name, offered.modified).await? {
                 self.delete_copy(name).await?;
             }
         }
@@ -219,10 +220,10 @@ impl TenantCopy<'_> {
         self.phase.accepts_writes() || self.phase.is_transient()
     }
 
-    async fn is_erased(&self, name: &str, version: &BlobVersion) -> Result<bool> {
+    pub(super) async fn is_erased(&self, name: &str, modified: Timestamp) -> Result<bool> {
         let UploadMirror { erased, cluster, .. } = self.mirror;
         erased.refresh(cluster, self.tenant).await?;
-        erased.covers(cluster, (self.tenant, name), version.modified).await
+        erased.covers(cluster, (self.tenant, name), modified).await
     }
 
     /// Returns `false` if the file has changed meanwhile on either stamp.
