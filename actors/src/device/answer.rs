@@ -12,7 +12,7 @@ use super::{
     Command, DeviceState, EnrollmentRecord, Event, Fence, Refusal, RegistrationStatus, SessionSubscription,
     TelemetryMessage, TwinSection, WriteOrigin,
 };
-use crate::edge::{EdgeCommand, EdgeDeviceState};
+use crate::edge::{EdgeCommand, EdgeDeviceState, EdgeExtension};
 use crate::id::{DeviceId, GatewayId};
 use crate::time::Timestamp;
 
@@ -90,6 +90,8 @@ pub enum CommandResponse {
     Uploaded {
         rejected: u64,
     },
+    /// Replaces `EdgeDevice` if the extension is not empty.
+    ExtendedEdgeDevice(Box<(EdgeDeviceState, EdgeExtension)>),
 }
 
 /// A device's queued messages and dead letters, without payloads.
@@ -325,7 +327,16 @@ fn edge_response(after: &DeviceState, command: &EdgeCommand) -> CommandResponse 
         | EdgeCommand::AnnouncePresence
         | EdgeCommand::Remove
         | EdgeCommand::ReplaceReported(_) => CommandResponse::Done,
-        _ => CommandResponse::EdgeDevice(Box::new(EdgeDeviceState::new(after.clone()))),
+        _ => {
+            let (state, extension) = (
+                EdgeDeviceState::new(after.clone()),
+                after.edge.as_ref().map(|edge| &edge.extension),
+            );
+            match extension.filter(|it| **it != EdgeExtension::default()) {
+                Some(extension) => CommandResponse::ExtendedEdgeDevice(Box::new((state, extension.clone()))),
+                None => CommandResponse::EdgeDevice(Box::new(state)),
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AlarmRequest, EdgeQueue, EdgeState, RecordBody};
+use super::{AlarmRequest, EdgeExtension, EdgeQueue, EdgeState, RecordBody};
 use crate::device::{CloudToDeviceMessage, DeviceCredentials, DeviceState, RegistrationStatus};
 use crate::id::DeviceId;
 use crate::time::Timestamp;
@@ -65,7 +65,11 @@ impl EdgeDeviceState {
         Self(state, edge)
     }
 
-    pub fn into_state(self) -> DeviceState {
+    /// `extension` is not serialized with the rest.
+    pub fn into_state(mut self, extension: EdgeExtension) -> DeviceState {
+        if let Some(edge) = &mut self.1 {
+            edge.extension = extension;
+        }
         DeviceState { edge: self.1, ..self.0 }
     }
 }

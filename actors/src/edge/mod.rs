@@ -16,8 +16,8 @@ pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event};
 pub use outbound::{LocalEdge, OutboundPolicy};
 pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, StateRecord, TwinProposal};
 pub use state::{
-    AlarmRequest, DeviceMirror, EdgeEvent, EdgeIdentity, EdgeState, FormerEdge, OutboundRecord, TwinConflict,
-    UploadCursor,
+    AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, OutboundRecord,
+    TwinConflict, UploadCursor,
 };
 
 /// The property with the time at which the edge stored a message.

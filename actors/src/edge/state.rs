@@ -7,6 +7,7 @@ use crate::device::{DeviceCredentials, DeviceState, TwinSection};
 use crate::id::DeviceId;
 use crate::rules::RuleRequest;
 use crate::time::Timestamp;
+use crate::wire::codec::{self, CodecError};
 
 /// Cursors retained per queue. A resend may span this many starts of the edge.
 const RUNS_MAX: usize = 16;
@@ -34,7 +35,14 @@ pub struct EdgeState {
     pub mirror: Option<DeviceMirror>,
     /// When the device was last disabled.
     pub disabled_at: Option<Timestamp>,
+    #[serde(skip)]
+    pub extension: EdgeExtension,
 }
+
+/// The part of [`EdgeState`] that requires [`crate::level::Level::UNATTENDED_EDGES`]. It follows the other fields in
+/// the row, unless it is empty.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct EdgeExtension {}
 
 /// An edge from which a device was removed. It may still upload the telemetry that it had received by then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,6 +171,22 @@ pub enum OutboundRecord {
 }
 
 impl EdgeState {
+    pub fn encode_row(&self) -> Vec<u8> {
+        let mut row = codec::encode(self);
+        if self.extension != EdgeExtension::default() {
+            codec::encode_into(&mut row, &self.extension);
+        }
+        row
+    }
+
+    pub fn decode_row(row: &[u8]) -> Result<Self, CodecError> {
+        let (mut state, used): (Self, _) = codec::decode_prefix(row)?;
+        if used < row.len() {
+            state.extension = codec::decode(&row[used..])?;
+        }
+        Ok(state)
+    }
+
     pub fn cursor(&self, queue: EdgeQueue, run: u64) -> Option<&UploadCursor> {
         self.cursors.iter().find(|it| (it.queue, it.run) == (queue, run))
     }

@@ -2,6 +2,7 @@
 
 use actors::edge::EdgeQueue;
 use actors::time::Timestamp;
+use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +61,16 @@ pub struct OutboxHeads {
     pub era: u64,
     /// Stored at intervals, so the last contact may be later.
     pub contact_at: Option<Timestamp>,
+    #[serde(skip)]
+    pub extension: OutboxExtension,
+}
+
+/// The part of [`OutboxHeads`] that requires [`actors::level::Level::UNATTENDED_EDGES`]. It follows the other fields in
+/// the row, unless it is empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutboxExtension {
+    /// Records that upstream has refused for now.
+    pub parked: RecordTotal,
 }
 
 /// A change is skipped if the state that it was derived from has changed.
@@ -87,6 +98,22 @@ pub enum OutboxChange {
 }
 
 impl OutboxHeads {
+    pub fn encode_row(&self) -> Vec<u8> {
+        let mut row = codec::encode(self);
+        if self.extension != OutboxExtension::default() {
+            codec::encode_into(&mut row, &self.extension);
+        }
+        row
+    }
+
+    pub fn decode_row(row: &[u8]) -> Result<Self, CodecError> {
+        let (mut heads, used): (Self, _) = codec::decode_prefix(row)?;
+        if used < row.len() {
+            heads.extension = codec::decode(&row[used..])?;
+        }
+        Ok(heads)
+    }
+
     pub fn queue(&self, queue: EdgeQueue) -> &QueueHead {
         &self.queues[queue as usize]
     }

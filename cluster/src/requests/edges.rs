@@ -9,7 +9,6 @@ use actors::expr::DeviceFilters;
 use actors::id::{DeviceId, DeviceKey, ImageId, ShardId};
 use actors::ports::CallError;
 use actors::rules::{EdgeRuleScope, TenantRules};
-use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::devices::scan_shard;
@@ -203,7 +202,7 @@ impl NodeRequest for ListFormerDevices {
         scan_shard(service, self.0, move |SearchContext { space, view, .. }| {
             let (KeyRange { from, to }, mut candidates) = (space.edge_states(self.1.tenant), Vec::new());
             view.scan(&from, &to, &mut |key, value| {
-                let former = codec::decode::<EdgeState>(value).unwrap_or_default().former_edges;
+                let former = EdgeState::decode_row(value).unwrap_or_default().former_edges;
                 candidates.extend(keys::device_of(key).zip(former.into_iter().find(|it| it.name == self.1.device)));
                 true
             })?;

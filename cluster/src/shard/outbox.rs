@@ -148,7 +148,7 @@ impl OutboxWriter {
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.is_dirty) {
-            rows.put(rows.space.key(RowKind::OutboxHeads), codec::encode(&self.heads));
+            rows.put(rows.space.key(RowKind::OutboxHeads), self.heads.encode_row());
         }
     }
 }
@@ -215,6 +215,6 @@ fn key_range(space: KeySpace, queue: EdgeQueue, numbers: Range<u64>) -> KeyRange
 fn stored_heads(from: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<OutboxHeads> {
     let stored = from.get(&space.key(RowKind::OutboxHeads))?;
     stored.map_or(Ok(OutboxHeads::default()), |bytes| {
-        codec::decode(&bytes).map_err(invalid)
+        OutboxHeads::decode_row(&bytes).map_err(invalid)
     })
 }

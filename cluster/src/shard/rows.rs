@@ -55,7 +55,7 @@ pub fn write_rejections(state: &DeviceState, key: &DeviceKey, rows: &mut RowWrit
 pub fn write_edge_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let row = rows.space.edge_state(key);
     match &state.edge {
-        Some(edge) => rows.put(row, codec::encode(edge)),
+        Some(edge) => rows.put(row, edge.encode_row()),
         None => rows.delete(row),
     }
 }
@@ -127,7 +127,7 @@ pub(super) fn load_with_usage(
         state.rejections = Some(codec::decode(&bytes).map_err(invalid)?);
     }
     if let Some(bytes) = from.get(&space.edge_state(key))? {
-        state.edge = Some(codec::decode(&bytes).map_err(invalid)?);
+        state.edge = Some(Box::new(actors::edge::EdgeState::decode_row(&bytes).map_err(invalid)?));
     }
     if let Some(bytes) = from.get(&space.rules(key))? {
         state.rules = Some(codec::decode(&bytes).map_err(invalid)?);

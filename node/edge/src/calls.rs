@@ -2,7 +2,7 @@
 
 use actors::audit::AuditOrigin;
 use actors::device::{Command, CommandResponse, DeviceState, Refusal};
-use actors::edge::EdgeCommand;
+use actors::edge::{EdgeCommand, EdgeExtension};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
 use cluster::admin::AnyAdminRequest;
@@ -20,7 +20,8 @@ pub async fn call_for_state(
     command: impl Into<Command>,
 ) -> Result<DeviceState, CallError> {
     match cluster.call(key, command.into(), DEADLINE).boxed().await?.answer {
-        CommandResponse::EdgeDevice(state) => Ok(state.into_state()),
+        CommandResponse::EdgeDevice(state) => Ok(state.into_state(EdgeExtension::default())),
+        CommandResponse::ExtendedEdgeDevice(extended) => Ok(extended.0.into_state(extended.1)),
         _ => Err(CallError::Unknown),
     }
 }
