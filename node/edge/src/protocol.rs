@@ -46,6 +46,15 @@ pub enum EdgeRequest {
     MethodResponse { call: u64, result: MethodResult },
 }
 
+/// What an operator asks a connected edge to do. Sent as JSON, like the response that each variant names, which may
+/// have [`cluster::api::METHOD_BYTES_MAX`] bytes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EdgeOperation {
+    /// Offers the parked records again.
+    Replay,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrollment {
     pub tenant: String,

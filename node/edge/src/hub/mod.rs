@@ -3,6 +3,7 @@
 mod downstream;
 mod ingest;
 mod monitor;
+mod operations;
 mod registry;
 mod upload_slots;
 

@@ -10,6 +10,7 @@
 
 mod definitions;
 mod images;
+mod operations;
 mod poller;
 mod retention;
 mod status;

@@ -123,10 +123,13 @@ impl EdgeUplink {
 
     async fn call_method(self: Arc<Self>, number: u64, call: EdgeMethodCall) {
         let timeout = Duration::from_millis(call.timeout_ms);
-        let result = self
-            .cluster
-            .invoke(None, &local_key(&call.device), (&call.name, call.payload), timeout)
-            .await;
+        let result = if call.device == self.admission.name {
+            self.run_operation(&call.payload).await
+        } else {
+            self.cluster
+                .invoke(None, &local_key(&call.device), (&call.name, call.payload), timeout)
+                .await
+        };
         // If this fails, the caller times out.
         let _ = self
             .request::<()>(EdgeRequest::MethodResponse { call: number, result })

@@ -1,0 +1,27 @@
+//! Runs the [`EdgeOperation`]s that operators request upstream.
+
+use cluster::api::{DeviceMethodResponse, MethodError, MethodResult};
+use serde_json::{json, Value};
+
+use super::EdgeUplink;
+use crate::protocol::EdgeOperation;
+use crate::Result;
+
+impl EdgeUplink {
+    pub(super) async fn run_operation(&self, payload: &str) -> MethodResult {
+        let operation = serde_json::from_str(payload).map_err(|error| MethodError::NotDelivered {
+            reason: error.to_string(),
+        })?;
+        Ok(DeviceMethodResponse {
+            status: 200,
+            payload: json!(self.operate(operation).await).to_string(),
+        })
+    }
+
+    /// Returns the response that the operation names, as JSON.
+    pub async fn operate(&self, operation: EdgeOperation) -> Result<Value> {
+        Ok(match operation {
+            EdgeOperation::Replay => json!(self.status().await?.report.rejected),
+        })
+    }
+}
