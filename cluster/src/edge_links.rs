@@ -14,7 +14,7 @@ use tokio::time::{timeout, Instant};
 
 use crate::api::{MethodError, MethodResult, RecordTotal};
 
-/// An edge that has not polled for this long is disconnected.
+/// An edge that has not polled for this long after its last poll was due is disconnected.
 const POLL_GAP_MAX: Duration = Duration::from_secs(15);
 /// How long a method call waits for the edge's next poll.
 const PICKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -71,6 +71,8 @@ struct EdgeLink {
     callers: BTreeMap<u64, oneshot::Sender<MethodResult>>,
     last_call: u64,
     wake: Arc<Notify>,
+    /// Its poll is to be ended for a resync.
+    awaits_turn: bool,
 }
 
 impl EdgeLink {
@@ -97,7 +99,11 @@ pub struct OpenPoll<'a> {
 
 impl OpenPoll<'_> {
     pub fn finish(mut self) -> EdgeNotices {
-        self.close(|link| std::mem::take(&mut link.notices)).unwrap_or_default()
+        let notices = self.close(|link| {
+            (link.valid_until, link.awaits_turn) = (Some(Instant::now() + POLL_GAP_MAX), false);
+            std::mem::take(&mut link.notices)
+        });
+        notices.unwrap_or_default()
     }
 
     /// Has no effect if a newer poll has arrived.
@@ -116,12 +122,13 @@ impl Drop for OpenPoll<'_> {
 }
 
 impl EdgeLinks {
-    /// `previous` is the id of the last poll whose response the edge has received.
+    /// `previous` is the id of the last poll whose response the edge has received. The poll lasts at most `wait`.
     pub fn open_poll<'a>(
         &'a self,
         edge: &'a DeviceKey,
         (id, previous): (u64, Option<u64>),
         mut summary: LinkSummary,
+        wait: Duration,
     ) -> OpenPoll<'a> {
         let mut links = lock(&self.local);
         let link = links.entry(edge.clone()).or_insert_with(|| EdgeLink {
@@ -133,8 +140,10 @@ impl EdgeLinks {
         } else {
             link.notices.needs_resync = true;
         }
+        // Ends the poll that this one replaces.
+        link.wake.notify_one();
         (link.summary, link.poll, link.wake) = (summary, id, Arc::default());
-        link.valid_until = Some(Instant::now() + POLL_GAP_MAX);
+        link.valid_until = Some(Instant::now() + wait + POLL_GAP_MAX);
         if link.notices != EdgeNotices::default() {
             link.wake.notify_one();
         }
@@ -157,11 +166,30 @@ impl EdgeLinks {
         }
     }
 
-    /// Does not wake the polls, so that the edges do not all start at once.
+    /// Answers the open poll of an edge now.
+    pub fn end_poll(&self, edge: &DeviceKey) {
+        if let Some(link) = lock(&self.local).get(edge) {
+            link.wake.notify_one();
+        }
+    }
+
+    /// Ends the polls of at most `count` edges that [`Self::resync_all`] has marked.
+    pub fn start_resyncs(&self, count: usize) {
+        let mut links = lock(&self.local);
+        let waiting = links
+            .values_mut()
+            .filter(|link| link.awaits_turn && link.is_connected());
+        for link in waiting.take(count) {
+            link.awaits_turn = false;
+            link.wake.notify_one();
+        }
+    }
+
+    /// Leaves the polls to [`Self::start_resyncs`], so that the edges do not all start at once.
     pub fn resync_all(&self) {
         lock(&self.local)
             .values_mut()
-            .for_each(|link| link.notices.needs_resync = true);
+            .for_each(|link| (link.notices.needs_resync, link.awaits_turn) = (true, true));
     }
 
     /// Passes a method call to an edge that polls this node.

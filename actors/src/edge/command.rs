@@ -41,6 +41,8 @@ pub enum EdgeCommand {
     Remove,
     /// On the edge: replaces the reported properties of the edge itself.
     ReplaceReported(String),
+    /// Returns the state, like `Read`. Requires [`crate::level::Level::UNATTENDED_EDGES`].
+    Claim(super::InstanceClaim),
 }
 
 /// Records of one device from one queue, in order.

@@ -6,12 +6,14 @@
 
 mod command;
 mod directory;
+mod instances;
 mod outbound;
 mod record;
 mod state;
 
 pub use command::{DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordUpload, UpstreamMessage};
 pub use directory::{EdgeContact, EdgeDirectory, EdgeOptions};
+pub use instances::{instance_of, EdgeInstances, InstanceClaim, InstanceRank};
 pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event};
 pub use outbound::{LocalEdge, OutboundPolicy};
 pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, StateRecord, TwinProposal};

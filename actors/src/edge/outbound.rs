@@ -168,6 +168,7 @@ pub(crate) fn affects_mirror(event: &Event) -> bool {
         Event::TwinSectionChanged(change) => change.section != TwinSection::Reported,
         Event::Edge(event) => match &**event {
             EdgeEvent::IdentityChanged(identity) => identity.revoked_at.is_some(),
+            EdgeEvent::InstancesChanged { ends_polls, .. } => *ends_polls,
             event => matches!(event, EdgeEvent::ConflictFound(_) | EdgeEvent::AlarmRequested(_)),
         },
         _ => false,

@@ -42,7 +42,10 @@ pub struct EdgeState {
 /// The part of [`EdgeState`] that requires [`crate::level::Level::UNATTENDED_EDGES`]. It follows the other fields in
 /// the row, unless it is empty.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct EdgeExtension {}
+pub struct EdgeExtension {
+    /// Of the device that represents an edge.
+    pub instances: super::EdgeInstances,
+}
 
 /// An edge from which a device was removed. It may still upload the telemetry that it had received by then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +161,11 @@ pub enum EdgeEvent {
         records: Vec<OutboundRecord>,
     },
     Disabled(Timestamp),
+    /// Requires [`crate::level::Level::UNATTENDED_EDGES`]. With `ends_polls`, the edge's open polls are answered now.
+    InstancesChanged {
+        instances: super::EdgeInstances,
+        ends_polls: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -221,6 +229,7 @@ impl EdgeEvent {
         match self {
             Self::IdentityChanged(identity) => edge.identity = Some(identity.clone()),
             Self::Disabled(at) => edge.disabled_at = Some(*at),
+            Self::InstancesChanged { instances, .. } => edge.extension.instances = instances.clone(),
             Self::Uploaded(cursor) => edge.advance(*cursor),
             Self::Unassigned(previous) => {
                 edge.former_edges.retain(|known| known.name != previous.name);

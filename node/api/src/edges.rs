@@ -30,6 +30,13 @@ pub struct EdgeTokenView {
     pub expires_at: String,
 }
 
+#[derive(Clone, Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct EdgeStatusParams {
+    /// Make the edge and upstream exchange the status now, instead of within 30 s. A later response shows the result.
+    pub refresh: Option<bool>,
+}
+
 /// Upstream, the figures are those of the last contact.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct EdgeView {

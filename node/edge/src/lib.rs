@@ -4,6 +4,7 @@
 //! [`protocol`]. Both keep their durable state in device actors and in the edge's buffer, so either may stop at any time.
 
 mod calls;
+mod envelope;
 mod hub;
 mod metrics;
 mod modules;

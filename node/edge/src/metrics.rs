@@ -18,6 +18,11 @@ pub(crate) fn figures(report: &EdgeReport, oldest_unsent_ms: u64, edge: &DeviceS
     }
 }
 
+pub(crate) fn count_copy_polls((tenant, edge): (&str, &str), count: u64) {
+    let labels = [("tenant", tenant.to_owned()), ("edge", edge.to_owned())];
+    metrics::counter!("holdfast_edge_copy_polls_total", &labels).increment(count);
+}
+
 /// `None` exports NaN, which no alert matches: for an edge that is not enrolled, or for figures that are unknown.
 pub(crate) fn export((tenant, edge): (&str, &str), is_connected: Option<bool>, figures: Option<EdgeFigures>) {
     let labels = [("tenant", tenant.to_owned()), ("edge", edge.to_owned())];

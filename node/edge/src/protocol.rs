@@ -18,7 +18,9 @@ pub use cluster::replica::OutboxRow;
 
 /// The first byte of every request.
 pub const VERSION: u8 = 1;
-/// The largest request that upstream reads.
+/// The longest wait of a poll. Proxies commonly close a connection that is idle for 60 s.
+pub const POLL_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+/// The largest request that upstream reads, before and after decompression.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Devices per [`EdgeRequest::Fetch`].
 pub const FETCH_DEVICES_MAX: usize = 256;
@@ -44,6 +46,8 @@ pub enum EdgeRequest {
     Image { device: DeviceId, id: ImageId, offset: u64 },
     /// `()`.
     MethodResponse { call: u64, result: MethodResult },
+    /// `()`. Makes the node answer the open poll now. Only in an envelope.
+    EndPoll,
 }
 
 /// What an operator asks a connected edge to do. Sent as JSON, like the response that each variant names, which may
@@ -53,6 +57,8 @@ pub enum EdgeRequest {
 pub enum EdgeOperation {
     /// Offers the parked records again.
     Replay,
+    /// Does nothing. Like any call it ends the poll, so the edge sends its current status.
+    Report,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +79,7 @@ pub struct Poll {
     pub definitions: u64,
     /// The age of the oldest record that is not uploaded.
     pub lag_ms: u64,
-    /// An [`EdgeReport`] as JSON.
+    /// An [`EdgeReport`] as JSON. In an envelope, it is empty if it is that of `previous`.
     pub report: String,
 }
 

@@ -21,6 +21,9 @@ struct EdgeParams {
     edge: DeviceId,
     tenant: u32,
     expects: Option<String>,
+    /// Whether the edge expects only rare pings.
+    #[serde(default)]
+    quiet: bool,
 }
 
 pub async fn upgrade(
@@ -37,14 +40,24 @@ pub async fn upgrade(
             services.link.accept().ok_or_else(not_ready)?,
             (PING_INTERVAL, SERVER_SILENCE_MAX),
         ),
-        Ok(web::Query(EdgeParams { edge, tenant, expects })) => {
+        Ok(web::Query(EdgeParams {
+            edge,
+            tenant,
+            expects,
+            quiet,
+        })) => {
+            let ping_interval = if quiet {
+                node_link::edge::PING_INTERVAL
+            } else {
+                node_link::edge::FREQUENT_PING_INTERVAL
+            };
             let (edge, namesakes) = resolve_edge(&app, &request, DeviceKey::new(TenantId(tenant), edge));
             match services.edges.server.accept(edge, namesakes, expects.as_deref()).await {
                 // Unlike 404, this cannot come from a wrong URL.
                 Err(EdgeError::NotFound(detail)) => return Err(HttpProblem::new(ProblemKind::EdgeGone, detail)),
                 accepted => (
                     accepted.map_err(|_| not_ready())?,
-                    (node_link::edge::PING_INTERVAL, node_link::edge::SILENCE_MAX),
+                    (ping_interval, node_link::edge::SILENCE_MAX),
                 ),
             }
         }

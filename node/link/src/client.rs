@@ -15,6 +15,7 @@ use crate::tls::{self, LinkKey};
 use crate::tunnel::{ProxyChoice, TunnelError, TunnelOptions};
 use crate::PING_INTERVAL;
 
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The HTTP server's send buffer limits one connection to about 256 KiB per round trip.
 const BULK_CONNECTIONS_MAX: usize = 8;
 /// Short enough to renew a lease through another node.
@@ -63,9 +64,16 @@ impl LinkClient {
         if let Some(open) = Connection::least_loaded(pool, if call.is_bulk { BULK_CONNECTIONS_MAX } else { 1 }) {
             return open;
         }
+        let silence_max = if call.is_bulk {
+            BULK_SILENCE_MAX
+        } else {
+            CONTROL_SILENCE_MAX
+        };
         let dialer = Dialer {
             config: LinkKey::derive(&self.secret, &call.salt).client_config(call.public_key.clone()),
             wrong_key: "it has another key; if it was rebuilt or its cluster secret has changed, link it again",
+            connect_timeout: silence_max,
+            idle_timeout: IDLE_TIMEOUT,
             tunnel: TunnelOptions {
                 // Only for proxies and their logs.
                 query: format!("from={}&bulk={}", call.caller, call.is_bulk),
@@ -73,11 +81,7 @@ impl LinkClient {
                 https: tls::outer_config(Vec::new()),
                 proxy: ProxyChoice::Direct,
                 ping_interval: PING_INTERVAL,
-                silence_max: if call.is_bulk {
-                    BULK_SILENCE_MAX
-                } else {
-                    CONTROL_SILENCE_MAX
-                },
+                silence_max,
             },
         };
         let connection = Connection::open((call.urls.clone(), *opened), dialer, &self.runtime);

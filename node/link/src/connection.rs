@@ -22,7 +22,6 @@ use crate::tunnel::{self, Pump, TunnelError, TunnelOptions};
 const QUEUE_MAX: usize = 256;
 /// How long an attempt to connect runs alone before the next URL is tried too.
 const CONNECT_STAGGER: Duration = Duration::from_millis(700);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Responder = oneshot::Sender<Result<Bytes, TunnelError>>;
 
@@ -30,6 +29,9 @@ pub struct Dialer {
     pub config: Arc<ClientConfig>,
     /// The error if the server proves another key.
     pub wrong_key: &'static str,
+    pub connect_timeout: Duration,
+    /// The connection is closed when it has had no request for this long, and no call is unanswered.
+    pub idle_timeout: Duration,
     pub tunnel: TunnelOptions,
 }
 
@@ -82,7 +84,7 @@ async fn run(
     let pending = Mutex::new(BTreeMap::new());
     let reason = match connect_any(&urls, &dialer, &url).await {
         Ok((stream, pump)) => tokio::select! {
-            reason = exchange(stream, &mut queue, &pending) => reason,
+            reason = exchange(stream, &mut queue, &pending, dialer.idle_timeout) => reason,
             reason = pump => reason,
         },
         Err(reason) => reason,
@@ -103,6 +105,7 @@ async fn exchange(
     stream: TlsStream<DuplexStream>,
     queue: &mut mpsc::Receiver<(Bytes, Responder)>,
     pending: &Mutex<BTreeMap<u32, Responder>>,
+    idle_timeout: Duration,
 ) -> TunnelError {
     let pending = || pending.lock().unwrap_or_else(PoisonError::into_inner);
     let (mut sink, mut frames) = Framed::new(
@@ -115,7 +118,7 @@ async fn exchange(
     let send = async {
         let mut id = 0_u32;
         loop {
-            let next = tokio::time::timeout(IDLE_TIMEOUT, queue.recv()).await;
+            let next = tokio::time::timeout(idle_timeout, queue.recv()).await;
             pending().retain(|_, responder| !responder.is_closed());
             match next {
                 Ok(Some((_, responder))) if responder.is_closed() => {}
@@ -154,7 +157,7 @@ async fn connect_any(
     let mut failures = BTreeMap::new();
     loop {
         attempts.extend(remaining.next().map(|url| async move {
-            let connected = tokio::time::timeout(dialer.tunnel.silence_max, connect(url, dialer)).await;
+            let connected = tokio::time::timeout(dialer.connect_timeout, connect(url, dialer)).await;
             (url, connected.unwrap_or_else(|_| Err("timed out".to_owned().into())))
         }));
         match tokio::time::timeout(CONNECT_STAGGER, attempts.next()).await {
@@ -172,8 +175,10 @@ async fn connect_any(
     } else {
         ""
     };
+    // While one URL is unreachable, the cluster behind it may be the right one.
+    let is_other = failures.values().all(|it| matches!(it, TunnelError::OtherCluster(_)));
     Err(match failures.pop_first() {
-        Some((url, TunnelError::OtherCluster(reason))) => TunnelError::OtherCluster(format!("{url}: {reason}{others}")),
+        Some((url, reason)) if is_other => TunnelError::OtherCluster(format!("{url}: {reason}{others}")),
         Some((url, reason)) => TunnelError::Failed(format!("{url}: {reason}{others}")),
         None => TunnelError::Failed("it has announced no URL".to_owned()),
     })

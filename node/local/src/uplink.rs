@@ -84,7 +84,7 @@ async fn send(route: UplinkRoute, request: ForgedRequest) -> Result<ForgedOutcom
 async fn call<T: DeserializeOwned>(route: UplinkRoute, request: EdgeRequest) -> Result<T, EdgeError> {
     let client = UplinkClient::new(move || Ok(route.clone()));
     let response = client.call(request.encode(), true).await;
-    decode_response(&response.map_err(EdgeError::Unavailable)?)
+    decode_response(&response?)
 }
 
 fn forged_rows(own: &DeviceId, other: &DeviceId) -> Vec<UploadRow> {

@@ -29,6 +29,8 @@ pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thr
         let settings = UplinkSettings {
             tenant: section.tenant.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            // With a leading dot, every version accepts the file in an otherwise empty data directory.
+            instance_file: Some(config.node.data_dir.join(".edge-instance")),
             image_bytes_max: config.artifacts.bytes_max,
             image_link: Arc::new(move |id, until| images.link(&origin, (TenantId::DEFAULT, id), until)),
             has_destination: Arc::new(move |name| current.get().destinations.contains_key(name)),

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use cluster::edge_admission::{EdgeAdmission, EdgeLimits};
 use cluster::Cluster;
 use futures::future::BoxFuture;
+use node_edge::protocol::EdgeError;
 use node_edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings, UplinkTransport};
 use tokio::io::AsyncWriteExt as _;
 
@@ -70,6 +71,7 @@ pub fn start_edge(cluster: &Cluster, env: &SimulatedEnv) -> Arc<EdgeUplink> {
     let settings = UplinkSettings {
         tenant: "default".to_owned(),
         version: String::new(),
+        instance_file: None,
         image_bytes_max: 0,
         image_link: Arc::new(|_, _| String::new()),
         has_destination: Arc::new(|_| false),
@@ -88,7 +90,7 @@ struct SimulatedUplink {
 }
 
 impl UplinkTransport for SimulatedUplink {
-    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, EdgeError>> {
         let (network, to) = (
             self.env.network.clone(),
             1 + self.failures[usize::from(is_bulk)].load(Relaxed) % (EDGE_NODE - 1),
@@ -103,8 +105,14 @@ impl UplinkTransport for SimulatedUplink {
                 .await
                 .map_err(io::Error::from)
                 .flatten();
-            response.map(Bytes::from).map_err(|error| error.to_string())
+            response
+                .map(Bytes::from)
+                .map_err(|error| EdgeError::Unavailable(error.to_string()))
         })
+    }
+
+    fn poll_wait_max(&self) -> Duration {
+        CALL_TIMEOUT - Duration::from_secs(1)
     }
 
     fn reconnect(&self, is_bulk: bool) {

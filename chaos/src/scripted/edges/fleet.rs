@@ -71,7 +71,13 @@ impl ReadingSender {
         let properties = [("message-id", number), ("hf-device-time", self.time_of(number).0)];
         let texts = properties.map(|(name, value)| (name.as_bytes(), value.to_string()));
         let properties = texts.each_ref().map(|(name, value)| (*name, value.as_bytes()));
-        let payload = serde_json::json!({ "n": number, "log": "x".repeat(if stream == "debug" { 1_000 } else { 0 }) });
+        // Varied, because the drill counts the bytes of compressed uploads.
+        let words = (0..if stream == "debug" { 62 } else { 0 }).map(|word| {
+            let mut hasher = std::hash::DefaultHasher::new();
+            std::hash::Hash::hash(&(&id, number, word), &mut hasher);
+            format!("{:016x}", std::hash::Hasher::finish(&hasher))
+        });
+        let payload = serde_json::json!({ "n": number, "log": words.collect::<Vec<_>>().concat() });
         let topic = format!("devices/{id}/telemetry/{stream}");
         client.publish(&topic, Some(1), &properties, payload.to_string().as_bytes());
     }

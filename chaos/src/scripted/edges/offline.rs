@@ -157,7 +157,7 @@ fn script(it: &mut Deployment, devices: u32, mut power: PowerSwitch) -> Result {
     it.step("lose-responses", OFFLINE.steps[2], |it| {
         let lose = |it: &Deployment| {
             it.sites[0].uplink.send_replace(UplinkState::LosesResponseAfter(
-                BUFFER_BYTES_PER_DEVICE * devices as usize / 8,
+                BUFFER_BYTES_PER_DEVICE * devices as usize / 32,
             ));
             wait_until(&it.interrupt, "the edge uploads", || {
                 *it.sites[0].uplink.borrow() == UplinkState::Down

@@ -29,6 +29,11 @@ impl ApiClient {
         self.get_as(&path(name, "")).await
     }
 
+    /// Like [`Self::edge`], and makes the edge contact upstream now.
+    pub async fn refresh_edge(&self, name: &str) -> Response<EdgeView> {
+        self.get_as(&path(name, "?refresh=true")).await
+    }
+
     pub async fn edge_conflicts(&self, name: &str) -> Response<EdgeConflictList> {
         self.get_as(&path(name, "/conflicts")).await
     }

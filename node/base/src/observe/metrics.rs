@@ -241,6 +241,8 @@ metrics_table! {
         "Modules of an edge that do not run at their desired version.";
     EDGE_PROBLEMS Gauge "holdfast_edge_problems" ["tenant", "edge"] "problems"
         "Problems that `holdfast edge status` lists, such as a full disk or a wrong clock.";
+    EDGE_COPY_POLLS Counter "holdfast_edge_copy_polls_total" ["tenant", "edge"] "polls"
+        "Polls which showed that two machines use the key of one edge.";
     EDGE_DROPPED Counter "holdfast_edge_dropped_messages_total" ["tenant", "edge"] "messages"
         "Low-priority messages that an edge has dropped from its full buffer.";
     EDGE_REJECTED Counter "holdfast_edge_rejected_messages_total" ["tenant", "edge"] "messages"

@@ -147,6 +147,7 @@ fn print<T>(response: ApiResponse<T>, mode: OutputMode, as_text: fn(&T)) {
 async fn caught_up(client: &ApiClient, name: &str) -> Result<(), CliError> {
     // Only a later contact shows changes and messages from just before this call.
     let (before, mut first_later) = (client.edge(name).await?.body.last_contact, None);
+    client.refresh_edge(name).await?;
     loop {
         tokio::time::sleep(Duration::from_millis(250)).await;
         let edge = client.edge(name).await?.body;

@@ -1,24 +1,25 @@
 //! The upstream side: authorizes each request of an edge and answers it. [`registry`] has the operator's commands.
 
+mod copies;
 mod downstream;
 mod ingest;
 mod monitor;
 mod operations;
+mod polls;
 mod registry;
 mod upload_slots;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{Command, DeviceCredentials, DeviceState, KeyOwner, Refusal, RegistrationStatus};
-use actors::edge::{EdgeCommand, EdgeContact};
+use actors::edge::EdgeCommand;
 use actors::id::{DeviceKey, TenantId};
+use actors::level::Level;
 use actors::ports::CallError;
 use actors::wire::codec;
 use bytes::Bytes;
 use cluster::api::{ArbiterHandle, MethodError, MethodResult, METHOD_BYTES_MAX};
-use cluster::edge_links::LinkSummary;
 use cluster::Cluster;
 use futures::future::BoxFuture;
 use sha2::{Digest, Sha256};
@@ -28,10 +29,10 @@ pub use registry::{EdgeInvitation, EdgeStatus};
 
 use self::upload_slots::UploadSlots;
 use crate::calls::{call_for_state, read_state};
-use crate::protocol::{EdgeError, EdgeReport, EdgeRequest, Enrollment, Poll, PollResponse};
+use crate::envelope::{self, PackedMessage, RequestHeader, ResponseHeader, SHARED_BYTES_MAX};
+use crate::protocol::{EdgeError, EdgeRequest, Enrollment, REQUEST_BYTES_MAX};
 use crate::Result;
 
-const POLL_WAIT_MAX: Duration = Duration::from_secs(5);
 const REPORT_BYTES_MAX: usize = 8 * 1024;
 /// A larger request is decoded only with an upload slot, because it expands in memory.
 const SMALL_REQUEST_BYTES: usize = 2 * METHOD_BYTES_MAX;
@@ -120,27 +121,63 @@ impl EdgeHub {
     /// Answers a request from a client that has proved `public_key` and claims to be `edge`.
     pub fn serve<'a>(&'a self, edge: &'a DeviceKey, public_key: &'a [u8], request: &'a [u8]) -> BoxFuture<'a, Bytes> {
         Box::pin(async move {
-            let response = self.dispatch(edge, public_key, request).await;
-            response
-                .unwrap_or_else(|error| codec::encode(&Err::<(), _>(error)))
-                .into()
+            // A node that has just started may not know the feature level yet, and dispatching fails for now.
+            let has_envelopes = self.cluster.level() >= Level::UNATTENDED_EDGES || !self.cluster.caught_up();
+            if !has_envelopes || !envelope::is_enveloped(request) {
+                let request = (RequestHeader::default(), PackedMessage::bare(request));
+                return encoded(self.dispatch(edge, public_key, request).await).into();
+            }
+            let (is_shared, response) = match envelope::open::<RequestHeader>(request) {
+                Ok(request) => (request.0.is_shared, self.dispatch(edge, public_key, request).await),
+                Err(error) => (false, Err(error)),
+            };
+            let header = match response {
+                Err(EdgeError::Denied(_)) => self.refusal_header(edge, public_key).await,
+                _ => ResponseHeader::Complete,
+            };
+            match envelope::seal(&header, &encoded(response)) {
+                sealed if is_shared && sealed.len() > SHARED_BYTES_MAX => {
+                    envelope::seal(&ResponseHeader::TooLarge, &[])
+                }
+                sealed => sealed,
+            }
         })
     }
 
-    async fn dispatch(&self, edge: &DeviceKey, public_key: &[u8], request: &[u8]) -> Result<Vec<u8>> {
+    async fn refusal_header(&self, edge: &DeviceKey, public_key: &[u8]) -> ResponseHeader {
+        if self.knows_key(edge, public_key).await {
+            ResponseHeader::Refused
+        } else {
+            ResponseHeader::Complete
+        }
+    }
+
+    async fn dispatch(
+        &self,
+        edge: &DeviceKey,
+        public_key: &[u8],
+        (header, request): (RequestHeader, PackedMessage<'_>),
+    ) -> Result<Vec<u8>> {
         let mut slot = None;
-        if request.len() > SMALL_REQUEST_BYTES {
+        if request.unpacked_bytes() > SMALL_REQUEST_BYTES {
             self.authorize(edge, public_key).await?;
             slot = Some(self.uploads.acquire(edge).await?);
         }
-        let request = EdgeRequest::decode(request)?;
+        let request = EdgeRequest::decode(&request.unpack(REQUEST_BYTES_MAX)?)?;
         let state = match request {
-            EdgeRequest::Enroll { .. } => DeviceState::default(),
+            // These authorize themselves.
+            EdgeRequest::Enroll { .. } | EdgeRequest::Poll(_) => DeviceState::default(),
             _ => self.authorize(edge, public_key).await?,
         };
         Ok(match request {
             EdgeRequest::Enroll { token } => codec::encode(&self.enroll(edge, public_key, token).await),
-            EdgeRequest::Poll(poll) => codec::encode(&self.poll(edge, public_key, poll).await),
+            EdgeRequest::Poll(poll) => {
+                codec::encode(&Ok::<_, EdgeError>(self.poll((edge, public_key), poll, header).await?))
+            }
+            EdgeRequest::EndPoll => {
+                self.cluster.edge_links().end_poll(edge);
+                codec::encode(&Ok::<_, EdgeError>(()))
+            }
             EdgeRequest::Upload { era, .. } if era != state.version >> ERA_SHIFT => {
                 return Err(EdgeError::Unavailable(
                     "upstream was restored or has failed over".to_owned(),
@@ -190,45 +227,13 @@ impl EdgeHub {
         })
     }
 
-    async fn poll(&self, edge: &DeviceKey, public_key: &[u8], poll: Poll) -> Result<PollResponse> {
-        let report = Some(&poll.report)
-            .filter(|json| json.len() <= REPORT_BYTES_MAX)
-            .and_then(|json| serde_json::from_str(json).ok());
-        let report: EdgeReport = report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
-        let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report)).await?;
-        let now = self.cluster.clock().now();
-        let summary = LinkSummary {
-            node: self.cluster.gateway().node,
-            is_connected: true,
-            contact: EdgeContact {
-                connected_at: now,
-                watermark: now.minus_millis(poll.lag_ms),
-            },
-            last_contact: now,
-            figures: crate::metrics::figures(&report, poll.lag_ms, &state),
-        };
-        let open = self
-            .cluster
-            .edge_links()
-            .open_poll(edge, (poll.id, poll.previous), summary);
-        tokio::select! {
-            () = open.wake.notified() => {}
-            () = self.definitions_changed(edge.tenant, poll.definitions) => {}
-            () = tokio::time::sleep(Duration::from_millis(poll.wait_ms).min(POLL_WAIT_MAX)) => {}
-        }
-        // The edge may have been revoked during the wait, and method calls have payloads.
-        let era = self.authorize(edge, public_key).await?.version >> ERA_SHIFT;
-        Ok(PollResponse {
-            now: self.cluster.clock().now(),
-            era,
-            definitions: self.definitions_version(edge.tenant),
-            notices: open.finish(),
-        })
-    }
-
     fn tenant_name(&self, edge: &DeviceKey) -> String {
         self.cluster.tenant_name(edge.tenant).unwrap_or_default()
     }
+}
+
+fn encoded(response: Result<Vec<u8>>) -> Vec<u8> {
+    response.unwrap_or_else(|error| codec::encode(&Err::<(), _>(error)))
 }
 
 /// Applies the checks of the MQTT gateway to a response that came through an edge.

@@ -10,6 +10,7 @@ use actors::id::{DeviceKey, ShardId};
 use actors::ports::CallError;
 use cluster::catalog::DefinitionKind;
 use cluster::edge_links::LinkSummary;
+use cluster::requests::edges::images_in_desired;
 use futures::{stream, StreamExt};
 use tokio::time::Instant;
 
@@ -24,6 +25,10 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 const STARTUP_GRACE: Duration = Duration::from_secs(30);
 /// Interval at which the state of an offline edge is read again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Edges per node whose polls are ended for a resync, while no scan waits.
+const RESYNCS_PER_TICK: usize = 16;
+/// Outages that are handled at once. When a carrier fails, many edges disconnect together.
+const OUTAGE_CONCURRENCY: usize = 8;
 
 impl EdgeHub {
     pub(super) async fn monitor(self: Arc<Self>) {
@@ -33,7 +38,7 @@ impl EdgeHub {
             .definitions()
             .wait_for(|all| all.all(DefinitionKind::Edge).next().is_some())
             .await;
-        futures::join!(self.share_contacts(), self.watch_outages());
+        futures::join!(self.share_contacts(), self.watch_outages(), self.watch_artifacts());
     }
 
     fn all_edges(&self) -> Vec<DeviceKey> {
@@ -52,21 +57,22 @@ impl EdgeHub {
 
     async fn share_contacts(&self) {
         let mut leaders = self.cluster.leadership_changes();
-        let mut images = self.cluster.images();
         loop {
-            // A leader may have failed between a commit and its notification, and a module may wait for its artifact.
-            if leaders.borrow_and_update().has_changed() || images.borrow_and_update().has_changed() {
+            // A leader may have failed between a commit and its notification. Leaders change in bursts, so the
+            // edges start their scans once a burst has ended.
+            if leaders.borrow_and_update().has_changed() {
                 self.cluster.edge_links().resync_all();
+            } else if self.scans.available_permits() > 0 {
+                self.cluster.edge_links().start_resyncs(RESYNCS_PER_TICK);
             }
             self.cluster.rpc().refresh_edge_links().await;
             let mut contacts = BTreeMap::new();
             for edge in self.all_edges() {
                 if let Some(link) = self.link(&edge).filter(|link| link.is_connected) {
-                    metrics::export(
-                        (&self.tenant_name(&edge), edge.device.as_str()),
-                        Some(true),
-                        Some(link.figures),
-                    );
+                    let tenant = self.tenant_name(&edge);
+                    metrics::export((&tenant, edge.device.as_str()), Some(true), Some(link.figures));
+                    // An alert sees the first increase only if the series exists before it.
+                    metrics::count_copy_polls((&tenant, edge.device.as_str()), 0);
                     contacts.insert(edge, link.contact);
                 }
             }
@@ -74,6 +80,25 @@ impl EdgeHub {
                 .policy()
                 .update_edges(|directory| directory.contacts = contacts);
             cluster::aligned_tick::sleep(TICK).await;
+        }
+    }
+
+    /// Notifies the edges whose modules wait for an artifact that has just been uploaded.
+    async fn watch_artifacts(&self) {
+        let mut images = self.cluster.images();
+        let mut before = images.borrow_and_update().clone();
+        while images.changed().await.is_ok() {
+            let after = images.borrow_and_update().clone();
+            // The edge may fetch from another node, which must have the artifact too.
+            tokio::time::sleep(TICK).await;
+            for (edge, _) in self.cluster.edge_links().local_summaries() {
+                let is_new = |id| before.get(edge.tenant, id).is_none() && after.get(edge.tenant, id).is_some();
+                let state = read_state(&self.cluster, &edge).await.ok();
+                if state.is_none_or(|state| images_in_desired(&state).any(is_new)) {
+                    self.cluster.edge_links().device_changed(&edge, edge.device.clone());
+                }
+            }
+            before = after;
         }
     }
 
@@ -85,6 +110,7 @@ impl EdgeHub {
             for (edge, _) in check_at.extract_if(.., |edge, _| edges.binary_search(edge).is_err()) {
                 metrics::export((&self.tenant_name(&edge), edge.device.as_str()), None, None);
             }
+            let mut due = Vec::new();
             for edge in edges {
                 let link = self.link(&edge);
                 let grace = if link.is_some() { RECONNECT_GRACE } else { STARTUP_GRACE };
@@ -92,17 +118,29 @@ impl EdgeHub {
                 if link.as_ref().is_some_and(|link| link.is_connected) {
                     *at = Instant::now() + RECONNECT_GRACE;
                 } else if *at <= Instant::now() {
-                    let result = self.handle_outage(&edge, link).await;
-                    let result = result.inspect_err(
-                        |error| tracing::debug!(%edge, %error, "failed to mark an edge as offline; retrying"),
-                    );
-                    *at = Instant::now()
-                        + if result.is_ok() {
-                            RECHECK_INTERVAL
-                        } else {
-                            RECONNECT_GRACE
-                        };
+                    due.push(edge);
                 }
+            }
+            let checks = stream::iter(due).map(|edge| async move { (self.check_outage(&edge).await, edge) });
+            let mut checks = checks.buffer_unordered(OUTAGE_CONCURRENCY);
+            while let Some((pause, edge)) = checks.next().await {
+                check_at.insert(edge, Instant::now() + pause);
+            }
+        }
+    }
+
+    /// Returns when to check again.
+    async fn check_outage(&self, edge: &DeviceKey) -> Duration {
+        // The edge may have reconnected while the others were handled.
+        let link = self.link(edge);
+        if link.as_ref().is_some_and(|link| link.is_connected) {
+            return RECONNECT_GRACE;
+        }
+        match self.handle_outage(edge, link).await {
+            Ok(()) => RECHECK_INTERVAL,
+            Err(error) => {
+                tracing::debug!(%edge, %error, "failed to mark an edge as offline; retrying");
+                RECONNECT_GRACE
             }
         }
     }

@@ -12,9 +12,16 @@ use super::EdgeHub;
 use crate::protocol::{EdgeError, EdgeOperation};
 use crate::{millis, Result};
 
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl EdgeHub {
+    /// Makes a connected edge of any version poll again, and so send its status. Does not wait for a slow one.
+    pub async fn request_report(&self, edge: &DeviceKey) {
+        let report = self.operate::<serde::de::IgnoredAny>(edge, &EdgeOperation::Report);
+        let _ = tokio::time::timeout(REPORT_TIMEOUT, report).await;
+    }
+
     pub async fn operate<T: DeserializeOwned>(&self, edge: &DeviceKey, operation: &EdgeOperation) -> Result<T> {
         self.check_exists(edge)?;
         let name = &edge.device;

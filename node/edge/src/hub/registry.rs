@@ -42,6 +42,8 @@ pub struct EdgeStatus {
     pub link: Option<LinkSummary>,
     /// `None` until the edge has connected.
     pub report: Option<EdgeReport>,
+    /// Set while a copy of the edge is detected.
+    pub copy_problem: Option<&'static str>,
 }
 
 impl EdgeHub {
@@ -105,6 +107,7 @@ impl EdgeHub {
         let statuses = stream::iter(edges).map(|edge| async move {
             let state = read_state(&self.cluster, &edge).await?;
             Ok(EdgeStatus {
+                copy_problem: self.has_copy(&state).then_some(super::copies::COPY_PROBLEM),
                 options: self.options(&edge).unwrap_or_default(),
                 link: self.cluster.edge_links().summary(&edge),
                 report: state

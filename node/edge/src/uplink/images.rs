@@ -1,7 +1,6 @@
 //! Downloads each artifact that the edge's devices need once, and points their firmware orders at the local copy.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use actors::device::TwinSection;
 use actors::edge::DeviceSync;
@@ -15,8 +14,6 @@ use super::EdgeUplink;
 use crate::calls::{administer, edge_scope};
 use crate::protocol::{EdgeError, EdgeRequest};
 use crate::Result;
-
-const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps the canonical text of each member.
 type JsonMembers = BTreeMap<String, Box<RawValue>>;
@@ -67,9 +64,11 @@ impl EdgeUplink {
 
     pub(super) async fn cache_images(&self) {
         let mut wanted = self.wanted.subscribe();
+        let mut failures = 0_u32;
         while wanted.wait_for(|wanted| !wanted.is_empty()).await.is_ok() {
             self.connected().await;
             let all = wanted.borrow().clone();
+            let tried: BTreeSet<ImageId> = all.keys().copied().collect();
             let mut failure = Ok(());
             for (id, (size, devices)) in all {
                 let Some(device) = devices.first() else { continue };
@@ -83,7 +82,14 @@ impl EdgeUplink {
                 }
             }
             if self.track("download an artifact", failure).is_none() {
-                tokio::time::sleep(FAILURE_PAUSE).await;
+                failures = failures.saturating_add(1);
+                // Another artifact must not wait for the one that fails.
+                tokio::select! {
+                    () = self.back_off(failures) => {}
+                    _ = wanted.wait_for(|wanted| wanted.keys().any(|id| !tried.contains(id))) => {}
+                }
+            } else {
+                failures = 0;
             }
         }
     }

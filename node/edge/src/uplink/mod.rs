@@ -8,10 +8,12 @@
 //! | `sync` | Mirrors the devices, with their `definitions` |
 //! | `images` | Caches artifacts |
 
+mod backoff;
 mod definitions;
 mod images;
 mod operations;
 mod poller;
+mod requests;
 mod retention;
 mod status;
 mod sync;
@@ -30,21 +32,17 @@ use cluster::edge_admission::{EdgeAdmission, EdgeLimits};
 use cluster::replica::LocalShard;
 use cluster::Cluster;
 use futures::future::BoxFuture;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use status::UplinkStatus;
 
 use crate::calls::read_state;
-use crate::protocol::{decode_response, EdgeError, EdgeRequest};
+use crate::protocol::{EdgeError, POLL_WAIT_MAX};
 use crate::{lock, Result, DEADLINE};
 
 /// An edge has one shard.
 const SHARD: ShardId = ShardId(0);
-/// The transport detects a dead connection much earlier.
-const BULK_TIMEOUT: Duration = Duration::from_secs(900);
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// So that all problems fit into a status report.
 const PROBLEM_CHARS_MAX: usize = 300;
@@ -52,10 +50,23 @@ const PROBLEM_CHARS_MAX: usize = 300;
 /// Carries requests to [`crate::EdgeHub::serve`], confidentially and with mutual authentication.
 pub trait UplinkTransport: Send + Sync + 'static {
     /// Requests without `is_bulk` go to one node, and are not delayed by the others.
-    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, String>>;
+    ///
+    /// # Errors
+    /// `NotFound` if upstream does not know the edge; otherwise `Unavailable`.
+    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes>>;
 
     /// Makes the next request of this kind use a new connection, preferably to another node.
     fn reconnect(&self, is_bulk: bool);
+
+    /// Whether a new connection would use another key than the last one.
+    fn has_new_key(&self) -> bool {
+        false
+    }
+
+    /// How long a call may stay unanswered before the transport suspects a failure.
+    fn poll_wait_max(&self) -> Duration {
+        POLL_WAIT_MAX
+    }
 }
 
 #[derive(Clone)]
@@ -63,6 +74,8 @@ pub struct UplinkSettings {
     /// The name of the edge's tenant upstream. On the edge, its devices belong to the default tenant.
     pub tenant: String,
     pub version: String,
+    /// In the data directory. It names the last process that reached upstream, which tells a restart from a copy.
+    pub instance_file: Option<std::path::PathBuf>,
     /// Limit of the cached artifacts.
     pub image_bytes_max: u64,
     /// Signs a link from which devices download a cached image until the given time.
@@ -89,6 +102,8 @@ impl Connection {
 #[derive(Default)]
 struct SyncWork {
     needs_resync: bool,
+    /// A resync that is expected to find nothing, so the edge still counts as synchronized.
+    needs_check: bool,
     needs_definitions: bool,
     /// Whether the tenant has any edge rules.
     has_rules: bool,
@@ -108,6 +123,7 @@ pub struct EdgeUplink {
     admission: Arc<EdgeAdmission>,
     settings: UplinkSettings,
     transport: Arc<dyn UplinkTransport>,
+    link: requests::LinkState,
     connection: watch::Sender<Connection>,
     work: watch::Sender<SyncWork>,
     /// The artifacts to download, with their sizes and the devices that need them.
@@ -130,6 +146,7 @@ impl EdgeUplink {
             admission: cluster.edge_admission()?,
             settings,
             transport,
+            link: requests::LinkState::default(),
             connection: watch::Sender::default(),
             work: watch::Sender::default(),
             wanted: watch::Sender::default(),
@@ -145,6 +162,8 @@ impl EdgeUplink {
     pub fn reconfigure(&self, limits: EdgeLimits) {
         self.admission.set_limits(limits);
         self.work.send_modify(|work| work.needs_definitions = true);
+        self.link.news.send_replace(());
+        self.poll_now();
         // Wakes the retention task.
         self.connection.send_modify(|_| ());
     }
@@ -181,18 +200,6 @@ impl EdgeUplink {
 
     async fn connected(&self) {
         let _ = self.connection.subscribe().wait_for(Connection::is_up).await;
-    }
-
-    async fn request<T: DeserializeOwned>(&self, request: EdgeRequest) -> Result<T> {
-        let is_bulk = !matches!(request, EdgeRequest::Poll(_) | EdgeRequest::MethodResponse { .. });
-        let call = self.transport.call(request.encode(), is_bulk);
-        drop(request);
-        let response = tokio::time::timeout(if is_bulk { BULK_TIMEOUT } else { CONTROL_TIMEOUT }, call).await;
-        let response = response.unwrap_or_else(|_| Err("upstream did not respond in time".to_owned()));
-        let result = response
-            .map_err(EdgeError::Unavailable)
-            .and_then(|bytes| decode_response(&bytes));
-        result.inspect_err(|_| self.transport.reconnect(is_bulk))
     }
 
     /// Returns `false` if the buffer has changed since the change was derived.

@@ -21,6 +21,7 @@ impl EdgeUplink {
     /// Returns the response that the operation names, as JSON.
     pub async fn operate(&self, operation: EdgeOperation) -> Result<Value> {
         Ok(match operation {
+            EdgeOperation::Report => Value::Null,
             EdgeOperation::Replay => json!(self.status().await?.report.rejected),
         })
     }

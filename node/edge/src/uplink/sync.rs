@@ -11,23 +11,22 @@ use actors::ports::CallError;
 use cluster::api::{digest_of, ScopeEntry};
 use futures::future::join_all;
 use futures::{stream, StreamExt};
-use tokio::time::{sleep, timeout_at, Instant};
+use tokio::time::{timeout_at, Instant};
 
-use super::{local_key, EdgeUplink, SyncWork, RETRY_PAUSE};
+use super::{local_key, EdgeUplink, SyncWork};
 use crate::calls::{call_for_state, edge_scope, read_state};
 use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
 use crate::{Result, DEADLINE};
 
-/// How often devices are checked whose twin waits for an upload, and how long a device that failed waits.
+/// How often devices are checked whose twin waits for an upload.
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
-const FAILURE_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct SyncProgress {
     /// For a device with an unconfirmed twin proposal: its id, and a position in the state queue after it.
     proposals: BTreeMap<DeviceId, (u64, u64)>,
-    /// The devices that could not be mirrored, and when to try again.
-    failed: BTreeMap<DeviceId, (EdgeError, Instant)>,
+    /// The devices that could not be mirrored, when to try again, and their consecutive failures.
+    failed: BTreeMap<DeviceId, (EdgeError, Instant, u32)>,
     /// As upstream last sent them.
     definitions: Vec<EdgeDefinition>,
 }
@@ -36,8 +35,9 @@ impl EdgeUplink {
     pub(super) async fn sync_devices(&self) {
         let mut work = self.work.subscribe();
         let mut progress = SyncProgress::default();
+        let mut failures = 0_u32;
         loop {
-            let has_work = work.wait_for(SyncWork::is_due);
+            let has_work = work.wait_for(|work| work.is_due() || work.needs_check);
             if progress.proposals.is_empty() && progress.failed.is_empty() {
                 let _ = has_work.await;
             } else {
@@ -46,7 +46,8 @@ impl EdgeUplink {
             self.connected().await;
             let mut taken = SyncWork::default();
             self.work.send_modify(|work| {
-                (taken.has_rules, taken.is_busy) = (work.has_rules, true);
+                (taken.has_rules, taken.is_busy) = (work.has_rules, work.is_busy || work.is_due());
+                work.needs_resync |= work.needs_check;
                 std::mem::swap(work, &mut taken);
             });
             if self
@@ -54,17 +55,22 @@ impl EdgeUplink {
                 .is_none()
             {
                 self.work.send_modify(|work| work.needs_resync = true);
-                sleep(RETRY_PAUSE).await;
+                failures = failures.saturating_add(1);
+            } else {
+                failures = 0;
             }
             self.admission.is_initializing.store(false, Relaxed);
             let failure = progress
                 .failed
                 .iter()
                 .next()
-                .map(|(id, (error, _))| EdgeError::Invalid(format!("{id}: {error}")));
+                .map(|(id, (error, ..))| EdgeError::Invalid(format!("{id}: {error}")));
             self.track("synchronize a device", failure.map_or(Ok(()), Err));
             self.work
                 .send_modify(|work| work.is_busy = !progress.proposals.is_empty() || !progress.failed.is_empty());
+            if failures > 0 {
+                self.back_off(failures).await;
+            }
         }
     }
 
@@ -89,7 +95,7 @@ impl EdgeUplink {
             progress
                 .failed
                 .iter()
-                .filter(|(_, (_, at))| *at <= Instant::now())
+                .filter(|(_, (_, at, _))| *at <= Instant::now())
                 .map(|(id, _)| id.clone()),
         );
         self.fetch_all(
@@ -202,12 +208,19 @@ impl EdgeUplink {
             });
             let outcomes = join_all(updates).await;
             let end = self.heads()?.queue(EdgeQueue::State).end;
+            let now = Instant::now();
             for (id, outcome) in devices.drain(..outcomes.len().max(1)).zip(outcomes) {
-                progress.failed.remove(&id);
+                let failures = progress
+                    .failed
+                    .remove(&id)
+                    .map_or(1, |(.., count)| count.saturating_add(1));
                 match outcome {
                     Ok(0) => {}
                     Ok(proposal) => drop(progress.proposals.insert(id, (proposal, end))),
-                    Err(error) => drop(progress.failed.insert(id, (error, Instant::now() + FAILURE_PAUSE))),
+                    Err(error) => {
+                        let retry_at = now + self.retry_pause(failures);
+                        progress.failed.insert(id, (error, retry_at, failures));
+                    }
                 }
             }
         }

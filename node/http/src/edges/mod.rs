@@ -8,7 +8,9 @@ use std::sync::Arc;
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::{web, HttpResponse};
 use actors::edge::EdgeOptions;
-use node_api::edges::{CreateEdgeBody, EdgeConflictList, EdgeList, EdgeRevocationView, EdgeTokenView, EdgeView};
+use node_api::edges::{
+    CreateEdgeBody, EdgeConflictList, EdgeList, EdgeRevocationView, EdgeStatusParams, EdgeTokenView, EdgeView,
+};
 use node_base::clock::now;
 use node_base::{random, rfc3339};
 use node_edge::protocol::EdgeError;
@@ -70,11 +72,17 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
 }
 
 #[utoipa::path(get, path = "/api/v1/edges/{name}", tag = "edges", operation_id = "getEdge",
-    params(("name" = String, Path, description = "Edge")),
+    params(("name" = String, Path, description = "Edge"), EdgeStatusParams),
     responses((status = 200, description = "Its connection, backlog and modules", body = EdgeView),
               (status = 404, description = "The tenant has no such edge")))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (EdgeServices { hub, uplink, .. }, edge) = (&context.data_services()?.edges, context.device(&name)?);
+    let params: EdgeStatusParams = super::context::params(&context.request)?;
+    match uplink {
+        _ if params.refresh != Some(true) => {}
+        Some(uplink) => uplink.poll_now(),
+        None => hub.request_report(&edge).await,
+    }
     // An edge does not store its own definition.
     let mut response = find::<EdgeOptions>(&context, &name).map_or_else(|_| HttpResponse::Ok(), |it| tagged(&it));
     let found = match uplink {

@@ -21,7 +21,7 @@ pub fn of_edge(status: EdgeStatus) -> EdgeView {
         .map(|link| link.last_contact)
         .max(identity.and_then(|it| it.last_contact));
     let has_agent = state == "connected" && status.report.as_ref().is_some_and(|report| report.has_agent);
-    EdgeView {
+    let mut view = EdgeView {
         name: status.name.to_string(),
         state: state.to_owned(),
         connected: state == "connected",
@@ -29,7 +29,9 @@ pub fn of_edge(status: EdgeStatus) -> EdgeView {
         allow_direct: Some(status.options.allow_direct),
         modules: modules(&status.state, has_agent),
         ..status.report.map(of_report).unwrap_or_default()
-    }
+    };
+    view.problems.extend(status.copy_problem.map(str::to_owned));
+    view
 }
 
 pub fn of_uplink(mut status: UplinkStatus) -> EdgeView {

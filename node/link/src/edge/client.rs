@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use node_edge::protocol::EdgeError;
 use node_edge::UplinkTransport;
 use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 use rustls::pki_types::CertificateDer;
@@ -17,7 +18,10 @@ use crate::tunnel::{ProxyChoice, TunnelError, TunnelOptions};
 use crate::HttpProxy;
 
 const BULK_CONNECTIONS_MAX: usize = 3;
-const CONTROL_SILENCE_MAX: Duration = Duration::from_secs(15);
+const CONTROL_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Shorter than [`PING_INTERVAL`], so that an unused connection closes before it costs anything.
+const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+const CONTROL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How an edge reaches upstream.
 #[derive(Clone)]
@@ -36,6 +40,8 @@ struct UplinkPool {
     connections: Vec<Connection>,
     /// Selects the URL that a new connection tries first.
     failures: usize,
+    /// Of the newest connection.
+    access: Option<EdgeAccess>,
 }
 
 pub struct UplinkClient {
@@ -77,18 +83,25 @@ impl UplinkClient {
             proxy,
             roots,
         } = (self.route)()?;
+        pool.access = Some(access.clone());
         let name = utf8_percent_encode(access.edge.device.as_str(), NON_ALPHANUMERIC);
         let (tenant, expected) = (access.edge.tenant.0, key_hint(&access.upstream_key));
         let dialer = Dialer {
             config: LinkKey::from_seed(&access.secret).client_config(access.upstream_key),
             wrong_key: "it is not the cluster that issued the token, or the edge was deleted and created again",
+            connect_timeout: if is_bulk { SILENCE_MAX } else { CONTROL_CONNECT_TIMEOUT },
+            idle_timeout: if is_bulk {
+                BULK_IDLE_TIMEOUT
+            } else {
+                CONTROL_IDLE_TIMEOUT
+            },
             tunnel: TunnelOptions {
-                query: format!("edge={name}&tenant={tenant}&bulk={is_bulk}&expects={expected}"),
+                query: format!("edge={name}&tenant={tenant}&bulk={is_bulk}&expects={expected}&quiet=true"),
                 url_key: "edge.upstream",
                 https: tls::outer_config(roots),
                 proxy: proxy.map_or(ProxyChoice::Environment, ProxyChoice::Fixed),
                 ping_interval: PING_INTERVAL,
-                silence_max: if is_bulk { SILENCE_MAX } else { CONTROL_SILENCE_MAX },
+                silence_max: SILENCE_MAX,
             },
         };
         let connection = Connection::open((urls, pool.failures), dialer, &tokio::runtime::Handle::current());
@@ -98,9 +111,19 @@ impl UplinkClient {
 }
 
 impl UplinkTransport for UplinkClient {
-    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn call(&self, request: Bytes, is_bulk: bool) -> BoxFuture<'static, Result<Bytes, EdgeError>> {
         let connection = self.connection(is_bulk);
-        Box::pin(async move { connection?.send(request).await.map_err(|error| error.to_string()) })
+        Box::pin(async move {
+            let response = connection.map_err(EdgeError::Unavailable)?.send(request).await;
+            response.map_err(|error| match error {
+                TunnelError::OtherCluster(reason) => EdgeError::NotFound(reason),
+                error => EdgeError::Unavailable(error.to_string()),
+            })
+        })
+    }
+
+    fn has_new_key(&self) -> bool {
+        (self.route)().is_ok_and(|route| self.pool(false).access != Some(route.access))
     }
 
     fn reconnect(&self, is_bulk: bool) {

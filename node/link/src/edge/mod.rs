@@ -11,6 +11,8 @@ pub use client::{UplinkClient, UplinkRoute};
 pub use identity::{EdgeAccess, SecretKind};
 pub use server::UplinkServer;
 
-/// Longer than between stamps, because uplinks are often slow and metered.
-pub const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Longer than a poll, so that an idle edge needs no pings on its metered link.
+pub const PING_INTERVAL: Duration = Duration::from_secs(33);
+/// For an edge that does not ask for [`PING_INTERVAL`] with `quiet=true`. It gives up after 15 s of silence.
+pub const FREQUENT_PING_INTERVAL: Duration = Duration::from_secs(5);
 pub const SILENCE_MAX: Duration = Duration::from_secs(45);

@@ -96,7 +96,7 @@ impl UplinkServer {
     ) -> io::Result<()> {
         let admission = async {
             let (key, mut frames) = handshake(pipe, &own_key).await?;
-            if self.hub.authorize(edge, &key).await.is_err() {
+            if !self.hub.knows_key(edge, &key).await {
                 // One request, to enroll or to learn the reason.
                 let (id, request) = frames.try_next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
                 frames.send((id, self.hub.serve(edge, &key, &request).await)).await?;

@@ -11,7 +11,7 @@ use crate::device::{
     CloseCause, DeviceCredentials, DeviceSession, Event, Precondition, Refusal, RegistrationStatus, SessionOpened,
     VerifiedCredential, EXPIRY_NEVER_SECS,
 };
-use crate::edge::{AlarmRequest, EdgeCommand, EdgeEvent, EdgeIdentity, Presence, StateRecord};
+use crate::edge::{AlarmRequest, EdgeCommand, EdgeEvent, EdgeIdentity, EdgeInstances, Presence, StateRecord};
 use crate::id::{DeviceId, GatewayId};
 use crate::rules::RuleRequest;
 use crate::time::Timestamp;
@@ -33,6 +33,10 @@ impl DecisionContext<'_> {
                 self.change_identity(|it| (it.token, it.revoked_at) = (None, it.revoked_at.or(Some(self.now))))
             }
             EdgeCommand::Report(report) => self.report(report),
+            EdgeCommand::Claim(claim) => {
+                self.identity()?;
+                Ok(Vec::from_iter(self.change_instances(|it| it.claim(*claim, self.now))))
+            }
             EdgeCommand::LinkLost { last_contact } => Ok(self.lose_link(*last_contact)),
             EdgeCommand::Upload(upload) => self.upload(upload),
             EdgeCommand::Sync(sync) => {
@@ -66,6 +70,16 @@ impl DecisionContext<'_> {
         ))
     }
 
+    fn change_instances(&self, change: impl FnOnce(&mut EdgeInstances)) -> Option<Event> {
+        let old = &self.state.edge.as_ref()?.extension.instances;
+        let mut instances = old.clone();
+        change(&mut instances);
+        // A displaced process must stop, and the active one must pick up the problem for the metrics.
+        let ends_polls = old.active().is_some() && instances.active() != old.active()
+            || instances.has_copy(self.now) != old.has_copy(self.now);
+        (instances != *old).then(|| EdgeEvent::InstancesChanged { instances, ends_polls }.into())
+    }
+
     fn invite(
         &self,
         credentials: &DeviceCredentials,
@@ -95,7 +109,12 @@ impl DecisionContext<'_> {
                 Err(Refusal::edge(format!("the token expired at {expires_at}")))
             }
             Some(_) => {
-                self.change_identity(|it| (it.token, it.revoked_at, it.public_key) = (None, None, public_key.to_vec()))
+                let mut events = self.change_identity(|it| {
+                    (it.token, it.revoked_at, it.public_key) = (None, None, public_key.to_vec())
+                })?;
+                // No copy has the new key.
+                events.extend(self.change_instances(|it| *it = EdgeInstances::default()));
+                Ok(events)
             }
             // A retry after a lost response.
             None if identity.public_key == public_key && identity.revoked_at.is_none() => Ok(Vec::new()),

@@ -1,0 +1,99 @@
+//! Answers the long polls of an edge, and holds those of an edge that is refused, so that it need not dial again.
+
+use std::time::Duration;
+
+use actors::edge::{instance_of, EdgeCommand, EdgeContact, InstanceRank};
+use actors::id::DeviceKey;
+use cluster::edge_links::LinkSummary;
+use tokio::time::{sleep, timeout};
+
+use super::copies::instances;
+use super::{EdgeHub, ERA_SHIFT, REPORT_BYTES_MAX};
+use crate::calls::{call_for_state, read_state};
+use crate::envelope::RequestHeader;
+use crate::protocol::{EdgeError, EdgeReport, Poll, PollResponse, POLL_WAIT_MAX};
+use crate::Result;
+
+/// How often a held poll checks whether its edge is still refused.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(2);
+
+impl EdgeHub {
+    pub(super) async fn poll(
+        &self,
+        (edge, public_key): (&DeviceKey, &[u8]),
+        mut poll: Poll,
+        header: RequestHeader,
+    ) -> Result<PollResponse> {
+        let mut wait = Duration::from_millis(poll.wait_ms).min(POLL_WAIT_MAX);
+        if header.was_refused {
+            let _ = timeout(wait, self.refusal_ended((edge, public_key), poll.id)).await;
+            wait = Duration::ZERO;
+        }
+        let state = self.authorize(edge, public_key).await?;
+        self.admit_instance(edge, &state, (poll.id, header.predecessor)).await?;
+        if let Some(identity) = state.edge_identity().filter(|_| poll.report.is_empty()) {
+            poll.report.clone_from(&identity.report);
+        }
+        let report = Some(&poll.report)
+            .filter(|json| json.len() <= REPORT_BYTES_MAX)
+            .and_then(|json| serde_json::from_str(json).ok());
+        let report: EdgeReport = report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
+        let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report)).await?;
+        let now = self.cluster.clock().now();
+        let mut figures = crate::metrics::figures(&report, poll.lag_ms, &state);
+        figures.problems += u64::from(self.has_copy(&state));
+        let summary = LinkSummary {
+            node: self.cluster.gateway().node,
+            is_connected: true,
+            contact: EdgeContact {
+                connected_at: now,
+                watermark: now.minus_millis(poll.lag_ms),
+            },
+            last_contact: now,
+            figures,
+        };
+        let open = self
+            .cluster
+            .edge_links()
+            .open_poll(edge, (poll.id, poll.previous), summary, wait);
+        tokio::select! {
+            () = open.wake.notified() => {}
+            () = self.definitions_changed(edge.tenant, poll.definitions) => {}
+            () = sleep(wait) => {}
+        }
+        // The edge may have been revoked or displaced during the wait, and method calls have payloads.
+        let state = self.authorize(edge, public_key).await?;
+        self.check_active(edge, &state, poll.id)?;
+        Ok(PollResponse {
+            now: self.cluster.clock().now(),
+            era: state.version >> ERA_SHIFT,
+            definitions: self.definitions_version(edge.tenant),
+            notices: open.finish(),
+        })
+    }
+
+    /// Whether the edge has enrolled with this key, even if it is revoked or disabled. Such a client keeps its connection.
+    pub async fn knows_key(&self, edge: &DeviceKey, public_key: &[u8]) -> bool {
+        let state = read_state(&self.cluster, edge).await.unwrap_or_default();
+        state.edge_identity().is_some_and(|it| it.public_key == public_key)
+    }
+
+    /// Resolves when the poll might get another response than the previous one.
+    async fn refusal_ended(&self, (edge, public_key): (&DeviceKey, &[u8]), poll: u64) {
+        loop {
+            let is_refused = match self.authorize(edge, public_key).await {
+                Err(EdgeError::Denied(_)) => self.knows_key(edge, public_key).await,
+                Err(_) => false,
+                Ok(state) => {
+                    instances(&state).rank(instance_of(poll), None) == InstanceRank::Junior
+                        && self.has_copy(&state)
+                        && self.live_contact(edge).is_some()
+                }
+            };
+            if !is_refused {
+                return;
+            }
+            sleep(REFUSAL_INTERVAL).await;
+        }
+    }
+}
