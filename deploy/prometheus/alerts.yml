@@ -567,6 +567,14 @@ groups:
           summary: "Edge {{ $labels.edge }} has dropped messages, or upstream has rejected them"
           runbook: docs/operations.md#holdfastedgelostmessages
 
+      - alert: HoldfastEdgeCloned
+        expr: max by (job, tenant, edge) (increase(holdfast_edge_copy_polls_total[15m])) > 0
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Two machines use the key of edge {{ $labels.edge }}"
+          runbook: docs/operations.md#holdfastedgecloned
+
       - alert: HoldfastEdgeUnhealthy
         expr: max by (job, tenant, edge) (holdfast_edge_modules_unhealthy + holdfast_edge_problems) > 0
         for: 5m

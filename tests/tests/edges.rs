@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_tests::clients::dev::free_ports;
 use holdfast_tests::scenarios::{drill, run_script, run_script_with};
 
 fn run(scenario: &str) {
@@ -37,6 +38,55 @@ fn a_token_works_once_and_a_revoked_edge_keeps_its_buffer() {
 #[test]
 fn a_failover_or_a_reverted_disk_loses_and_repeats_nothing() {
     run("lost_state");
+}
+
+fn run_link(scenario: &str) {
+    run_script("HOLDFAST_PYTHON", "edges_link.py", scenario);
+}
+
+fn run_with_edges(scenario: &str, count: u16) {
+    let env = [
+        ("EDGES", count.to_string()),
+        ("EDGE_PORTS", free_ports(10 * count).to_string()),
+    ];
+    run_script_with("HOLDFAST_PYTHON", "edges_link.py", scenario, &env);
+}
+
+#[test]
+fn uploads_are_compressed_and_a_refused_edge_does_not_redial() {
+    run_link("metered");
+}
+
+#[test]
+fn a_cloned_card_is_reported_and_loses_nothing() {
+    run_link("cloned_card");
+}
+
+#[test]
+#[ignore = "part of make soak"]
+fn an_idle_or_refused_edge_uses_at_most_3_mb_a_day() {
+    run_with_edges("idle", 6);
+}
+
+#[test]
+fn backlogs_are_stored_once_while_a_node_is_killed() {
+    run_link("fleet");
+}
+
+#[test]
+#[ignore = "part of make soak"]
+fn the_backlogs_of_50_edges_are_stored_once_while_a_node_is_killed() {
+    run_with_edges("fleet", std::env::var("EDGES").map_or(50, |it| it.parse().unwrap()));
+}
+
+#[test]
+#[ignore = "part of make soak"]
+fn edges_and_upstream_work_with_the_previous_release() {
+    if std::env::var_os("HOLDFAST_RELEASED_BIN").is_none() {
+        return println!("not tested: HOLDFAST_RELEASED_BIN does not name the binary of the previous release");
+    }
+    run_link("released_edge");
+    run_link("released_upstream");
 }
 
 #[test]

@@ -258,6 +258,26 @@ mod tests {
     }
 
     #[test]
+    fn a_poll_of_version_1_and_its_response_keep_their_bytes() {
+        let poll = EdgeRequest::Poll(Poll {
+            id: 9,
+            previous: Some(8),
+            wait_ms: 7,
+            definitions: 6,
+            lag_ms: 5,
+            report: "{}".to_owned(),
+        });
+        assert_eq!(EdgeRequest::decode(&[1, 1, 9, 1, 8, 7, 6, 5, 2, b'{', b'}']), Ok(poll));
+        let response = PollResponse {
+            now: Timestamp(9),
+            era: 8,
+            definitions: 7,
+            notices: EdgeNotices::default(),
+        };
+        assert_eq!(codec::encode(&Ok::<_, EdgeError>(response)), [0, 9, 8, 7, 0, 0, 0]);
+    }
+
+    #[test]
     fn a_damaged_request_is_rejected_or_decodes_consistently() {
         let mut random = rand::rngs::StdRng::seed_from_u64(40);
         for _ in 0..20_000 {
