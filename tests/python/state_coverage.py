@@ -40,7 +40,7 @@ CLAIMS = {
     "retention policies": ["RetentionPolicy"],
     "conflicts": ["Conflict", "DeviceConflict"],
     "allocations": ["Allocation"],
-    "edges": ["Edge"],
+    "edges": ["Edge", "EdgeSettings"],
     "device CA": ["DeviceCa"],
     "models": ["Model"],
     "decoders": ["Decoder"],

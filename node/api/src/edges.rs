@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use crate::edge_settings::{EdgeSettingsView, ModuleLogRequest};
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CreateEdgeBody {
@@ -51,6 +53,9 @@ pub struct EdgeView {
     /// Null on the edge.
     pub allow_direct: Option<bool>,
     pub version: Option<String>,
+    /// Null until the edge has connected or has been given settings.
+    #[serde(default)]
+    pub settings: Option<EdgeSettingsView>,
     /// Devices that the edge has.
     pub devices: u64,
     /// Null until the edge has connected.
@@ -87,6 +92,9 @@ pub struct EdgeModuleStatus {
     /// The artifact that runs.
     pub sha256: Option<String>,
     pub restarts: u64,
+    /// Only in the agent's report: the number in `desired.module_attempts` to which the state belongs, or 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attempt: Option<u64>,
     pub error: Option<String>,
 }
 
@@ -141,6 +149,9 @@ pub struct ModuleReportBody {
     pub modules: BTreeMap<String, Value>,
     /// The specifications that were rejected or did not become healthy. Each fails the job that wrote it.
     pub failed_modules: BTreeMap<String, Value>,
+    /// For each of those, the last specification that was healthy, if there is one.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub last_healthy_modules: BTreeMap<String, Value>,
     pub module_status: BTreeMap<String, EdgeModuleStatus>,
 }
 
@@ -149,4 +160,9 @@ pub struct DesiredModulesView {
     /// `desired.modules` of the edge.
     #[serde(default)]
     pub modules: BTreeMap<String, Value>,
+    /// `desired.module_attempts`. A new number starts a module again that has failed.
+    #[serde(default)]
+    pub attempts: BTreeMap<String, u64>,
+    #[serde(default)]
+    pub log_requests: Vec<ModuleLogRequest>,
 }

@@ -26,6 +26,7 @@ pub mod device_imports;
 pub mod device_trace;
 pub mod devices;
 pub mod drills;
+pub mod edge_settings;
 pub mod edges;
 pub mod enrollments;
 pub mod erasures;

@@ -1,7 +1,9 @@
 //! The `[edge]` section, which makes a single node an edge of another cluster.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use actors::expr::{Expr, ExprDialect};
 use actors::id::DeviceId;
@@ -13,6 +15,10 @@ use super::NodeConfig;
 
 const SECTION: &str = "edge";
 const DAY_SECS: u64 = 86_400;
+pub(crate) const BUFFER_BYTES: RangeInclusive<u64> = 64 << 10..=1 << 44;
+/// Besides 0.
+pub(crate) const RATE_BYTES: RangeInclusive<u64> = 1 << 10..=1 << 40;
+pub(crate) const OFFLINE_MAX: Duration = Duration::from_secs(3_650 * DAY_SECS);
 /// What a priority expression can read.
 const MESSAGE_FIELDS: [&str; 6] = ["device", "stream", "content_type", "message_id", "properties", "body"];
 
@@ -42,19 +48,14 @@ pub(super) fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> Option<Ed
         .map(|file| resolve(directory, &file));
     let proxy = reader.optional_text(SECTION, "proxy").filter(|text| !text.is_empty());
     let limits = EdgeLimits {
-        buffer_bytes: reader.bytes(SECTION, "buffer_bytes", 8 << 30, 64 << 10..=1 << 44),
-        rate_bytes: reader.bytes(SECTION, "rate_bytes", 0, 0..=1 << 40),
-        offline_max: reader.duration(
-            SECTION,
-            "offline_max",
-            secs(90 * DAY_SECS),
-            secs(5)..=secs(3_650 * DAY_SECS),
-        ),
+        buffer_bytes: reader.bytes(SECTION, "buffer_bytes", 8 << 30, BUFFER_BYTES),
+        rate_bytes: reader.bytes(SECTION, "rate_bytes", 0, 0..=*RATE_BYTES.end()),
+        offline_max: reader.duration(SECTION, "offline_max", secs(90 * DAY_SECS), secs(5)..=OFFLINE_MAX),
         high: condition(reader, "high", "stream = 'alarm'"),
         low: condition(reader, "low", "stream = 'debug'"),
         local: condition(reader, "local", "false"),
     };
-    if (1..1 << 10).contains(&limits.rate_bytes) {
+    if (1..*RATE_BYTES.start()).contains(&limits.rate_bytes) {
         reader.reject(SECTION, "rate_bytes", "must be at least 1KiB, or 0 for no limit");
     }
     let module_keys_file = resolve(directory, &reader.text_or(SECTION, "module_keys_file", "modules.pem"));
@@ -97,14 +98,21 @@ pub(super) fn check(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
     }
 }
 
-/// Splits a list of URLs.
+/// Splits a list of URLs. Each may have the path prefix under which a reverse proxy serves upstream.
 pub fn parse_upstream(text: &str) -> Result<Vec<String>, &'static str> {
     let checked = text.split(',').map(|url| {
-        let url = url.trim().trim_end_matches('/').to_ascii_lowercase();
-        let host =
-            super::stamp::host_of(&url).ok_or("must be https://HOST[:PORT]; separate several URLs with commas")?;
-        if url.starts_with("https://") || is_loopback(&host) {
-            Ok(url)
+        let url = url.trim().trim_end_matches('/');
+        let (origin, prefix) = url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at));
+        let origin = origin.to_ascii_lowercase();
+        let host = super::stamp::host_of(&origin)
+            .ok_or("must be https://HOST[:PORT][/PREFIX]; separate several URLs with commas")?;
+        let is_segment = |it: &str| {
+            !["", ".", ".."].contains(&it) && it.chars().all(|c| c.is_ascii_alphanumeric() || "-._~%".contains(c))
+        };
+        if !prefix.split('/').skip(1).all(is_segment) {
+            Err("has an invalid path prefix; use letters, digits and -._~% between single slashes, and no query")
+        } else if origin.starts_with("https://") || is_loopback(&host) {
+            Ok(origin + prefix)
         } else {
             Err("must use https://; plain HTTP is allowed only on loopback")
         }
@@ -120,22 +128,47 @@ pub fn is_loopback(host: &str) -> bool {
             .is_ok_and(|ip| ip.is_loopback())
 }
 
-/// `None` matches nothing.
 fn condition(reader: &mut ConfigReader<'_>, key: &'static str, default: &str) -> Option<Expr> {
-    let text = Some(reader.text_or(SECTION, key, default)).filter(|text| text != "false")?;
-    let parsed = Expr::parse(&text, ExprDialect::Event)
-        .map_err(|error| reader.reject(SECTION, key, error.to_string()))
-        .ok()?;
+    parse_condition(&reader.text_or(SECTION, key, default))
+        .map_err(|reason| reader.reject(SECTION, key, reason))
+        .ok()?
+}
+
+/// `None` matches nothing.
+pub(crate) fn parse_condition(text: &str) -> Result<Option<Expr>, String> {
+    if text == "false" {
+        return Ok(None);
+    }
+    let parsed = Expr::parse(text, ExprDialect::Event).map_err(|error| error.to_string())?;
     if let Some(name) = parsed.names().iter().find(|name| {
         name.steps
             .first()
             .is_none_or(|first| !MESSAGE_FIELDS.contains(&first.as_str()))
     }) {
-        reader.reject(
-            SECTION,
-            key,
-            format!("uses {name}, but can read only {}", MESSAGE_FIELDS.join(", ")),
-        );
+        return Err(format!("uses {name}, but can read only {}", MESSAGE_FIELDS.join(", ")));
     }
-    Some(parsed)
+    Ok(Some(parsed))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_upstream_url_may_have_a_path_prefix() {
+        for (url, expected) in [
+            ("HTTPS://EU.example.com/", Some("https://eu.example.com")),
+            (
+                "https://EU.example.com:8443/IoT/v2/",
+                Some("https://eu.example.com:8443/IoT/v2"),
+            ),
+            ("http://[::1]:80/iot", Some("http://[::1]:80/iot")),
+            ("http://example.com/localhost", None),
+            ("https://example.com/iot?a=b", None),
+            ("https://example.com/a/../b", None),
+            ("https://example.com//iot", None),
+            ("example.com/a/b/c", None),
+        ] {
+            let parsed = super::parse_upstream(url).ok();
+            assert_eq!(parsed.as_ref().map(|urls| urls[0].as_str()), expected, "{url}");
+        }
+    }
 }

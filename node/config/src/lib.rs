@@ -17,6 +17,7 @@ pub mod console;
 pub mod control;
 pub mod destinations;
 pub mod edge;
+pub mod edge_settings;
 mod encryption;
 mod feed;
 mod hints;

@@ -9,14 +9,15 @@ mod hub;
 mod metrics;
 mod modules;
 pub mod protocol;
+pub mod remote;
 mod uplink;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use hub::{EdgeHub, EdgeInvitation, EdgeStatus, HubSettings};
+pub use hub::{EdgeHub, EdgeInvitation, EdgeStatus, HubSettings, SettingsChange};
 pub use modules::{module_health, ModuleHealth};
-pub use uplink::{EdgeUplink, UplinkSettings, UplinkStatus, UplinkTransport};
+pub use uplink::{EdgeHost, EdgeUplink, UplinkSettings, UplinkStatus, UplinkTransport};
 
 use self::protocol::EdgeError;
 

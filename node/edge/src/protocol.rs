@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 pub use cluster::replica::OutboxRow;
 
+use crate::remote::{EdgeErasure, LogQuery, RequestedSettings, SettingsReport};
+
 /// The first byte of every request.
 pub const VERSION: u8 = 1;
 /// The longest wait of a poll. Proxies commonly close a connection that is idle for 60 s.
@@ -55,6 +57,12 @@ pub enum EdgeRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EdgeOperation {
+    /// `String`.
+    ReadLog(LogQuery),
+    /// `()`. The next report has the outcome.
+    Configure(RequestedSettings),
+    /// `bool`: whether the erasure has finished on the edge.
+    Erase(Box<EdgeErasure>),
     /// Offers the parked records again.
     Replay,
     /// Does nothing. Like any call it ends the poll, so the edge sends its current status.
@@ -88,6 +96,8 @@ pub struct Poll {
 #[serde(default)]
 pub struct EdgeReport {
     pub version: String,
+    /// `None` if the edge supports neither settings, logs nor erasures from upstream.
+    pub settings: Option<SettingsReport>,
     pub devices: u64,
     pub buffer_bytes: u64,
     /// The backlog, in the order of [`EdgeQueue::ALL`].

@@ -118,6 +118,7 @@ fn reschedule<'a>(
         }
     }
     for records in new.into_values() {
+        service.note_edges(&records);
         let keys: Vec<_> = records.iter().map(key).collect();
         let announce = async move {
             for record in records {

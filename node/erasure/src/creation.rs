@@ -21,7 +21,7 @@ use crate::progress::{ErasureProgress, StorageTier, TierStatus};
 use crate::replicas::{by_shard, keys};
 use crate::report::id_text;
 use crate::service::{newest, DEADLINE, DEVICE_LISTS};
-use crate::{ErasureRequest, ErasureService};
+use crate::{EdgeCopies, ErasureRequest, ErasureService};
 
 /// Per tenant.
 pub(crate) const UNFINISHED_MAX: u32 = 1_000;
@@ -67,12 +67,18 @@ impl ErasureService {
         }
     }
 
-    /// Erases a device that the caller has deleted, and its modules. Returns once restores exclude it.
-    pub async fn erase_deleted(&self, device: DeviceKey, by: AuditOrigin) -> Result<ErasureView> {
+    /// Erases a device that the caller has deleted, and its modules. Returns once restores exclude it. `edges` is
+    /// the result of [`Self::edge_copies`] before the deletion.
+    pub async fn erase_deleted(
+        &self,
+        device: DeviceKey,
+        edges: Option<EdgeCopies>,
+        by: AuditOrigin,
+    ) -> Result<ErasureView> {
         for module in self.separate_modules(&device).await? {
-            self.erase_one_deleted(module, by.clone()).await?;
+            self.erase_one_deleted(module, None, by.clone()).await?;
         }
-        self.erase_one_deleted(device, by).await
+        self.erase_one_deleted(device, edges, by).await
     }
 
     /// The modules that need erasures of their own, because an earlier version may take part in the device's.
@@ -114,6 +120,9 @@ impl ErasureService {
             let checked = self.check_decoding(&targets).await;
             checked.or_else(|error| if request.force { Ok(()) } else { Err(error) })?;
         }
+        let edges = self
+            .edge_copies(tenant, targets.devices.keys().cloned().collect())
+            .await?;
         let registered = self.registrations(&targets).await?;
         let until = self.set_cutoff(&mut targets).await?;
         let newest = registered.iter().max_by_key(|(_, registration)| registration.newest);
@@ -130,7 +139,7 @@ impl ErasureService {
                 id: None,
                 state: ErasureState::DryRun,
                 tiers: self.search_views(found, &targets),
-                ..self.view(&new_record(targets, &by)?)
+                ..self.view(&new_record(targets, edges, &by)?)
             });
         }
         if !request.force {
@@ -146,7 +155,7 @@ impl ErasureService {
             for_each(keys(&targets), |device| self.call(device, delete.clone())).await?;
             self.cover_deletions(&mut targets).await?;
         }
-        Ok(self.view(&self.insert(new_record(targets, &by)?, by).await?))
+        Ok(self.view(&self.insert(new_record(targets, edges, &by)?, by).await?))
     }
 
     async fn check_decoding(&self, targets: &ErasureTargets) -> Result<()> {
@@ -159,7 +168,12 @@ impl ErasureService {
         }
     }
 
-    async fn erase_one_deleted(&self, device: DeviceKey, by: AuditOrigin) -> Result<ErasureView> {
+    async fn erase_one_deleted(
+        &self,
+        device: DeviceKey,
+        edges: Option<EdgeCopies>,
+        by: AuditOrigin,
+    ) -> Result<ErasureView> {
         let mut targets = ErasureTargets {
             tenant: device.tenant,
             devices: BTreeMap::from([(device.device, Timestamp(0))]),
@@ -167,7 +181,7 @@ impl ErasureService {
         };
         self.cover_deletions(&mut targets).await?;
         let recorded = self.record_in_backups(&targets).await;
-        let mut record = new_record(targets, &by)?;
+        let mut record = new_record(targets, edges, &by)?;
         if recorded.is_ok() {
             let mut progress = ErasureProgress::of(&record);
             progress.tier(StorageTier::Backups).status = TierStatus::Done;
@@ -360,7 +374,7 @@ fn upgrade_needed(what: &str) -> ErasureError {
     ))
 }
 
-fn new_record(mut targets: ErasureTargets, by: &AuditOrigin) -> Result<ErasureRecord> {
+fn new_record(mut targets: ErasureTargets, edges: Option<EdgeCopies>, by: &AuditOrigin) -> Result<ErasureRecord> {
     let hash = xxhash_rust::xxh3::xxh3_64(&codec::encode(&targets)) >> (u64::BITS - ID_HASH_BITS);
     let subject = targets.subjects().next();
     let subject = subject.ok_or_else(|| ErasureError::Invalid("an erasure needs a device".to_owned()))?;
@@ -368,6 +382,7 @@ fn new_record(mut targets: ErasureTargets, by: &AuditOrigin) -> Result<ErasureRe
     let progress = ErasureProgress {
         created_by: by.who.clone(),
         other_devices: targets.devices,
+        edges,
         ..ErasureProgress::default()
     };
     Ok(ErasureRecord {

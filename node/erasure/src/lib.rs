@@ -6,6 +6,7 @@
 mod attempt;
 mod coordinator;
 mod creation;
+mod edges;
 mod error;
 mod findings;
 mod progress;
@@ -17,6 +18,7 @@ mod search;
 mod service;
 mod uploads;
 
+pub use edges::EdgeCopies;
 pub use error::ErasureError;
 pub use request::ErasureRequest;
 pub use service::ErasureService;

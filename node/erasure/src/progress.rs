@@ -7,6 +7,8 @@ use actors::time::Timestamp;
 use cluster::api::ErasureRecord;
 use serde::{Deserialize, Serialize};
 
+use crate::EdgeCopies;
+
 /// An erasure is stuck if a tier has been failing for this long.
 const FAILING_MS_MAX: u64 = 30_000;
 /// Or if its progress has not changed for this long.
@@ -114,6 +116,9 @@ pub(crate) struct ErasureProgress {
     pub offline_nodes: Vec<NodeId>,
     /// The other stamp of a replicated tenant has the original record, and waits for this one.
     pub is_from_peer: bool,
+    /// `None` if the erasure does not reach edges.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edges: Option<EdgeCopies>,
 }
 
 /// Nodes of feature level 2 ignore an unknown field, but cannot parse an unknown tier.
@@ -154,6 +159,7 @@ impl ErasureProgress {
             created_by: self.created_by.clone(),
             other_devices: self.other_devices.clone(),
             is_from_peer: self.is_from_peer,
+            edges: self.edges.clone(),
             ..Self::default()
         }
     }

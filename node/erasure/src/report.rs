@@ -57,6 +57,7 @@ impl ErasureService {
         let tiers = tiers.collect();
         let offline = progress.offline_nodes.iter();
         let offline = offline.map(|node| format!("Node {node} is offline and keeps its copy until it returns."));
+        let edges = self.edges_out_of_reach(subject.device.tenant, progress.edges.as_ref());
         ErasureView {
             id: Some(id_text(record.id)),
             state: match (record.finished_at, progress.offline_nodes.is_empty()) {
@@ -74,7 +75,11 @@ impl ErasureService {
             created_at: rfc3339::text(subject.until),
             finished_at: record.finished_at.map(rfc3339::text),
             tiers,
-            out_of_reach: offline.chain(skipped).chain(self.out_of_reach(subject)).collect(),
+            out_of_reach: offline
+                .chain(skipped)
+                .chain(edges)
+                .chain(self.out_of_reach(subject))
+                .collect(),
             created_by: progress.created_by,
         }
     }

@@ -1,8 +1,9 @@
 //! The handle through which the rest of the node creates, reads and verifies erasures.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix_rt::{Arbiter, ArbiterHandle};
@@ -15,12 +16,14 @@ use node_api::archive::ArchiveStatus;
 use node_api::erasures::{ErasureList, ErasureState, ErasureVerification, ErasureView};
 use node_archive::{Archive, ArchiveError, SearchPurpose};
 use node_backup::service::BackupService;
+use node_edge::EdgeHub;
 use node_regions::StampService;
 use node_uploads::UploadStore;
 use tokio::sync::Notify;
 
 use crate::coordinator;
 use crate::creation::{for_each, UNFINISHED_MAX};
+use crate::edges::{self, PendingErasure};
 use crate::error::{ErasureError, Result};
 use crate::progress::{ErasureProgress, StorageTier, TierStatus};
 use crate::report::id_text;
@@ -40,6 +43,11 @@ pub struct ErasureService {
     pub(crate) backups: Option<Arc<BackupService>>,
     pub(crate) uploads: Option<Arc<UploadStore>>,
     pub(crate) stamps: Arc<StampService>,
+    pub(crate) edges: Arc<EdgeHub>,
+    /// What the task for the edges has not scheduled yet.
+    pub(crate) pending_edges: Arc<Mutex<BTreeSet<PendingErasure>>>,
+    /// Held while the confirmation of an edge is stored.
+    pub(crate) confirming: Arc<tokio::sync::Mutex<()>>,
     /// Wakes this node's coordinator.
     pub(crate) created: Arc<Notify>,
     thread: ArbiterHandle,
@@ -59,6 +67,7 @@ impl ErasureService {
         backups: Option<Arc<BackupService>>,
         uploads: Option<Arc<UploadStore>>,
         stamps: Arc<StampService>,
+        edges: Arc<EdgeHub>,
     ) -> Self {
         let service = Self {
             cluster,
@@ -66,6 +75,9 @@ impl ErasureService {
             backups,
             uploads,
             stamps,
+            edges,
+            pending_edges: Arc::default(),
+            confirming: Arc::default(),
             created: Arc::default(),
             thread: Arbiter::new().handle(),
         };
@@ -74,6 +86,7 @@ impl ErasureService {
             service.supervise("the erasure backup check", coordinator::complete_backup_records);
         }
         service.supervise("the erasure coordinator", coordinator::run);
+        service.supervise("the erasure of the edges' copies", edges::run);
         service
     }
 

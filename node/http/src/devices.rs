@@ -230,6 +230,10 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
     } else {
         Default::default()
     };
+    let edges = match erasures {
+        Some(service) => service.edge_copies(device.tenant, vec![device.device.clone()]).await?,
+        None => None,
+    };
     let call = context.call(&device, Command::DeleteDevice { condition }, AccessKind::Write);
     let deleted = match call.await {
         // Allow an interrupted erasure to be repeated.
@@ -242,7 +246,7 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
         backups::erase(&context, DeviceKey::new(context.tenant, module)).await?;
     }
     if let Some(service) = erasures {
-        let erasure = service.erase_deleted(device, context.actor()).await?;
+        let erasure = service.erase_deleted(device, edges, context.actor()).await?;
         return Ok(erasures::respond_to_delete(&context, service, response, erasure).await);
     }
     if params.erase {

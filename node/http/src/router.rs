@@ -385,6 +385,9 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/edges/{name}" { get Token(DevicesRead) => edges::get, delete Token(CredentialsManage) => edges::delete }
     "/v1/edges/{name}/revoke" { post Token(CredentialsManage) => edges::revoke }
     "/v1/edges/{name}/conflicts" { get Token(DevicesRead) => edges::conflicts }
+    "/v1/edges/{name}/logs" { get Token(CredentialsManage) => edges::remote::logs }
+    "/v1/edges/{name}/settings" { patch Token(CredentialsManage) => edges::remote::change_settings }
+    "/v1/node/modules/logs" { post Token(NodeWrite) => edges::remote::module_log }
     "/v1/node/modules" { put Token(NodeWrite) => edges::local::report_modules }
     "/v1/stamps" { get Token(ClusterRead) => stamps::get, post Token(StampsLink) => stamps::link }
     "/v1/stamps/invitations" { post Token(StampsLink) => stamps::invite }

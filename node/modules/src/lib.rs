@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods)]
 
+mod logs;
 mod node;
 mod process;
 pub mod signature;
@@ -20,12 +21,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use node_api::edges::{EdgeModuleStatus, ModuleReportBody};
+use node_api::edges::{DesiredModulesView, EdgeModuleStatus, ModuleReportBody};
+use node_base::observe::recent::RecentLines;
 use serde_json::Value;
 
 use self::node::LocalNode;
 use self::store::ModuleStore;
-use self::supervisor::ModuleHandle;
+use self::supervisor::{ModuleHandle, ModuleReport};
 
 pub const MODULES_MAX: u32 = 32;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,6 +45,7 @@ pub struct AgentSettings {
     pub first_uid: Option<u32>,
     /// The group of all modules, for example for serial ports. By default each has its own.
     pub gid: Option<u32>,
+    pub own_log: RecentLines,
 }
 
 /// Runs until `stop` resolves, then stops the modules. They keep running while the node is unreachable.
@@ -85,6 +88,10 @@ impl ModuleAgent {
             {
                 tracing::warn!(error, "failed to read the desired modules from the node; retrying");
             }
+            for request in result.iter().flat_map(|desired| &desired.log_requests) {
+                // If this fails, the node repeats the request.
+                let _ = self.node.send_log(&logs::answer(&self.node.settings, request)).await;
+            }
             last_error = result.map(|desired| self.reconcile(desired)).err();
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
@@ -93,7 +100,14 @@ impl ModuleAgent {
     fn report(&self) -> ModuleReportBody {
         let mut report = ModuleReportBody::default();
         for (name, module) in &self.modules {
-            let (status, outcome) = module.status();
+            let ModuleReport {
+                status,
+                outcome,
+                healthy,
+            } = module.status();
+            if let (Some(Err(_)), Some(spec)) = (&outcome, healthy) {
+                report.last_healthy_modules.insert(name.clone(), spec);
+            }
             match outcome {
                 Some(Ok(spec)) => report.modules.insert(name.clone(), spec),
                 Some(Err(spec)) => report.failed_modules.insert(name.clone(), spec),
@@ -115,7 +129,8 @@ impl ModuleAgent {
         report
     }
 
-    fn reconcile(&mut self, mut desired: BTreeMap<String, Value>) {
+    fn reconcile(&mut self, view: DesiredModulesView) {
+        let (mut desired, attempts) = (view.modules, view.attempts);
         self.modules.retain(|_, module| !module.has_ended());
         self.refused.clear();
         for (name, spec) in &desired {
@@ -123,9 +138,9 @@ impl ModuleAgent {
                 self.refused.insert(name.clone(), (spec.clone(), reason));
             }
         }
-        self.modules
-            .iter()
-            .for_each(|(name, module)| module.set_desired(desired.remove(name)));
+        self.modules.iter().for_each(|(name, module)| {
+            module.set_desired(desired.remove(name), attempts.get(name).copied().unwrap_or(0))
+        });
     }
 
     fn add(&mut self, name: &str) -> Result<(), String> {

@@ -1,6 +1,5 @@
 //! The agent's requests to the edge's node.
 
-use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::time::Duration;
@@ -8,9 +7,9 @@ use std::time::Duration;
 use actors::id::ImageId;
 use node_api::artifacts::LinkBody;
 use node_api::client::ApiClient;
-use node_api::edges::ModuleReportBody;
+use node_api::edge_settings::ModuleLogBody;
+use node_api::edges::{DesiredModulesView, ModuleReportBody};
 use node_api::tokens::NewApiToken;
-use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::{AgentSettings, MODULES_MAX};
@@ -54,8 +53,12 @@ impl LocalNode {
     }
 
     /// Returns the desired modules.
-    pub async fn report(&self, report: &ModuleReportBody) -> Result<BTreeMap<String, Value>, String> {
-        Ok(self.api()?.report_modules(report).await.map_err(text)?.body.modules)
+    pub async fn report(&self, report: &ModuleReportBody) -> Result<DesiredModulesView, String> {
+        Ok(self.api()?.report_modules(report).await.map_err(text)?.body)
+    }
+
+    pub async fn send_log(&self, log: &ModuleLogBody) -> Result<(), String> {
+        self.api()?.send_module_log(log).await.map(drop).map_err(text)
     }
 
     /// Revokes the module's earlier tokens. Without permissions it gets no new one, which would be unrestricted.

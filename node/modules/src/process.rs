@@ -1,7 +1,7 @@
 //! The process group of a running module: its user, memory limit, heartbeat and log.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant, SystemTime};
@@ -15,12 +15,11 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 use tokio::task::JoinHandle;
 
+use crate::logs::ModuleLog;
 use crate::spec::ModuleSpec;
-use crate::store::{private_file, ModuleStore};
+use crate::store::ModuleStore;
 use crate::AgentSettings;
 
-/// Size of each of the two log files.
-const LOG_BYTES_MAX: u64 = 1 << 20;
 /// The pause after each read of the output, which limits a module to about 3 MiB of it per second.
 const LOG_PAUSE: Duration = Duration::from_millis(20);
 const STOP_GRACE: Duration = Duration::from_secs(5);
@@ -100,6 +99,9 @@ impl ModuleProcess {
             kill_all_of(uid);
             command.uid(uid).gid(gid);
         }
+        store
+            .log()
+            .note(&format!("starting version {:.12}", spec.artifact.digits()));
         let child = command.spawn()?;
         let pid = child.id().expect("the child was not awaited yet").cast_signed();
         // Both fail if the process has exited already, and sampling enforces the limit in any case.
@@ -113,10 +115,7 @@ impl ModuleProcess {
             },
         );
         let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "1000");
-        let (started, log) = (
-            Instant::now(),
-            tokio::spawn(copy_output(output, store.dir.join("module.log"))),
-        );
+        let (started, log) = (Instant::now(), tokio::spawn(copy_output(output, store.log())));
         Ok(Self {
             started,
             child,
@@ -162,14 +161,12 @@ impl ModuleProcess {
     }
 }
 
-async fn copy_output(mut output: Receiver, file: PathBuf) -> String {
+async fn copy_output(mut output: Receiver, log: ModuleLog) -> String {
+    let mut is_line_open = false;
     let (mut buffer, mut last_line) = (vec![0; 64 * 1024], String::new());
     while let Ok(length @ 1..) = output.read(&mut buffer).await {
-        if fs::metadata(&file).is_ok_and(|it| it.len() + length as u64 > LOG_BYTES_MAX) {
-            let _ = fs::rename(&file, file.with_extension("log.1"));
-        }
-        // On a full disk the output is lost, and the module continues.
-        let _ = private_file(&file).and_then(|mut file| file.write_all(&buffer[..length]));
+        log.append(&buffer[..length]);
+        is_line_open = buffer[length - 1] != b'\n';
         if let Some(line) = String::from_utf8_lossy(&buffer[..length])
             .lines()
             .rfind(|line| !line.trim().is_empty())
@@ -177,6 +174,9 @@ async fn copy_output(mut output: Receiver, file: PathBuf) -> String {
             line.clone_into(&mut last_line);
         }
         tokio::time::sleep(LOG_PAUSE).await;
+    }
+    if is_line_open {
+        log.append(b"\n");
     }
     last_line
 }

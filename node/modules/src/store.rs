@@ -5,6 +5,7 @@
 //!      programs/    artifacts by digest
 //!      data/        the module's working directory
 //!      module.log   its output, and module.log.1 before that
+//!      failure.log  the end of its output at its last failure
 //! ```
 
 use std::fs::{self, File, Permissions};
@@ -16,6 +17,7 @@ use actors::id::ImageId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::logs::ModuleLog;
 use crate::process::ProcessIdentity;
 use crate::AgentSettings;
 
@@ -27,8 +29,11 @@ pub struct StoredModule {
     pub slot: u32,
     /// The last specification that became healthy.
     pub healthy: Option<Value>,
-    /// The specification that was rolled back, and why. It is not tried again.
+    /// The specification that was rolled back, and why. It is tried again only with a new `attempt`.
     pub rolled_back: Option<(Value, String)>,
+    /// The module's number in `desired.module_attempts`, or 0.
+    #[serde(default)]
+    pub attempt: u64,
     pub process: Option<ProcessIdentity>,
 }
 
@@ -126,6 +131,10 @@ impl ModuleStore {
 
     pub fn program(&self, id: ImageId) -> PathBuf {
         self.programs().join(id.digits())
+    }
+
+    pub fn log(&self) -> ModuleLog {
+        ModuleLog::new(&self.dir)
     }
 
     pub fn data(&self) -> PathBuf {

@@ -25,14 +25,21 @@ const BACKOFF_MAX: Duration = Duration::from_secs(60);
 const FAILURES_MAX: u32 = 3;
 const ERROR_CHARS_MAX: usize = 240;
 
-/// With the desired specification once it is healthy (`Ok`) or has failed (`Err`).
-type ModuleReport = (EdgeModuleStatus, Option<Result<Value, Value>>);
+#[derive(Clone)]
+pub struct ModuleReport {
+    pub status: EdgeModuleStatus,
+    /// The desired specification once it is healthy (`Ok`) or has failed (`Err`).
+    pub outcome: Option<Result<Value, Value>>,
+    /// The last specification that was healthy.
+    pub healthy: Option<Value>,
+}
 
 #[derive(Clone, PartialEq)]
 enum ModuleGoal {
     /// The node has sent no valid specification yet, so the last healthy version runs.
     Unknown,
-    Run(Value),
+    /// With the number of the attempt.
+    Run(Value, u64),
     Remove,
     Stop,
 }
@@ -69,8 +76,9 @@ impl ModuleHandle {
     }
 
     /// `None` removes the module with its data.
-    pub fn set_desired(&self, spec: Option<Value>) {
-        self.goal.send_replace(spec.map_or(ModuleGoal::Remove, ModuleGoal::Run));
+    pub fn set_desired(&self, spec: Option<Value>, attempt: u64) {
+        self.goal
+            .send_replace(spec.map_or(ModuleGoal::Remove, |spec| ModuleGoal::Run(spec, attempt)));
     }
 
     pub fn status(&self) -> ModuleReport {
@@ -142,18 +150,19 @@ impl ModuleSupervisor {
             let goal = goals.borrow().clone();
             match &goal {
                 ModuleGoal::Remove | ModuleGoal::Stop => break goal,
-                ModuleGoal::Run(desired) => {
+                ModuleGoal::Run(desired, attempt) => {
+                    self.begin_attempt(*attempt);
                     self.follow(desired).await;
                     self.supervise().await;
                 }
                 ModuleGoal::Unknown => self.supervise().await,
             }
             let report = self.report();
-            if reports.send_replace(report.clone()).0 != report.0 {
+            if reports.send_replace(report.clone()).status != report.status {
                 tracing::info!(
                     module = self.store.name,
-                    state = report.0.state,
-                    error = report.0.error,
+                    state = report.status.state,
+                    error = report.status.error,
                     "the state of a module has changed"
                 );
             }
@@ -175,6 +184,21 @@ impl ModuleSupervisor {
                 }
             }
         }
+    }
+
+    /// Forgets the failures of an earlier attempt, so that the desired version starts again at once.
+    fn begin_attempt(&mut self, attempt: u64) {
+        if std::mem::replace(&mut self.store.state.attempt, attempt) == attempt {
+            return;
+        }
+        if attempt > 0 {
+            (self.store.state.rolled_back, self.obstacle) = (None, None);
+            if let Some(active) = &mut self.active {
+                let now = Instant::now();
+                (active.failures, active.error, active.since, active.start_at) = (0, None, now, now);
+            }
+        }
+        self.store.save();
     }
 
     async fn follow(&mut self, desired: &Value) {
@@ -261,6 +285,7 @@ impl ModuleSupervisor {
         let is_proven = self.store.state.healthy.as_ref() == Some(&active.spec.json);
         if let Some(reason) = failure {
             let output = active.stop().await;
+            self.store.log().note_failure(&reason);
             let reason = if output.is_empty() {
                 reason
             } else {
@@ -333,6 +358,7 @@ impl ModuleSupervisor {
             state: state.to_owned(),
             sha256: active.map(|active| active.spec.artifact.digits()),
             restarts: self.restarts,
+            attempt: Some(stored.attempt),
             error: error.map(|text| text.chars().filter(|c| !c.is_control()).take(ERROR_CHARS_MAX).collect()),
         };
         let rejected = self
@@ -344,12 +370,13 @@ impl ModuleSupervisor {
         let failed = rejected
             .or(stored.rolled_back.as_ref().map(|(json, _)| json))
             .or(crashing);
-        (
+        ModuleReport {
             status,
-            failed
+            outcome: failed
                 .cloned()
                 .map(Err)
                 .or(healthy.map(|active| Ok(active.spec.json.clone()))),
-        )
+            healthy: stored.healthy.clone(),
+        }
     }
 }

@@ -86,7 +86,14 @@ pub fn start(
     let uploads = node_uploads::UploadStore::new(config, cluster);
     let interval = config.stamp.digest_interval;
     node_uploads::UploadMirror::start((cluster, &arbiter), uploads.clone(), &stamps, interval);
-    let erasures = ErasureService::start(cluster.clone(), archive.clone(), backups, uploads, stamps.clone());
+    let erasures = ErasureService::start(
+        cluster.clone(),
+        archive.clone(),
+        backups,
+        uploads,
+        stamps.clone(),
+        edges.hub.clone(),
+    );
     let test_runs = TestRunService::start(cluster.clone(), archive.clone(), stamps.clone());
     Ok(Some(DataServices {
         cluster: cluster.clone(),

@@ -1,14 +1,16 @@
 //! Starts the edge service: the hub that serves edges, and on an edge its uplink.
 
+use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use actors::id::TenantId;
 use cluster::Cluster;
 use node_auth::identity::SecurityMode;
 use node_auth::tls::decode_root;
+use node_base::observe::log_tail::RotatingLog;
 use node_config::control::Control;
 use node_config::NodeConfig;
-use node_edge::{EdgeHub, EdgeUplink, HubSettings, UplinkSettings};
+use node_edge::{EdgeHost, EdgeHub, EdgeUplink, HubSettings, UplinkSettings};
 use node_http::EdgeServices;
 use node_images::ImageServer;
 use node_link::edge::{UplinkClient, UplinkServer};
@@ -31,6 +33,10 @@ pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thr
             version: env!("CARGO_PKG_VERSION").to_owned(),
             // With a leading dot, every version accepts the file in an otherwise empty data directory.
             instance_file: Some(config.node.data_dir.join(".edge-instance")),
+            host: EdgeHost {
+                data_dir: Some(config.node.data_dir.clone()),
+                node_log: control.log.lines(),
+            },
             image_bytes_max: config.artifacts.bytes_max,
             image_link: Arc::new(move |id, until| images.link(&origin, (TenantId::DEFAULT, id), until)),
             has_destination: Arc::new(move |name| current.get().destinations.contains_key(name)),
@@ -52,6 +58,15 @@ pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thr
         server: UplinkServer::new(hub.clone(), thread.runtime.clone()),
         hub,
         uplink,
+    }
+}
+
+/// An edge keeps a copy of its log, because the node cannot read the journal. A new data directory may contain files
+/// with this extension.
+pub fn log_file(data_dir: &Path) -> RotatingLog {
+    RotatingLog {
+        current: data_dir.join("edge.log"),
+        older: data_dir.join("edge.1.log"),
     }
 }
 

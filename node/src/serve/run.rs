@@ -84,6 +84,9 @@ fn run_logged(config: NodeConfig, log: logs::LogHandle, events: LifecycleHooks) 
     // Hold the lock until the process exits: the stores have their own locks, which are released only with the last
     // thread.
     std::mem::forget(machine::claim(&config.node.data_dir)?);
+    if config.edge.is_some() {
+        log.lines().persist(super::edge::log_file(&config.node.data_dir));
+    }
     machine::check_ports(&config.listen)?;
     let resources = MachineResources::detect();
     if let Err(error) = machine::raise_open_files(resources.open_files) {
@@ -338,17 +341,19 @@ fn start_listeners(
         (limiters.clone(), audit.clone(), images.clone(), authenticator.clone()),
         dependencies,
     );
+    // An edge applies its settings from upstream before it accepts messages.
+    let data = data_services::start(
+        control,
+        cluster,
+        (backups.clone(), images.clone()),
+        tls,
+        (audit.clone(), authenticator.clone()),
+    )?;
     let gateway = MqttGateway::start(mqtt, Arc::new(cluster.clone()), cluster.arbiters())
         .map_err(listen("MQTT", config.listen.mqtt))?;
     let servers = ProtocolServers {
         kafka: kafka::start(control, cluster, tls, (audit.clone(), authenticator.clone()))?,
-        data: data_services::start(
-            control,
-            cluster,
-            (backups.clone(), images.clone()),
-            tls,
-            (audit.clone(), authenticator.clone()),
-        )?,
+        data,
         amqp: amqp::start(control, tls, (audit.clone(), authenticator), gateway.pipes())?,
     };
     if let Some(amqp) = &servers.amqp {

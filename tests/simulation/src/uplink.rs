@@ -72,6 +72,7 @@ pub fn start_edge(cluster: &Cluster, env: &SimulatedEnv) -> Arc<EdgeUplink> {
         tenant: "default".to_owned(),
         version: String::new(),
         instance_file: None,
+        host: node_edge::EdgeHost::default(),
         image_bytes_max: 0,
         image_link: Arc::new(|_, _| String::new()),
         has_destination: Arc::new(|_| false),

@@ -408,6 +408,7 @@ impl WorkingState<'_> {
         let later = self.now().plus_millis(BUSY_RETRY_MS).min(spec.until);
         let generation = self.session().map_or(0, |session| session.generation);
         let before = self.document(TwinSection::Desired);
+        let mut extended = None;
         let result = match &spec.action {
             JobAction::Twin { tags, desired } => {
                 let write = |section, json: &Option<String>| {
@@ -419,6 +420,7 @@ impl WorkingState<'_> {
                 };
                 let writes = [write(TwinSection::Tags, tags), write(TwinSection::Desired, desired)];
                 let writes: Vec<_> = writes.into_iter().flatten().collect();
+                extended = writes.iter().find_map(|write| self.current().module_write(write));
                 #[cfg(feature = "planted")]
                 if execution.position.is_multiple_of(16) && crate::planted::is(crate::planted::Planted::JobTwice) {
                     let _again = self.write(&WriteOrigin::Operator, &writes);
@@ -487,6 +489,7 @@ impl WorkingState<'_> {
             desired: Some(patch), ..
         } = &spec.action
         {
+            let patch = extended.as_ref().map_or(patch, |write| &write.json);
             if !has_ended && generation == 0 && self.context.policy.active_jobs.level >= Level::JOB_CONTROL {
                 self.save_undo(execution.job, patch, &before)
             } else {

@@ -27,7 +27,8 @@ impl DecisionContext<'_> {
                 return Err(Refusal::SectionInvalid { section, reason });
             }
             let stored = self.state.twin.section(section);
-            let json = apply_write(stored.json.as_deref(), write, self.policy)?;
+            let extended = self.module_write(write);
+            let json = apply_write(stored.json.as_deref(), extended.as_ref().unwrap_or(write), self.policy)?;
             if section == TwinSection::Desired && *origin == WriteOrigin::Operator {
                 self.check_managed_unchanged(&json)?;
             }

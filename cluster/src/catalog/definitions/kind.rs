@@ -53,6 +53,8 @@ pub enum DefinitionKind {
     TestDrain,
     /// The device CAs with which another stamp has served a tenant.
     StampDeviceRoots,
+    /// The settings that upstream has for an edge, under its name.
+    EdgeSettings,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -83,6 +85,7 @@ impl DefinitionKind {
             Self::Conflict => ("conflict", Level::STAMPS, 1_000, 16 << 10),
             Self::Allocation => ("allocation", Level::STAMPS, 1_000, 16 << 10),
             Self::Edge => ("edge", Level::EDGES, 1_000, 1 << 10),
+            Self::EdgeSettings => ("edge settings", Level::UNATTENDED_EDGES, 1_000, 8 << 10),
             Self::DeviceCa => ("issuing", Level::SECURITY, 1, 64 << 10),
             Self::Model => ("model", Level::INSIGHT, 1_000, 256 << 10),
             Self::Decoder => ("decoder", Level::INSIGHT, 32, 256 << 10),
@@ -115,7 +118,7 @@ impl DefinitionKind {
             Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
             | StampDeviceRoots => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
-            | Slo | Dashboard | Settings => true,
+            | Slo | Dashboard | Settings | EdgeSettings => true,
         }
     }
 
@@ -124,9 +127,9 @@ impl DefinitionKind {
         use DefinitionKind::*;
         match self {
             Route | Rule | Slo => true,
-            Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model
-            | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
-            | StampDeviceRoots => false,
+            Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | EdgeSettings | DeviceCa
+            | Model | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun
+            | TestDrain | StampDeviceRoots => false,
         }
     }
 
@@ -135,8 +138,8 @@ impl DefinitionKind {
         use DefinitionKind::*;
         match self {
             Rule | Table | Model | Decoder | Slo | Dashboard => true,
-            Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Settings
-            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
+            Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | EdgeSettings | DeviceCa
+            | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
         }
     }
 
@@ -145,9 +148,9 @@ impl DefinitionKind {
         use DefinitionKind::*;
         match self {
             DeviceCa => true,
-            Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | Model
-            | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun
-            | TestDrain | StampDeviceRoots => false,
+            Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge
+            | EdgeSettings | Model | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention
+            | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
         }
     }
 
@@ -155,7 +158,7 @@ impl DefinitionKind {
         use DefinitionKind::*;
         let subject = match self {
             Route => "a route name",
-            Edge => "the name of an edge",
+            Edge | EdgeSettings => "the name of an edge",
             Rule | Table | Decoder | Slo | Dashboard => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings

@@ -2,7 +2,8 @@
 
 use reqwest::Method;
 
-use super::{escape, ApiClient, ApiResponse, ClientError};
+use super::{escape, query, ApiClient, ApiResponse, ClientError};
+use crate::edge_settings::{EdgeLogView, EdgeSettingsBody, EdgeSettingsView, ModuleLogBody};
 use crate::edges::{
     CreateEdgeBody, DesiredModulesView, EdgeConflictList, EdgeList, EdgeRevocationView, EdgeTokenView, EdgeView,
     ModuleReportBody,
@@ -44,6 +45,19 @@ impl ApiClient {
 
     pub async fn delete_edge(&self, name: &str) -> Response<()> {
         self.send_as(Method::DELETE, &path(name, ""), None::<&()>).await
+    }
+
+    pub async fn edge_logs(&self, name: &str, filters: &[(&str, Option<String>)]) -> Response<EdgeLogView> {
+        self.get_as(&path(name, &format!("/logs{}", query(filters)))).await
+    }
+
+    pub async fn configure_edge(&self, name: &str, body: &EdgeSettingsBody) -> Response<EdgeSettingsView> {
+        self.send_as(Method::PATCH, &path(name, "/settings"), Some(body)).await
+    }
+
+    pub async fn send_module_log(&self, body: &ModuleLogBody) -> Response<()> {
+        self.send_as(Method::POST, "/api/v1/node/modules/logs", Some(body))
+            .await
     }
 
     pub async fn report_modules(&self, body: &ModuleReportBody) -> Response<DesiredModulesView> {

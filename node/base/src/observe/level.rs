@@ -57,6 +57,10 @@ impl LogLevel {
         }
     }
 
+    pub fn lines(&self) -> super::recent::RecentLines {
+        self.handle.lines()
+    }
+
     pub fn recent(&self, bytes_max: usize) -> String {
         self.handle.recent(bytes_max)
     }

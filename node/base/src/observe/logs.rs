@@ -75,6 +75,10 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
+    pub fn lines(&self) -> RecentLines {
+        self.recent.clone()
+    }
+
     /// The last lines, up to `bytes_max` bytes of them.
     pub fn recent(&self, bytes_max: usize) -> String {
         self.recent.text(bytes_max)

@@ -1,6 +1,7 @@
 //! Observability of the node itself: logs, traces and metrics. Unrelated to device telemetry.
 
 pub mod level;
+pub mod log_tail;
 mod log_targets;
 pub mod logs;
 pub mod metrics;

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use tracing_subscriber::fmt::MakeWriter;
 
+use super::log_tail::RotatingLog;
+
 /// Capacity of the buffer, in bytes.
 pub const RECENT_BYTES_MAX: usize = 1 << 20;
 
@@ -18,13 +20,37 @@ pub struct RecentLines(Arc<Mutex<LogLineBuffer>>);
 struct LogLineBuffer {
     lines: VecDeque<Box<[u8]>>,
     bytes: usize,
+    file: Option<RotatingLog>,
+    /// The end of `file` before this process wrote to it.
+    previous: String,
 }
 
 impl RecentLines {
+    /// Also writes the lines to `file`, so that the next process has them as [`Self::previous`].
+    pub fn persist(&self, file: RotatingLog) {
+        let Ok(mut buffer) = self.0.lock() else { return };
+        buffer.previous = strip_ansi(&file.tail().unwrap_or_default());
+        if !buffer.previous.is_empty() && !buffer.previous.ends_with('\n') {
+            buffer.previous.push('\n');
+            let _ = file.append(b"\n");
+        }
+        let _ = buffer.lines.iter().try_for_each(|line| file.append(line));
+        buffer.file = Some(file);
+    }
+
+    /// The last lines of earlier processes.
+    pub fn previous(&self) -> String {
+        self.0.lock().map(|buffer| buffer.previous.clone()).unwrap_or_default()
+    }
+
     fn push(&self, line: &[u8]) {
         // Logging must not panic on a poisoned lock.
         let Ok(mut buffer) = self.0.lock() else { return };
         let line = &line[..line.len().min(RECENT_BYTES_MAX)];
+        if let Some(file) = &buffer.file {
+            // On a full disk, the line is only in memory.
+            let _ = file.append(line);
+        }
         buffer.bytes += line.len();
         buffer.lines.push_back(line.into());
         while buffer.bytes > RECENT_BYTES_MAX {

@@ -25,7 +25,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Args, Clone, Debug)]
 pub struct EdgeInitArgs {
-    /// URL of the upstream HTTP API; repeat it for further nodes or a standby stamp
+    /// URL of the upstream HTTP API, with the path prefix of a reverse proxy if any; repeat it for further nodes or a standby stamp
     #[arg(long, value_name = "URL", required = true)]
     pub upstream: Vec<String>,
     /// File with the output of `holdfast edge create`; - reads standard input

@@ -3,6 +3,7 @@
 mod files;
 mod init;
 mod modules;
+mod remote;
 mod report;
 
 use std::time::Duration;
@@ -61,6 +62,15 @@ pub enum EdgeCliCommand {
     /// List the twin values of local rules that upstream did not apply
     #[command(after_help = "Example:\n  holdfast edge conflicts plant-7 --dir /tmp/hf")]
     Conflicts(NamedEdge),
+    /// Print the last lines of the log of an edge or of one of its modules
+    #[command(after_help = "Example:\n  holdfast edge logs plant-7 --module summary --dir /tmp/hf")]
+    Logs(remote::EdgeLogsArgs),
+    /// Show the buffer, priority and bandwidth settings of an edge
+    #[command(after_help = "Example:\n  holdfast edge settings plant-7 --dir /tmp/hf")]
+    Settings(remote::EdgeSettingsArgs),
+    /// Upstream: change the settings of edges, also while they are offline
+    #[command(after_help = "Example:\n  holdfast edge configure plant-7 --set rate_bytes=64KiB --dir /tmp/hf")]
+    Configure(remote::EdgeConfigureArgs),
     /// Disconnect an edge, and list the device keys to rotate
     #[command(after_help = "Example:\n  holdfast edge revoke plant-7 --dir /tmp/hf")]
     Revoke(NamedEdge),
@@ -134,6 +144,9 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
             client(&target)?.delete_edge(&name).await?;
             mode.print_line(&serde_json::json!({ "deleted": name }), &format!("deleted edge {name}"));
         }
+        EdgeCliCommand::Logs(args) => remote::logs(args, mode).await?,
+        EdgeCliCommand::Settings(args) => remote::settings(args, mode).await?,
+        EdgeCliCommand::Configure(args) => remote::configure(args, mode).await?,
         EdgeCliCommand::Sign(args) => modules::sign(&args)?,
         EdgeCliCommand::Agent(args) => modules::agent(args).await?,
     }

@@ -94,7 +94,15 @@ pub async fn agent(args: ModuleAgentArgs) -> Result<(), CliError> {
             .flatten()
             .ok_or_else(|| CliError::new(Exit::Usage, format!("there is no group {name:?}")))
     };
+    let log = logs::LogConfig {
+        format: config.log.format,
+        filter: config.log.filter,
+        file: None,
+    };
+    let log = logs::init(&log)
+        .map_err(|error| CliError::new(Exit::Internal, "failed to initialize logging").because(error.to_string()))?;
     let settings = AgentSettings {
+        own_log: log.lines(),
         edge: edge.name.to_string(),
         http: reachable(config.listen.http),
         mqtt: reachable(config.listen.mqtt),
@@ -109,13 +117,6 @@ pub async fn agent(args: ModuleAgentArgs) -> Result<(), CliError> {
             .transpose()?
             .map(|group| group.gid.as_raw()),
     };
-    let log = logs::LogConfig {
-        format: config.log.format,
-        filter: config.log.filter,
-        file: None,
-    };
-    let _log = logs::init(&log)
-        .map_err(|error| CliError::new(Exit::Internal, "failed to initialize logging").because(error.to_string()))?;
     tracing::info!(state_dir = %state_dir.display(), "the module agent is starting");
     let result = node_modules::run(settings, node_base::signals::stop_requested()).await;
     result.map_err(|error| {

@@ -82,6 +82,9 @@ pub fn status(edge: &EdgeView) {
             ),
         );
     }
+    if let Some(settings) = &edge.settings {
+        field("settings", super::remote::describe(settings));
+    }
     if edge.allow_direct == Some(true) {
         field("allow direct", "its devices may also connect upstream".to_owned());
     }

@@ -7,6 +7,8 @@ mod monitor;
 mod operations;
 mod polls;
 mod registry;
+mod settings;
+mod site_data;
 mod upload_slots;
 
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
 pub use registry::{EdgeInvitation, EdgeStatus};
+pub use settings::SettingsChange;
 
 use self::upload_slots::UploadSlots;
 use crate::calls::{call_for_state, read_state};

@@ -38,7 +38,12 @@ impl EdgeHub {
             .definitions()
             .wait_for(|all| all.all(DefinitionKind::Edge).next().is_some())
             .await;
-        futures::join!(self.share_contacts(), self.watch_outages(), self.watch_artifacts());
+        futures::join!(
+            self.share_contacts(),
+            self.watch_outages(),
+            self.watch_artifacts(),
+            self.deliver_settings()
+        );
     }
 
     fn all_edges(&self) -> Vec<DeviceKey> {

@@ -21,6 +21,7 @@ use sha2::{Digest, Sha256};
 use super::{audited, not_found, EdgeHub};
 use crate::calls::{administer, call_for_state, edge_scope, read_state};
 use crate::protocol::{EdgeError, EdgeReport};
+use crate::remote::RequestedSettings;
 use crate::{Result, DEADLINE};
 
 pub struct EdgeInvitation {
@@ -36,6 +37,7 @@ pub struct EdgeInvitation {
 pub struct EdgeStatus {
     pub name: DeviceId,
     pub options: EdgeOptions,
+    pub settings: Option<RequestedSettings>,
     /// Of the device that represents the edge.
     pub state: DeviceState,
     /// `None` if no running node has had contact.
@@ -109,6 +111,7 @@ impl EdgeHub {
             Ok(EdgeStatus {
                 copy_problem: self.has_copy(&state).then_some(super::copies::COPY_PROBLEM),
                 options: self.options(&edge).unwrap_or_default(),
+                settings: self.requested_settings(&edge),
                 link: self.cluster.edge_links().summary(&edge),
                 report: state
                     .edge_identity()
@@ -179,6 +182,7 @@ impl EdgeHub {
                 Err(error) => return Err(error.into()),
             }
         }
+        self.delete_settings(by.clone(), edge).await?;
         administer(
             &self.cluster,
             Some(by),

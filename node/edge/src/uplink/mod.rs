@@ -7,19 +7,25 @@
 //! | `retention` | Keeps the buffer within its limit, and enforces `offline_max` |
 //! | `sync` | Mirrors the devices, with their `definitions` |
 //! | `images` | Caches artifacts |
+//! | `settings` | Applies the settings from upstream, and reverts those that fail their `trial` |
 
 mod backoff;
 mod definitions;
+mod erasures;
 mod images;
+mod logs;
 mod operations;
 mod poller;
 mod requests;
 mod retention;
+mod settings;
 mod status;
 mod sync;
+mod trial;
 mod uploader;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,6 +38,7 @@ use cluster::edge_admission::{EdgeAdmission, EdgeLimits};
 use cluster::replica::LocalShard;
 use cluster::Cluster;
 use futures::future::BoxFuture;
+use node_base::observe::recent::RecentLines;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -69,13 +76,22 @@ pub trait UplinkTransport: Send + Sync + 'static {
     }
 }
 
+/// What the uplink needs of the process in which it runs.
+#[derive(Clone, Default)]
+pub struct EdgeHost {
+    /// Without it, the settings from upstream are not stored.
+    pub data_dir: Option<PathBuf>,
+    pub node_log: RecentLines,
+}
+
 #[derive(Clone)]
 pub struct UplinkSettings {
     /// The name of the edge's tenant upstream. On the edge, its devices belong to the default tenant.
     pub tenant: String,
     pub version: String,
     /// In the data directory. It names the last process that reached upstream, which tells a restart from a copy.
-    pub instance_file: Option<std::path::PathBuf>,
+    pub instance_file: Option<PathBuf>,
+    pub host: EdgeHost,
     /// Limit of the cached artifacts.
     pub image_bytes_max: u64,
     /// Signs a link from which devices download a cached image until the given time.
@@ -122,6 +138,9 @@ pub struct EdgeUplink {
     cluster: Cluster,
     admission: Arc<EdgeAdmission>,
     settings: UplinkSettings,
+    remote: settings::RemoteSettings,
+    agent_queries: Mutex<logs::AgentQueries>,
+    started: Instant,
     transport: Arc<dyn UplinkTransport>,
     link: requests::LinkState,
     connection: watch::Sender<Connection>,
@@ -141,7 +160,11 @@ impl EdgeUplink {
         transport: Arc<dyn UplinkTransport>,
         arbiter: &ArbiterHandle,
     ) -> Option<Arc<Self>> {
+        let site = EdgeLimits::clone(&cluster.edge_admission()?.limits());
         let uplink = Arc::new(Self {
+            remote: settings::RemoteSettings::load(settings.host.data_dir.as_deref(), site.clone()),
+            agent_queries: Mutex::default(),
+            started: Instant::now(),
             cluster: cluster.clone(),
             admission: cluster.edge_admission()?,
             settings,
@@ -153,6 +176,7 @@ impl EdgeUplink {
             problems: Mutex::default(),
             agent_contact: Mutex::default(),
         });
+        uplink.set_site_limits(site);
         let running = uplink.clone();
         cluster.supervise(arbiter, "the edge uplink", move || running.clone().run());
         Some(uplink)
@@ -160,12 +184,14 @@ impl EdgeUplink {
 
     /// Applies a reloaded configuration, which may also have other destinations.
     pub fn reconfigure(&self, limits: EdgeLimits) {
-        self.admission.set_limits(limits);
+        self.set_site_limits(limits);
         self.work.send_modify(|work| work.needs_definitions = true);
         self.link.news.send_replace(());
         self.poll_now();
-        // Wakes the retention task.
-        self.connection.send_modify(|_| ());
+    }
+
+    pub fn name(&self) -> &DeviceId {
+        &self.admission.name
     }
 
     async fn run(self: Arc<Self>) {
@@ -180,6 +206,7 @@ impl EdgeUplink {
             self.poll_upstream(),
             self.upload_buffer(replica.outbox_heads()),
             self.enforce_limits(replica.outbox_heads()),
+            self.watch_trials(),
             self.sync_devices(),
             self.cache_images()
         );

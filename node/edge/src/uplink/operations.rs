@@ -22,6 +22,9 @@ impl EdgeUplink {
     pub async fn operate(&self, operation: EdgeOperation) -> Result<Value> {
         Ok(match operation {
             EdgeOperation::Report => Value::Null,
+            EdgeOperation::ReadLog(query) => json!(self.read_log(query).await?),
+            EdgeOperation::Configure(settings) => self.accept_settings(settings).await.map(|()| Value::Null)?,
+            EdgeOperation::Erase(erasure) => json!(self.erase(*erasure).await?),
             EdgeOperation::Replay => json!(self.status().await?.report.rejected),
         })
     }

@@ -50,6 +50,11 @@ impl EdgeUplink {
         let is_synchronized =
             self.wanted.borrow().is_empty() && !self.work.borrow().is_due() && !self.work.borrow().is_busy;
         let mut problems = Vec::from_iter(self.clock_problem());
+        let settings = self.remote.report();
+        let reverted = settings.revert_reason.as_ref();
+        problems.extend(
+            reverted.map(|_| "the settings from upstream were reverted; see `holdfast edge settings`".to_owned()),
+        );
         problems.extend(specification_problem(&state));
         problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
         problems.extend(
@@ -73,6 +78,7 @@ impl EdgeUplink {
             oldest_unsent_ms: oldest_unsent_at.map_or(0, |at| self.best_time().0.saturating_sub(at.0)),
             report: EdgeReport {
                 version: self.settings.version.clone(),
+                settings: Some(settings),
                 devices: devices.saturating_sub(u64::from(state.registration.is_some())),
                 buffer_bytes: limits.buffer_bytes,
                 queues: heads.queues.map(|queue| queue.pending),

@@ -43,13 +43,8 @@ impl EdgeUplink {
                 (true, true) => LINGER,
                 (true, false) => Duration::ZERO,
             };
-            sleep_until(
-                started
-                    + pause.max(Duration::from_micros(
-                        (bytes * 1_000_000).checked_div(rate).unwrap_or(0),
-                    )),
-            )
-            .await;
+            sleep_until(started + pause).await;
+            self.pace(started, bytes).await;
         }
     }
 

@@ -3,7 +3,10 @@
 use actix_web::dev::ServiceRequest;
 use actix_web::{web, HttpResponse};
 use actors::device::TwinSection;
+use node_api::edge_settings::ModuleLogRequest;
 use node_api::edges::{DesiredModulesView, ModuleReportBody};
+use node_edge::remote::LogSource;
+use serde_json::Value;
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{HttpAppState, HttpRequestContext};
@@ -77,9 +80,25 @@ pub async fn report_modules(context: HttpRequestContext, body: HttpRequestBody) 
         .ok_or_else(|| conflict("this node is not an edge"))?;
     let report: ModuleReportBody = body.object(&[JSON])?;
     let state = uplink.report_modules(serde_json::json!(report).to_string()).await?;
-    let desired = serde_json::from_str::<DesiredModulesView>(
-        state.twin.section(TwinSection::Desired).json.as_deref().unwrap_or("{}"),
-    );
-    Ok(HttpResponse::Ok()
-        .json(desired.map_err(|_| conflict("desired.modules must be an object with one member per module"))?))
+    let desired = state.twin.section(TwinSection::Desired).json.as_deref();
+    let desired: Value = serde_json::from_str(desired.unwrap_or("{}")).unwrap_or_default();
+    let modules = desired.get("modules").cloned().map(serde_json::from_value).transpose();
+    let modules = modules.map_err(|_| conflict("desired.modules must be an object with one member per module"))?;
+    let attempts = desired["module_attempts"].as_object().into_iter().flatten();
+    let log_requests = uplink.agent_queries().into_iter().map(|(id, query)| ModuleLogRequest {
+        id,
+        module: match query.source {
+            LogSource::Module(name) => Some(name),
+            LogSource::Node | LogSource::Agent => None,
+        },
+        previous: query.is_previous,
+        lines: query.lines,
+    });
+    Ok(HttpResponse::Ok().json(DesiredModulesView {
+        modules: modules.unwrap_or_default(),
+        attempts: attempts
+            .filter_map(|(name, it)| Some((name.clone(), it.as_u64()?)))
+            .collect(),
+        log_requests: log_requests.collect(),
+    }))
 }

@@ -1,6 +1,7 @@
 //! Endpoints for edge nodes. Upstream they manage the tenant's edges; an edge lists only itself.
 
 pub mod local;
+pub mod remote;
 mod view;
 
 use std::sync::Arc;

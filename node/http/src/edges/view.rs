@@ -27,6 +27,7 @@ pub fn of_edge(status: EdgeStatus) -> EdgeView {
         connected: state == "connected",
         last_contact: last_contact.map(rfc3339::text),
         allow_direct: Some(status.options.allow_direct),
+        settings: super::remote::settings_view(status.settings.as_ref(), status.report.as_ref()),
         modules: modules(&status.state, has_agent),
         ..status.report.map(of_report).unwrap_or_default()
     };
@@ -48,6 +49,7 @@ pub fn of_uplink(mut status: UplinkStatus) -> EdgeView {
         name: status.name.to_string(),
         state: state.to_owned(),
         connected: status.is_connected,
+        settings: super::remote::local_settings_view(&status.report),
         last_contact: status.last_contact.map(rfc3339::text),
         modules: modules(&status.state, status.report.has_agent),
         ..of_report(status.report)
@@ -105,12 +107,13 @@ fn modules(edge: &DeviceState, has_agent: bool) -> Vec<EdgeModuleView> {
                 state: printable(health.state),
                 sha256: health.sha256.map(printable),
                 restarts: health.restarts,
+                attempt: None,
                 error: health.error.map(printable),
             },
         });
     views.collect()
 }
 
-fn printable(text: String) -> String {
+pub(super) fn printable(text: String) -> String {
     text.replace(char::is_control, " ")
 }

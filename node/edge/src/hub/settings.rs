@@ -1,0 +1,152 @@
+//! Stores the settings that operators give an edge, and sends them when the edge is connected to this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use actors::audit::AuditOrigin;
+use actors::id::DeviceKey;
+use actors::level::Level;
+use actors::time::Timestamp;
+use cluster::catalog::{DefinitionChange, DefinitionKey, DefinitionType as _};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use tokio::time::Instant;
+
+use super::EdgeHub;
+use crate::calls::{administer, read_state};
+use crate::protocol::{EdgeError, EdgeOperation, EdgeReport};
+use crate::remote::{RequestedSettings, SettingsReport};
+use crate::{Result, DEADLINE};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The pause after a failed delivery, and after a successful one. A check sends nothing to an edge that is current.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+const RECHECK_PAUSE: Duration = Duration::from_secs(300);
+
+/// A change of validated settings.
+pub struct SettingsChange {
+    /// `None` returns a key to the edge's file.
+    pub values: BTreeMap<String, Option<String>>,
+    pub trial_secs: u64,
+}
+
+/// When the edge has connected, and when its settings were changed. Each new value causes a check.
+type DeliveryTrigger = (Timestamp, Option<(u64, Timestamp)>);
+
+impl EdgeHub {
+    /// Returns once the change is stored. The edge need not be connected.
+    pub async fn configure(&self, by: AuditOrigin, edge: &DeviceKey, change: SettingsChange) -> Result<()> {
+        self.sync_catalog().await?;
+        self.check_exists(edge)?;
+        if self.cluster.level() < Level::UNATTENDED_EDGES {
+            return Err(EdgeError::Invalid(
+                "not every node supports the settings of edges yet; run `holdfast cluster upgrade --finish`".to_owned(),
+            ));
+        }
+        let stored = self.cluster.definitions().borrow().get(&key_of(edge)).cloned();
+        let mut settings = self.requested_settings(edge).unwrap_or_default();
+        let report = self.last_report(edge).await?.and_then(|report| report.settings);
+        // Values that were reverted would make every later change fail too.
+        if let Some(kept) = report.filter(|it| it.revision == settings.revision && it.revert_reason.is_some()) {
+            settings.values.retain(|key, _| kept.upstream.contains_key(key));
+            settings.values.extend(valid_values(kept));
+        }
+        for (key, value) in change.values {
+            match value {
+                Some(value) => settings.values.insert(key, value),
+                None => settings.values.remove(&key),
+            };
+        }
+        settings.revision = self.cluster.clock().now().0.max(settings.revision + 1);
+        settings.trial_secs = change.trial_secs;
+        let if_revision = Some(stored.map_or(0, |it| it.revision));
+        let put = DefinitionChange::put(key_of(edge), serde_json::json!(settings).to_string(), if_revision);
+        administer(&self.cluster, Some(by), Box::new(put)).await?;
+        self.cluster.freshness().sync(DEADLINE).await;
+        Ok(())
+    }
+
+    pub(super) fn requested_settings(&self, edge: &DeviceKey) -> Option<RequestedSettings> {
+        let definitions = self.cluster.definitions().borrow().clone();
+        let stored = definitions.find::<RequestedSettings>(edge.tenant, edge.device.as_str())?;
+        stored.read().ok()
+    }
+
+    /// A later edge with the same name must not inherit the settings.
+    pub(super) async fn delete_settings(&self, by: AuditOrigin, edge: &DeviceKey) -> Result<()> {
+        let at = key_of(edge);
+        if self.cluster.definitions().borrow().get(&at).is_none() {
+            return Ok(());
+        }
+        administer(&self.cluster, Some(by), Box::new(DefinitionChange::Remove { at })).await
+    }
+
+    /// `None` if the edge has never connected.
+    pub(super) async fn last_report(&self, edge: &DeviceKey) -> Result<Option<EdgeReport>> {
+        let state = read_state(&self.cluster, edge).await?;
+        Ok(state
+            .edge_identity()
+            .and_then(|it| serde_json::from_str(&it.report).ok()))
+    }
+
+    pub(super) async fn deliver_settings(&self) {
+        let mut checks: BTreeMap<DeviceKey, (DeliveryTrigger, Instant)> = BTreeMap::new();
+        let (mut deliveries, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            let definitions = self.cluster.definitions().borrow().clone();
+            let mut earlier = std::mem::take(&mut checks);
+            let links = self.cluster.edge_links().local_summaries().into_iter();
+            for (edge, link) in links.filter(|(_, link)| link.is_connected) {
+                let stored = definitions.get(&key_of(&edge));
+                let trigger = (link.contact.connected_at, stored.map(|it| (it.revision, it.changed)));
+                let check = earlier.remove(&edge);
+                if let Some(check) = check.filter(|(known, due)| *known == trigger && Instant::now() < *due) {
+                    checks.insert(edge, check);
+                } else if busy.insert(edge.clone()) {
+                    checks.insert(edge.clone(), (trigger, Instant::now() + RECHECK_PAUSE));
+                    deliveries.push(async move { (self.deliver(&edge).await, edge) });
+                }
+            }
+            let tick = cluster::aligned_tick::next(TICK);
+            while let Ok(Some((result, edge))) = tokio::time::timeout_at(tick, deliveries.next()).await {
+                busy.remove(&edge);
+                if let (Err(error), Some((_, due))) = (result, checks.get_mut(&edge)) {
+                    tracing::debug!(%edge, %error, "failed to send an edge its settings; retrying");
+                    *due = Instant::now() + RETRY_PAUSE;
+                }
+            }
+            tokio::time::sleep_until(tick).await;
+        }
+    }
+
+    async fn deliver(&self, edge: &DeviceKey) -> Result<()> {
+        let Some(known) = self.last_report(edge).await?.and_then(|report| report.settings) else {
+            return Ok(());
+        };
+        if self.requested_settings(edge).unwrap_or_default().revision == known.revision {
+            return Ok(());
+        }
+        // The edge may have newer settings than this node.
+        self.sync_catalog().await?;
+        let settings = self.requested_settings(edge).unwrap_or_default();
+        self.operate(edge, &EdgeOperation::Configure(settings)).await
+    }
+
+    async fn sync_catalog(&self) -> Result<()> {
+        if self.cluster.freshness().sync(DEADLINE).await {
+            Ok(())
+        } else {
+            Err(EdgeError::Unavailable("the upstream node is not ready".to_owned()))
+        }
+    }
+}
+
+fn key_of(edge: &DeviceKey) -> DefinitionKey {
+    RequestedSettings::key(edge.tenant, edge.device.as_str())
+}
+
+/// The report of an edge is not trusted.
+fn valid_values(report: SettingsReport) -> impl Iterator<Item = (String, String)> {
+    use node_config::edge_settings::{EdgeSetting, KEYS};
+    let values = report.upstream.into_iter();
+    values.filter(|(key, value)| KEYS.contains(&key.as_str()) && EdgeSetting::parse(key, value).is_ok())
+}

@@ -1,0 +1,70 @@
+//! The arguments of the [`crate::protocol::EdgeOperation`]s that manage an edge from upstream, and the state of its
+//! settings. All are sent as JSON, so fields can be added.
+
+use std::collections::BTreeMap;
+
+use actors::id::DeviceId;
+use actors::time::Timestamp;
+use cluster::api::ErasureSelection;
+use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, InvalidDefinition};
+use node_config::edge_settings::EdgeSettingValues;
+use serde::{Deserialize, Serialize};
+
+/// The settings that upstream has for an edge. The catalog stores them under the edge's name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestedSettings {
+    /// Differs for each change, also after a restore. 0 if there has been none.
+    pub revision: u64,
+    pub values: EdgeSettingValues,
+    /// For how long the edge watches a lower rate or a smaller buffer. With 0 it never reverts them.
+    pub trial_secs: u64,
+}
+
+impl DefinitionType for RequestedSettings {
+    const KIND: DefinitionKind = DefinitionKind::EdgeSettings;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        source.json()
+    }
+}
+
+/// What an edge has done with the last [`RequestedSettings`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SettingsReport {
+    pub revision: u64,
+    pub is_on_trial: bool,
+    /// Set if the edge has returned to its earlier settings.
+    pub revert_reason: Option<String>,
+    /// The values in effect that are from upstream.
+    pub upstream: EdgeSettingValues,
+    /// The other values in effect. Long ones are cut.
+    pub site: EdgeSettingValues,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LogSource {
+    Node,
+    Agent,
+    Module(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogQuery {
+    pub source: LogSource,
+    /// Selects what the node wrote before its last start, or a module before its last failure.
+    pub is_previous: bool,
+    pub lines: usize,
+}
+
+/// The part of an erasure that concerns one edge. Its times are those of upstream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EdgeErasure {
+    pub id: u64,
+    /// See [`cluster::api::ErasureTargets`], also for `messages`.
+    pub devices: BTreeMap<DeviceId, Timestamp>,
+    pub messages: Option<ErasureSelection>,
+    pub sent_at: Timestamp,
+}
