@@ -55,7 +55,10 @@ pub use feed::{
 pub use job_executions::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
 pub use live::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};
 pub use methods::{DeviceMethodResponse, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
-pub use outbox::{OutboxChange, OutboxExtension, OutboxHeads, QueueHead, QueueSpan, RecordTotal};
+pub use outbox::{
+    OutboxChange, OutboxExtension, OutboxHeads, ParkedKey, ParkedRecord, QueueHead, QueueSpan, RecordTotal,
+    UploadSettlement,
+};
 pub use packs::{PackPage, PackSlice, StoredTelemetryPage};
 pub use replication::{
     epoch_of_term, term_in_epoch, CopyProgress, LogPosition, ReceiptHistory, ReplicationPage, ShardRole, TenantShard,

@@ -343,7 +343,7 @@ impl ReserveState {
 /// Whether the command writes telemetry, which is rejected first when resources run low.
 pub fn is_telemetry(command: &Command) -> bool {
     matches!(command, Command::RecordTelemetry { .. } | Command::RecordBatch { .. })
-        || matches!(command, Command::Edge(command) if matches!(&**command, EdgeCommand::Upload(upload) if upload.queue != EdgeQueue::State))
+        || matches!(command, Command::Edge(command) if command.upload().is_some_and(|it| it.queue != EdgeQueue::State))
 }
 
 #[cfg(test)]

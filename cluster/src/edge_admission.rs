@@ -45,6 +45,8 @@ pub struct EdgeAdmission {
     pub is_expired: AtomicBool,
     /// An edge with an empty data directory is fetching its devices.
     pub is_initializing: AtomicBool,
+    /// See [`OutboundPolicy::records_local_values`].
+    pub records_local_values: AtomicBool,
 }
 
 impl EdgeAdmission {
@@ -55,6 +57,7 @@ impl EdgeAdmission {
             is_full: AtomicBool::default(),
             is_expired: AtomicBool::default(),
             is_initializing: AtomicBool::default(),
+            records_local_values: AtomicBool::default(),
         }
     }
 
@@ -115,6 +118,10 @@ impl OutboundPolicy for EdgeAdmission {
                 })
         });
         chosen.map_or(Some(EdgeQueue::Normal), |(_, queue)| queue)
+    }
+
+    fn records_local_values(&self) -> bool {
+        self.records_local_values.load(Relaxed)
     }
 
     fn records_presence(&self) -> bool {

@@ -12,7 +12,7 @@ use super::{
     Command, DeviceState, EnrollmentRecord, Event, Fence, Refusal, RegistrationStatus, SessionSubscription,
     TelemetryMessage, TwinSection, WriteOrigin,
 };
-use crate::edge::{EdgeCommand, EdgeDeviceState, EdgeExtension};
+use crate::edge::{EdgeCommand, EdgeDeviceState, EdgeExtension, RecordUpload};
 use crate::id::{DeviceId, GatewayId};
 use crate::time::Timestamp;
 
@@ -92,6 +92,12 @@ pub enum CommandResponse {
     },
     /// Replaces `EdgeDevice` if the extension is not empty.
     ExtendedEdgeDevice(Box<(EdgeDeviceState, EdgeExtension)>),
+    /// The records of an offer up to this number are processed, and the others are refused for now.
+    Offered {
+        processed: Option<u64>,
+        /// How many of the processed records were invalid.
+        invalid: u64,
+    },
 }
 
 /// A device's queued messages and dead letters, without payloads.
@@ -314,14 +320,15 @@ pub fn device_view(id: &DeviceId, state: &DeviceState) -> Option<DeviceView> {
 fn edge_response(after: &DeviceState, command: &EdgeCommand) -> CommandResponse {
     match command {
         EdgeCommand::Upload(upload) => {
-            let cursor = after
-                .edge
-                .as_ref()
-                .and_then(|edge| edge.cursor(upload.queue, upload.run));
-            let cursor = cursor.filter(|cursor| upload.records.last().is_some_and(|last| last.0 == cursor.number));
+            let (processed, invalid) = upload_progress(after, upload);
+            let refused = upload.records.iter().filter(|it| Some(it.0) > processed);
             CommandResponse::Uploaded {
-                rejected: cursor.map_or(0, |cursor| cursor.rejected),
+                rejected: invalid + refused.filter(|it| it.2.is_device_data()).count() as u64,
             }
+        }
+        EdgeCommand::Offer(offer) => {
+            let (processed, invalid) = upload_progress(after, &offer.upload);
+            CommandResponse::Offered { processed, invalid }
         }
         EdgeCommand::LinkLost { .. }
         | EdgeCommand::AnnouncePresence
@@ -338,6 +345,15 @@ fn edge_response(after: &DeviceState, command: &EdgeCommand) -> CommandResponse 
             }
         }
     }
+}
+
+/// See [`CommandResponse::Offered`].
+fn upload_progress(after: &DeviceState, upload: &RecordUpload) -> (Option<u64>, u64) {
+    let Some(cursor) = after.edge.as_ref().and_then(|it| it.cursor(upload.queue, upload.run)) else {
+        return (None, 0);
+    };
+    let is_of_upload = upload.records.iter().any(|record| record.0 == cursor.number);
+    (Some(cursor.number), if is_of_upload { cursor.rejected } else { 0 })
 }
 
 fn twin_view(id: &DeviceId, state: &DeviceState) -> TwinView {

@@ -8,7 +8,7 @@ use super::jobs::leaves;
 use super::twin::merge;
 use super::twin_merge::{difference, MergeOutcome, MergeSides};
 use super::{Command, DeviceState, DeviceTwin, Event, SectionWrite, TwinSection};
-use crate::edge::{EdgeCommand, RecordBody, StateRecord};
+use crate::edge::{RecordBody, StateRecord};
 use crate::time::Timestamp;
 
 /// Beyond this size of the written paths, the whole section counts as written.
@@ -215,8 +215,8 @@ pub fn unmerged_changes(state: &DeviceState, section: TwinSection, since: Timest
 fn requested_writes(command: &Command) -> Vec<&SectionWrite> {
     match command.without_audit() {
         Command::UpdateTwin { writes, .. } => writes.iter().collect(),
-        Command::Edge(command) => match &**command {
-            EdgeCommand::Upload(upload) => {
+        Command::Edge(command) => match command.upload() {
+            Some(upload) => {
                 let reports = upload.records.iter().filter_map(|(_, _, body)| match body {
                     RecordBody::State(StateRecord::Reported(write)) => Some(write),
                     _ => None,
@@ -227,7 +227,7 @@ fn requested_writes(command: &Command) -> Vec<&SectionWrite> {
                     .filter(|it| super::check_section_write(it, &policy).is_ok())
                     .collect()
             }
-            _ => Vec::new(),
+            None => Vec::new(),
         },
         _ => Vec::new(),
     }

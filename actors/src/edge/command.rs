@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{AlarmRequest, EdgeExtension, EdgeQueue, EdgeState, RecordBody};
+use super::{AlarmRequest, EdgeExtension, EdgeQueue, EdgeState, RecordBody, SentRule};
 use crate::device::{CloudToDeviceMessage, DeviceCredentials, DeviceState, RegistrationStatus};
 use crate::id::DeviceId;
 use crate::time::Timestamp;
@@ -43,6 +43,36 @@ pub enum EdgeCommand {
     ReplaceReported(String),
     /// Returns the state, like `Read`. Requires [`crate::level::Level::UNATTENDED_EDGES`].
     Claim(super::InstanceClaim),
+    /// Replaces `Upload`. Requires [`crate::level::Level::UNATTENDED_EDGES`], as do the following commands.
+    Offer(RecordOffer),
+    /// The edge is about to receive these rules, as names and texts. Returns the complete state, as do the next two.
+    SendRules(Vec<(String, String)>),
+    /// The edge is about to receive the device's current tags.
+    SendTags {
+        edge: DeviceId,
+        is_mirrored: bool,
+    },
+    /// The edge is synchronized and has no backlog.
+    Drain,
+}
+
+impl EdgeCommand {
+    /// The records that the command stores.
+    pub fn upload(&self) -> Option<&RecordUpload> {
+        match self {
+            Self::Upload(upload) | Self::Offer(RecordOffer { upload, .. }) => Some(upload),
+            _ => None,
+        }
+    }
+}
+
+/// An upload with the part of the sender's [`super::SentVersions`] that validates it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RecordOffer {
+    pub upload: RecordUpload,
+    /// Empty unless a record is the effect of a rule.
+    pub rules: Vec<SentRule>,
+    pub settled_at: Option<Timestamp>,
 }
 
 /// Records of one device from one queue, in order.

@@ -9,17 +9,21 @@ mod directory;
 mod instances;
 mod outbound;
 mod record;
+mod sent;
 mod state;
 
-pub use command::{DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordUpload, UpstreamMessage};
+pub use command::{
+    DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordOffer, RecordUpload, UpstreamMessage,
+};
 pub use directory::{EdgeContact, EdgeDirectory, EdgeOptions};
 pub use instances::{instance_of, EdgeInstances, InstanceClaim, InstanceRank};
 pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event};
 pub use outbound::{LocalEdge, OutboundPolicy};
 pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, StateRecord, TwinProposal};
+pub use sent::{SentRule, SentTags, SentVersions};
 pub use state::{
-    AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, OutboundRecord,
-    TwinConflict, UploadCursor,
+    AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, LocalValue,
+    OutboundRecord, TwinConflict, UploadCursor,
 };
 
 /// The property with the time at which the edge stored a message.

@@ -19,6 +19,9 @@ pub trait OutboundPolicy: Send + Sync + std::fmt::Debug {
 
     /// `false` while the buffer is full. Only the current presence is then reported, after the outage.
     fn records_presence(&self) -> bool;
+
+    /// Whether the edge has reached [`crate::level::Level::UNATTENDED_EDGES`].
+    fn records_local_values(&self) -> bool;
 }
 
 /// Set in the policy of a node that is an edge.

@@ -51,6 +51,19 @@ impl RecordBody {
     pub fn is_device_data(&self) -> bool {
         matches!(self, Self::Telemetry(_) | Self::State(StateRecord::Reported(_)))
     }
+
+    /// Whether only a rule can cause it.
+    pub fn is_rule_effect(&self) -> bool {
+        matches!(self, Self::State(StateRecord::Alarm(_) | StateRecord::TwinProposal(_)))
+    }
+
+    /// The edge reports the current presence again, so such a record is never needed later.
+    pub fn is_presence(&self) -> bool {
+        matches!(
+            self,
+            Self::State(StateRecord::Connected(_) | StateRecord::Disconnected(_))
+        )
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{EdgeQueue, StateRecord};
-use crate::device::{DeviceCredentials, DeviceState, TwinSection};
+use super::{EdgeQueue, SentVersions, StateRecord};
+use crate::device::{DeviceCredentials, DeviceState, SectionWrite, TwinSection};
 use crate::id::DeviceId;
 use crate::rules::RuleRequest;
 use crate::time::Timestamp;
@@ -45,6 +45,23 @@ pub struct EdgeState {
 pub struct EdgeExtension {
     /// Of the device that represents an edge.
     pub instances: super::EdgeInstances,
+    pub sent: SentVersions,
+    /// The version of the reported properties after a former edge last changed them.
+    pub former_report: u64,
+    /// On the edge, oldest first.
+    pub local_values: Vec<LocalValue>,
+}
+
+/// A twin value that a rule has written on the edge, and that the mirror still has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalValue {
+    /// The rule's action.
+    pub write: SectionWrite,
+    pub path: Vec<String>,
+    /// The JSON values that it has replaced, oldest first. A restored upstream has one of these.
+    pub earlier: Vec<Option<String>>,
+    /// The last [`DeviceMirror::era`] in which it was written or found upstream.
+    pub era: u64,
 }
 
 /// An edge from which a device was removed. It may still upload the telemetry that it had received by then.
@@ -166,6 +183,12 @@ pub enum EdgeEvent {
         instances: super::EdgeInstances,
         ends_polls: bool,
     },
+    /// Requires [`crate::level::Level::UNATTENDED_EDGES`], as do the following events.
+    VersionsSent(SentVersions),
+    /// See [`EdgeExtension::former_report`].
+    FormerReportApplied(u64),
+    /// Replaces those of one section.
+    LocalValuesChanged(TwinSection, Vec<LocalValue>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -230,6 +253,13 @@ impl EdgeEvent {
             Self::IdentityChanged(identity) => edge.identity = Some(identity.clone()),
             Self::Disabled(at) => edge.disabled_at = Some(*at),
             Self::InstancesChanged { instances, .. } => edge.extension.instances = instances.clone(),
+            Self::VersionsSent(sent) => edge.extension.sent = sent.clone(),
+            Self::FormerReportApplied(version) => edge.extension.former_report = *version,
+            Self::LocalValuesChanged(section, values) => {
+                let all = &mut edge.extension.local_values;
+                all.retain(|value| value.write.section != *section);
+                all.extend_from_slice(values);
+            }
             Self::Uploaded(cursor) => edge.advance(*cursor),
             Self::Unassigned(previous) => {
                 edge.former_edges.retain(|known| known.name != previous.name);

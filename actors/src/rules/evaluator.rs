@@ -30,7 +30,7 @@ use crate::expr::Expr;
 use crate::id::DeviceKey;
 use crate::time::{ClockSteps, Timestamp};
 
-pub use edge::apply_edge_alarm;
+pub use edge::{apply_edge_alarm, AlarmReporter};
 pub use recovery::recover_alarm;
 
 /// The longest time that devices get to reconnect after their tenant was enabled.

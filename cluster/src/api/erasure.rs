@@ -81,6 +81,15 @@ pub struct ErasureRecord {
 }
 
 impl ErasureRecord {
+    /// An id is the erasure's cutoff followed by this many bits of a hash.
+    pub const ID_HASH_BITS: u32 = 20;
+
+    pub fn id_of(targets: &ErasureTargets) -> u64 {
+        let hash = xxhash_rust::xxh3::xxh3_64(&actors::wire::codec::encode(targets));
+        let until = targets.devices.values().next().copied().unwrap_or_default();
+        until.0 << Self::ID_HASH_BITS | hash >> (u64::BITS - Self::ID_HASH_BITS)
+    }
+
     /// The subject and the other devices.
     pub fn targets(&self) -> ErasureTargets {
         #[derive(Default, Deserialize)]

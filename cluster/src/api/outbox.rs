@@ -1,6 +1,7 @@
 //! The positions and sizes of an edge's buffer, and the changes to them. Both are stored: append only.
 
 use actors::edge::EdgeQueue;
+use actors::id::DeviceId;
 use actors::time::Timestamp;
 use actors::wire::codec::{self, CodecError};
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,10 @@ pub struct OutboxHeads {
 pub struct OutboxExtension {
     /// Records that upstream has refused for now.
     pub parked: RecordTotal,
+    /// Counts of records since the disk was new: those that an erasure has selected, and those that were invalid or
+    /// that an operator has discarded.
+    pub erased: u64,
+    pub discarded: u64,
 }
 
 /// A change is skipped if the state that it was derived from has changed.
@@ -95,6 +100,52 @@ pub enum OutboxChange {
         era: u64,
         at: Timestamp,
     },
+    /// Replaces `Confirm`. Requires [`actors::level::Level::UNATTENDED_EDGES`].
+    Settle(Box<UploadSettlement>),
+}
+
+/// The result of an upload, of pending or of parked records.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadSettlement {
+    pub era: u64,
+    pub spans: Vec<QueueSpan>,
+    /// [`OutboxExtension::parked`] before and after the change.
+    pub parked: (RecordTotal, RecordTotal),
+    pub park: Vec<ParkedRecord>,
+    pub unpark: Vec<ParkedKey>,
+    /// Added to the counts of the same names.
+    pub rejected: u64,
+    pub dropped: u64,
+    pub erased: u64,
+    pub discarded: u64,
+}
+
+/// A record keeps its queue and number, by which upstream deduplicates it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ParkedKey {
+    pub device: DeviceId,
+    pub queue: EdgeQueue,
+    pub number: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParkedRecord {
+    pub key: ParkedKey,
+    /// See [`actors::edge::LocalEdge::run`].
+    pub run: u64,
+    pub at: Timestamp,
+    /// An [`actors::edge::EdgeRecord`].
+    #[serde(with = "serde_bytes")]
+    pub bytes: Vec<u8>,
+}
+
+impl ParkedRecord {
+    pub fn total(&self) -> RecordTotal {
+        RecordTotal {
+            records: 1,
+            bytes: self.bytes.len() as u64,
+        }
+    }
 }
 
 impl OutboxHeads {
@@ -122,9 +173,9 @@ impl OutboxHeads {
         self.queues.iter().map(|queue| queue.pending.bytes).sum()
     }
 
-    /// The pending bytes that cannot be dropped.
+    /// The pending and parked bytes that cannot be dropped.
     pub fn guaranteed_bytes(&self) -> u64 {
-        self.pending_bytes() - self.queue(EdgeQueue::Low).pending.bytes
+        self.pending_bytes() - self.queue(EdgeQueue::Low).pending.bytes + self.extension.parked.bytes
     }
 
     pub fn retained_bytes(&self) -> u64 {
@@ -170,6 +221,19 @@ impl OutboxHeads {
                     head.pending += std::mem::take(&mut head.retained);
                 }
                 (self.era, self.contact_at) = (*era, Some(*at));
+            }
+            OutboxChange::Settle(settlement) if settlement.parked.0 == self.extension.parked => {
+                if !self.apply(&OutboxChange::Confirm {
+                    era: settlement.era,
+                    spans: settlement.spans.clone(),
+                    rejected: settlement.rejected,
+                }) {
+                    return false;
+                }
+                self.dropped += settlement.dropped;
+                self.extension.parked = settlement.parked.1;
+                self.extension.erased += settlement.erased;
+                self.extension.discarded += settlement.discarded;
             }
             _ => return false,
         }

@@ -6,12 +6,14 @@ use actors::id::TenantId;
 use actors::wire::codec;
 
 use super::rows::{self, invalid};
-use crate::api::{ErasureQuery, ErasureRecord};
-use crate::keys::KeyRange;
+use crate::api::{digest_of, ErasureQuery, ErasureRecord};
+use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::state_kinds::RowKind;
+use crate::storage::StateOp;
 
 const PAGE_BYTES_MAX: usize = 2 << 20;
+const VERSION_RECORDS: usize = 16;
 
 /// Returns whether the record's revision followed the stored one.
 pub(super) fn put(shared: &GroupShared, record: &ErasureRecord, batch: &mut RowWriter<'_>) -> io::Result<bool> {
@@ -42,6 +44,27 @@ pub(crate) fn page(shared: &GroupShared, query: ErasureQuery) -> io::Result<Vec<
         to: shared.space().range_with(kind, &[&name(query.tenant, 0)]).to,
     };
     read(shared, range, query.limit as usize, PAGE_BYTES_MAX)
+}
+
+/// A digest of the ids of the tenant's newest records. Ids are times, so a new record is among them.
+pub(crate) fn version(shared: &GroupShared, tenant: TenantId) -> io::Result<u64> {
+    let (range, mut ids) = (
+        shared.space().range_with(RowKind::Erasure, &[&tenant.0.to_be_bytes()]),
+        Vec::new(),
+    );
+    shared.store.view().scan(&range.from, &range.to, &mut |key, _| {
+        ids.push(key[range.from.len()..].to_vec());
+        ids.len() < VERSION_RECORDS
+    })?;
+    Ok(digest_of(&ids))
+}
+
+/// The rows of a new, unfinished record, for a catalog that is not open.
+pub(crate) fn new_rows(space: KeySpace, record: &ErasureRecord) -> [StateOp; 2] {
+    [RowKind::Erasure, RowKind::UnfinishedErasure].map(|kind| StateOp::Put {
+        key: space.key_with(kind, &[&name(record.subject.device.tenant, record.id)]),
+        value: codec::encode(record),
+    })
 }
 
 /// The records of all tenants.

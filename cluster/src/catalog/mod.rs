@@ -471,6 +471,16 @@ pub fn tenants_on_disk(store: &dyn StateStore) -> io::Result<Tenants> {
     row_on_disk(store, RowKind::Tenants)
 }
 
+pub fn tenants_with_edges_on_disk(store: &dyn StateStore) -> io::Result<std::collections::BTreeSet<TenantId>> {
+    let mut tenants = std::collections::BTreeSet::new();
+    if let Some(range) = space_on_disk(store)?.map(|space| space.range(RowKind::Definition)) {
+        rows::scan(store, range, |(tenant, kind, _): DefinitionKey, _: Definition| {
+            tenants.extend((kind == DefinitionKind::Edge).then_some(tenant));
+        })?;
+    }
+    Ok(tenants)
+}
+
 /// The erasure records of all tenants.
 pub fn erasure_records_on_disk(store: &dyn StateStore) -> io::Result<Vec<crate::api::ErasureRecord>> {
     let mut records = Vec::new();

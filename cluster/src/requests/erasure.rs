@@ -213,6 +213,21 @@ impl NodeRequest for ReadErasures {
     }
 }
 
+/// Returns a digest of the ids of a tenant's newest erasures, which changes when one is created. Requires
+/// [`actors::level::Level::UNATTENDED_EDGES`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetErasureVersion(pub actors::id::TenantId);
+
+impl NodeRequest for GetErasureVersion {
+    type Response = u64;
+
+    async fn handle(self, service: &RequestService) -> Result<u64, CallError> {
+        service.admin()?.sync_catalog().await?;
+        let group = service.group(ShardId::CATALOG)?;
+        read(|| erasure_records::version(&group.shared, self.0))
+    }
+}
+
 /// Starts to remove, from the files of one node, a shard's log before `index` and the rows deleted by then. Repeat the
 /// request to poll.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -35,8 +35,8 @@ use super::edges::{
     ScanEdgeScope,
 };
 use super::erasure::{
-    ApplyErasureStep, CommitBarrier, GetErasureCutoff, InspectReplica, ListStoredIdentities, PurgeFiles, ReadErasures,
-    SearchReplica, SearchReplicaForAll,
+    ApplyErasureStep, CommitBarrier, GetErasureCutoff, GetErasureVersion, InspectReplica, ListStoredIdentities,
+    PurgeFiles, ReadErasures, SearchReplica, SearchReplicaForAll,
 };
 use super::feed::{CheckGroupInactive, CommitIfUnchanged, ConsumerGroupList, ListGroups, ReadFeed, UpdateGroupOffsets};
 use super::groups::SumGroups;
@@ -196,6 +196,7 @@ requests! {
     ReadTelemetryPacks,
     GetOldestArchiveReader,
     StartArchiveDeletions,
+    GetErasureVersion,
 }
 
 one_of! {

@@ -1,7 +1,8 @@
 //! The buffer of an edge in the state store. Records are written by the commit that causes them, so the buffer is as
 //! durable as an acknowledgement.
 //!
-//! A row has the records of one queue from one log entry, and is keyed by the number of its first record.
+//! A row has the records of one queue from one log entry, and is keyed by the number of its first record. A parked
+//! record has a row of its own.
 
 use std::io;
 use std::ops::Range;
@@ -16,7 +17,7 @@ use tokio::sync::watch;
 
 use super::batch::ShardBatchItem;
 use super::rows::{invalid, RowSource};
-use crate::api::{OutboxChange, OutboxHeads, QueueSpan, RecordTotal};
+use crate::api::{OutboxChange, OutboxHeads, ParkedKey, ParkedRecord, QueueSpan, RecordTotal};
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
 use crate::state_kinds::RowKind;
@@ -24,6 +25,8 @@ use crate::storage::{StateStore, StateView};
 
 /// Size at which a row is closed. A row is the unit of uploading and dropping.
 const ROW_BYTES: usize = 8 * 1024;
+/// Takes the place of the queue in the key of a parked record.
+const PARKED_PREFIX: u8 = 4;
 
 /// Also part of the edge protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,6 +144,14 @@ impl OutboxWriter {
         if let OutboxChange::Drop(span) | OutboxChange::Release(span) = change {
             rows.delete_range(key_range(rows.space, span.queue, span.from..span.to));
         }
+        if let OutboxChange::Settle(settlement) = change {
+            for record in &settlement.park {
+                rows.put(parked_row(rows.space, &record.key), codec::encode(record));
+            }
+            for key in &settlement.unpark {
+                rows.delete(parked_row(rows.space, key));
+            }
+        }
         self.is_dirty = true;
         self.published.send_replace(self.heads);
         true
@@ -203,6 +214,41 @@ impl OutboxReader {
         let span = self.scan(queue, head.confirmed..head.end, bytes_min, |row| rows.push(row))?;
         Ok((span, rows))
     }
+
+    pub fn is_parked(&self, key: &ParkedKey) -> io::Result<bool> {
+        Ok(self.view.get(&parked_row(self.space, key))?.is_some())
+    }
+
+    /// Visits the parked records while `visit` returns `true`: all of them, or from one on those of its device and queue.
+    pub fn scan_parked(&self, from: Option<&ParkedKey>, mut visit: impl FnMut(ParkedRecord) -> bool) -> io::Result<()> {
+        let KeyRange { from, to } = match from {
+            Some(key) => KeyRange {
+                from: parked_row(self.space, key),
+                to: parked_row(
+                    self.space,
+                    &ParkedKey {
+                        number: u64::MAX,
+                        ..key.clone()
+                    },
+                ),
+            },
+            None => self.space.range_with(RowKind::OutboxRecords, &[&[PARKED_PREFIX]]),
+        };
+        let mut proceeds = Ok(true);
+        self.view.scan(&from, &to, &mut |_, value| {
+            proceeds = codec::decode(value).map(&mut visit);
+            matches!(proceeds, Ok(true))
+        })?;
+        proceeds.map(drop).map_err(invalid)
+    }
+}
+
+fn parked_row(space: KeySpace, key: &ParkedKey) -> Vec<u8> {
+    let (device, number) = (key.device.as_str().as_bytes(), key.number.to_be_bytes());
+    space.key_with(
+        RowKind::OutboxRecords,
+        &[&[PARKED_PREFIX], device, &[0, key.queue as u8], &number],
+    )
 }
 
 fn key_range(space: KeySpace, queue: EdgeQueue, numbers: Range<u64>) -> KeyRange {

@@ -184,7 +184,7 @@ declare! {
         /// `name | 0 | resolution_minutes u8 | time_ms u64`
         SloInterval: Shard, b"xslo/", Tenant =>
             [Compared, Restored, Copied, Dropped, SameShard, NoDeviceData, NotExported, NoKeys];
-        /// `queue u8 | number u64`: records in the buffer of an edge.
+        /// `queue u8 | number u64`: records in the buffer of an edge. `4 | device | 0 | queue u8 | number u64`: a parked one.
         OutboxRecords: Shard, b"b", Other =>
             [Compared, Restored, Local, Local, EveryShard, Retained, NotExported, NoKeys];
         OutboxHeads: Shard, b"xoutbox", Single =>

@@ -64,13 +64,55 @@ pub struct EdgeView {
     pub uploaded: u64,
     /// Low-priority messages that were dropped from a full buffer.
     pub dropped: u64,
-    /// Messages and reports that upstream did not accept, for example from a deleted device.
+    /// Records that upstream did not accept when they were first uploaded. They were parked or discarded.
     pub rejected: u64,
+    /// Refused records that the edge keeps, and offers again when their device changes.
+    #[serde(default)]
+    pub parked: u64,
+    /// The ten devices with the most parked records.
+    #[serde(default)]
+    pub parked_devices: Vec<EdgeParkedView>,
+    /// Records that were invalid, or that an operator has discarded.
+    #[serde(default)]
+    pub discarded: u64,
+    /// Records that were not stored, because an erasure selects them.
+    #[serde(default)]
+    pub erased: u64,
     pub modules: Vec<EdgeModuleView>,
     pub problems: Vec<String>,
     /// The number of conflicts. Only upstream, in the response for one edge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeParkedView {
+    pub device: String,
+    pub records: u64,
+    /// Completes the sentence "The device …".
+    pub reason: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplayEdgeBody {
+    /// Default: all devices.
+    #[serde(default)]
+    pub device: Option<String>,
+    /// Delete the records that upstream still refuses.
+    #[serde(default)]
+    pub discard: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeReplayView {
+    pub name: String,
+    /// The records that were parked before the request.
+    pub offered: u64,
+    /// The records that are still parked.
+    pub parked: u64,
+    /// False if the edge is still working on it after 8 s. It continues.
+    pub finished: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

@@ -103,6 +103,16 @@ impl Erasures {
             .find_map(|(hash, error)| is_unknown(*hash).then_some(error))
     }
 
+    /// The erasures whose records can be read.
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = ErasureSubject> + '_ {
+        let whole = self.devices.iter().cloned().map(|(device, until)| ErasureSubject {
+            device,
+            until,
+            messages: None,
+        });
+        whole.chain(self.partial.iter().cloned())
+    }
+
     /// The time of the last erasure, whole or partial.
     pub(crate) fn last_at(&self) -> Option<Timestamp> {
         let whole = self.devices.iter().map(|(_, at)| at).chain(self.by_hash.values());

@@ -1,6 +1,8 @@
 //! The requests of an edge and their responses. Edges are upgraded long after upstream, so the protocol has its own
 //! version: append variants, and raise [`VERSION`] for any other change.
 
+mod offer;
+
 use actors::device::Refusal;
 use actors::edge::{DeviceSnapshot, EdgeQueue};
 use actors::id::{DeviceId, ImageId};
@@ -15,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use cluster::replica::OutboxRow;
+pub use offer::{Offer, OfferResponse, ParkedDevice, RecordLane, RefusalReason, ReplayOutcome};
 
 use crate::remote::{EdgeErasure, LogQuery, RequestedSettings, SettingsReport};
 
@@ -50,6 +53,8 @@ pub enum EdgeRequest {
     MethodResponse { call: u64, result: MethodResult },
     /// `()`. Makes the node answer the open poll now. Only in an envelope.
     EndPoll,
+    /// [`OfferResponse`]. Replaces `Upload`.
+    Offer(Offer),
 }
 
 /// What an operator asks a connected edge to do. Sent as JSON, like the response that each variant names, which may
@@ -63,8 +68,9 @@ pub enum EdgeOperation {
     Configure(RequestedSettings),
     /// `bool`: whether the erasure has finished on the edge.
     Erase(Box<EdgeErasure>),
-    /// Offers the parked records again.
-    Replay,
+    /// [`ReplayOutcome`]. Offers the parked records of a device, or of all, again. With `discard`, those that upstream
+    /// still refuses are deleted.
+    Replay { device: Option<DeviceId>, discard: bool },
     /// Does nothing. Like any call it ends the poll, so the edge sends its current status.
     Report,
 }
@@ -106,6 +112,12 @@ pub struct EdgeReport {
     pub uploaded: u64,
     pub dropped: u64,
     pub rejected: u64,
+    /// See [`cluster::api::OutboxExtension`].
+    pub parked: RecordTotal,
+    pub erased: u64,
+    pub discarded: u64,
+    /// Those with the most parked records.
+    pub parked_devices: Vec<ParkedDevice>,
     /// Whether `holdfast edge agent` has reported recently.
     pub has_agent: bool,
     /// Whether the edge has applied all upstream changes that it knows of.

@@ -9,7 +9,6 @@ use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::ports::CallError;
 use actors::rules::RuleRequest;
 use actors::time::Timestamp;
-use actors::wire::codec;
 use cluster::api::{ErasureQuery, ErasureRecord, ErasureStep, ErasureTargets};
 use cluster::audit::{AuditEvent, AuditRecordKind};
 use futures::{stream, StreamExt as _, TryStreamExt as _};
@@ -25,8 +24,6 @@ use crate::{EdgeCopies, ErasureRequest, ErasureService};
 
 /// Per tenant.
 pub(crate) const UNFINISHED_MAX: u32 = 1_000;
-/// An id is its creation time followed by this many bits of a hash.
-const ID_HASH_BITS: u32 = 20;
 const CONCURRENT_CALLS_MAX: usize = 16;
 /// How long a request waits for the clocks of several shards to pass one time.
 const CUTOFF_ROUNDS_MAX: usize = 50;
@@ -154,8 +151,16 @@ impl ErasureService {
             };
             for_each(keys(&targets), |device| self.call(device, delete.clone())).await?;
             self.cover_deletions(&mut targets).await?;
+        } else if self.has_edges(tenant) {
+            // A backlog may have arrived during the checks. Uploads are filtered once the erasure is stored.
+            self.set_cutoff(&mut targets).await?;
         }
         Ok(self.view(&self.insert(new_record(targets, edges, &by)?, by).await?))
+    }
+
+    fn has_edges(&self, tenant: TenantId) -> bool {
+        let directory = self.cluster.policy().get().edges;
+        directory.is_some_and(|it| it.edges.keys().any(|edge| edge.tenant == tenant))
     }
 
     async fn check_decoding(&self, targets: &ErasureTargets) -> Result<()> {
@@ -224,7 +229,9 @@ impl ErasureService {
             }
         }
         let is_new = unexplained.devices.len() == targets.devices.len();
-        let may_match_nothing = is_new && (targets.messages.is_some() || registered.is_empty());
+        // The data may still be in the backlog of an edge.
+        let is_behind_edge = registered.values().any(|it| it.has_gateway) && self.has_edges(targets.tenant);
+        let may_match_nothing = is_new && !is_behind_edge && (targets.messages.is_some() || registered.is_empty());
         if may_match_nothing && !self.without_data(targets, SearchPurpose::FindAny).await?.is_empty() {
             return Err(ErasureError::NoMatch(
                 "no stored data matches, so nothing was erased; check the device id, the range (in event time) and the \
@@ -302,7 +309,15 @@ impl ErasureService {
             Some(CommandResponse::Device(view)) => {
                 let newest = view.last_telemetry_at.unwrap_or_default().max(view.updated_at);
                 let created_at = view.created_at;
-                Some((view.id.clone(), Registration { created_at, newest }))
+                let has_gateway = view.gateway.is_some();
+                Some((
+                    view.id.clone(),
+                    Registration {
+                        created_at,
+                        newest,
+                        has_gateway,
+                    },
+                ))
             }
             _ => None,
         };
@@ -353,6 +368,7 @@ struct Registration {
     created_at: Timestamp,
     /// When the device's newest data was stored.
     newest: Timestamp,
+    has_gateway: bool,
 }
 
 /// Runs a bounded number of calls at a time. The results are in no particular order.
@@ -365,7 +381,7 @@ where
 }
 
 pub(crate) fn first_id_at(time: Timestamp) -> u64 {
-    time.0 << ID_HASH_BITS
+    time.0 << ErasureRecord::ID_HASH_BITS
 }
 
 fn upgrade_needed(what: &str) -> ErasureError {
@@ -375,7 +391,7 @@ fn upgrade_needed(what: &str) -> ErasureError {
 }
 
 fn new_record(mut targets: ErasureTargets, edges: Option<EdgeCopies>, by: &AuditOrigin) -> Result<ErasureRecord> {
-    let hash = xxhash_rust::xxh3::xxh3_64(&codec::encode(&targets)) >> (u64::BITS - ID_HASH_BITS);
+    let id = ErasureRecord::id_of(&targets);
     let subject = targets.subjects().next();
     let subject = subject.ok_or_else(|| ErasureError::Invalid("an erasure needs a device".to_owned()))?;
     targets.devices.pop_first();
@@ -386,7 +402,7 @@ fn new_record(mut targets: ErasureTargets, edges: Option<EdgeCopies>, by: &Audit
         ..ErasureProgress::default()
     };
     Ok(ErasureRecord {
-        id: first_id_at(subject.until) | hash,
+        id,
         revision: 1,
         subject,
         finished_at: None,

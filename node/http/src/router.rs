@@ -384,6 +384,7 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/edges" { get Token(DevicesRead) => edges::list, post Token(CredentialsManage) => edges::create }
     "/v1/edges/{name}" { get Token(DevicesRead) => edges::get, delete Token(CredentialsManage) => edges::delete }
     "/v1/edges/{name}/revoke" { post Token(CredentialsManage) => edges::revoke }
+    "/v1/edges/{name}/replay" { post Token(DevicesWrite) => edges::replay::replay }
     "/v1/edges/{name}/conflicts" { get Token(DevicesRead) => edges::conflicts }
     "/v1/edges/{name}/logs" { get Token(CredentialsManage) => edges::remote::logs }
     "/v1/edges/{name}/settings" { patch Token(CredentialsManage) => edges::remote::change_settings }

@@ -149,7 +149,7 @@ impl DecisionContext<'_> {
 fn may_affect_jobs(command: &Command) -> bool {
     if let Command::Edge(command) = command {
         // An upload derives the effects of each record itself.
-        return !matches!(**command, crate::edge::EdgeCommand::Upload(_));
+        return command.upload().is_none();
     }
     !matches!(
         command,

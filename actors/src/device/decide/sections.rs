@@ -40,6 +40,7 @@ impl DecisionContext<'_> {
                 json,
             })));
             events.extend(self.buffer_twin_write(write));
+            events.extend(self.record_local_values(write));
         }
         Ok(())
     }

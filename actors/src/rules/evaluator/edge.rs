@@ -4,41 +4,62 @@ use serde_json::json;
 
 use super::super::telemetry_input::InputOrigin;
 use super::RuleEvaluator;
-use crate::device::{CloseCause, DeviceState, Event, Policy};
+use crate::device::{CloseCause, DeviceState, Event, Policy, Refusal};
 use crate::edge::{AlarmRecord, EdgeEvent, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
 use crate::rules::context::RuleInput;
-use crate::rules::{Alarm, AlarmTransition, Rule, RuleEvalCache, RuleTrigger};
+use crate::rules::{Alarm, AlarmTransition, Rule, RuleEvalCache, RuleTrigger, TenantRules};
 use crate::time::Timestamp;
 
 /// Older telemetry from an edge is not added to windows that use the time of arrival.
 const BACKLOG_AGE_MS: u64 = 300_000;
 const VALUES_BYTES_MAX: usize = 8 * 1024;
 
-/// The events that repeat upstream what happened to an alarm on `edge` at time `at`. The severity and the actions come
-/// from the rule as upstream knows it.
+/// The edge that reports the transition of an alarm.
+#[derive(Clone, Copy)]
+pub struct AlarmReporter<'a> {
+    pub edge: &'a DeviceId,
+    /// Whether the device has left the edge since.
+    pub has_left: bool,
+    /// A version of the rule that the edge may have run for the device.
+    pub rule: Option<&'a Rule>,
+}
+
+/// The events that repeat upstream what happened to an alarm on an edge at time `at`. The severity and the actions come
+/// from the current rule. The alarm of a deleted rule only enters the history.
+///
+/// # Errors
+/// If the alarm cannot be raised.
 pub fn apply_edge_alarm(
-    (edge, record, at): (&DeviceId, &AlarmRecord, Timestamp),
+    (reporter, record, at): (AlarmReporter<'_>, &AlarmRecord, Timestamp),
     (key, state): (&DeviceKey, &DeviceState),
     policy: &Policy,
     now: Timestamp,
-) -> Vec<Event> {
+) -> Result<Vec<Event>, Refusal> {
     let rules = policy.rules.for_tenant(key.tenant);
-    // An open alarm may still end after the device has left the rule.
-    let is_allowed = |rule: &Rule, rules| match record.change {
-        AlarmTransition::Raised => rule.is_sent_to_edge(&key.device, state, rules),
-        _ => rule.runs_at_edge,
-    };
-    let Some((rules, rule)) =
-        rules.and_then(|rules| Some((rules, rules.get(&record.rule).filter(|it| is_allowed(it, rules))?)))
-    else {
-        return Vec::new();
-    };
+    let rules = rules.map_or(TenantRules::none(), |rules| rules);
     let (mut state, mut cache) = (state.clone(), RuleEvalCache::default());
     let mut evaluator = RuleEvaluator::new(&mut cache, (key, &mut state), (rules, &policy.clock_steps), now);
     evaluator.notified_by_edge = Some(&record.notified);
-    evaluator.repeat_transition(rule, record, &format!("edge:{edge}"), at);
-    evaluator.events
+    let (by, is_raise) = (
+        format!("edge:{}", reporter.edge),
+        record.change == AlarmTransition::Raised,
+    );
+    let open = evaluator.alarm(&record.rule);
+    let is_foreign = reporter.has_left && open.is_some_and(|alarm| alarm.steps.iter().all(|step| step.by != by));
+    match (rules.get(&record.rule), reporter.rule) {
+        // An open alarm may still end after the device has left the rule.
+        (Some(rule), sent) if rule.runs_at_edge && !is_foreign && (sent.is_some() || !is_raise) => {
+            evaluator.repeat_transition(rule, record, &by, at)
+        }
+        (None, Some(rule)) if is_raise => {
+            evaluator.repeat_transition(rule, record, &by, at);
+            evaluator.end_alarm(&rule.name, "", "the rule was deleted");
+        }
+        _ if is_raise => return Err(Refusal::edge("the edge does not run this rule for the device")),
+        _ => {}
+    }
+    Ok(evaluator.events)
 }
 
 impl<'a> RuleEvaluator<'a> {

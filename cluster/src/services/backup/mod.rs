@@ -8,6 +8,7 @@ mod client;
 pub(crate) mod finalize;
 mod full_backup;
 mod inspection;
+mod later_erasures;
 mod receipts;
 mod rename;
 mod reshard;

@@ -99,6 +99,22 @@ impl Cluster {
             .await
     }
 
+    /// Changes when an erasure is created in the tenant. The read is linearizable.
+    pub async fn erasure_version(&self, tenant: actors::id::TenantId) -> Result<u64, CallError> {
+        if self.level() >= actors::level::Level::UNATTENDED_EDGES {
+            let request = crate::requests::erasure::GetErasureVersion(tenant);
+            return self.running.rpc.leader(ShardId::CATALOG, request, DEADLINE).await;
+        }
+        let query = ErasureQuery {
+            tenant,
+            id_max: u64::MAX,
+            only_unfinished: false,
+            limit: 16,
+        };
+        let ids: Vec<u64> = self.read_erasures(query).await?.iter().map(|it| it.id).collect();
+        Ok(crate::api::digest_of(&ids))
+    }
+
     /// The unfinished erasures of all tenants, or `None` if this node does not lead the catalog. Blocks.
     pub fn led_erasures(&self) -> std::io::Result<Option<Vec<ErasureRecord>>> {
         let catalog = self.running.service.catalog.get().filter(|group| group.role().leading);

@@ -5,8 +5,8 @@ use reqwest::Method;
 use super::{escape, query, ApiClient, ApiResponse, ClientError};
 use crate::edge_settings::{EdgeLogView, EdgeSettingsBody, EdgeSettingsView, ModuleLogBody};
 use crate::edges::{
-    CreateEdgeBody, DesiredModulesView, EdgeConflictList, EdgeList, EdgeRevocationView, EdgeTokenView, EdgeView,
-    ModuleReportBody,
+    CreateEdgeBody, DesiredModulesView, EdgeConflictList, EdgeList, EdgeReplayView, EdgeRevocationView, EdgeTokenView,
+    EdgeView, ModuleReportBody, ReplayEdgeBody,
 };
 
 const PATH: &str = "/api/v1/edges";
@@ -37,6 +37,10 @@ impl ApiClient {
 
     pub async fn edge_conflicts(&self, name: &str) -> Response<EdgeConflictList> {
         self.get_as(&path(name, "/conflicts")).await
+    }
+
+    pub async fn replay_edge(&self, name: &str, body: &ReplayEdgeBody) -> Response<EdgeReplayView> {
+        self.send_as(Method::POST, &path(name, "/replay"), Some(body)).await
     }
 
     pub async fn revoke_edge(&self, name: &str) -> Response<EdgeRevocationView> {

@@ -232,6 +232,7 @@ impl BackupRestoreRequest {
                 .filter(|done| done.renewed.erased > 0)
                 .map(|done| done.renewed.shard),
         );
+        restoration.add_later_erasures(shared.erased.subjects(), plan.at)?;
         // The erased data was written before it was deleted.
         let compact = move || {
             changed

@@ -71,6 +71,18 @@ pub enum EdgeCliCommand {
     /// Upstream: change the settings of edges, also while they are offline
     #[command(after_help = "Example:\n  holdfast edge configure plant-7 --set rate_bytes=64KiB --dir /tmp/hf")]
     Configure(remote::EdgeConfigureArgs),
+    /// Offer the records that an edge has parked to upstream again
+    #[command(after_help = "Example:\n  holdfast edge replay plant-7 --dir /tmp/hf")]
+    Replay {
+        #[command(flatten)]
+        edge: NamedEdge,
+        /// Only the records of this device
+        #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed)]
+        device: Option<String>,
+        /// Delete the records that upstream still refuses; this cannot be undone
+        #[arg(long)]
+        discard: bool,
+    },
     /// Disconnect an edge, and list the device keys to rotate
     #[command(after_help = "Example:\n  holdfast edge revoke plant-7 --dir /tmp/hf")]
     Revoke(NamedEdge),
@@ -135,6 +147,14 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
             mode,
             report::conflicts,
         ),
+        EdgeCliCommand::Replay { edge, device, discard } => {
+            let body = node_api::edges::ReplayEdgeBody { device, discard };
+            print(
+                client(&edge.target)?.replay_edge(&edge.name, &body).await?,
+                mode,
+                report::replay,
+            );
+        }
         EdgeCliCommand::Revoke(edge) => print(
             client(&edge.target)?.revoke_edge(&edge.name).await?,
             mode,

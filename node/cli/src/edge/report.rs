@@ -85,6 +85,21 @@ pub fn status(edge: &EdgeView) {
     if let Some(settings) = &edge.settings {
         field("settings", super::remote::describe(settings));
     }
+    if edge.parked + edge.discarded + edge.erased > 0 {
+        field(
+            "not stored",
+            format!(
+                "{} parked, {} discarded, {} erased",
+                edge.parked, edge.discarded, edge.erased
+            ),
+        );
+    }
+    for parked in &edge.parked_devices {
+        field(
+            "parked",
+            format!("{} of {}, which {}", parked.records, parked.device, parked.reason),
+        );
+    }
     if edge.allow_direct == Some(true) {
         field("allow direct", "its devices may also connect upstream".to_owned());
     }
@@ -139,6 +154,21 @@ pub fn conflicts(list: &EdgeConflictList) {
             list.items.len(),
             list.total
         ));
+    }
+}
+
+pub fn replay(replay: &node_api::edges::EdgeReplayView) {
+    output::line(&format!(
+        "offered {} parked records; {} are still parked",
+        replay.offered, replay.parked
+    ));
+    if !replay.finished {
+        output::advice(&format!(
+            "the edge continues; see `holdfast edge status {}`",
+            replay.name
+        ));
+    } else if replay.parked > 0 {
+        output::advice(&format!("`holdfast edge status {}` shows the reasons", replay.name));
     }
 }
 

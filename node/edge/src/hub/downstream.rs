@@ -22,6 +22,8 @@ use crate::{Result, DEADLINE};
 /// The size at which a response is closed, so that a slow uplink transfers it in time.
 const RESPONSE_BYTES: usize = 256 * 1024;
 const MESSAGES_PER_FETCH: u32 = 8;
+const UNASSIGNED_AFTER_RESTORE: &str =
+    "the restored cluster does not assign it to this edge; assign it, or `holdfast backup resume` removes it";
 
 impl EdgeHub {
     pub(super) async fn scan(&self, edge: &DeviceKey) -> Result<EdgeScope> {
@@ -57,10 +59,16 @@ impl EdgeHub {
 
     async fn snapshot(&self, edge: &DeviceKey, fetch: DeviceFetch) -> Result<FetchResult, CallError> {
         let key = DeviceKey::new(edge.tenant, fetch.device);
-        let state = read_state(&self.cluster, &key).await?;
+        let state = self.read_to_send(&key, &edge.device, fetch.known.is_some()).await?;
         let found = ScopeEntry::of(&key.device, &state).zip(state.registration.as_ref());
         let Some((entry, registration)) = found.filter(|_| state.is_in_scope(&key.device, &edge.device)) else {
-            return Ok(FetchResult::OutOfScope);
+            return Ok(
+                if fetch.known.is_some() && self.may_lack_assignment(&state, &edge.device) {
+                    FetchResult::Failed(UNASSIGNED_AFTER_RESTORE.to_owned())
+                } else {
+                    FetchResult::OutOfScope
+                },
+            );
         };
         let known = fetch
             .known
@@ -222,6 +230,7 @@ impl EdgeHub {
             })
         });
         let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
+        self.record_rules(edge, &all).await?;
         Ok((digest_of(&all) != known).then_some(all))
     }
 

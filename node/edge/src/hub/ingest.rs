@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use actors::device::{CommandResponse, Refusal};
-use actors::edge::{EdgeCommand, EdgeQueue, EdgeRecord, RecordUpload};
+use actors::device::{CommandResponse, DeviceState, Refusal};
+use actors::edge::{EdgeCommand, EdgeQueue, EdgeRecord, RecordBody, RecordOffer, RecordUpload, SentRule};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::CallError;
 use actors::time::Timestamp;
@@ -11,9 +11,11 @@ use actors::wire::codec;
 use cluster::quota::billable_messages;
 use futures::{stream, StreamExt};
 
+use super::erasure_filter::{ErasureFilter, UploadClock};
+use super::sent::sent_to;
 use super::EdgeHub;
-use crate::protocol::{UploadResponse, UploadRow, EARLIEST};
-use crate::{Result, DEADLINE};
+use crate::protocol::{EdgeError, Offer, OfferResponse, RefusalReason, UploadResponse, UploadRow, EARLIEST};
+use crate::{millis, Result, DEADLINE};
 
 /// The runs of an upload are stored one after the other. The edge sends the remaining ones again.
 const RUNS_PER_UPLOAD: usize = 16;
@@ -25,28 +27,126 @@ const COMMAND_BYTES: usize = 128 * 1024;
 const TELEMETRY_BYTES_MIN: usize = 256;
 const STATE_BYTES_MIN: usize = 8 * 1024;
 
-/// The commands for one device, and the size of the last one.
-type DeviceUploads = (Vec<RecordUpload>, usize);
+struct DecodedRecord {
+    number: u64,
+    at: Timestamp,
+    body: RecordBody,
+    /// What it counts towards [`COMMAND_BYTES`].
+    size: usize,
+}
+
+/// What applies to all records of one run in one queue.
+#[derive(Clone, Copy)]
+struct RunContext<'a> {
+    edge: &'a DeviceKey,
+    queue: EdgeQueue,
+    run: u64,
+    rules: &'a [SentRule],
+    settled_at: Option<Timestamp>,
+    erasures: &'a ErasureFilter,
+    clock: UploadClock,
+}
+
+#[derive(Default)]
+struct DeviceOutcome {
+    invalid: u64,
+    erased: Vec<u64>,
+    refused: Option<(u64, RefusalReason)>,
+    /// The refused messages and reports.
+    refused_count: u64,
+}
 
 impl EdgeHub {
-    pub(super) async fn ingest(&self, edge: &DeviceKey, mut rows: Vec<UploadRow>) -> Result<UploadResponse> {
+    /// Serves an edge that cannot park records, and discards the refused ones.
+    pub(super) async fn ingest_unparked(
+        &self,
+        edge: (&DeviceKey, &DeviceState),
+        rows: Vec<UploadRow>,
+    ) -> Result<UploadResponse> {
+        let offer = Offer {
+            rows,
+            ..Offer::default()
+        };
+        let (response, refused) = self.store_offer(edge, offer).await?;
+        if refused > 0 && self.is_paused() {
+            return Err(EdgeError::Unavailable(
+                "the restored cluster refuses some devices; assign them to the edge, then run `holdfast backup resume`"
+                    .to_owned(),
+            ));
+        }
+        Ok(UploadResponse {
+            rows: response.rows,
+            rejected: response.invalid + refused + response.erased.len() as u64,
+        })
+    }
+
+    /// `edge` is the device that represents the sender.
+    pub(super) async fn ingest(&self, edge: (&DeviceKey, &DeviceState), offer: Offer) -> Result<OfferResponse> {
+        Ok(self.store_offer(edge, offer).await?.0)
+    }
+
+    /// Also returns the number of refused messages and reports.
+    async fn store_offer(
+        &self,
+        (edge, state): (&DeviceKey, &DeviceState),
+        offer: Offer,
+    ) -> Result<(OfferResponse, u64)> {
+        let erasures = self.erasure_filter(edge.tenant).await?;
+        let mut rows = offer.rows;
         let is_same_run = |a: &UploadRow, b: &UploadRow| (a.queue, a.row.run) == (b.queue, b.row.run);
         rows.truncate(rows.chunk_by(is_same_run).take(RUNS_PER_UPLOAD).map(<[_]>::len).sum());
         rows.truncate(self.admit(edge, &rows));
-        let mut response = UploadResponse {
+        let mut response = OfferResponse {
             rows: rows.len(),
-            rejected: 0,
+            erasures: erasures.version,
+            ..OfferResponse::default()
         };
+        let settled_at = sent_to(state).and_then(|sent| sent.settled_at);
+        let created_at = state.registration.as_ref().map(|it| it.created_at);
+        let clock = UploadClock {
+            run: offer.run,
+            offset_ms: offer.clock_offset_ms,
+            earliest: settled_at.or(created_at).unwrap_or(EARLIEST),
+            now: self.cluster.clock().now(),
+        };
+        let (mut held, mut refused_count) = (offer.held, 0);
         for rows in rows.chunk_by(is_same_run) {
-            let devices = by_device(&edge.device, rows, &mut response.rejected);
-            let calls = stream::iter(devices)
-                .map(|(device, (uploads, _))| self.store(DeviceKey::new(edge.tenant, device), uploads));
+            let queue = rows[0].queue;
+            let context = RunContext {
+                edge,
+                queue,
+                run: rows[0].row.run,
+                rules: sent_to(state).map_or(&[][..], |sent| &sent.rules),
+                settled_at,
+                erasures: &erasures,
+                clock,
+            };
+            let devices = by_device(rows, &mut response.invalid).into_iter();
+            let devices =
+                Vec::from_iter(devices.map(|(id, records)| (held.contains(&(id.clone(), queue)), id, records)));
+            let calls = stream::iter(devices).map(|(is_held, device, records)| async move {
+                let key = DeviceKey::new(edge.tenant, device);
+                let outcome = self.store_device(context, (&key, is_held), records).await;
+                outcome.map(|outcome| ((key.device, queue), outcome))
+            });
             let mut calls = calls.buffer_unordered(DEVICE_CONCURRENCY);
-            while let Some(rejected) = calls.next().await {
-                response.rejected += rejected?;
+            while let Some((lane, outcome)) = calls.next().await.transpose()? {
+                response.invalid += outcome.invalid;
+                response
+                    .erased
+                    .extend(outcome.erased.into_iter().map(|number| (queue, number)));
+                refused_count += outcome.refused_count;
+                if let Some(refused) = outcome.refused {
+                    held.insert(lane.clone());
+                    response.refused.entry(lane).or_insert(refused);
+                }
             }
         }
-        Ok(response)
+        let meter = self.cluster.quotas().meter(edge.tenant);
+        response.quota_wait_ms = meter
+            .wait(tokio::time::Instant::now().into_std())
+            .map_or(0, |it| millis(it) + 1);
+        Ok((response, refused_count))
     }
 
     /// Charges rows to the tenant's message quota, and returns how many it allows now. State does not wait for it.
@@ -70,72 +170,122 @@ impl EdgeHub {
         rows.iter().take_while(is_admitted).count()
     }
 
-    /// Returns the number of rejected records. A command is sent only after the previous one has committed, because
-    /// the device's cursor would skip an earlier one.
-    async fn store(&self, key: DeviceKey, uploads: Vec<RecordUpload>) -> Result<u64> {
-        let mut total = 0;
-        for upload in uploads {
-            let count = upload
-                .records
-                .iter()
-                .filter(|(_, _, body)| body.is_device_data())
-                .count() as u64;
-            total += match self
-                .cluster
-                .call(&key, EdgeCommand::Upload(upload).into(), DEADLINE)
-                .await
-                .map(|reply| reply.answer)
-            {
-                Ok(CommandResponse::Uploaded { rejected }) => rejected,
-                Ok(_) => return Err(CallError::Unknown.into()),
-                Err(CallError::Refused(Refusal::NotRegistered | Refusal::NotGateway { .. } | Refusal::Quarantined)) => {
-                    count
-                }
-                Err(error) => return Err(error.into()),
-            };
+    /// A command is sent only after the previous one has committed, because the device's cursor would skip an earlier
+    /// one.
+    async fn store_device(
+        &self,
+        context: RunContext<'_>,
+        (key, is_held): (&DeviceKey, bool),
+        mut records: Vec<DecodedRecord>,
+    ) -> Result<DeviceOutcome> {
+        let mut outcome = DeviceOutcome::default();
+        if let Some(erasures) = self.device_erasures(context.erasures, key, context.clock).await? {
+            let erased = records.extract_if(.., |it| erasures.selects(context.run, it.at, &it.body));
+            outcome.erased = erased.map(|it| it.number).collect();
         }
-        if total > 0 {
-            tracing::debug!(device = %key, count = total, "rejected records from an edge");
+        let data = records.iter().filter(|it| it.body.is_device_data());
+        let data: Vec<u64> = data.map(|it| it.number).collect();
+        outcome.refused = records
+            .first()
+            .filter(|_| is_held)
+            .map(|it| (it.number, RefusalReason::Held));
+        for upload in commands(context, records) {
+            if outcome.refused.is_none() {
+                self.store_upload(context, key, upload, &mut outcome).await?;
+            }
         }
-        Ok(total)
+        if let Some((first, reason)) = outcome.refused {
+            outcome.refused_count = data.iter().filter(|number| **number >= first).count() as u64;
+            tracing::debug!(device = %key, ?reason, "refused records from an edge");
+        }
+        Ok(outcome)
+    }
+
+    async fn store_upload(
+        &self,
+        context: RunContext<'_>,
+        key: &DeviceKey,
+        upload: RecordUpload,
+        outcome: &mut DeviceOutcome,
+    ) -> Result<()> {
+        let numbers: Vec<u64> = upload.records.iter().map(|record| record.0).collect();
+        let has_rule_effects = upload.records.iter().any(|record| record.2.is_rule_effect());
+        let command = if self.records_sent_versions() {
+            EdgeCommand::Offer(RecordOffer {
+                upload,
+                rules: if has_rule_effects {
+                    context.rules.to_vec()
+                } else {
+                    Vec::new()
+                },
+                settled_at: context.settled_at,
+            })
+        } else {
+            EdgeCommand::Upload(upload)
+        };
+        let reply = self.cluster.call(key, command.into(), DEADLINE).await;
+        let (processed, reason) = match reply.map(|reply| reply.answer) {
+            Ok(CommandResponse::Offered { processed, invalid }) => {
+                outcome.invalid += invalid;
+                (processed, RefusalReason::Disabled)
+            }
+            Ok(CommandResponse::Uploaded { rejected }) => {
+                outcome.invalid += rejected;
+                return Ok(());
+            }
+            Ok(_) => return Err(CallError::Unknown.into()),
+            Err(CallError::Refused(Refusal::NotRegistered | Refusal::NotGateway { .. })) => {
+                (None, RefusalReason::NotAssigned)
+            }
+            Err(CallError::Refused(Refusal::Quarantined)) => (None, RefusalReason::Quarantined),
+            Err(error) => return Err(error.into()),
+        };
+        let first = numbers.into_iter().find(|number| Some(*number) > processed);
+        outcome.refused = first.map(|number| (number, reason));
+        Ok(())
     }
 }
 
-/// Adds the records that are malformed or in the wrong queue to `rejected`.
-fn by_device(edge: &DeviceId, rows: &[UploadRow], rejected: &mut u64) -> BTreeMap<DeviceId, DeviceUploads> {
-    let mut devices: BTreeMap<DeviceId, DeviceUploads> = BTreeMap::new();
-    for UploadRow {
-        queue,
-        correction_ms,
-        row,
-    } in rows
-    {
-        let is_state = *queue == EdgeQueue::State;
-        for (number, bytes) in (row.first..=u64::MAX).zip(actors::feed::split(&row.records)) {
+/// Adds the records that are malformed or in the wrong queue to `invalid`.
+fn by_device(rows: &[UploadRow], invalid: &mut u64) -> BTreeMap<DeviceId, Vec<DecodedRecord>> {
+    let mut devices = BTreeMap::<_, Vec<_>>::new();
+    for upload in rows {
+        let is_state = upload.queue == EdgeQueue::State;
+        for (number, bytes) in (upload.row.first..=u64::MAX).zip(actors::feed::split(&upload.row.records)) {
             let record = codec::decode::<EdgeRecord>(bytes).ok();
-            let Some(record) = record.filter(|it| matches!(it.body, actors::edge::RecordBody::State(_)) == is_state)
-            else {
-                *rejected += 1;
+            let Some(record) = record.filter(|it| matches!(it.body, RecordBody::State(_)) == is_state) else {
+                *invalid += 1;
                 continue;
             };
-            let at = Some(Timestamp(record.at.0.saturating_add_signed(*correction_ms))).filter(|at| *at >= EARLIEST);
-            let (uploads, size) = devices.entry(record.device).or_default();
-            match uploads.last_mut().filter(|_| *size < COMMAND_BYTES) {
-                Some(upload) => upload.records.push((number, at, record.body)),
-                None => {
-                    uploads.push(RecordUpload {
-                        edge: edge.clone(),
-                        queue: *queue,
-                        run: row.run,
-                        records: vec![(number, at, record.body)],
-                    });
-                    *size = 0;
-                }
-            }
-            *size += bytes
-                .len()
-                .max(if is_state { STATE_BYTES_MIN } else { TELEMETRY_BYTES_MIN });
+            devices.entry(record.device).or_default().push(DecodedRecord {
+                number,
+                at: Timestamp(record.at.0.saturating_add_signed(upload.correction_ms)),
+                body: record.body,
+                size: bytes
+                    .len()
+                    .max(if is_state { STATE_BYTES_MIN } else { TELEMETRY_BYTES_MIN }),
+            });
         }
     }
     devices
+}
+
+fn commands(context: RunContext<'_>, records: Vec<DecodedRecord>) -> Vec<RecordUpload> {
+    let (mut uploads, mut size) = (Vec::<RecordUpload>::new(), 0);
+    for record in records {
+        let entry = (record.number, Some(record.at).filter(|at| *at >= EARLIEST), record.body);
+        if let Some(upload) = uploads.last_mut().filter(|_| size < COMMAND_BYTES) {
+            upload.records.push(entry);
+        } else {
+            size = 0;
+            uploads.push(RecordUpload {
+                edge: context.edge.device.clone(),
+                queue: context.queue,
+                run: context.run,
+                records: vec![entry],
+            });
+        }
+        size += record.size;
+    }
+    uploads
 }

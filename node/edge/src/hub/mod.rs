@@ -2,11 +2,13 @@
 
 mod copies;
 mod downstream;
+mod erasure_filter;
 mod ingest;
 mod monitor;
 mod operations;
 mod polls;
 mod registry;
+mod sent;
 mod settings;
 mod site_data;
 mod upload_slots;
@@ -33,7 +35,7 @@ pub use settings::SettingsChange;
 use self::upload_slots::UploadSlots;
 use crate::calls::{call_for_state, read_state};
 use crate::envelope::{self, PackedMessage, RequestHeader, ResponseHeader, SHARED_BYTES_MAX};
-use crate::protocol::{EdgeError, EdgeRequest, Enrollment, REQUEST_BYTES_MAX};
+use crate::protocol::{EdgeError, EdgeRequest, Enrollment, Offer, REQUEST_BYTES_MAX};
 use crate::Result;
 
 const REPORT_BYTES_MAX: usize = 8 * 1024;
@@ -55,6 +57,7 @@ pub struct EdgeHub {
     cluster: Cluster,
     settings: HubSettings,
     uploads: UploadSlots,
+    erasure_filters: erasure_filter::ErasureFilters,
     scans: Semaphore,
 }
 
@@ -65,6 +68,7 @@ impl EdgeHub {
             cluster: cluster.clone(),
             settings,
             uploads: UploadSlots::default(),
+            erasure_filters: erasure_filter::ErasureFilters::default(),
             scans: Semaphore::new(SCANS_MAX),
         });
         let running = hub.clone();
@@ -181,7 +185,9 @@ impl EdgeHub {
                 self.cluster.edge_links().end_poll(edge);
                 codec::encode(&Ok::<_, EdgeError>(()))
             }
-            EdgeRequest::Upload { era, .. } if era != state.version >> ERA_SHIFT => {
+            EdgeRequest::Upload { era, .. } | EdgeRequest::Offer(Offer { era, .. })
+                if era != state.version >> ERA_SHIFT =>
+            {
                 return Err(EdgeError::Unavailable(
                     "upstream was restored or has failed over".to_owned(),
                 ))
@@ -191,7 +197,14 @@ impl EdgeHub {
                     Some(slot) => slot,
                     None => self.uploads.acquire(edge).await?,
                 };
-                codec::encode(&self.ingest(edge, rows).await)
+                codec::encode(&self.ingest_unparked((edge, &state), rows).await)
+            }
+            EdgeRequest::Offer(offer) => {
+                let _slot = match slot {
+                    Some(slot) => slot,
+                    None => self.uploads.acquire(edge).await?,
+                };
+                codec::encode(&self.ingest((edge, &state), offer).await)
             }
             EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),

@@ -38,7 +38,8 @@ impl EdgeHub {
             .filter(|json| json.len() <= REPORT_BYTES_MAX)
             .and_then(|json| serde_json::from_str(json).ok());
         let report: EdgeReport = report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
-        let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report)).await?;
+        let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report.clone())).await?;
+        self.record_drain(edge, &state, (&poll, &report)).await;
         let now = self.cluster.clock().now();
         let mut figures = crate::metrics::figures(&report, poll.lag_ms, &state);
         figures.problems += u64::from(self.has_copy(&state));

@@ -3,7 +3,7 @@
 //! | Task | Responsibility |
 //! | --- | --- |
 //! | `poller` | Reports the status, learns of changes and runs method calls. The other tasks wait until it is connected |
-//! | `uploader` | Sends the buffer, by priority |
+//! | `uploader` | Sends the buffer, by priority. `settlement` parks what upstream refuses, and `replay` offers it again |
 //! | `retention` | Keeps the buffer within its limit, and enforces `offline_max` |
 //! | `sync` | Mirrors the devices, with their `definitions` |
 //! | `images` | Caches artifacts |
@@ -15,10 +15,13 @@ mod erasures;
 mod images;
 mod logs;
 mod operations;
+mod parking;
 mod poller;
+mod replay;
 mod requests;
 mod retention;
 mod settings;
+mod settlement;
 mod status;
 mod sync;
 mod trial;
@@ -150,6 +153,9 @@ pub struct EdgeUplink {
     /// The current failure of each activity.
     problems: Mutex<BTreeMap<&'static str, String>>,
     agent_contact: Mutex<Option<Instant>>,
+    parking: watch::Sender<parking::ParkedIndex>,
+    /// Until then, upstream is taken to know no offers.
+    fallback_until: Mutex<Option<Instant>>,
 }
 
 impl EdgeUplink {
@@ -175,6 +181,8 @@ impl EdgeUplink {
             wanted: watch::Sender::default(),
             problems: Mutex::default(),
             agent_contact: Mutex::default(),
+            parking: watch::Sender::default(),
+            fallback_until: Mutex::default(),
         });
         uplink.set_site_limits(site);
         let running = uplink.clone();

@@ -25,7 +25,7 @@ impl EdgeUplink {
             EdgeOperation::ReadLog(query) => json!(self.read_log(query).await?),
             EdgeOperation::Configure(settings) => self.accept_settings(settings).await.map(|()| Value::Null)?,
             EdgeOperation::Erase(erasure) => json!(self.erase(*erasure).await?),
-            EdgeOperation::Replay => json!(self.status().await?.report.rejected),
+            EdgeOperation::Replay { device, discard } => json!(self.replay(device.as_ref(), discard).await),
         })
     }
 }

@@ -47,8 +47,10 @@ impl EdgeUplink {
         let connection = self.connection.borrow().clone();
         let devices = self.replica()?.device_counts().remove(&TenantId::DEFAULT).unwrap_or(0);
 
-        let is_synchronized =
-            self.wanted.borrow().is_empty() && !self.work.borrow().is_due() && !self.work.borrow().is_busy;
+        let is_synchronized = self.wanted.borrow().is_empty()
+            && !self.work.borrow().is_due()
+            && !self.work.borrow().is_busy
+            && !self.parking.borrow().is_due();
         let mut problems = Vec::from_iter(self.clock_problem());
         let settings = self.remote.report();
         let reverted = settings.revert_reason.as_ref();
@@ -56,6 +58,7 @@ impl EdgeUplink {
             reverted.map(|_| "the settings from upstream were reverted; see `holdfast edge settings`".to_owned()),
         );
         problems.extend(specification_problem(&state));
+        problems.extend(self.parking.borrow().problem(&self.admission.name));
         problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
         problems.extend(
             self.admission
@@ -86,6 +89,10 @@ impl EdgeUplink {
                 uploaded: heads.uploaded,
                 dropped: heads.dropped,
                 rejected: heads.rejected,
+                parked: heads.extension.parked,
+                erased: heads.extension.erased,
+                discarded: heads.extension.discarded,
+                parked_devices: self.parking.borrow().devices(),
                 has_agent: lock(&self.agent_contact).is_some_and(|at| at.elapsed() < AGENT_SILENCE_MAX),
                 is_synchronized,
                 problems,
@@ -138,7 +145,7 @@ impl EdgeUplink {
     }
 
     /// The time upstream, as far as the edge knows.
-    fn best_time(&self) -> Timestamp {
+    pub(super) fn best_time(&self) -> Timestamp {
         let contact = self.connection.borrow().last_contact;
         contact.map_or_else(
             || self.cluster.clock().now(),

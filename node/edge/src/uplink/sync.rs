@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use actors::device::{DeviceState, KeyOwner, Refusal, TwinSection};
+use actors::device::{DeviceState, KeyOwner, Refusal, RegistrationStatus, TwinSection};
 use actors::edge::{DeviceSnapshot, DeviceSync, EdgeCommand, EdgeQueue};
 use actors::id::{DeviceId, ImageId};
 use actors::ports::CallError;
@@ -13,6 +13,7 @@ use futures::future::join_all;
 use futures::{stream, StreamExt};
 use tokio::time::{timeout_at, Instant};
 
+use super::parking::ReplayMode;
 use super::{local_key, EdgeUplink, SyncWork};
 use crate::calls::{call_for_state, edge_scope, read_state};
 use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
@@ -29,6 +30,8 @@ struct SyncProgress {
     failed: BTreeMap<DeviceId, (EdgeError, Instant, u32)>,
     /// As upstream last sent them.
     definitions: Vec<EdgeDefinition>,
+    /// The era in which the mirrors were last compared.
+    era: Option<u64>,
 }
 
 impl EdgeUplink {
@@ -75,20 +78,32 @@ impl EdgeUplink {
     }
 
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
+        let mut compared_era = progress.era;
         if work.needs_resync {
-            let revoked = self.compare_scopes(&mut work.changed).await?;
+            let era = self.heads()?.era;
+            let is_new_era = progress.era.is_some_and(|known| known != era);
+            let revoked = self.compare_scopes(&mut work.changed, is_new_era).await?;
+            self.parking.send_if_modified(|index| {
+                index.needs_probe = !index.lanes.is_empty();
+                index.request(ReplayMode::UntilRefused, |id| is_new_era || revoked.contains(id));
+                index.needs_probe
+            });
             self.fetch_all(revoked, false, progress).await?;
+            compared_era = Some(era);
         }
+        self.parking
+            .send_if_modified(|index| index.request(ReplayMode::UntilRefused, |id| work.changed.contains(id)));
         let needs_definitions = work.needs_resync || work.needs_definitions;
         if needs_definitions {
             self.sync_definitions(&mut progress.definitions).await?;
         }
         let confirmed = self.heads()?.queue(EdgeQueue::State).confirmed;
+        let parked = self.parking.borrow().with_state();
         work.changed.extend(
             progress
                 .proposals
                 .iter()
-                .filter(|(_, (_, end))| *end <= confirmed)
+                .filter(|(id, (_, end))| *end <= confirmed && !parked.contains(*id))
                 .map(|(id, _)| id.clone()),
         );
         work.changed.extend(
@@ -103,15 +118,18 @@ impl EdgeUplink {
             work.has_rules && !needs_definitions,
             progress,
         )
-        .await
+        .await?;
+        progress.era = compared_era;
+        Ok(())
     }
 
-    /// Removes the devices that upstream no longer lists, and adds the outdated ones to `changed`. Returns those whose
+    /// Adds the outdated devices to `changed`; in a new era, all. Returns those that upstream no longer lists, or whose
     /// status or credentials differ.
-    async fn compare_scopes(&self, changed: &mut BTreeSet<DeviceId>) -> Result<Vec<DeviceId>> {
+    async fn compare_scopes(&self, changed: &mut BTreeSet<DeviceId>, is_new_era: bool) -> Result<Vec<DeviceId>> {
         let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
 
         let local: Vec<ScopeEntry> = devices.into_iter().map(|device| device.entry).collect();
+        changed.extend(local.iter().filter(|_| is_new_era).map(|entry| entry.device.clone()));
         let Some(upstream): Option<Vec<ScopeEntry>> = self
             .request(EdgeRequest::Scope {
                 digest: digest_of(&local),
@@ -133,11 +151,8 @@ impl EdgeUplink {
                 _ => drop(changed.insert(entry.device)),
             }
         }
-        let commands = local
-            .into_keys()
-            .map(|device| (device, EdgeCommand::Remove))
-            .chain(announced);
-        let mut calls = stream::iter(commands)
+        revoked.extend(local.into_keys());
+        let mut calls = stream::iter(announced)
             .map(|(device, command)| async move { self.apply(&device, command).await })
             .buffer_unordered(FETCH_DEVICES_MAX);
         while calls.next().await.transpose()?.is_some() {}
@@ -166,6 +181,7 @@ impl EdgeUplink {
             });
             let states = states.collect::<Result<Vec<_>, _>>()?;
             let heads = self.heads()?;
+            let parked = self.parking.borrow().with_state();
             let fetches = batch.iter().zip(&states).map(|(device, state)| DeviceFetch {
                 device: device.clone(),
                 known: state.mirror().map(|mirror| (mirror.created_at, mirror.last_message)),
@@ -189,7 +205,12 @@ impl EdgeUplink {
                     .remove(id)
                     .filter(|(known, _)| *known == proposal)
                     .map_or(queue.end, |(_, end)| end);
-                let confirmed_proposal = if end <= queue.confirmed { proposal } else { 0 };
+                let is_parked = parked.contains(id);
+                let confirmed_proposal = if end <= queue.confirmed && !is_parked {
+                    proposal
+                } else {
+                    0
+                };
                 async move {
                     let sync = |snapshot: Box<DeviceSnapshot>| DeviceSync {
                         snapshot: *snapshot,
@@ -198,6 +219,16 @@ impl EdgeUplink {
                         awaits_image: false,
                     };
                     match result {
+                        // The twin lacks what rules did before the device was removed from the edge.
+                        FetchResult::Device(snapshot, _)
+                            if is_parked
+                                && state.mirror().is_none()
+                                && snapshot.status == RegistrationStatus::Enabled =>
+                        {
+                            Err(EdgeError::Unavailable(
+                                "its parked records are being uploaded".to_owned(),
+                            ))
+                        }
                         FetchResult::Device(snapshot, images) => {
                             self.update_mirror((id, state), sync(snapshot), &images).await
                         }

@@ -1,55 +1,122 @@
-//! Uploads the buffer. One upload is in flight at a time; it is filled from the queues in order of priority.
+//! Uploads the buffer. One upload is in flight at a time; it is filled from the queues in order of priority. Offers of
+//! parked records take turns with the uploads.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actors::edge::EdgeQueue;
-use cluster::api::{OutboxChange, OutboxHeads, QueueSpan, RecordTotal};
+use cluster::api::{OutboxChange, OutboxHeads};
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, Instant};
 
+use super::parking::ParkedIndex;
 use super::{EdgeUplink, RETRY_PAUSE};
-use crate::protocol::{EdgeRequest, UploadResponse, UploadRow};
-use crate::Result;
+use crate::protocol::{EdgeError, EdgeRequest, Offer, OfferResponse, RecordLane, UploadResponse, UploadRow};
+use crate::{lock, Result};
 
-const UPLOAD_BYTES_MIN: u64 = 8 * 1024;
+/// The size of the first upload, and of the one after a failure.
+const UPLOAD_BYTES_START: u64 = 8 * 1024;
 const UPLOAD_BYTES_MAX: u64 = 2 << 20;
 /// The size of uploads adapts to this duration, which is how long an alarm waits behind a backlog.
 const UPLOAD_DURATION: Duration = Duration::from_secs(2);
 /// The shortest interval between uploads that are not full.
 const LINGER: Duration = Duration::from_millis(25);
-/// The pause after the tenant's quota has deferred records.
-const QUOTA_PAUSE: Duration = Duration::from_millis(200);
+/// Added to the wait that the tenant's quota demands. It is shorter than the quota's burst, so no capacity is lost.
+const QUOTA_PAUSE: Duration = Duration::from_millis(400);
+const QUOTA_WAIT_MAX: Duration = Duration::from_secs(30);
+/// A failed upload is retried at least every half minute, because alarms wait for it.
+const BACKOFF_STEPS_MAX: u32 = 4;
+/// How long the earlier request is used after upstream has not understood an offer.
+const FALLBACK_DURATION: Duration = Duration::from_secs(60);
 
-impl EdgeUplink {
-    pub(super) async fn upload_buffer(&self, mut heads: watch::Receiver<OutboxHeads>) {
-        let mut size = UPLOAD_BYTES_MIN;
-        while heads.wait_for(|heads| heads.pending_bytes() > 0).await.is_ok() {
-            self.connected().await;
-            let started = Instant::now();
-            let rate = self.admission.limits().rate_bytes;
-            let budget = if rate > 0 { size.min(rate.div_ceil(4)) } else { size };
-            let Some((bytes, is_complete)) = self.track("upload", self.upload(budget).await) else {
-                size = UPLOAD_BYTES_MIN;
-                sleep(RETRY_PAUSE).await;
-                continue;
-            };
-            if !is_complete || started.elapsed() > UPLOAD_DURATION * 2 {
-                size = UPLOAD_BYTES_MIN.max(size / 2);
-            } else if bytes >= size && started.elapsed() < UPLOAD_DURATION {
-                size = UPLOAD_BYTES_MAX.min(size * 2);
-            }
-            let pause = match (is_complete, bytes < budget) {
-                (false, _) => QUOTA_PAUSE,
-                (true, true) => LINGER,
-                (true, false) => Duration::ZERO,
-            };
-            sleep_until(started + pause).await;
-            self.pace(started, bytes).await;
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct UploadProgress {
+    sent_bytes: u64,
+    processed_bytes: u64,
+    quota_wait: Duration,
+}
+
+impl UploadProgress {
+    pub fn of(rows: &[UploadRow], response: &OfferResponse) -> Self {
+        let sizes = || rows.iter().map(|upload| upload.row.records.len() as u64);
+        Self {
+            sent_bytes: sizes().sum(),
+            processed_bytes: sizes().take(response.rows).sum(),
+            quota_wait: Duration::from_millis(response.quota_wait_ms),
         }
     }
 
-    /// Returns the bytes that were sent, and whether upstream has taken them all.
-    async fn upload(&self, budget: u64) -> Result<(u64, bool)> {
+    /// Under a quota, an upload is about as large as the part of the previous one that upstream took.
+    fn next_size(self, size: u64, duration: Duration) -> u64 {
+        if self.processed_bytes < self.sent_bytes {
+            self.processed_bytes.max(1)
+        } else if duration > UPLOAD_DURATION * 2 {
+            size.min(UPLOAD_BYTES_START).max(size / 2)
+        } else if self.sent_bytes >= size && duration < UPLOAD_DURATION && self.quota_wait.is_zero() {
+            UPLOAD_BYTES_MAX.min(self.sent_bytes * 2)
+        } else {
+            size
+        }
+    }
+}
+
+impl EdgeUplink {
+    pub(super) async fn upload_buffer(&self, mut heads: watch::Receiver<OutboxHeads>) {
+        let (mut size, mut failures) = (UPLOAD_BYTES_START, 0);
+        let (mut throttled_until, mut prefers_parked) = (Instant::now(), false);
+        let mut parking = self.parking.subscribe();
+        loop {
+            self.admission.records_local_values.store(self.can_park(), Relaxed);
+            if self
+                .track("read the parked records", self.load_parked().await)
+                .is_none()
+            {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            // State does not wait for the quota.
+            tokio::select! {
+                biased;
+                _ = heads.wait_for(|heads| heads.queue(EdgeQueue::State).pending.records > 0) => {}
+                () = sleep_until(throttled_until) => {}
+            }
+            tokio::select! {
+                biased;
+                result = heads.wait_for(|heads| heads.pending_bytes() > 0) => if result.is_err() { return },
+                _ = parking.wait_for(ParkedIndex::is_due) => {}
+            }
+            self.connected().await;
+            let (started, rate) = (Instant::now(), self.admission.limits().rate_bytes);
+            let budget = if rate > 0 { size.min(rate.div_ceil(4)) } else { size };
+            let (is_throttled, has_pending) = (started < throttled_until, heads.borrow().pending_bytes() > 0);
+            let offers_parked = !is_throttled && parking.borrow().is_due() && (prefers_parked || !has_pending);
+            prefers_parked = !offers_parked;
+            let result = if offers_parked {
+                self.offer_parked(budget).await
+            } else {
+                self.upload(budget, is_throttled).await
+            };
+            let Some(progress) = self.track("upload", result) else {
+                (size, failures) = (UPLOAD_BYTES_START, BACKOFF_STEPS_MAX.min(failures + 1));
+                self.back_off(failures).await;
+                continue;
+            };
+            (size, failures) = (progress.next_size(size, started.elapsed()), 0);
+            if !progress.quota_wait.is_zero() {
+                throttled_until = Instant::now() + progress.quota_wait.min(QUOTA_WAIT_MAX) + QUOTA_PAUSE;
+            }
+            let linger = if progress.sent_bytes < budget {
+                LINGER
+            } else {
+                Duration::ZERO
+            };
+            sleep_until(started + linger).await;
+            self.pace(started, progress.sent_bytes).await;
+        }
+    }
+
+    async fn upload(&self, budget: u64, is_throttled: bool) -> Result<UploadProgress> {
         // Reserved records cannot be dropped, so they must not fill the buffer.
         let low_max = self.admission.limits().buffer_bytes / 64;
         let correction_ms = self.time_correction();
@@ -59,7 +126,8 @@ impl EdgeUplink {
             let mut bytes = 0;
             let mut low_end = 0;
             for queue in EdgeQueue::ALL {
-                let left = budget.saturating_sub(bytes);
+                let is_deferred = is_throttled && queue != EdgeQueue::State;
+                let left = if is_deferred { 0 } else { budget.saturating_sub(bytes) };
                 let (span, found) = outbox.pending(
                     queue,
                     if queue == EdgeQueue::Low {
@@ -75,9 +143,9 @@ impl EdgeUplink {
                 }));
                 (bytes, low_end) = (bytes + span.total.bytes, span.to);
             }
-            Ok((outbox.heads, rows, bytes, low_end))
+            Ok((outbox.heads, rows, low_end))
         });
-        let (heads, mut rows, bytes, low_end) = read.await?;
+        let (heads, mut rows, low_end) = read.await?;
         if low_end > heads.droppable_from
             && !self
                 .change_outbox(OutboxChange::Reserve {
@@ -89,38 +157,50 @@ impl EdgeUplink {
             rows.retain(|row| row.queue != EdgeQueue::Low);
         }
 
-        let response: UploadResponse = self
-            .request(EdgeRequest::Upload {
-                era: heads.era,
-                rows: rows.clone(),
-            })
-            .await?;
-        let is_complete = response.rows >= rows.len();
-        rows.truncate(response.rows);
-        let spans = rows.chunk_by(|a, b| a.queue == b.queue).map(|rows| {
-            let queue = rows[0].queue;
-            let from = heads.queue(rows[0].queue).confirmed;
-            let mut span = QueueSpan {
-                queue,
-                from,
-                to: from,
-                total: RecordTotal::default(),
+        if rows.is_empty() {
+            return Ok(UploadProgress::default());
+        }
+        let response = self.offer(&heads, self.held_lanes(&rows), &rows).await?;
+        let processed = &rows[..response.rows.min(rows.len())];
+        if !processed.is_empty() {
+            self.settle_upload(&heads, processed, &response).await?;
+        }
+        Ok(UploadProgress::of(&rows, &response))
+    }
+
+    /// An upstream that knows no offers gets an upload, unless it would overtake parked records.
+    pub(super) async fn offer(
+        &self,
+        heads: &OutboxHeads,
+        held: BTreeSet<RecordLane>,
+        rows: &[UploadRow],
+    ) -> Result<OfferResponse> {
+        let (era, may_fall_back) = (heads.era, heads.extension.parked.records == 0);
+        if !may_fall_back || *lock(&self.fallback_until) < Some(Instant::now()) {
+            let offer = Offer {
+                era,
+                run: Some(self.run_id()),
+                clock_offset_ms: self.best_time().0.cast_signed() - self.cluster.clock().now().0.cast_signed(),
+                held,
+                rows: rows.to_vec(),
             };
-            rows.iter().for_each(|upload| upload.row.add_to(&mut span));
-            span
-        });
-        let rejected = response.rejected;
-        if !rows.is_empty() {
-            self.change_outbox(OutboxChange::Confirm {
-                era: heads.era,
-                spans: spans.collect(),
-                rejected,
-            })
-            .await?;
+            match self.request(EdgeRequest::Offer(offer)).await {
+                Err(EdgeError::Invalid(reason)) if may_fall_back && reason.contains("of the edge protocol") => {
+                    *lock(&self.fallback_until) = Some(Instant::now() + FALLBACK_DURATION);
+                }
+                result => return result,
+            }
         }
-        if rejected > 0 {
-            tracing::warn!(rejected, "upstream rejected messages: their devices were deleted, disabled or reassigned, or they exceed a limit");
-        }
-        Ok((bytes, is_complete))
+        let request = EdgeRequest::Upload {
+            era,
+            rows: rows.to_vec(),
+        };
+        let response: UploadResponse = self.request(request).await?;
+        Ok(OfferResponse {
+            rows: response.rows,
+            invalid: response.rejected,
+            quota_wait_ms: u64::from(response.rows < rows.len()),
+            ..OfferResponse::default()
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod local;
 pub mod remote;
+pub mod replay;
 mod view;
 
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 use actors::device::DeviceState;
 use actors::edge::{EdgeQueue, TwinConflict};
 use actors::id::DeviceId;
-use node_api::edges::{EdgeBacklogView, EdgeConflictView, EdgeModuleStatus, EdgeModuleView, EdgeView};
+use node_api::edges::{EdgeBacklogView, EdgeConflictView, EdgeModuleStatus, EdgeModuleView, EdgeParkedView, EdgeView};
 use node_base::rfc3339;
-use node_edge::protocol::{EdgeError, EdgeReport};
+use node_edge::protocol::{EdgeError, EdgeReport, ParkedDevice};
 use node_edge::{module_health, EdgeStatus, UplinkStatus};
 
 pub fn of_edge(status: EdgeStatus) -> EdgeView {
@@ -92,8 +92,20 @@ fn of_report(report: EdgeReport) -> EdgeView {
         uploaded: report.uploaded,
         dropped: report.dropped,
         rejected: report.rejected,
+        parked: report.parked.records,
+        parked_devices: report.parked_devices.into_iter().map(of_parked).collect(),
+        discarded: report.discarded,
+        erased: report.erased,
         problems: report.problems.into_iter().map(printable).collect(),
         ..EdgeView::default()
+    }
+}
+
+fn of_parked(parked: ParkedDevice) -> EdgeParkedView {
+    EdgeParkedView {
+        device: parked.device.to_string(),
+        records: parked.records,
+        reason: parked.reason.text().to_owned(),
     }
 }
 

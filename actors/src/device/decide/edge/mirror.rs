@@ -74,9 +74,14 @@ impl WorkingState<'_> {
             // Upstream may have lost reports that the buffer no longer has.
             self.push(edge.buffer(StateRecord::Reported(replacement(&split_model(json).0))));
         }
+        if known.is_some() && mirror.era != sync.era {
+            self.propose_local_values(sync);
+            mirror.last_proposal = self.state.mirror().map_or(0, |mirror| mirror.last_proposal);
+        }
         // An older twin would undo what a rule has just done.
         if mirror.last_proposal == sync.confirmed_proposal {
-            self.sync_twin(sync, &mut mirror);
+            let sync = self.keep_local_values(sync);
+            self.sync_twin(&sync, &mut mirror);
         }
         self.sync_messages(snapshot, &mut mirror)?;
         self.sync_alarms(snapshot, &mut mirror);

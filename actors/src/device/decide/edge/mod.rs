@@ -1,15 +1,17 @@
 //! Decisions for edges: their enrollment and uplink, and the restrictions that they put on other commands. [`upload`]
 //! validates what an edge sends, and [`mirror`] runs on the edge.
 
+mod local_values;
 mod mirror;
 mod modules;
+mod sender;
 mod upload;
 
 use super::working_state::WorkingState;
 use super::DecisionContext;
 use crate::device::{
     CloseCause, DeviceCredentials, DeviceSession, Event, Precondition, Refusal, RegistrationStatus, SessionOpened,
-    VerifiedCredential, EXPIRY_NEVER_SECS,
+    TwinSection, VerifiedCredential, EXPIRY_NEVER_SECS,
 };
 use crate::edge::{AlarmRequest, EdgeCommand, EdgeEvent, EdgeIdentity, EdgeInstances, Presence, StateRecord};
 use crate::id::{DeviceId, GatewayId};
@@ -38,7 +40,14 @@ impl DecisionContext<'_> {
                 Ok(Vec::from_iter(self.change_instances(|it| it.claim(*claim, self.now))))
             }
             EdgeCommand::LinkLost { last_contact } => Ok(self.lose_link(*last_contact)),
-            EdgeCommand::Upload(upload) => self.upload(upload),
+            EdgeCommand::Upload(upload) => self.upload(upload, &self.sender(upload, None)?),
+            EdgeCommand::Offer(offer) => self.upload(&offer.upload, &self.sender(&offer.upload, Some(offer))?),
+            EdgeCommand::SendRules(rules) => self.change_sent(|sent| sent.send_rules(rules, self.now)),
+            EdgeCommand::SendTags { edge, is_mirrored } => {
+                let tags = self.state.twin.section(TwinSection::Tags).json.as_deref();
+                self.change_sent(|sent| sent.send_tags((edge, *is_mirrored), tags.unwrap_or("{}"), self.now))
+            }
+            EdgeCommand::Drain => self.change_sent(|sent| sent.drain(self.now)),
             EdgeCommand::Sync(sync) => {
                 let mut working = WorkingState::new(self);
                 working.sync(sync)?;

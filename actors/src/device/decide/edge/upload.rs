@@ -1,5 +1,6 @@
 //! Upstream decisions for the records of an edge. The edge is not trusted, so each record is validated like a command.
 
+use super::sender::UploadSender;
 use crate::device::decide::working_state::WorkingState;
 use crate::device::decide::DecisionContext;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
@@ -7,23 +8,22 @@ use crate::device::jobs::{insert, leaves, value_at};
 use crate::device::twin::{apply_write, with_model_of};
 use crate::device::twin_merge::{decide_property, PropertyVerdict};
 use crate::device::{
-    check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, RegistrationStatus,
-    SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
+    check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, SectionWrite,
+    TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
 };
 use crate::edge::{
     EdgeEvent, RecordBody, RecordUpload, StateRecord, TwinConflict, TwinProposal, UploadCursor, EDGE_TIME_PROPERTY,
 };
-use crate::id::{DeviceId, GatewayId};
-use crate::rules;
+use crate::id::GatewayId;
+use crate::rules::{self, AlarmReporter};
 use crate::time::Timestamp;
 
 /// Maximum size of a value in a conflict.
 const CONFLICT_VALUE_BYTES_MAX: usize = 256;
 
 impl DecisionContext<'_> {
-    pub(super) fn upload(&self, upload: &RecordUpload) -> Result<Vec<Event>, Refusal> {
-        let is_in_scope = self.state.is_in_scope(&self.key.device, &upload.edge);
-        let cutoff = self.upload_cutoff(&upload.edge, is_in_scope)?;
+    /// Stops at the first record that is refused for now. The cursor stays before it, so the edge can offer it again.
+    pub(super) fn upload(&self, upload: &RecordUpload, sender: &UploadSender<'_>) -> Result<Vec<Event>, Refusal> {
         let stored = self
             .state
             .edge
@@ -42,26 +42,23 @@ impl DecisionContext<'_> {
             if Some(*number) <= last {
                 continue;
             }
-            last = Some(*number);
             let at = at.map(|at| at.min(self.now));
             let has_effects = body.is_device_data()
                 || match body {
                     RecordBody::State(StateRecord::Alarm(alarm)) => alarm.change == rules::AlarmTransition::Raised,
                     body => matches!(body, RecordBody::State(StateRecord::TwinProposal(_))),
                 };
-            let is_late = has_effects && cutoff.is_some_and(|cutoff| at.is_none_or(|at| at >= cutoff));
-            let result = match body {
-                RecordBody::Telemetry(message) if !is_late => {
-                    working.run_decision(|it| it.upload_telemetry(message, at))
-                }
-                RecordBody::State(record) if !is_late && is_in_scope => {
-                    working.run_decision(|it| it.upload_state(&upload.edge, record, at.unwrap_or(self.now)))
-                }
-                _ => Err(Refusal::Disabled),
-            };
-            rejected += u64::from(result.is_err() && body.is_device_data());
+            if has_effects && sender.disabled_at.is_some_and(|since| at.is_none_or(|at| at >= since)) {
+                break;
+            }
+            last = Some(*number);
+            let result = working.run_decision(|it| match body {
+                RecordBody::Telemetry(message) => it.upload_telemetry(message, at),
+                RecordBody::State(record) => it.upload_state(sender, record, at.unwrap_or(self.now)),
+            });
+            rejected += u64::from(result.is_err());
         }
-        if let Some((first, number)) = first.zip(last) {
+        if let Some((first, number)) = first.zip(last).filter(|(first, last)| first <= last) {
             working.push(
                 EdgeEvent::Uploaded(UploadCursor {
                     queue: upload.queue,
@@ -113,28 +110,6 @@ impl DecisionContext<'_> {
         Ok(working.events)
     }
 
-    /// The time from which the device's data is rejected, because it was disabled or removed from the edge then.
-    fn upload_cutoff(&self, edge: &DeviceId, is_in_scope: bool) -> Result<Option<Timestamp>, Refusal> {
-        let registration = self.registered()?;
-        let since = self
-            .state
-            .edge
-            .as_ref()
-            .and_then(|edge| edge.disabled_at)
-            .unwrap_or(registration.updated_at);
-        let disabled_at = (registration.status == RegistrationStatus::Disabled).then_some(since);
-        match self
-            .state
-            .edge
-            .as_ref()
-            .and_then(|it| it.former_edges.iter().find(|former| former.name == *edge))
-        {
-            _ if is_in_scope => Ok(disabled_at),
-            Some(former) => Ok(disabled_at.into_iter().chain([former.removed_at]).min()),
-            None => Err(Refusal::NotGateway { gateway: edge.clone() }),
-        }
-    }
-
     fn upload_telemetry(&self, message: &TelemetryMessage, at: Option<Timestamp>) -> Result<Vec<Event>, Refusal> {
         check_telemetry(message)?;
         let mut message = message.clone();
@@ -150,11 +125,19 @@ impl DecisionContext<'_> {
         Ok(self.record_deduplicated(&message))
     }
 
-    fn upload_state(&self, edge: &DeviceId, record: &StateRecord, at: Timestamp) -> Result<Vec<Event>, Refusal> {
+    fn upload_state(
+        &self,
+        sender: &UploadSender<'_>,
+        record: &StateRecord,
+        at: Timestamp,
+    ) -> Result<Vec<Event>, Refusal> {
+        let (edge, has_left) = (sender.edge, sender.removed_at.is_some());
         // The equivalent command, from which jobs read reports and deliveries.
         let mut command = Command::ReadDevice;
         let events = match record {
-            StateRecord::Connected(_) | StateRecord::Disconnected(_) if *edge == self.key.device => Vec::new(),
+            StateRecord::Connected(_) | StateRecord::Disconnected(_) if *edge == self.key.device || has_left => {
+                Vec::new()
+            }
             StateRecord::Connected(_) if self.has_connected_directly_since(at) => Vec::new(),
             StateRecord::Connected(presence) => self.open_edge_session(Some(edge.clone()), presence),
             StateRecord::Disconnected(cause) => {
@@ -170,6 +153,9 @@ impl DecisionContext<'_> {
             StateRecord::Reported(write) if write.section != TwinSection::Reported => {
                 return Err(Refusal::SectionForbidden { section: write.section })
             }
+            StateRecord::Reported(_) if self.has_reported_since_leaving(sender) => {
+                return Err(Refusal::NotGateway { gateway: edge.clone() })
+            }
             StateRecord::Reported(write) => {
                 let stored = self.state.twin.section(write.section).json.as_deref();
                 let json = apply_write(stored, write, self.policy)?;
@@ -180,7 +166,12 @@ impl DecisionContext<'_> {
                     writes: vec![write.clone()],
                     condition: None,
                 };
-                vec![self.section_event(write.section, json)]
+                let version = self.state.twin.section(write.section).version.saturating_add(1);
+                let marker = (has_left && sender.is_offer).then(|| EdgeEvent::FormerReportApplied(version).into());
+                [self.section_event(write.section, json)]
+                    .into_iter()
+                    .chain(marker)
+                    .collect()
             }
             StateRecord::DesiredDelivered(version) => {
                 command = Command::JobExecution(ExecutionRequest::Delivered { version: *version });
@@ -188,11 +179,27 @@ impl DecisionContext<'_> {
             }
             StateRecord::MessageEnded { number, outcome } => self.end_message(*number, *outcome),
             StateRecord::Alarm(alarm) => {
-                rules::apply_edge_alarm((edge, alarm, at), (self.key, self.state), self.policy, self.now)
+                let reporter = AlarmReporter {
+                    edge,
+                    has_left,
+                    rule: sender
+                        .rules
+                        .iter()
+                        .find(|rule| rule.name == alarm.rule)
+                        .map(|rule| &**rule),
+                };
+                rules::apply_edge_alarm((reporter, alarm, at), (self.key, self.state), self.policy, self.now)?
             }
-            StateRecord::TwinProposal(proposal) => self.merge_proposal(proposal, at)?,
+            StateRecord::TwinProposal(proposal) => self.merge_proposal(sender, proposal, at)?,
         };
         Ok(self.with_job_effects(&command, events))
+    }
+
+    /// The reports of a former edge must not replace those that the device has made elsewhere.
+    fn has_reported_since_leaving(&self, sender: &UploadSender<'_>) -> bool {
+        let reported = self.state.twin.section(TwinSection::Reported);
+        let own_version = self.state.edge.as_ref().map(|edge| edge.extension.former_report);
+        sender.removed_at.is_some() && reported.updated_at > sender.removed_at && own_version != Some(reported.version)
     }
 
     fn has_connected_directly_since(&self, at: Timestamp) -> bool {
@@ -201,11 +208,17 @@ impl DecisionContext<'_> {
     }
 
     /// Applies the values that upstream has not changed since the edge last saw them. The others become conflicts.
-    fn merge_proposal(&self, proposal: &TwinProposal, at: Timestamp) -> Result<Vec<Event>, Refusal> {
+    fn merge_proposal(
+        &self,
+        sender: &UploadSender<'_>,
+        proposal: &TwinProposal,
+        at: Timestamp,
+    ) -> Result<Vec<Event>, Refusal> {
         check_section_write(&proposal.write, self.policy)?;
         let (section, based_on) = (proposal.write.section, proposal.based_on);
         let patch = parse_object(&proposal.write.json).unwrap_or_default();
-        let has_rule = self.is_edge_rule_action(section, &patch);
+        let mut actions = sender.rules.iter().flat_map(|rule| rule.twin_patches(section));
+        let has_rule = actions.any(|json| parse_object(json).is_ok_and(|own| own == patch));
         let mut working = WorkingState::new(self);
         let (document, mut accepted) = (working.document(section), CanonicalObject::new());
         let known = self.state.edge.as_ref().map_or(&[][..], |edge| &edge.conflicts);
@@ -260,17 +273,6 @@ impl DecisionContext<'_> {
             working.write(&WriteOrigin::Operator, &write_of(&accepted))?;
         }
         Ok(working.events)
-    }
-
-    fn is_edge_rule_action(&self, section: TwinSection, patch: &CanonicalObject) -> bool {
-        let Some(rules) = self.policy.rules.for_tenant(self.key.tenant) else {
-            return false;
-        };
-        rules.all.iter().any(|rule| {
-            rule.twin_patches(section)
-                .any(|json| parse_object(json).is_ok_and(|own| own == *patch))
-                && rule.is_sent_to_edge(&self.key.device, self.state, rules)
-        })
     }
 }
 

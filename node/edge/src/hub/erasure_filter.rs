@@ -1,0 +1,189 @@
+//! Finds the records in an upload that an erasure selects: those that the edge stored before the erasure was created.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use actors::edge::RecordBody;
+use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::time::Timestamp;
+use cluster::api::ErasureQuery;
+use cluster::{ErasureMatcher, CLOCK_OFFSET_MAX_MS};
+
+use super::EdgeHub;
+use crate::calls::read_state;
+use crate::protocol::EdgeError;
+use crate::{lock, Result};
+
+const RECORDS_PER_PAGE: u32 = 1_000;
+
+/// The erasures of one tenant.
+#[derive(Default)]
+pub(super) struct ErasureFilter {
+    pub version: u64,
+    by_device: BTreeMap<DeviceId, Vec<Arc<ErasureMatcher>>>,
+}
+
+/// One filter for each tenant whose edges upload to this node.
+pub(super) type ErasureFilters = Mutex<BTreeMap<TenantId, Arc<ErasureFilter>>>;
+
+/// What upstream knows about the times in an upload.
+#[derive(Clone, Copy)]
+pub(super) struct UploadClock {
+    /// See [`crate::protocol::Offer`].
+    pub run: Option<u64>,
+    pub offset_ms: i64,
+    /// The edge has no older records.
+    pub earliest: Timestamp,
+    pub now: Timestamp,
+}
+
+impl UploadClock {
+    /// The times at which a record may have been stored; empty if nothing is known. An earlier process may have had the
+    /// same error as the clock has now, or none.
+    fn possible_times(self, run: u64, at: Timestamp) -> Vec<Timestamp> {
+        if self.run == Some(run) {
+            return vec![at];
+        }
+        let range = self.earliest.minus_millis(CLOCK_OFFSET_MAX_MS)..=self.now.plus_millis(CLOCK_OFFSET_MAX_MS);
+        let times = [at, Timestamp(at.0.saturating_add_signed(self.offset_ms))];
+        times.into_iter().filter(|time| range.contains(time)).collect()
+    }
+}
+
+/// The erasures of one device.
+pub(super) struct DeviceErasures {
+    device: DeviceId,
+    matchers: Vec<Arc<ErasureMatcher>>,
+    /// The device was erased as a whole, and the edge may not have known it until this time.
+    erased_until: Option<Timestamp>,
+    clock: UploadClock,
+}
+
+impl DeviceErasures {
+    /// A record of unknown age is erased if it can be older than the erasure.
+    pub fn selects(&self, run: u64, at: Timestamp, body: &RecordBody) -> bool {
+        let (device, times) = (self.device.as_str(), self.clock.possible_times(run, at));
+        self.matchers.iter().any(|matcher| {
+            let from = matcher.targets.messages.as_ref().and_then(|selection| selection.from);
+            let assumed = [self.clock.earliest.max(from.unwrap_or_default())];
+            let times = if times.is_empty() { &assumed[..] } else { &times };
+            times.iter().any(|time| match body {
+                _ if matcher.is_whole_device() => Some(*time) <= matcher.cutoff(device).max(self.erased_until),
+                RecordBody::Telemetry(message) => matcher.matches(device, *time, message, None),
+                RecordBody::State(_) => false,
+            })
+        })
+    }
+}
+
+impl EdgeHub {
+    pub(super) async fn erasure_filter(&self, tenant: TenantId) -> Result<Arc<ErasureFilter>> {
+        let version = self.cluster.erasure_version(tenant).await?;
+        let cached = lock(&self.erasure_filters).get(&tenant).cloned();
+        if let Some(filter) = cached.filter(|filter| filter.version == version) {
+            return Ok(filter);
+        }
+        let mut filter = ErasureFilter {
+            version,
+            ..ErasureFilter::default()
+        };
+        let mut next = Some(u64::MAX);
+        while let Some(id_max) = next {
+            let query = ErasureQuery {
+                tenant,
+                id_max,
+                only_unfinished: false,
+                limit: RECORDS_PER_PAGE,
+            };
+            let page = self.cluster.read_erasures(query).await?;
+            next = page.last().and_then(|last| last.id.checked_sub(1));
+            for record in page {
+                let matcher = Arc::new(ErasureMatcher::new(record.targets()).map_err(EdgeError::Unavailable)?);
+                for device in matcher.targets.devices.keys() {
+                    filter
+                        .by_device
+                        .entry(device.clone())
+                        .or_default()
+                        .push(matcher.clone());
+                }
+            }
+        }
+        let filter = Arc::new(filter);
+        lock(&self.erasure_filters).insert(tenant, filter.clone());
+        Ok(filter)
+    }
+
+    /// `None` if the device has no erasures.
+    pub(super) async fn device_erasures(
+        &self,
+        filter: &ErasureFilter,
+        key: &DeviceKey,
+        clock: UploadClock,
+    ) -> Result<Option<DeviceErasures>> {
+        let ids = [Some(key.device.clone()), key.parent().map(|parent| parent.device)];
+        let lists = ids.iter().flatten().filter_map(|id| filter.by_device.get(id));
+        let matchers: Vec<_> = lists.flatten().cloned().collect();
+        let is_unknown_to_edge =
+            |it: &Arc<ErasureMatcher>| it.is_whole_device() && it.cutoff(key.device.as_str()) >= Some(clock.earliest);
+        let mut erased_until = None;
+        // A restored cluster may lack a registration that followed the erasure.
+        if matchers.iter().any(is_unknown_to_edge) && !self.is_paused() {
+            let registration = read_state(&self.cluster, key).await?.registration;
+            erased_until = Some(registration.map_or(Timestamp(u64::MAX), |it| it.created_at.minus_millis(1)));
+        }
+        Ok((!matchers.is_empty()).then(|| DeviceErasures {
+            device: key.device.clone(),
+            matchers,
+            erased_until,
+            clock,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::device::TelemetryMessage;
+    use cluster::api::{ErasureSelection, ErasureSubject};
+
+    use super::*;
+
+    const DAY_MS: u64 = 86_400_000;
+
+    #[test]
+    fn an_erasure_selects_older_records_whatever_the_clock_of_the_edge() {
+        let (day, device) = (|day: u64| Timestamp(day * DAY_MS), DeviceId::parse("truck").unwrap());
+        let subject = ErasureSubject {
+            device: DeviceKey::new(TenantId::DEFAULT, device.clone()),
+            until: day(102),
+            messages: Some(ErasureSelection::default()),
+        };
+        let matchers = vec![Arc::new(ErasureMatcher::new(subject).unwrap())];
+        // The outage lasts from day 100 to day 104, and the edge's current run is 2.
+        for (case, run, stamped, offset_days, expected) in [
+            ("before", 2, 101, 0, true),
+            ("after", 2, 103, 0, false),
+            ("after, and restarted since", 1, 103, 0, false),
+            ("before, 9 days ahead", 1, 110, -9, true),
+            ("after, 9 days ahead", 1, 112, -9, false),
+            ("before, 2 days ahead", 1, 103, -2, true),
+            ("before, 9 days behind", 1, 92, 9, true),
+            ("after, 9 days behind", 1, 94, 9, false),
+            ("ahead, and corrected since", 1, 110, 0, true),
+            ("not set", 1, 0, 0, true),
+        ] {
+            let erasures = DeviceErasures {
+                device: device.clone(),
+                matchers: matchers.clone(),
+                erased_until: None,
+                clock: UploadClock {
+                    run: Some(2),
+                    offset_ms: offset_days * DAY_MS.cast_signed(),
+                    earliest: day(100),
+                    now: day(104),
+                },
+            };
+            let body = RecordBody::Telemetry(TelemetryMessage::default());
+            assert_eq!(erasures.selects(run, day(stamped), &body), expected, "{case}");
+        }
+    }
+}

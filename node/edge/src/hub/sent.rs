@@ -1,0 +1,93 @@
+//! Records the versions of rules and tags before an edge receives them, and when the edge no longer needs the old ones.
+
+use actors::device::{DeviceState, TwinSection};
+use actors::edge::{EdgeCommand, EdgeQueue, SentVersions};
+use actors::id::{DeviceId, DeviceKey};
+use actors::level::Level;
+use actors::ports::CallError;
+use cluster::catalog::DefinitionKind;
+
+use super::EdgeHub;
+use crate::calls::{call_for_state, read_state};
+use crate::protocol::{EdgeDefinition, EdgeReport, Poll};
+
+/// At least as long as an edge retains confirmed records.
+const DRAIN_INTERVAL_MS: u64 = 3_600_000;
+/// A busy edge always has some records in flight.
+const DRAINED_BYTES_MAX: u64 = 1 << 20;
+const DRAINED_LAG_MS_MAX: u64 = 10_000;
+
+pub(super) fn sent_to(state: &DeviceState) -> Option<&SentVersions> {
+    state.edge.as_ref().map(|edge| &edge.extension.sent)
+}
+
+impl EdgeHub {
+    pub(super) fn records_sent_versions(&self) -> bool {
+        self.cluster.level() >= Level::UNATTENDED_EDGES
+    }
+
+    /// Whether the cluster was restored and is not resumed, so that its assignments may be incomplete.
+    pub(super) fn is_paused(&self) -> bool {
+        self.cluster.policy().get().rules.restore().is_paused()
+    }
+
+    /// Whether a device that is not in the scope of `edge` may have been assigned to it after the restore point.
+    pub(super) fn may_lack_assignment(&self, state: &DeviceState, edge: &DeviceId) -> bool {
+        let restore = self.cluster.policy().get().rules.restore();
+        let mut former = state.edge.iter().flat_map(|it| &it.former_edges);
+        let has_left = former.any(|it| it.name == *edge && Some(it.removed_at) > restore.restored_to);
+        let is_deleted = state.registration.is_none() && state.version > 0;
+        restore.is_paused() && !has_left && !is_deleted
+    }
+
+    /// Reads a device for its edge.
+    pub(super) async fn read_to_send(
+        &self,
+        key: &DeviceKey,
+        edge: &DeviceId,
+        is_mirrored: bool,
+    ) -> Result<DeviceState, CallError> {
+        let state = read_state(&self.cluster, key).await?;
+        let tags = state.twin.section(TwinSection::Tags).json.as_deref().unwrap_or("{}");
+        let is_recorded = sent_to(&state).is_some_and(|sent| sent.has_sent_tags(edge, tags));
+        if is_recorded || !self.records_sent_versions() || !state.is_in_scope(&key.device, edge) {
+            return Ok(state);
+        }
+        let edge = edge.clone();
+        call_for_state(&self.cluster, key, EdgeCommand::SendTags { edge, is_mirrored }).await
+    }
+
+    pub(super) async fn record_rules(&self, edge: &DeviceKey, definitions: &[EdgeDefinition]) -> Result<(), CallError> {
+        if self.records_sent_versions() {
+            let rules = definitions.iter().filter(|it| it.kind == DefinitionKind::Rule);
+            let rules = rules.map(|it| (it.name.clone(), it.text.clone())).collect();
+            call_for_state(&self.cluster, edge, EdgeCommand::SendRules(rules)).await?;
+        }
+        Ok(())
+    }
+
+    /// `state` is that of the device that represents the edge.
+    pub(super) async fn record_drain(
+        &self,
+        edge: &DeviceKey,
+        state: &DeviceState,
+        (poll, report): (&Poll, &EdgeReport),
+    ) {
+        // The first poll of a connection is sent before the edge learns of any change.
+        let is_drained = poll.previous.is_some()
+            && report.is_synchronized
+            && report.parked.records + report.queues[EdgeQueue::State as usize].records == 0
+            && report.backlog().bytes < DRAINED_BYTES_MAX
+            && poll.lag_ms < DRAINED_LAG_MS_MAX;
+        let due = self.cluster.clock().now().minus_millis(DRAIN_INTERVAL_MS);
+        if !is_drained || !self.records_sent_versions() || sent_to(state).and_then(|it| it.drained_at) > Some(due) {
+            return;
+        }
+        // An edge does not fetch the definitions of a tenant without edge rules.
+        if poll.definitions == 0 && self.definitions_version(edge.tenant) == 0 {
+            let _ = self.record_rules(edge, &[]).await;
+        }
+        // The next poll repeats it.
+        let _ = call_for_state(&self.cluster, edge, EdgeCommand::Drain).await;
+    }
+}
