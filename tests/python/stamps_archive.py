@@ -1,5 +1,6 @@
 """Tests that SQL gives the same answer on both stamps. Usage: stamps_archive.py SCENARIO BINARY DIRECTORY BASE_PORT"""
 
+import shutil
 import signal
 import sys
 from collections.abc import Iterator
@@ -158,5 +159,36 @@ def history(eu: Stamp, us: Stamp) -> None:
     eventually("the notice ends", lambda: not sql(eu, TOTALS)["notices"])
 
 
+def rolled_back_standby(eu: Stamp, us: Stamp) -> None:
+    """The standby's disks are reset to a snapshot, and its archive is not."""
+    for stamp in (eu, us):
+        stamp.create(shards=1)
+    eu.link(us)
+    eu.request("PUT", "/api/v1/devices/meter", {})
+    send(eu, 5, "meter")
+    archive(eu)
+    eu.replicate("default", us)
+    us.down()
+    snapshot = us.directory.with_name("snapshot")
+    shutil.copytree(us.directory, snapshot, ignore=shutil.ignore_patterns("archive"))
+    us.up()
+    send(eu, 5, "meter")
+    eu.replicate("default", us)
+    us.run("archive", "flush")
+    us.down()
+    (us.directory / "archive").rename(snapshot / "archive")
+    shutil.rmtree(us.directory)
+    snapshot.rename(us.directory)
+    us.up()
+
+    eventually("the pause is reported", lambda: "archive adopt" in str(eu.replication()["history_gap"]))
+    report = " ".join(eu.run("tenant", "check", "default", code=1).split())
+    assert "--tenant default` on stamp us" in report, report
+    us.run("archive", "adopt")
+    eventually("the history is complete", lambda: not eu.replication()["history_gap"])
+    eu.replicate("default", us)
+    assert sql(us, "SELECT count(*) FROM telemetry")["rows"] == [[10]]
+
+
 if __name__ == "__main__":
-    run_scenario([history], sys.argv[1:])
+    run_scenario([history, rolled_back_standby], sys.argv[1:])

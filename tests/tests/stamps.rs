@@ -38,6 +38,11 @@ fn sql_is_equal_on_both_stamps_after_any_change_of_roles() {
 }
 
 #[test]
+fn a_standby_with_a_paused_archive_is_not_ready() {
+    run_script("HOLDFAST_PYTHON", "stamps_archive.py", "rolled_back_standby");
+}
+
+#[test]
 fn an_erasure_reaches_both_stamps() {
     run("erasure");
 }

@@ -71,7 +71,8 @@ impl TenantArchive {
         } else if newest.is_some_and(|name| header.is_none_or(|header| !header.checkpoints.contains(&name)))
             || (has_unknown_files && header.is_none())
         {
-            "another cluster has written to this location"
+            "another cluster has written to this location, or this one did before its disks were rolled back or its \
+             copy of the tenant was deleted"
         } else {
             let is_pause = |error: &ArchiveError| matches!(error, ArchiveError::Paused(_));
             self.health
@@ -82,14 +83,24 @@ impl TenantArchive {
             .renamed_tenant()
             .map(|(_, name)| format!(". If the folder is left from the rename to {name}, remove it from the store"));
         let pause = ArchiveError::Paused(format!(
-            "{cause}{}. If no other cluster uses the archive, run `holdfast archive adopt` with `--tenant {}`",
+            "{cause}{}. If no other cluster uses the archive, run {}",
             leftover.unwrap_or_default(),
-            self.name
+            self.adoption_command()
         ));
         // Becomes a health issue at once, even if the background work is idle.
         self.health
             .send_modify(|health| drop(health.failures.insert("ownership", pause.clone())));
         Err(pause)
+    }
+
+    /// Names the stamp, because the other one reports the pause too, and the CLI would add that one's `--dir`.
+    fn adoption_command(&self) -> String {
+        let tenants = self.cluster().tenants().borrow().clone();
+        let (stamps, name) = (tenants.stamps(), &self.name);
+        match stamps.name().filter(|_| stamps.tenants.contains_key(&self.id)) {
+            Some(stamp) => format!("`holdfast archive adopt --tenant {name}` on stamp {stamp}"),
+            None => format!("`holdfast archive adopt` with `--tenant {name}`"),
+        }
     }
 
     /// Fails with `Paused` if another cluster may be the folder's writer.

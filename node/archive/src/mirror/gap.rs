@@ -82,7 +82,8 @@ impl TenantArchive {
             self.manifest().await?,
         );
         let mut found = standby_gap(&manifest, &record);
-        if found.is_some() {
+        // After a rollback of its disks, a standby still records a complete history, but copies nothing.
+        if found.is_some() || self.is_paused() {
             if let Err(error @ (ArchiveError::Paused(_) | ArchiveError::Store(_))) = self.check_ownership().await {
                 found = Some(gap(format!("{INCOMPLETE}: on the standby, {error}"), false));
             }
