@@ -58,12 +58,14 @@ impl MirrorState {
         let mut state = known.cloned().unwrap_or_else(|| {
             let has_taken_over = record.epoch > 0 && phase != ReplicationPhase::Unreplicated;
             let is_partial = is_follower || (has_taken_over && !facts.has_positions);
+            // Before an upgrade or a first `archive.url`, the stamps have archived everything that they served.
+            let has_served = is_follower && record.confirmed_revision > 0;
             // Earlier versions archived recovered messages twice.
             let may_have_copies = record.epoch > 0 && facts.has_positions;
             Self {
                 epoch: record.epoch,
                 is_partial,
-                has_been_complete: !is_partial,
+                has_been_complete: !is_partial || has_served,
                 took_over_ms: (is_partial && !is_follower).then_some(promoted_ms),
                 unchecked_from_ms: may_have_copies.then_some(0),
                 unshared: UnsharedRollups {

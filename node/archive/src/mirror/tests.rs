@@ -272,6 +272,20 @@ fn each_sequence_of_roles_leaves_the_right_work() {
     }
 }
 
+/// The tenant has switched over before either archive had a state or a position.
+#[test]
+fn a_merge_with_the_former_active_stamp_completes_the_history() {
+    for (case, confirmed_revision, is_partial) in [("the former active stamp", 1, false), ("a new standby", 0, true)] {
+        let standby = TenantReplication {
+            confirmed_revision,
+            ..replication(Standby, 1)
+        };
+        let mut active = MirrorState::observe(None, &replication(Active, 1), ArchiveFacts::default());
+        active.set_merged(&MirrorState::observe(None, &standby, ArchiveFacts::default()));
+        assert_eq!(active.is_partial, is_partial, "{case}");
+    }
+}
+
 #[test]
 fn only_the_original_of_a_recovered_message_is_removed() {
     let original = MessageRow {
