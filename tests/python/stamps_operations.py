@@ -64,9 +64,10 @@ def restored(eu: Stamp, us: Stamp) -> None:
     backups = eu.directory.parent / "backups"
     eu.environment["HOLDFAST_BACKUP_URL"] = str(backups)
     start(eu, us, "acme", "idle", "alone")
-    us.run("tenant", "create", "theirs")
-    us.request("PUT", "/api/v1/devices/pump-1", {}, "theirs")
-    us.replicate("theirs", eu)
+    for tenant in ("theirs", "halted"):
+        us.run("tenant", "create", tenant)
+        us.request("PUT", "/api/v1/devices/pump-1", {}, tenant)
+        us.replicate(tenant, eu)
     eu.run("backup", "create")
     del eu.environment["HOLDFAST_BACKUP_URL"]
     eu.down()
@@ -76,6 +77,7 @@ def restored(eu: Stamp, us: Stamp) -> None:
     eu.request("POST", TELEMETRY, 2, "acme")
     eu.replicate("acme", us)
     eu.down()
+    us.run("tenant", "replicate", "halted", "--stop", "--force")
     root_key = eu.scratch("root_key", (eu.directory / "root_key").read_text())
     shutil.rmtree(eu.directory)
     options = ["--root-key-file", root_key, "--nodes", "1", "--base-port", str(eu.port)]
@@ -101,6 +103,11 @@ def restored(eu: Stamp, us: Stamp) -> None:
     eu.run("tenant", "replicate", "theirs", "--stop", "--force")
     us.replicate("theirs", eu)
     assert us.is_ready("theirs") and not eu.is_ready("theirs")
+
+    # The active stamp has continued without its standby, in the first epoch.
+    eu.run("tenant", "replicate", "halted", "--stop", "--force")
+    eventually("the copy is deleted", lambda: "halted" not in eu.run("tenant", "list"))
+    us.replicate("halted", eu)
 
     eventually("eu knows that it is outdated", lambda: "has later changes" in problem(eu, "acme"))
     assert "has later changes" in eu.run("tenant", "replicate", "acme", "--stop", "--force", code=65)

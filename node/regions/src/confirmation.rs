@@ -107,8 +107,10 @@ impl StampService {
         let epoch = stamps.tenants.get(&tenant).map_or(0, |it| it.epoch);
         let is_rival = |theirs: &TenantStatus| {
             let offered = &theirs.offer.tenant;
-            // Every `default` has the same name and time, so a stamp that has stopped must have taken over.
-            let has_stopped = theirs.record.phase == ReplicationPhase::Unreplicated && theirs.record.epoch > epoch;
+            // Every `default` has the same name and time, so a stamp that has stopped must have taken over,
+            // unless this one was its standby, whose copy a restore disables.
+            let is_later = theirs.record.epoch > epoch || !own.enabled;
+            let has_stopped = theirs.record.phase == ReplicationPhase::Unreplicated && is_later;
             (theirs.record.phase == ReplicationPhase::Active || has_stopped)
                 && (&offered.name, offered.created) == (&own.name, own.created)
         };
