@@ -13,6 +13,11 @@ fn a_switchover_moves_one_tenant_and_its_clients() {
 }
 
 #[test]
+fn a_replacement_of_the_renamed_stamp_keeps_the_device_cas_of_the_fleets_apart() {
+    run_script("HOLDFAST_PYTHON", "stamps_fleets.py", "replaced");
+}
+
+#[test]
 fn only_a_current_invitation_links_a_stamp() {
     run("invitations");
 }

@@ -102,7 +102,18 @@ impl StampService {
             )));
         }
         for stored in former {
-            let removal = DefinitionChange::Remove { at: stored.key() };
+            // Without this record, the renamed fleet's CAs in this stamp's file would count for `default`.
+            let removal = match stored
+                .read()
+                .ok()
+                .filter(|it| it.is_inherited && tenant == TenantId::DEFAULT)
+            {
+                Some(mut record) => {
+                    record.roots.clear();
+                    DefinitionChange::put(stored.key(), serde_json::json!(record).to_string(), None)
+                }
+                None => DefinitionChange::Remove { at: stored.key() },
+            };
             self.change_device_roots(removal, Some(by.clone())).await?;
         }
         self.sync_catalog().await
@@ -175,8 +186,9 @@ impl StampService {
             self.stored_record(tenant),
             facts.device_roots(tenant, facts.nodes.values()),
         );
-        let is_partner =
-            facts.implicit_tenant.is_renamed() && self.shard_map_of(peer) == Some(self.cluster.shard_map());
+        let is_partner = facts.implicit_tenant.is_renamed()
+            && self.shard_map_of(peer) == Some(self.cluster.shard_map())
+            && !has_root_of_other_fleet(&(self.settings.configuration)().device_roots, facts, &roots);
         let is_new = !is_partner && !facts.recorded_tenants.contains(&tenant);
         let is_inherited = stored.as_ref().map_or(is_new, |it| it.is_inherited);
         let stored = stored.map(|it| it.roots);
@@ -204,4 +216,14 @@ impl StampService {
             StampError::Conflict(format!("failed to record the device CAs of a stamp: {rejection}"))
         })
     }
+}
+
+/// Whether `configured` has a CA of the other stamp's own fleet that is not among the tenant's `roots`. A stamp with
+/// such a file replaces that stamp, also if it has as many shards.
+fn has_root_of_other_fleet(configured: &BTreeSet<String>, facts: &StampFacts, roots: &DeviceRoots) -> bool {
+    let others = facts.device_roots(facts.implicit_tenant, facts.nodes.values());
+    let is_implicit = |roots: &DeviceRoots, root: &String| roots.get(root) == Some(&true);
+    configured
+        .iter()
+        .any(|root| is_implicit(&others, root) && !is_implicit(roots, root))
 }
