@@ -171,6 +171,40 @@ def await_copies(active: Stamp, standby: Stamp) -> None:
     eventually("the files are copied", lambda: stored(active) == stored(standby) and not findings(active))
 
 
+def restored_standby(eu: Stamp, us: Stamp) -> None:
+    """The standby misses an erasure, and its restore gives the erased file a later time."""
+    root = eu.directory.parent
+    us.environment["HOLDFAST_UPLOADS_URL"] = str(root / "second")
+    start(eu)
+    us.create(shards=1)
+    eu.link(us)
+    assert Upload(eu, "car", "trip").put(SECRET) == 201
+    await_copies(eu, us)
+    # From the second epoch on, the restored copy can be deleted after a stop.
+    for active, standby in ((eu, us), (us, eu)):
+        active.run("tenant", "switchover", "default", "--to", standby.name)
+        await_copies(standby, active)
+    us.run("backup", "create", "--to", str(root / "backup"))
+    us.down()
+    eu.run("tenant", "replicate", "default", "--stop", "--force")
+    eu.run("erase", "create", "--device", "car", "--wait")
+    assert Upload(eu, "car", "of the next owner").put(b"kept") == 201
+
+    root_key = us.scratch("root_key", (us.directory / "root_key").read_text())
+    us.directory.rename(root / "lost")
+    us.environment["HOLDFAST_UPLOADS_URL"] = str(root / "third")
+    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={us.port}"]
+    us.run("backup", "restore", "--from", str(root / "backup"), *options)
+    assert stored(us) == {"car/trip": SECRET}
+    us.up()
+    eu.link(us)
+    eventually("the link is up", lambda: us.metric("holdfast_stamp_link_up") == 1)
+    us.run("tenant", "replicate", "default", "--stop", "--force")
+    eventually("the copy is deleted", lambda: us.replication()["state"] == "unreplicated")
+    await_copies(eu, us)
+    assert list(stored(us).values()) == [b"kept"]
+
+
 def two_stamps(eu: Stamp, us: Stamp) -> None:
     root = eu.directory.parent
     start(eu)
@@ -271,4 +305,4 @@ def two_stamps(eu: Stamp, us: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([slow_devices, erasure, unmounted_store, two_stamps], sys.argv[1:])
+    run_scenario([slow_devices, erasure, unmounted_store, restored_standby, two_stamps], sys.argv[1:])

@@ -34,6 +34,11 @@ fn an_erasure_waits_for_an_unmounted_store() {
 }
 
 #[test]
+fn a_restored_standby_deletes_the_files_of_an_erased_device_whose_id_is_reused() {
+    run_script("HOLDFAST_PYTHON", "uploads.py", "restored_standby");
+}
+
+#[test]
 fn uploaded_files_follow_their_tenant_and_deleted_ones_do_not_return() {
     run_script("HOLDFAST_PYTHON", "uploads.py", "two_stamps");
 }

@@ -120,11 +120,16 @@ impl TenantCopy<'_> {
         }
         let request = MirrorRequest::Erasures(files.iter().map(|it| it.0.clone()).collect());
         let erasures: Vec<Option<Timestamp>> = self.mirror.call(self.tenant, request).await?;
+        let restore = self.mirror.cluster.definitions().borrow().restore();
         let mut withheld = 0;
         for (&(name, modified, difference), erased_until) in files.iter().zip(erasures) {
             let is_undated = difference == Difference::Withhold && Some(modified) <= joined;
+            // A restore gives its files a new time, so the restore point has to stand for theirs.
+            let restored_to = restore
+                .restored_to
+                .filter(|_| is_undated && Some(modified) <= restore.started_at);
             let is_erased = match erased_until {
-                Some(until) if modified <= until => true,
+                Some(until) if modified <= until || restored_to.is_some_and(|at| at <= until) => true,
                 // It may belong to a later device with the same id.
                 Some(_) if is_undated => self.is_erased(name, modified).await?,
                 _ => false,
