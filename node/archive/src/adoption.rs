@@ -230,7 +230,10 @@ fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, res
         theirs.predecessor_versions.clear();
         return stored;
     }
+    // A standby's positions refer to the replicated feed, so they are valid also after a rollback of its disks.
+    let is_replicated = theirs.mirror.as_ref().is_some_and(|it| it.synced_since_ms.is_some());
     let is_from_copy = (&theirs.id, theirs.restored_ms, restored_ms) == (&ours.id, ours.restored_ms, ours.restored_ms)
+        && !is_replicated
         && !ours.checkpoints.contains(name)
         && confirmed(own).is_none_or(|own| *name > own.name);
     let positions = if is_from_copy {
@@ -278,7 +281,11 @@ mod tests {
 
     #[test]
     fn positions_in_the_feed_of_another_cluster_are_never_adopted() {
-        let own = manifest(("l", "a"), None, 10);
+        let (own, mut of_standby) = (manifest(("l", "a"), None, 10), manifest(("l", "a"), None, 30));
+        of_standby.header.as_mut().unwrap().mirror = Some(MirrorState {
+            synced_since_ms: Some(1),
+            ..MirrorState::default()
+        });
         for (writer, stored, name, restored_ms, expected) in [
             (
                 "the source of the backup",
@@ -294,6 +301,7 @@ mod tests {
                 Some(2),
                 Some(20),
             ),
+            ("this standby, before a rollback", of_standby, "9", None, Some(30)),
             ("a copy", manifest(("l", "a"), None, 30), "9", None, Some(10)),
             (
                 "this cluster, earlier",
