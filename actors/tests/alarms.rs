@@ -20,6 +20,8 @@ use serde_json::{json, Value};
 mod anomalies;
 #[path = "alarms/components.rs"]
 mod components;
+#[path = "alarms/edge_order.rs"]
+mod edge_order;
 #[path = "alarms/edits.rs"]
 mod edits;
 #[path = "alarms/event_time.rs"]

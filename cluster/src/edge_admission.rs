@@ -1,7 +1,8 @@
 //! On an edge: assigns messages to the queues of the buffer, and withholds acknowledgements when it is full.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use actors::device::{Command, TelemetryMessage};
@@ -47,6 +48,8 @@ pub struct EdgeAdmission {
     pub is_initializing: AtomicBool,
     /// See [`OutboundPolicy::records_local_values`].
     pub records_local_values: AtomicBool,
+    /// The devices with rejected messages that upstream has not been told about.
+    pub rejecting: Mutex<BTreeSet<DeviceId>>,
 }
 
 impl EdgeAdmission {
@@ -58,6 +61,7 @@ impl EdgeAdmission {
             is_expired: AtomicBool::default(),
             is_initializing: AtomicBool::default(),
             records_local_values: AtomicBool::default(),
+            rejecting: Mutex::default(),
         }
     }
 
@@ -122,6 +126,11 @@ impl OutboundPolicy for EdgeAdmission {
 
     fn records_local_values(&self) -> bool {
         self.records_local_values.load(Relaxed)
+    }
+
+    fn note_rejection(&self, device: &DeviceId) {
+        let mut devices = self.rejecting.lock().unwrap_or_else(PoisonError::into_inner);
+        devices.insert(device.clone());
     }
 
     fn records_presence(&self) -> bool {

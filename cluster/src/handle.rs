@@ -2,6 +2,7 @@
 //! in `services`.
 
 mod edge_capacity;
+mod edge_children;
 mod features;
 mod forwarding;
 mod history;
@@ -126,9 +127,14 @@ impl Cluster {
                 None => self.check_device_quota(device, deadline).await?,
             }
         }
-        if let Some(gateway) = edge_capacity::assigned_gateway(&command) {
-            futures::FutureExt::boxed(self.check_edge_capacity(device, gateway, deadline)).await?;
+        if self.may_change_edge(device, &command) {
+            return futures::FutureExt::boxed(self.execute_assignment(device, command, end)).await;
         }
+        self.execute_registration(device, command, end).await
+    }
+
+    /// Like [`Self::execute`], but a change of the device's access also applies to its modules.
+    async fn execute_registration(&self, device: &DeviceKey, command: Command, end: Instant) -> CallResult {
         if modules::revokes_access(&command) && device.device.is_device() {
             return futures::FutureExt::boxed(self.execute_with_modules(device, command, end)).await;
         }

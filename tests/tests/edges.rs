@@ -123,3 +123,23 @@ fn an_edge_in_1970_serves_and_corrects_its_times() {
         &[("CLOCK_1970", serde_json::to_string(&variables).unwrap())],
     );
 }
+
+#[test]
+fn alarms_do_not_depend_on_the_order_of_upload() {
+    run_script("HOLDFAST_PYTHON", "edges_mirror.py", "order");
+}
+
+#[test]
+fn children_and_module_identities_follow_their_parent() {
+    run_script("HOLDFAST_PYTHON", "edges_mirror.py", "children");
+}
+
+#[test]
+fn models_and_reports_from_upstream_reach_the_edge() {
+    run_script("HOLDFAST_PYTHON", "edges_mirror.py", "reported");
+}
+
+#[test]
+fn rule_faults_rejections_and_wills_reach_upstream() {
+    run_script("HOLDFAST_PYTHON", "edges_mirror.py", "diagnostics");
+}

@@ -332,6 +332,8 @@ fn edge_response(after: &DeviceState, command: &EdgeCommand) -> CommandResponse 
         }
         EdgeCommand::LinkLost { .. }
         | EdgeCommand::AnnouncePresence
+        | EdgeCommand::Inherit { .. }
+        | EdgeCommand::ReportRejections
         | EdgeCommand::Remove
         | EdgeCommand::ReplaceReported(_) => CommandResponse::Done,
         _ => {

@@ -144,7 +144,13 @@ impl DecisionContext<'_> {
                 }
                 Ok(events)
             }
-            Command::Rejections(command) => super::rejections::decide(self.state, command),
+            Command::Rejections(command) => {
+                let mut events = super::rejections::decide(self.state, command)?;
+                if *command == super::RejectionCommand::Clear {
+                    events.extend(self.forget_sent_rejections());
+                }
+                Ok(events)
+            }
             Command::JobExecution(_) if !self.key.device.is_device() => Err(Refusal::NotRegistered),
             Command::JobExecution(request) => self.decide_execution(request),
             Command::Rules(request) => {

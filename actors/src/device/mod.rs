@@ -67,5 +67,5 @@ pub use state::{
 };
 pub use tombstone::VersionFloor;
 pub(crate) use twin::MODEL;
-pub use twin::{check_section_write, desired_patch_json, split_model, with_model};
+pub use twin::{announced_model, check_section_write, desired_patch_json, split_model, with_model};
 pub use wrapped::{KeyOwner, KeyProtection, KeyWrapper, RandomUnavailableError, RootId, WrappedKey, NONCE_BYTES};

@@ -81,6 +81,29 @@ pub enum RejectionCommand {
 pub enum RejectionEvent {
     Recorded(PublishPosition, Box<RejectedMessage>),
     Cleared,
+    /// The device's edge has rejected `count` messages. Requires [`crate::level::Level::UNATTENDED_EDGES`].
+    Uploaded {
+        count: u64,
+        messages: Vec<(Timestamp, RejectedMessage)>,
+    },
+}
+
+impl RejectionEvent {
+    /// Applies the limits to the report of an edge.
+    pub(super) fn uploaded(count: u64, messages: &[(Timestamp, RejectedMessage)], now: Timestamp) -> Self {
+        let newest = messages.iter().skip(messages.len().saturating_sub(REJECTIONS_MAX));
+        let limited = newest.map(|(at, message)| {
+            let limited = RejectedMessage {
+                payload_bytes: message.payload_bytes,
+                ..RejectedMessage::new(&message.topic, &message.payload_start, message.acknowledged)
+            };
+            (now.min(*at), limited.with_reason(&message.reason, &message.detail))
+        });
+        Self::Uploaded {
+            count,
+            messages: limited.collect(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +130,11 @@ impl RejectionLog {
                 self.recent.push_back((at, RejectedMessage::clone(message)));
                 self.total = self.total.saturating_add(1);
                 self.last = *position;
+            }
+            RejectionEvent::Uploaded { count, messages } => {
+                self.recent.extend(messages.iter().cloned());
+                self.recent.drain(..self.recent.len().saturating_sub(REJECTIONS_MAX));
+                self.total = self.total.saturating_add(*count);
             }
             RejectionEvent::Cleared => (self.total, self.recent) = (0, VecDeque::new()),
         }

@@ -107,6 +107,12 @@ pub fn split_model(json: &str) -> (Cow<'_, str>, Option<String>) {
     }
 }
 
+/// The model ID in a stored section, unless an operator assigned it.
+pub fn announced_model(json: &str) -> Option<String> {
+    let is_assigned = json.contains(ASSIGNED) && document::parse_object(json).ok()?.contains_key(ASSIGNED);
+    split_model(json).1.filter(|_| !is_assigned)
+}
+
 /// The notification that a device receives for a change of `desired`: the patch plus `"$version"`.
 pub fn desired_patch_json(write: &SectionWrite, version: u64) -> String {
     let mut patch = parse_object(write.section, &write.json).unwrap_or_default();

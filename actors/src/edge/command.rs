@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{AlarmRequest, EdgeExtension, EdgeQueue, EdgeState, RecordBody, SentRule};
-use crate::device::{CloudToDeviceMessage, DeviceCredentials, DeviceState, RegistrationStatus};
+use crate::device::{
+    announced_model, split_model, CloudToDeviceMessage, DeviceCredentials, DeviceState, RegistrationStatus, TwinSection,
+};
 use crate::id::DeviceId;
 use crate::time::Timestamp;
 
@@ -54,6 +56,15 @@ pub enum EdgeCommand {
     },
     /// The edge is synchronized and has no backlog.
     Drain,
+    /// Tells a child or a module identity the edge of its parent, or of the gateway that it is about to get.
+    Inherit {
+        parent: DeviceId,
+        edge: Option<DeviceId>,
+    },
+    /// On the edge: replaces `Sync`.
+    SyncWhole(Box<WholeSync>),
+    /// On the edge: buffers the new entries of the list of rejected messages.
+    ReportRejections,
 }
 
 impl EdgeCommand {
@@ -109,7 +120,7 @@ impl EdgeDeviceState {
 /// The current upstream state of a device, as far as its edge needs it. Part of the edge protocol.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceSnapshot {
-    /// Changes with everything but `connection` and the reported properties. 0 if the snapshot is incomplete.
+    /// Changes with everything but `connection` and the edge's own reports. 0 if the snapshot is incomplete.
     pub digest: u64,
     pub created_at: Timestamp,
     pub status: RegistrationStatus,
@@ -142,4 +153,35 @@ pub struct DeviceSync {
     pub confirmed_proposal: u64,
     /// An artifact is not cached yet, so the firmware order in the snapshot may still be the previous one.
     pub awaits_image: bool,
+}
+
+/// What an edge needs to know about a device besides its [`DeviceSnapshot`]. Part of the edge protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceExtras {
+    /// Set for the child of a gateway device.
+    pub gateway: Option<DeviceId>,
+    /// See [`EdgeExtension::reported_revision`]. The snapshot has the reported properties if the edge knew another.
+    pub reported_revision: u64,
+    /// Set if an operator has assigned the model. It applies at once, whatever reports are in the buffer.
+    pub assigned_model: Option<String>,
+}
+
+impl DeviceExtras {
+    pub fn of(state: &DeviceState) -> Self {
+        let gateway = state.registration.as_ref().and_then(|it| it.gateway.as_ref());
+        let reported = state.twin.section(TwinSection::Reported).json.as_deref();
+        Self {
+            gateway: state.inherited_edge().and(gateway).cloned(),
+            reported_revision: state.reported_revision(),
+            assigned_model: reported.and_then(|json| split_model(json).1.filter(|_| announced_model(json).is_none())),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct WholeSync {
+    pub sync: DeviceSync,
+    pub extras: DeviceExtras,
+    /// The local version of the reported properties that upstream had confirmed before it took the snapshot.
+    pub confirmed_report: Option<u64>,
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::device::{DeviceState, Policy};
 use crate::id::{DeviceId, DeviceKey};
+use crate::level::Level;
 use crate::rules::RECONNECT_GRACE_MS;
 use crate::time::Timestamp;
 
@@ -47,6 +48,11 @@ impl EdgeContact {
 }
 
 impl Policy {
+    /// Whether decisions may use the [`super::EdgeExtension`] of a device upstream.
+    pub(crate) fn has_edge_extensions(&self) -> bool {
+        self.edges.is_some() && self.active_jobs.level >= Level::UNATTENDED_EDGES
+    }
+
     /// The options of the edge `name` in the tenant of `device`; `None` if that is not an edge.
     pub fn edge_options(&self, device: &DeviceKey, name: &DeviceId) -> Option<EdgeOptions> {
         self.edges
@@ -56,12 +62,14 @@ impl Policy {
             .copied()
     }
 
-    /// The edge that the device is assigned to, or that it represents.
+    /// The edge that the device belongs to, also through its parent, or that it represents.
     pub fn edge_of(&self, key: &DeviceKey, state: &DeviceState) -> Option<DeviceKey> {
         let directory = self.edges.as_ref()?;
         let name = match state.edge_identity() {
             Some(_) => &key.device,
-            None => state.registration.as_ref()?.gateway.as_ref()?,
+            None => state
+                .inherited_edge()
+                .or(state.registration.as_ref()?.gateway.as_ref())?,
         };
         Some(DeviceKey::new(key.tenant, name.clone())).filter(|edge| directory.edges.contains_key(edge))
     }

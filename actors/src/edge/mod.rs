@@ -7,28 +7,32 @@
 mod command;
 mod directory;
 mod instances;
+mod order;
 mod outbound;
 mod record;
 mod sent;
 mod state;
 
 pub use command::{
-    DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordOffer, RecordUpload, UpstreamMessage,
+    DeviceExtras, DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordOffer, RecordUpload, UpstreamMessage,
+    WholeSync,
 };
 pub use directory::{EdgeContact, EdgeDirectory, EdgeOptions};
 pub use instances::{instance_of, EdgeInstances, InstanceClaim, InstanceRank};
-pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event};
+pub(crate) use order::CLOCK_TOLERANCE_MS;
+pub use order::{Excursion, MessageMarker, OrderedReading, OrderedReplay, ReadingPosition, RuleOrder};
+pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event, reported_event};
 pub use outbound::{LocalEdge, OutboundPolicy};
 pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, StateRecord, TwinProposal};
 pub use sent::{SentRule, SentTags, SentVersions};
 pub use state::{
-    AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, LocalValue,
-    OutboundRecord, TwinConflict, UploadCursor,
+    AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, Inheritance, LocalValue,
+    MirrorExtension, OutboundRecord, TwinConflict, UploadCursor,
 };
 
 /// The property with the time at which the edge stored a message.
 pub const EDGE_TIME_PROPERTY: &str = "hf-edge-time";
-/// Maximum number of devices that are assigned to one edge.
+/// Maximum number of devices of one edge, including the children of its gateway devices.
 pub const EDGE_DEVICES_MAX: usize = 10_000;
 /// The `cause` that rules see when an edge has lost its uplink, and the name of the rule that raises the alarm.
 pub const EDGE_OFFLINE: &str = "edge-offline";

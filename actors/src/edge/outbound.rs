@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{AlarmRecord, EdgeEvent, EdgeQueue, OutboundRecord, Presence, StateRecord};
 use crate::device::{
-    split_model, CloseCause, Command, DeliveryOutcome, DeviceCredentials, DeviceState, Event, ExecutionRequest,
+    announced_model, CloseCause, Command, DeliveryOutcome, DeviceCredentials, DeviceState, Event, ExecutionRequest,
     Refusal, TelemetryMessage, TwinSection, WriteOrigin,
 };
 use crate::id::DeviceId;
@@ -22,6 +22,9 @@ pub trait OutboundPolicy: Send + Sync + std::fmt::Debug {
 
     /// Whether the edge has reached [`crate::level::Level::UNATTENDED_EDGES`].
     fn records_local_values(&self) -> bool;
+
+    /// The device's list of rejected messages has a new entry.
+    fn note_rejection(&self, device: &DeviceId);
 }
 
 /// Set in the policy of a node that is an edge.
@@ -63,7 +66,7 @@ impl StateRecord {
             id,
             protocol: session.protocol,
             keep_alive_secs: session.keep_alive_secs,
-            model: reported.and_then(|json| split_model(json).1),
+            model: reported.and_then(announced_model),
         })
     }
 }
@@ -106,7 +109,15 @@ pub(crate) fn outbound_event(
             Event::TelemetryRecorded(recorded) if recorded.will && !edge.outbound.records_presence() => return None,
             Event::TelemetryRecorded(recorded) => {
                 let queue = edge.outbound.queue_of(device, &recorded.telemetry)?;
-                return Some(OutboundRecord::Telemetry { event: index, queue });
+                return Some(match state.mirror_extension() {
+                    Some(_) => OutboundRecord::MarkedTelemetry { event: index, queue },
+                    None => OutboundRecord::Telemetry { event: index, queue },
+                });
+            }
+            // The uplink reports them later, so that a device that repeats a mistake does not fill the buffer.
+            Event::Rejections(_) => {
+                edge.outbound.note_rejection(device);
+                return None;
             }
             Event::SessionOpened(_) | Event::SessionResumed { .. } if edge.outbound.records_presence() => {
                 StateRecord::presence(state)
@@ -154,6 +165,20 @@ fn alarm_record(changed: &AlarmChanged, now: Timestamp) -> Option<AlarmRecord> {
     })
 }
 
+/// Upstream, the event that marks reported properties as changed by something other than the device's edge. `state`
+/// includes `events`.
+pub(crate) fn reported_event(state: &DeviceState, command: &Command, events: &[Event]) -> Option<Event> {
+    let is_report =
+        |event: &Event| matches!(event, Event::TwinSectionChanged(it) if it.section == TwinSection::Reported);
+    let revision = match command.without_audit() {
+        // See `DeviceExtras::assigned_model`.
+        Command::AssignModel(_) => state.reported_revision(),
+        _ => state.twin.section(TwinSection::Reported).version,
+    };
+    (!matches!(command, Command::Edge(_)) && events.iter().any(is_report))
+        .then(|| EdgeEvent::ReportedElsewhere(revision).into())
+}
+
 /// Whether the edge must fetch a device again after this upstream event.
 pub(crate) fn affects_mirror(event: &Event) -> bool {
     match event {
@@ -172,6 +197,7 @@ pub(crate) fn affects_mirror(event: &Event) -> bool {
         Event::Edge(event) => match &**event {
             EdgeEvent::IdentityChanged(identity) => identity.revoked_at.is_some(),
             EdgeEvent::InstancesChanged { ends_polls, .. } => *ends_polls,
+            EdgeEvent::InheritanceChanged(_) | EdgeEvent::ReportedElsewhere(_) => true,
             event => matches!(event, EdgeEvent::ConflictFound(_) | EdgeEvent::AlarmRequested(_)),
         },
         _ => false,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::device::{CloseCause, DeliveryOutcome, DeviceSession, SectionWrite, TelemetryMessage};
+use crate::device::{CloseCause, DeliveryOutcome, DeviceSession, RejectedMessage, SectionWrite, TelemetryMessage};
 use crate::id::DeviceId;
 use crate::rules::AlarmTransition;
 use crate::time::Timestamp;
@@ -80,6 +80,12 @@ pub enum StateRecord {
     },
     Alarm(AlarmRecord),
     TwinProposal(TwinProposal),
+    /// The edge has rejected `count` more messages of the device, of which these are the newest. Only for a mirror with
+    /// a [`super::MirrorExtension`].
+    Rejections {
+        count: u64,
+        messages: Vec<(Timestamp, RejectedMessage)>,
+    },
 }
 
 /// A device's connection to the edge.

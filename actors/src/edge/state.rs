@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{EdgeQueue, SentVersions, StateRecord};
+use super::{EdgeQueue, ReadingPosition, RuleOrder, SentVersions, StateRecord};
 use crate::device::{DeviceCredentials, DeviceState, SectionWrite, TwinSection};
-use crate::id::DeviceId;
+use crate::id::{DeviceId, DeviceKey};
 use crate::rules::RuleRequest;
 use crate::time::Timestamp;
 use crate::wire::codec::{self, CodecError};
@@ -50,6 +50,29 @@ pub struct EdgeExtension {
     pub former_report: u64,
     /// On the edge, oldest first.
     pub local_values: Vec<LocalValue>,
+    pub inheritance: Inheritance,
+    /// The version of the reported properties after their last change that did not come through an edge.
+    pub reported_revision: u64,
+    /// Sorted by rule.
+    pub rule_orders: Vec<RuleOrder>,
+    /// Set on the edge once upstream has sent the whole device, which shows that both have this feature level.
+    pub mirror: Option<MirrorExtension>,
+}
+
+/// How a child belongs to an edge through its gateway device, or a module identity through its device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inheritance {
+    pub edge: Option<DeviceId>,
+    /// A gateway that the device is about to get, and its edge. A move within one site then never leaves the edge.
+    pub announced: Option<(DeviceId, DeviceId)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MirrorExtension {
+    /// The [`EdgeExtension::reported_revision`] that the mirror includes.
+    pub reported_revision: Option<u64>,
+    /// The total of the list of rejected messages when it was last buffered.
+    pub sent_rejections: u64,
 }
 
 /// A twin value that a rule has written on the edge, and that the mirror still has.
@@ -136,6 +159,14 @@ pub struct EdgeIdentity {
     pub report: String,
 }
 
+impl EdgeIdentity {
+    /// Whether the edge has reported that it mirrors children and module identities; `None` before its first report.
+    pub fn mirrors_children(&self) -> Option<bool> {
+        let report: serde_json::Value = serde_json::from_str(&self.report).ok()?;
+        Some(report["mirrors_children"] == true)
+    }
+}
+
 /// How the state on the edge relates to the state upstream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceMirror {
@@ -189,6 +220,13 @@ pub enum EdgeEvent {
     FormerReportApplied(u64),
     /// Replaces those of one section.
     LocalValuesChanged(TwinSection, Vec<LocalValue>),
+    InheritanceChanged(Inheritance),
+    /// See [`EdgeExtension::reported_revision`].
+    ReportedElsewhere(u64),
+    MirrorExtended(MirrorExtension),
+    /// Precedes the event that records a message, for the rules that evaluate it.
+    ReadingPlaced(ReadingPosition),
+    RuleOrdersChanged(Vec<RuleOrder>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -199,6 +237,11 @@ pub enum OutboundRecord {
         queue: EdgeQueue,
     },
     State(StateRecord),
+    /// Like `Telemetry`, with a [`super::MessageMarker`]. Only for a mirror with a [`MirrorExtension`].
+    MarkedTelemetry {
+        event: usize,
+        queue: EdgeQueue,
+    },
 }
 
 impl EdgeState {
@@ -239,6 +282,7 @@ impl EdgeEvent {
     pub fn changes_row(&self) -> bool {
         match self {
             Self::Buffered { records, .. } => records.iter().any(|it| matches!(it, OutboundRecord::State(_))),
+            Self::ReadingPlaced(_) => false,
             _ => true,
         }
     }
@@ -260,11 +304,23 @@ impl EdgeEvent {
                 all.retain(|value| value.write.section != *section);
                 all.extend_from_slice(values);
             }
+            Self::InheritanceChanged(inheritance) => edge.extension.inheritance = inheritance.clone(),
+            Self::ReportedElsewhere(revision) => edge.extension.reported_revision = *revision,
+            Self::MirrorExtended(mirror) => edge.extension.mirror = Some(*mirror),
+            Self::ReadingPlaced(_) => {}
+            Self::RuleOrdersChanged(orders) => edge.extension.rule_orders.clone_from(orders),
             Self::Uploaded(cursor) => edge.advance(*cursor),
             Self::Unassigned(previous) => {
                 edge.former_edges.retain(|known| known.name != previous.name);
                 push_bounded(&mut edge.former_edges, previous.clone(), FORMER_EDGES_MAX);
                 (edge.conflicts, edge.alarms, edge.alarm_requests) = Default::default();
+                // The numbers of two edges cannot be compared.
+                let readings = edge
+                    .extension
+                    .rule_orders
+                    .iter_mut()
+                    .flat_map(|order| &mut order.recent);
+                readings.for_each(|reading| reading.position.seq = None);
             }
             Self::ConflictFound(new) => {
                 edge.conflicts
@@ -313,7 +369,35 @@ impl DeviceState {
         self.edge.as_ref()?.mirror.as_ref()
     }
 
-    /// Whether `edge` may act for this device, which has the given id: it is assigned to the edge, or represents it.
+    pub fn mirror_extension(&self) -> Option<&MirrorExtension> {
+        self.edge.as_ref()?.extension.mirror.as_ref()
+    }
+
+    /// On the edge: how many rejected messages upstream has not been told about.
+    pub fn unsent_rejections(&self) -> u64 {
+        let both = self.rejections.as_deref().zip(self.mirror_extension());
+        both.map_or(0, |(log, mirror)| log.total.saturating_sub(mirror.sent_rejections))
+    }
+
+    /// The gateway of a device, or the device of a module identity.
+    pub fn parent(&self, key: &DeviceKey) -> Option<DeviceId> {
+        let registration = self.registration.as_ref()?;
+        key.parent()
+            .map(|it| it.device)
+            .or_else(|| registration.gateway.clone())
+    }
+
+    /// The edge of its [`Self::parent`], if that is not itself an edge.
+    pub fn inherited_edge(&self) -> Option<&DeviceId> {
+        self.edge.as_ref()?.extension.inheritance.edge.as_ref()
+    }
+
+    /// See [`EdgeExtension::reported_revision`].
+    pub fn reported_revision(&self) -> u64 {
+        self.edge.as_ref().map_or(0, |edge| edge.extension.reported_revision)
+    }
+
+    /// Whether `edge` may act for this device, which has the given id: it belongs to the edge, or represents it.
     pub fn is_in_scope(&self, id: &DeviceId, edge: &DeviceId) -> bool {
         #[cfg(feature = "planted")]
         if crate::planted::is(crate::planted::Planted::EdgeScopeIgnored) {
@@ -324,7 +408,7 @@ impl DeviceState {
         }
         self.registration
             .as_ref()
-            .is_some_and(|it| id == edge || it.gateway.as_ref() == Some(edge))
+            .is_some_and(|it| id == edge || it.gateway.as_ref() == Some(edge) || self.inherited_edge() == Some(edge))
     }
 }
 

@@ -62,6 +62,14 @@ impl DeviceFilters {
 }
 
 impl Expr {
+    /// Matches the children of these devices.
+    pub fn gateway_in<'a>(gateways: impl IntoIterator<Item = &'a DeviceId>) -> Self {
+        Self(ExprNode::In(
+            name(NameRoot::Gateway),
+            gateways.into_iter().map(text).collect(),
+        ))
+    }
+
     /// Converts the expression to [`DeviceFilters`]. Returns `None` if they cannot represent it.
     pub fn terms(&self) -> Option<DeviceFilters> {
         let mut terms = DeviceFilters::default();

@@ -187,6 +187,12 @@ impl Alarm {
         }
     }
 
+    /// Whether it had ended before it became known, and was never the rule's open alarm. Requires
+    /// [`crate::level::Level::UNATTENDED_EDGES`].
+    pub fn is_historical(&self) -> bool {
+        matches!(&self.steps[..], [only] if only.change == AlarmTransition::Cleared)
+    }
+
     /// The start of the reminder interval. `None`: the alarm gets no reminders in this state.
     pub(super) fn last_notified(&self) -> Option<Timestamp> {
         if self.shadow || self.state() != AlarmState::Active {

@@ -24,7 +24,7 @@ pub fn device_actions<'a>(rules: &TenantRules, events: impl IntoIterator<Item = 
         let Event::AlarmChanged(changed) = event else { continue };
         let Some(rule) = rules
             .get(&changed.rule)
-            .filter(|rule| !changed.alarm.shadow && !rule.runs_at_edge)
+            .filter(|rule| !changed.alarm.shadow && !changed.alarm.is_historical() && !rule.runs_at_edge)
         else {
             continue;
         };

@@ -4,6 +4,8 @@
 
 mod detectors;
 mod edge;
+mod edge_order;
+mod edge_replay;
 mod edits;
 mod event_time;
 mod event_windows;
@@ -26,6 +28,7 @@ use super::{
 };
 use crate::audit::truncate_utf8;
 use crate::device::{apply, DeviceState, Event, RegistrationStatus};
+use crate::edge::{EdgeEvent, ReadingPosition, RuleOrder};
 use crate::expr::Expr;
 use crate::id::DeviceKey;
 use crate::time::{ClockSteps, Timestamp};
@@ -59,6 +62,7 @@ pub fn evaluate_rules_after_outages(
 ) -> Vec<Event> {
     let mut evaluator = RuleEvaluator::new(cache, device, rules, now);
     evaluator.outages = outages;
+    evaluator.positions = edge_order::positions_in(applied);
     if evaluator.state.rules.is_some() {
         if !evaluator.cache.is_current_for(evaluator.rules) {
             evaluator.apply_edits();
@@ -70,13 +74,14 @@ pub fn evaluate_rules_after_outages(
     }
     if applied.len() > 1 && evaluator.rules.all.iter().any(|rule| rule.time.is_some()) {
         evaluator.evaluate_batch(applied);
-        return evaluator.events;
-    }
-    for event in applied {
-        if let Some((on, input)) = evaluator.input_of(event) {
-            evaluator.evaluate_input(on, &input, |_, _| true);
+    } else {
+        for event in applied {
+            if let Some((on, input)) = evaluator.input_of(event) {
+                evaluator.evaluate_input(on, &input, |_, _| true);
+            }
         }
     }
+    evaluator.store_orders();
     evaluator.events
 }
 
@@ -91,7 +96,7 @@ fn may_change_applicable_rules(event: &Event) -> bool {
             | Event::SessionClosed { .. }
             | Event::Enrolled { .. }
             | Event::GatewayAssigned { .. }
-    )
+    ) || matches!(event, Event::Edge(event) if matches!(**event, EdgeEvent::Unassigned(_)))
 }
 
 /// Quarantines a rule if its evaluation panics, so that it cannot crash the process repeatedly.
@@ -119,6 +124,10 @@ pub(super) struct RuleEvaluator<'a> {
     outages: &'a RecentOutages,
     /// Set while a transition from an edge is repeated.
     notified_by_edge: Option<&'a [Box<str>]>,
+    /// The positions of the commit's readings on the device's edge, by `seq`.
+    positions: Vec<(u64, ReadingPosition)>,
+    /// The working copy of the device's orders, once one has changed.
+    orders: Option<Vec<RuleOrder>>,
     now: Timestamp,
     /// The size of the events that SenML readings have caused.
     reading_bytes: usize,
@@ -140,6 +149,8 @@ impl<'a> RuleEvaluator<'a> {
             steps,
             outages: &RecentOutages::NONE,
             notified_by_edge: None,
+            positions: Vec::new(),
+            orders: None,
             now,
             reading_bytes: 0,
             events: Vec::new(),
@@ -189,10 +200,12 @@ impl<'a> RuleEvaluator<'a> {
                 continue;
             }
             let _guard = QuarantineOnPanic(rule);
+            let placement = self.place(rule, input);
             let alarm = self
                 .state
                 .rules
                 .as_deref()
+                .filter(|_| placement.is_none_or(|it| it.newer == 0))
                 .and_then(|tracks| tracks.get(&rule.name)?.alarm.as_deref());
             let Some(device) = self.cache.get_or_refresh(&self.key.device, self.state, rules) else {
                 return;
@@ -212,15 +225,11 @@ impl<'a> RuleEvaluator<'a> {
                 self.record_activity(rule);
             } else if let Some(settings) = rule.detection {
                 let values = detectors::watched_values(rule, &context);
-                self.detect(rule, settings, input, values);
+                self.detect(rule, settings, (input, placement), values);
             } else if rule.window == RuleWindow::None {
                 let verdict = RuleVerdict::of(rule, &context, false, alarm);
-                if rule.time.is_none() {
-                    self.apply_verdict(rule, verdict);
-                } else {
-                    let shown = reorder::reported_numbers(rule, &context);
-                    self.add_reading(rule, input, verdict, &shown);
-                }
+                let shown = reorder::reported_numbers(rule, &context);
+                self.add_verdict(rule, (input, placement), verdict, &shown);
             } else if rule.time.is_some()
                 || matches!(rule.window, RuleWindow::Last(_))
                 || !edge::is_backlog(self.state, input, self.now)
@@ -231,7 +240,7 @@ impl<'a> RuleEvaluator<'a> {
                     .map(|gathered| gathered.value(&context).ok().flatten());
                 let values: Vec<Option<f64>> = values.collect();
                 unevaluated::record_unaggregated(rule, &context, &values);
-                self.add_to_window(rule, input, &values);
+                self.add_values(rule, (input, placement), &values);
             }
         }
     }
@@ -390,6 +399,7 @@ impl<'a> RuleEvaluator<'a> {
         if let Some(head) = self.track(&rule.name).map(|track| track.head) {
             self.update_track(rule, head, None);
         }
+        self.check_replay(rule);
     }
 
     fn next_reminder(&self, rule: &Rule, alarm: &Alarm) -> Option<Timestamp> {
@@ -479,7 +489,7 @@ impl<'a> RuleEvaluator<'a> {
         let open = self.alarm(&rule.name);
         let is_hold_elapsed = |alarm: &Alarm| match verdict.at {
             Some(at) => alarm.since.plus_millis(rule.hold_ms) <= at,
-            None => self.pending_until(alarm.since, rule.hold_ms).is_none(),
+            None => self.hold_due(rule, alarm).is_none(),
         };
         let is_true = verdict.raise == Some(true);
         let change = match open {
@@ -667,7 +677,7 @@ impl<'a> RuleEvaluator<'a> {
         let now = self.now;
         let alarm = self.alarm(&rule.name);
         let hold_end = alarm.filter(|alarm| alarm.raised_at.is_none() && rule.time.is_none());
-        let hold_end = hold_end.map(|alarm| self.pending_until(alarm.since, rule.hold_ms).unwrap_or(now));
+        let hold_end = hold_end.map(|alarm| self.hold_due(rule, alarm).unwrap_or(now));
         let after = |at: Timestamp, for_ms: u64| self.pending_until(at, for_ms).unwrap_or(now);
         let window = match rule.window {
             _ if rule.runs_at_edge => None,
@@ -687,7 +697,7 @@ impl<'a> RuleEvaluator<'a> {
         });
         let snoozed = alarm.and_then(|alarm| alarm.snoozed_until);
         let reminder = alarm.and_then(|alarm| self.next_reminder(rule, alarm));
-        let earliest = [hold_end, window, silence, snoozed, reminder]
+        let earliest = [hold_end, window, silence, snoozed, reminder, self.replay_due(rule)]
             .into_iter()
             .flatten()
             .min()?;

@@ -277,6 +277,9 @@ impl DeviceRuleState {
             }
             self.ended.push((changed.rule.clone(), changed.alarm.number));
         }
+        if changed.alarm.is_historical() {
+            return;
+        }
         let is_open = changed.alarm.ended_at.is_none();
         let at = self.all.iter().position(|track| track.rule == changed.rule);
         let track = self.track_at(at, &changed.rule);

@@ -189,6 +189,9 @@ impl DeviceActor {
                 self.buffer_for_upstream(&queued.command, &mut events, &policy, at);
                 if policy.edges.is_some() {
                     let edges = [edge_before, policy.edge_of(&self.slot.key, &self.head)];
+                    if edges[1].is_some() && policy.has_edge_extensions() {
+                        self.mark_reported(&queued.command, &mut events, at);
+                    }
                     notify_edges(edges, &self.slot.key, &events, &mut downlinks);
                 }
                 (events, Ok(answer), downlinks)
@@ -237,6 +240,14 @@ impl DeviceActor {
         let Some(local) = &policy.local_edge else { return };
         if let Some(event) = edge::outbound_event(local, (&self.slot.key.device, &self.head), (command, events), at) {
             apply(&mut self.head, &event, at).expect("a device with a mirror is registered");
+            events.insert(end_before_audit(events), event);
+        }
+    }
+
+    /// Upstream, makes the device's edge fetch the reported properties if the command has changed them.
+    fn mark_reported(&mut self, command: &Command, events: &mut Vec<Event>, at: Timestamp) {
+        if let Some(event) = edge::reported_event(&self.head, command, events) {
+            apply(&mut self.head, &event, at).expect("a device with an edge is registered");
             events.insert(end_before_audit(events), event);
         }
     }

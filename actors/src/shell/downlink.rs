@@ -8,6 +8,7 @@ use crate::device::{
     desired_patch_json, CloseCause, Command, DeviceState, Event, MessageQueued, Qos, RegistrationStatus, SectionWrite,
     TakenMessage, TwinSection, TwinSectionChanged, WriteMode,
 };
+use crate::edge::EdgeEvent;
 use crate::id::{DeviceKey, GatewayId};
 use crate::ports::{Downlink, DownlinkBody, MessagePushed};
 use crate::wire::topic;
@@ -57,6 +58,13 @@ pub(super) fn downlinks<'e>(
                 status: RegistrationStatus::Disabled,
             } => (LiveConnection::of(before)?, DownlinkBody::NotAuthorised),
             Event::GatewayAssigned { .. } | Event::CredentialsChanged { .. } if LiveConnection::of(after).is_none() => {
+                (LiveConnection::of(before)?, DownlinkBody::NotAuthorised)
+            }
+            Event::Edge(event)
+                if matches!(**event, EdgeEvent::InheritanceChanged(_))
+                    && LiveConnection::of(after).is_none()
+                    && matches!(command, Command::Edge(_)) =>
+            {
                 (LiveConnection::of(before)?, DownlinkBody::NotAuthorised)
             }
             Event::TwinSectionChanged(change) if change.section == TwinSection::Desired => {

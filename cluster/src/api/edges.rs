@@ -1,7 +1,7 @@
 //! The summaries by which an edge and upstream compare their devices.
 
 use actors::device::{DeviceCredentials, DeviceState, TwinSection};
-use actors::edge::Presence;
+use actors::edge::{DeviceExtras, Presence};
 use actors::id::{DeviceId, GatewayId};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,8 @@ impl ScopeEntry {
             .map_or(registration.created_at, |mirror| mirror.created_at);
         let access = digest_of(&(created_at, registration.status, credentials));
         let (digest, connection) = match state.mirror() {
+            // Synchronizing reports them, also after a restart of the edge.
+            Some(_) if state.unsent_rejections() > 0 => (0, Presence::id_of(session)),
             Some(mirror) => (mirror.digest, Presence::id_of(session)),
             None => {
                 let versions = [TwinSection::Tags, TwinSection::Desired].map(|it| state.twin.section(it).version);
@@ -48,10 +50,12 @@ impl ScopeEntry {
                     .as_ref()
                     .and_then(|edge| Some(edge.alarm_requests.last()?.number));
                 let session = session.filter(|it| it.connected && it.gateway == GatewayId::EDGE && it.via.is_some());
-                (
-                    digest_of(&(access, versions, queued, request)),
-                    session.map(|it| it.connect_id),
-                )
+                let digest = digest_of(&(access, versions, queued, request));
+                let digest = match DeviceExtras::of(state) {
+                    extras if extras == DeviceExtras::default() => digest,
+                    extras => digest_of(&(digest, extras)),
+                };
+                (digest, session.map(|it| it.connect_id))
             }
         };
         Some(Self {

@@ -1,13 +1,14 @@
-//! Limits the number of devices that are assigned to one edge. Like a tenant's quota, the limit is checked outside the
-//! device actors, so concurrent assignments can exceed it slightly.
+//! Limits the number of devices of one edge. Like a tenant's quota, the limit is checked outside the device actors, so
+//! concurrent assignments can exceed it slightly.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use actors::device::{Command, CommandResponse, Refusal};
+use actors::device::Refusal;
 use actors::edge::EDGE_DEVICES_MAX;
 use actors::expr::DeviceFilters;
-use actors::id::{DeviceId, DeviceKey};
+use actors::id::DeviceKey;
+use actors::level::Level;
 use actors::ports::CallError;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -15,71 +16,67 @@ use tokio::time::Instant;
 use super::Cluster;
 use crate::api::CountQuery;
 
-/// How long a count, increased by this node's assignments, is used instead of counting again.
+/// How long a count, increased by this node's assignments, is used at least instead of counting again.
 const COUNT_TTL: Duration = Duration::from_secs(2);
+/// A count is used for this many times the duration of counting, which then slows an import only a little.
+const COUNT_TTL_FACTOR: u32 = 10;
 
+/// Each count with its expiry.
 #[derive(Default)]
 pub(super) struct EdgeDeviceCounts(Mutex<BTreeMap<DeviceKey, (u64, Instant)>>);
 
-/// The gateway that a command assigns.
-pub(super) fn assigned_gateway(command: &Command) -> Option<&DeviceId> {
-    match command.without_audit() {
-        Command::PutDevice { gateway, .. }
-        | Command::PatchDevice {
-            gateway: Some(gateway), ..
-        } => gateway.as_ref(),
-        Command::CreateDevice(new) | Command::CreateTestDevice(new, _) => new.gateway.as_ref(),
-        _ => None,
-    }
-}
-
 impl Cluster {
+    /// Reserves room for `added` devices.
     pub(super) async fn check_edge_capacity(
         &self,
-        device: &DeviceKey,
-        gateway: &DeviceId,
-        deadline: Duration,
+        edge: &DeviceKey,
+        added: u64,
+        end: Instant,
     ) -> Result<(), CallError> {
-        if self.policy().get().edge_options(device, gateway).is_none() {
-            return Ok(());
-        }
-        let current = self
-            .execute(device, Command::ReadDevice, Instant::now() + deadline)
-            .await
-            .map(|reply| reply.answer);
-        if matches!(current, Ok(CommandResponse::Device(view)) if view.gateway.as_ref() == Some(gateway)) {
-            return Ok(());
-        }
-        let (edge, mut counts) = (
-            DeviceKey::new(device.tenant, gateway.clone()),
-            self.edge_devices.0.lock().await,
-        );
-        counts.retain(|_, (_, at)| at.elapsed() < COUNT_TTL);
-        let (count, at) = match counts.get(&edge) {
+        let mut counts = self.edge_devices.0.lock().await;
+        let started = Instant::now();
+        counts.retain(|_, (_, expiry)| started < *expiry);
+        let (count, expiry) = match counts.get(edge) {
             Some(known) => *known,
             None => {
-                let filter = DeviceFilters {
-                    gateway: Some(gateway.clone()),
-                    ..DeviceFilters::default()
-                }
-                .expr();
-                let query = CountQuery {
-                    tenant: device.tenant,
-                    after: None,
-                    filter,
-                    by: Vec::new(),
-                };
-                (self.count_devices(query, deadline).await?.total, Instant::now())
+                let count = self.count_descendants(edge, end).await?;
+                (
+                    count,
+                    Instant::now() + COUNT_TTL.max(started.elapsed() * COUNT_TTL_FACTOR),
+                )
             }
         };
-        counts.insert(edge, (count + 1, at));
-        if count < EDGE_DEVICES_MAX as u64 {
+        let has_room = count + added <= EDGE_DEVICES_MAX as u64;
+        counts.insert(edge.clone(), (if has_room { count + added } else { count }, expiry));
+        if has_room {
             Ok(())
         } else {
+            let name = &edge.device;
             Err(Refusal::edge(format!(
-                "the edge {gateway} has reached its limit of {EDGE_DEVICES_MAX} devices"
+                "the edge {name} has reached its limit of {EDGE_DEVICES_MAX} devices, which includes their children"
             ))
             .into())
         }
+    }
+
+    /// The devices behind a gateway or an edge. Below [`Level::UNATTENDED_EDGES`], only those directly behind it.
+    pub(super) async fn count_descendants(&self, gateway: &DeviceKey, end: Instant) -> Result<u64, CallError> {
+        let (tenant, id) = (gateway.tenant, gateway.device.clone());
+        if self.level() >= Level::UNATTENDED_EDGES {
+            let links = self.descendants(tenant, BTreeSet::from([id]), None, end).await?.links;
+            return Ok(links.iter().filter(|link| link.device.is_device()).count() as u64);
+        }
+        let filters = DeviceFilters {
+            gateway: Some(id),
+            ..DeviceFilters::default()
+        };
+        let query = CountQuery {
+            tenant,
+            after: None,
+            filter: filters.expr(),
+            by: Vec::new(),
+        };
+        let remaining = end.saturating_duration_since(Instant::now());
+        Ok(self.count_devices(query, remaining).await?.total)
     }
 }

@@ -91,8 +91,8 @@ impl Cluster {
         result
     }
 
-    /// Deletes or disconnects the modules of a device that a job may have deleted or disabled.
-    pub(crate) async fn reconcile_modules(&self, device: &DeviceKey, end: Instant) -> Result<(), CallError> {
+    /// Deletes or disconnects the modules of a device that a job or an edge's uplink may have deleted or disabled.
+    pub async fn reconcile_modules(&self, device: &DeviceKey, end: Instant) -> Result<(), CallError> {
         if self.modules(device, end).await?.registered.is_empty() {
             return Ok(());
         }

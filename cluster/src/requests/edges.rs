@@ -122,6 +122,22 @@ pub struct ScopedDevice {
     pub images: Vec<ImageId>,
 }
 
+impl EdgeScope {
+    /// Skips a device that is not registered.
+    pub(super) fn add(&mut self, id: &DeviceId, state: DeviceState, rules: &TenantRules) {
+        let Some((entry, registration)) = ScopeEntry::of(id, &state).zip(state.registration.as_ref()) else {
+            return;
+        };
+        self.rules.add_device(id, &state, rules);
+        self.devices.push(ScopedDevice {
+            entry,
+            has_keys: registration.credentials.as_ref().is_some_and(|it| it.keys().is_some()),
+            images: images_in_desired(&state).collect(),
+            conflicts: state.edge.map(|edge| edge.conflicts).unwrap_or_default(),
+        });
+    }
+}
+
 impl NodeRequest for ScanEdgeScope {
     type Response = EdgeScope;
 
@@ -173,16 +189,7 @@ impl ScanEdgeScope {
             .chain(self.after.is_none().then_some(name))
         {
             let state = rows::load(view, space, &DeviceKey::new(tenant, id.clone()))?;
-            let Some((entry, registration)) = ScopeEntry::of(id, &state).zip(state.registration.as_ref()) else {
-                continue;
-            };
-            scope.rules.add_device(id, &state, rules);
-            scope.devices.push(ScopedDevice {
-                entry,
-                has_keys: registration.credentials.as_ref().is_some_and(|it| it.keys().is_some()),
-                images: images_in_desired(&state).collect(),
-                conflicts: state.edge.map(|edge| edge.conflicts).unwrap_or_default(),
-            });
+            scope.add(id, state, rules);
         }
         Ok(scope)
     }

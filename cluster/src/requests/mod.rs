@@ -17,6 +17,7 @@ pub mod dependencies;
 pub mod device_trace;
 pub mod devices;
 pub mod driver_contacts;
+pub mod edge_children;
 pub mod edges;
 pub mod erasure;
 pub mod feed;

@@ -30,6 +30,7 @@ use super::devices::{
     CountDevices, FindDevices, ListDevices, ListModules, ModuleList, ReadDeviceMessages, ReadFeedback, ReadLiveEvents,
     ReadReceipt, ReadTelemetry, ReadTenantReceipt, TakeDeviceMessages,
 };
+use super::edge_children::{ChildPage, ScanChildren, ScanMirrors};
 use super::edges::{
     EdgeLinkList, EdgeMethodResult, EdgeScope, FormerDevices, InvokeThroughEdge, ListEdgeLinks, ListFormerDevices,
     ScanEdgeScope,
@@ -197,6 +198,8 @@ requests! {
     GetOldestArchiveReader,
     StartArchiveDeletions,
     GetErasureVersion,
+    ScanChildren,
+    ScanMirrors,
 }
 
 one_of! {
@@ -272,6 +275,7 @@ one_of! {
         StoredIdentities(StoredIdentities),
         ReplicaFindings(ReplicaFindings),
         StoredTelemetry(StoredTelemetryPage),
+        Children(ChildPage),
     }
 }
 

@@ -46,7 +46,9 @@ pub fn write(changed: &AlarmChanged, evicted: Option<(Box<str>, u64)>, key: &Dev
     if changed.alarm.state() != AlarmState::Cleared {
         return rows.put(open, row());
     }
-    rows.delete(open);
+    if !changed.alarm.is_historical() {
+        rows.delete(open);
+    }
     if let Some((rule, number)) = evicted {
         rows.delete(space.cleared_alarm(key, &rule, number));
     }

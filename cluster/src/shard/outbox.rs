@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 
 use actors::device::{Event, TelemetryMessage};
-use actors::edge::{EdgeEvent, EdgeQueue, OutboundRecord, RecordBody, StateRecord};
+use actors::edge::{EdgeEvent, EdgeQueue, MessageMarker, OutboundRecord, RecordBody, StateRecord};
 use actors::feed;
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -88,7 +88,15 @@ impl OutboxWriter {
                 continue;
             };
             for record in records {
+                let marked;
                 let (queue, body): (_, RecordBody<&TelemetryMessage, &StateRecord>) = match record {
+                    OutboundRecord::MarkedTelemetry { event, queue } => match item.events.get(*event) {
+                        Some(Event::TelemetryRecorded(recorded)) => {
+                            marked = MessageMarker::attach(recorded);
+                            (*queue, RecordBody::Telemetry(&marked))
+                        }
+                        _ => continue,
+                    },
                     OutboundRecord::State(record) => (EdgeQueue::State, RecordBody::State(record)),
                     OutboundRecord::Telemetry { event, queue } => match item.events.get(*event) {
                         Some(Event::TelemetryRecorded(recorded)) => {

@@ -71,6 +71,7 @@ export function Edges() {
         />
       </Panel>
       {shown && <Modules edge={shown} />}
+      {shown && <RuleFaults edge={shown} />}
       {shown && isUpstream && <Conflicts key={shown.name} name={shown.name} />}
       {isCreating && (
         <FormDialog title="New edge" submitLabel="Create" close={() => setCreating(false)}
@@ -97,6 +98,22 @@ function Modules({ edge }: { edge: Edge }) {
           { title: 'State', cell: ({ state }) => <State state={state} /> },
           { title: 'Artifact', cell: ({ sha256 }) => sha256?.slice(0, 12) ?? '–' },
           { title: 'Restarts', cell: ({ restarts }) => restarts },
+          { title: 'Error', cell: ({ error }) => error ?? '–' },
+        ]}
+      />
+    </Panel>
+  );
+}
+
+function RuleFaults({ edge }: { edge: Edge }) {
+  return (
+    <Panel title={`Rule faults on ${edge.name}`}>
+      <Table label="Rule faults" rows={edge.rules ?? []} id={({ name }) => name} empty="The edge reports no faults of its rules."
+        columns={[
+          { title: 'Rule', cell: ({ name, disabled }) => (disabled ? `${name} (disabled)` : name) },
+          { title: 'Not evaluated', cell: ({ unevaluated }) => unevaluated.map(({ count, device, detail }) => `${count}, such as ${device}: ${detail}`).join('; ') || '–' },
+          { title: 'Overdue notifications', cell: ({ overdue_notifications }) => overdue_notifications },
+          { title: 'Failed notifications', cell: ({ failed_notifications }) => failed_notifications },
           { title: 'Error', cell: ({ error }) => error ?? '–' },
         ]}
       />

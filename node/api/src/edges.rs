@@ -7,6 +7,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::edge_settings::{EdgeSettingsView, ModuleLogRequest};
+use crate::unevaluated::UnevaluatedView;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -80,6 +81,9 @@ pub struct EdgeView {
     pub erased: u64,
     pub modules: Vec<EdgeModuleView>,
     pub problems: Vec<String>,
+    /// The rules that have a fault on this edge.
+    #[serde(default)]
+    pub rules: Vec<EdgeRuleView>,
     /// The number of conflicts. Only upstream, in the response for one edge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<u64>,
@@ -113,6 +117,22 @@ pub struct EdgeReplayView {
     pub parked: u64,
     /// False if the edge is still working on it after 8 s. It continues.
     pub finished: bool,
+}
+
+/// What has gone wrong with a rule on an edge. A count that keeps growing may be up to 15 minutes old.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct EdgeRuleView {
+    pub name: String,
+    /// Since the edge has started, or the rule was edited.
+    pub unevaluated: Vec<UnevaluatedView>,
+    /// Whether the evaluation has failed, so that the edge no longer runs the rule.
+    pub disabled: bool,
+    /// Notifications and method calls that have been waiting for more than a minute.
+    pub overdue_notifications: u64,
+    /// Notifications and method calls that the edge has given up on.
+    pub failed_notifications: u64,
+    /// Why one of those failed.
+    pub error: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

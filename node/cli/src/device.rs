@@ -332,7 +332,20 @@ fn status_patch(status: RegistrationStatus) -> DeviceUpdateBody {
 
 async fn update(device: ConditionalDeviceArgs, patch: DeviceUpdateBody, output: OutputMode) -> Result<(), CliError> {
     let ConditionalDeviceArgs { one, etag } = device;
-    let response = client(&one.target)?.update_device(&one.id, &patch, etag).await?;
+    let client = client(&one.target)?;
+    let response = client.update_device(&one.id, &patch, etag).await?;
+    // A gateway may be created after its children, but the name is more likely misspelled.
+    if let Some(Some(gateway)) = &patch.gateway {
+        if client
+            .device(gateway.as_str())
+            .await
+            .is_err_and(|error| error.status() == Some(404))
+        {
+            output::warn(&format!(
+                "warning: there is no edge or device {gateway} yet; check the name"
+            ));
+        }
+    }
     show_device(output, &response.raw);
     Ok(())
 }

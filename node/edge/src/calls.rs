@@ -34,7 +34,7 @@ pub async fn read_state(cluster: &Cluster, key: &DeviceKey) -> Result<DeviceStat
     }
 }
 
-/// The devices of an edge including its own, sorted by id.
+/// The devices that are assigned to an edge, and its own, sorted by id.
 pub async fn edge_scope(cluster: &Cluster, edge: &DeviceKey) -> Result<EdgeScope, CallError> {
     let definitions = cluster.policy().get().rules.definitions_version;
     let request = |shard| ScanEdgeScope {

@@ -2,6 +2,7 @@
 //! version: append variants, and raise [`VERSION`] for any other change.
 
 mod offer;
+mod whole;
 
 use actors::device::Refusal;
 use actors::edge::{DeviceSnapshot, EdgeQueue};
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use cluster::replica::OutboxRow;
 pub use offer::{Offer, OfferResponse, ParkedDevice, RecordLane, RefusalReason, ReplayOutcome};
+pub use whole::{RuleHealth, WholeFetch, WholeFetchResponse};
 
 use crate::remote::{EdgeErasure, LogQuery, RequestedSettings, SettingsReport};
 
@@ -27,6 +29,8 @@ pub const VERSION: u8 = 1;
 pub const POLL_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30);
 /// The largest request that upstream reads, before and after decompression.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// The largest [`EdgeReport`] that upstream accepts, as JSON.
+pub const REPORT_BYTES_MAX: usize = 8 * 1024;
 /// Devices per [`EdgeRequest::Fetch`].
 pub const FETCH_DEVICES_MAX: usize = 256;
 /// Earlier times come from a clock that was not set: the start of 2026.
@@ -55,6 +59,10 @@ pub enum EdgeRequest {
     EndPoll,
     /// [`OfferResponse`]. Replaces `Upload`.
     Offer(Offer),
+    /// Like `Scope`, with the children of gateway devices and module identities. Only in an envelope, like the next.
+    WholeScope { digest: u64 },
+    /// [`WholeFetchResponse`]. Replaces `Fetch`.
+    FetchWhole(Vec<WholeFetch>),
 }
 
 /// What an operator asks a connected edge to do. Sent as JSON, like the response that each variant names, which may
@@ -123,9 +131,23 @@ pub struct EdgeReport {
     /// Whether the edge has applied all upstream changes that it knows of.
     pub is_synchronized: bool,
     pub problems: Vec<String>,
+    /// Whether it can send [`EdgeRequest::FetchWhole`], and install models.
+    pub mirrors_children: bool,
+    /// Only those with a fault.
+    pub rules: Vec<RuleHealth>,
 }
 
 impl EdgeReport {
+    /// Omits the last rules and problems if upstream would reject the report for its size.
+    pub(crate) fn shorten(&mut self) {
+        // Upstream may add a problem.
+        while serde_json::to_vec(self).is_ok_and(|json| json.len() > REPORT_BYTES_MAX - 512) {
+            if self.rules.pop().is_none() && self.problems.pop().is_none() {
+                return;
+            }
+        }
+    }
+
     pub fn backlog(&self) -> RecordTotal {
         let sum = |part: fn(&RecordTotal) -> u64| self.queues.iter().map(part).fold(0, u64::saturating_add);
         RecordTotal {

@@ -57,6 +57,7 @@ async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
              {rule}` lists the values that no message has"
         )
     });
+    super::edges::rule_health::add_to_watch(context, rule, &mut all).await;
     all.worry.clone_from(&all.health_issue);
     all.set_aside_on.clone_from(&all.disabled_on);
     all

@@ -7,7 +7,7 @@ use crate::device::{
     CloseCause, DeviceCredentials, Event, NewDevice, Precondition, Refusal, RegistrationStatus, VerifiedCredential,
     WriteOrigin,
 };
-use crate::edge::{EdgeEvent, FormerEdge};
+use crate::edge::EdgeEvent;
 use crate::id::DeviceId;
 
 impl DecisionContext<'_> {
@@ -94,7 +94,7 @@ impl DecisionContext<'_> {
         }
         self.check_not_an_edge("it cannot have a gateway, because edges do not nest")?;
         let session = self.state.session.as_deref();
-        let must_move = self.is_exclusive_edge(new.as_ref());
+        let must_move = self.is_exclusive_edge(self.edge_with_gateway(new.as_ref()).as_ref());
         let orphan = session.filter(|s| (s.connected || s.lost) && (s.via.is_some() || must_move) && s.via != *new);
         events.extend(orphan.map(|session| Event::SessionClosed {
             generation: session.generation,
@@ -102,15 +102,7 @@ impl DecisionContext<'_> {
         }));
         let gateway = new.clone();
         events.push(Event::GatewayAssigned { gateway });
-        let former_edge = old.filter(|old| self.policy.edge_options(self.key, old).is_some());
-        events.extend(former_edge.map(|edge| {
-            EdgeEvent::Unassigned(FormerEdge {
-                name: edge.clone(),
-                removed_at: self.now,
-                keys: FormerEdge::keys_of(self.state),
-            })
-            .into()
-        }));
+        events.extend(self.follow_gateway(new.as_ref()));
         Ok(())
     }
 

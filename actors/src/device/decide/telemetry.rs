@@ -6,6 +6,8 @@ use super::DecisionContext;
 use crate::device::dedup::is_derived_id;
 use crate::device::restored::used_count;
 use crate::device::{apply, Event, PublishDelivery, Refusal, TelemetryMessage, TelemetryRecorded, Will, WriteOrigin};
+use crate::edge::{EdgeEvent, EdgeQueue, ReadingPosition};
+use crate::rules::RuleTrigger;
 use crate::time::Timestamp;
 use crate::wire::topic::{is_stream_name, PROPERTY_COUNT_MAX, STREAM_LEN_MAX};
 
@@ -15,6 +17,9 @@ const MESSAGE_ID_LEN_MAX: usize = 128;
 const PROPERTY_BYTES_MAX: usize = 16 * 1024;
 /// Maximum body size, in bytes. A node's packet and request limits may be lower.
 const BODY_BYTES_MAX: usize = 1024 * 1024;
+/// How long after a device has left an edge its readings are ordered with that edge's backlog: the default of
+/// `edge.offline_max`.
+const FORMER_BACKLOG_MS: u64 = 90 * 86_400_000;
 
 /// Validates a message's names and sizes, which needs no device state. The gateway checks before it sends the command,
 /// and the device checks again.
@@ -155,10 +160,43 @@ impl DecisionContext<'_> {
     }
 
     /// Stores a valid message that an edge has deduplicated.
-    pub(super) fn record_deduplicated(&self, telemetry: &TelemetryMessage) -> Vec<Event> {
-        let mut events = Vec::with_capacity(1);
-        self.record(TelemetryArrival::default(), telemetry, &mut events);
+    pub(super) fn record_deduplicated(
+        &self,
+        telemetry: &TelemetryMessage,
+        position: ReadingPosition,
+        will: bool,
+    ) -> Vec<Event> {
+        let mut events = Vec::with_capacity(2);
+        let arrival = TelemetryArrival {
+            will,
+            position: Some(position),
+            ..TelemetryArrival::default()
+        };
+        self.record(arrival, telemetry, &mut events);
         events
+    }
+
+    /// The event that tells rules the position of a message, if it may overtake others or may have been overtaken.
+    fn place_reading(&self, uploaded: Option<ReadingPosition>) -> Option<Event> {
+        if !self.policy.has_edge_extensions() {
+            return None;
+        }
+        let may_have_backlog = || {
+            let former = self.state.edge.as_ref().and_then(|edge| edge.former_edges.last());
+            former.is_some_and(|it| it.removed_at > self.now.minus_millis(FORMER_BACKLOG_MS))
+                || self.policy.edge_of(self.key, self.state).is_some()
+        };
+        let direct = ReadingPosition {
+            queue: EdgeQueue::State,
+            is_former: false,
+            seq: None,
+            at: Some(self.now),
+        };
+        let position = uploaded.or_else(|| may_have_backlog().then_some(direct))?;
+        let mut rules = self.policy.rules.for_tenant(self.key.tenant)?.all.iter();
+        rules
+            .any(|rule| rule.on == RuleTrigger::Telemetry && !rule.runs_at_edge)
+            .then(|| EdgeEvent::ReadingPlaced(position).into())
     }
 
     /// Records nothing if a message with the will's ID is already stored.
@@ -199,6 +237,7 @@ impl DecisionContext<'_> {
         let seq = self.state.telemetry.last_seq.saturating_add(1);
         let message_ids_max = u16::try_from(self.policy.message_ids_max).unwrap_or(u16::MAX);
         self.enforce_row_limit(seq, events);
+        events.extend(self.place_reading(arrival.position));
         events.push(Event::TelemetryRecorded(Box::new(TelemetryRecorded {
             seq,
             ordinal: arrival.ordinal,
@@ -258,6 +297,8 @@ struct TelemetryArrival {
     packet: Option<(u16, u64)>,
     /// Its ID is covered by the idempotency key of its batch.
     by_key: bool,
+    /// Set if an edge has uploaded it.
+    position: Option<ReadingPosition>,
 }
 
 /// Distinguishes a retry of a batch from a different batch with the same key.

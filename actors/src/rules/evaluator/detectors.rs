@@ -4,6 +4,7 @@ use super::super::context::{EvalContext, EvalSubject, RuleInput};
 use super::super::detector::{DetectorInput, DetectorSettings, DETECTORS_MAX};
 use super::super::verdict::RuleVerdict;
 use super::super::{unevaluated, Rule};
+use super::edge_order::Placement;
 use super::{reorder, RuleEvaluator};
 use crate::device::Event;
 
@@ -20,7 +21,7 @@ impl RuleEvaluator<'_> {
         &mut self,
         rule: &Rule,
         settings: DetectorSettings,
-        input: &RuleInput<'_>,
+        (input, placement): (&RuleInput<'_>, Option<Placement>),
         values: [Option<f64>; DETECTORS_MAX],
     ) {
         if values.iter().any(Option::is_some) && self.has_capacity(&rule.name) {
@@ -46,11 +47,14 @@ impl RuleEvaluator<'_> {
             detectors: detectors.map_or(&[], |known| &known.all),
             tables: &self.rules.tables,
         };
-        let verdict = RuleVerdict::of(rule, &context, false, track.and_then(|track| track.alarm.as_deref()));
-        if rule.time.is_none() {
-            return self.apply_verdict(rule, verdict);
-        }
+        let alarm = track.and_then(|track| track.alarm.as_deref());
+        let verdict = RuleVerdict::of(
+            rule,
+            &context,
+            false,
+            alarm.filter(|_| placement.is_none_or(|it| it.newer == 0)),
+        );
         let reported = reorder::reported_numbers(rule, &context);
-        self.add_reading(rule, input, verdict, &reported);
+        self.add_verdict(rule, (input, placement), verdict, &reported);
     }
 }

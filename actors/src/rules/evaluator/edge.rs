@@ -156,7 +156,8 @@ impl<'a> RuleEvaluator<'a> {
     /// Whether the device represents an edge, upstream or on the edge itself. It is not expected to send telemetry.
     pub(super) fn represents_edge(&self) -> bool {
         let has_no_gateway = || self.state.registration.as_ref().is_some_and(|it| it.gateway.is_none());
-        self.state.edge_identity().is_some() || self.state.mirror().is_some() && has_no_gateway()
+        self.state.edge_identity().is_some()
+            || self.state.mirror().is_some() && self.key.device.is_device() && has_no_gateway()
     }
 
     /// Whether the edge that has the device now has raised the rule's latest alarm.

@@ -205,7 +205,7 @@ impl RuleEvaluator<'_> {
         Some(pending.since.plus_millis(rule.hold_ms))
     }
 
-    fn end_hold(&mut self, rule: &Rule, end: Timestamp) {
+    pub(super) fn end_hold(&mut self, rule: &Rule, end: Timestamp) {
         let verdict = RuleVerdict {
             raise: Some(true),
             at: Some(end),

@@ -21,6 +21,11 @@ fn first_open_end(rule: &Rule, head: &RuleTimers, hop_ms: u64) -> Timestamp {
     head.began_at.max(pane_start(watermark, hop_ms).plus_millis(hop_ms))
 }
 
+/// Whether all windows of a reading are final.
+pub(super) fn is_late(rule: &Rule, head: &RuleTimers, at: Timestamp, (size_ms, hop_ms): (u64, u64)) -> bool {
+    pane_start(at, hop_ms).plus_millis(size_ms) < first_open_end(rule, head, hop_ms)
+}
+
 /// Adds a reading to the aggregates of a pane, in any order. [`RunningStats`] does not store the time of its
 /// second-to-last value, so for `lag` and `changed` that reading is appended after the aggregates, once for each of
 /// them.
@@ -68,7 +73,7 @@ impl RuleEvaluator<'_> {
             return;
         };
         let (begin, open_end) = (pane_start(at, hop_ms), first_open_end(rule, &head, hop_ms));
-        if begin.plus_millis(size_ms) < open_end {
+        if is_late(rule, &head, at, (size_ms, hop_ms)) {
             return self.count_late(rule, head);
         }
         // Windows from the device's newest pane onward may have been evaluated while it was inactive.

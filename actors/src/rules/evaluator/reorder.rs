@@ -34,7 +34,7 @@ fn event_time(pane: &Pane) -> Timestamp {
 
 /// The numeric values that an alarm would report. Only numbers can be buffered.
 pub(super) fn reported_numbers(rule: &Rule, context: &EvalContext<'_>) -> Vec<Option<f64>> {
-    if rule.is_immediate() {
+    if rule.time.is_none() || rule.is_immediate() {
         return Vec::new();
     }
     let numbers = rule.reported_values.iter().map(|(_, part)| match part.value(context) {

@@ -153,12 +153,25 @@ impl RuleEvaluator<'_> {
             let each = within().filter_map(|pane| pane.sums.get(index).copied().flatten());
             each.reduce(|before, next| before.followed_by(&next))
         });
-        let mut sums: Vec<Option<RunningStats>> = sums.collect();
+        let sums = sums.collect();
+        self.verdict_on_sums(rule, input, (sums, to), true)
+    }
+
+    /// Like [`Self::window_verdict`], for the aggregates of a window that ends at `to`. Only the current window relates
+    /// to the open alarm.
+    pub(super) fn verdict_on_sums(
+        &mut self,
+        rule: &Rule,
+        input: Option<&RuleInput<'_>>,
+        (mut sums, to): (Vec<Option<RunningStats>>, Timestamp),
+        is_current: bool,
+    ) -> Option<(RuleVerdict, bool)> {
+        let track = self.state.rules.as_deref().and_then(|tracks| tracks.get(&rule.name));
         if matches!(rule.window, RuleWindow::Hopping { .. }) {
             sums.iter_mut().flatten().for_each(|sums| sums.predict_from(to));
         }
         let is_empty = sums.iter().all(Option::is_none);
-        let alarm = track.and_then(|track| track.alarm.as_deref());
+        let alarm = track.and_then(|track| track.alarm.as_deref()).filter(|_| is_current);
         let known = self.cache.get_or_refresh(&self.key.device, self.state, self.rules)?;
         let context = EvalContext {
             subject: EvalSubject::Device(known),

@@ -112,6 +112,15 @@ pub fn status(edge: &EdgeView) {
     edge.problems
         .iter()
         .for_each(|problem| field("problem", problem.clone()));
+    for rule in &edge.rules {
+        for it in &rule.unevaluated {
+            let (name, example) = (&rule.name, format!("{}: {}", it.device, it.detail));
+            field(
+                "not evaluated",
+                format!("{} readings by the rule {name}; {example}", it.count),
+            );
+        }
+    }
     let rows = edge.modules.iter().map(|module| {
         let (status, digest) = (
             &module.status,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use actors::device::{DeviceState, KeyOwner, TwinSection};
-use actors::edge::{DeviceSnapshot, UpstreamMessage};
+use actors::edge::{DeviceExtras, DeviceSnapshot, UpstreamMessage};
 use actors::id::{DeviceId, DeviceKey, ImageId, TenantId};
 use actors::ports::CallError;
 use actors::wire::codec;
@@ -14,9 +14,10 @@ use cluster::freshness::CatalogVersion;
 use cluster::requests::edges::{images_in_desired, EdgeScope};
 use futures::{stream, StreamExt};
 
+use super::children::mirrors_children;
 use super::EdgeHub;
 use crate::calls::{edge_scope, read_state};
-use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, FETCH_DEVICES_MAX};
+use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, WholeFetch, FETCH_DEVICES_MAX};
 use crate::{Result, DEADLINE};
 
 /// The size at which a response is closed, so that a slow uplink transfers it in time.
@@ -28,12 +29,12 @@ const UNASSIGNED_AFTER_RESTORE: &str =
 impl EdgeHub {
     pub(super) async fn scan(&self, edge: &DeviceKey) -> Result<EdgeScope> {
         let _permit = self.scans.acquire().await;
-        Ok(edge_scope(&self.cluster, edge).await?)
+        Ok(self.whole_scope(edge, false).await?)
     }
 
     pub(super) async fn list_scope(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<ScopeEntry>>> {
-        let entries: Vec<_> = self
-            .scan(edge)
+        let _permit = self.scans.acquire().await;
+        let entries: Vec<_> = edge_scope(&self.cluster, edge)
             .await?
             .devices
             .into_iter()
@@ -43,23 +44,62 @@ impl EdgeHub {
     }
 
     pub(super) async fn fetch(&self, edge: &DeviceKey, devices: Vec<DeviceFetch>) -> Result<Vec<FetchResult>> {
+        let devices = devices.into_iter().map(|fetch| WholeFetch {
+            fetch,
+            reported_revision: None,
+        });
+        let results = self.snapshots(edge, devices.collect(), false).await;
+        Ok(results.into_iter().map(|(result, _)| result).collect())
+    }
+
+    /// For the first devices. Without `is_whole`, the edge knows neither children nor later reported properties.
+    pub(super) async fn snapshots(
+        &self,
+        edge: &DeviceKey,
+        devices: Vec<WholeFetch>,
+        is_whole: bool,
+    ) -> Vec<(FetchResult, DeviceExtras)> {
         let mut reads = stream::iter(devices)
             .take(FETCH_DEVICES_MAX)
-            .map(|device| self.snapshot(edge, device))
+            .map(|device| self.snapshot_with_extras(edge, device, is_whole))
             .buffered(32);
         let mut results = Vec::new();
         let mut bytes = 0;
         while let Some(read) = reads.next().await.filter(|_| bytes < RESPONSE_BYTES) {
-            let result = read.unwrap_or_else(|error| FetchResult::Failed(error.to_string()));
+            let result = read.unwrap_or_else(|error| (FetchResult::Failed(error.to_string()), DeviceExtras::default()));
             bytes += codec::encode(&result).len();
             results.push(result);
         }
-        Ok(results)
+        results
     }
 
-    async fn snapshot(&self, edge: &DeviceKey, fetch: DeviceFetch) -> Result<FetchResult, CallError> {
-        let key = DeviceKey::new(edge.tenant, fetch.device);
+    async fn snapshot_with_extras(
+        &self,
+        edge: &DeviceKey,
+        WholeFetch {
+            fetch,
+            reported_revision,
+        }: WholeFetch,
+        is_whole: bool,
+    ) -> Result<(FetchResult, DeviceExtras), CallError> {
+        let key = DeviceKey::new(edge.tenant, fetch.device.clone());
         let state = self.read_to_send(&key, &edge.device, fetch.known.is_some()).await?;
+        if !is_whole && state.inherited_edge().is_some() {
+            return Ok((FetchResult::OutOfScope, DeviceExtras::default()));
+        }
+        let extras = Some(DeviceExtras::of(&state)).filter(|_| state.is_in_scope(&key.device, &edge.device));
+        let needs_reported = is_whole && reported_revision != Some(state.reported_revision());
+        let result = self.snapshot(edge, (fetch, state), needs_reported).await?;
+        Ok((result, extras.unwrap_or_default()))
+    }
+
+    async fn snapshot(
+        &self,
+        edge: &DeviceKey,
+        (fetch, state): (DeviceFetch, DeviceState),
+        needs_reported: bool,
+    ) -> Result<FetchResult, CallError> {
+        let key = DeviceKey::new(edge.tenant, fetch.device);
         let found = ScopeEntry::of(&key.device, &state).zip(state.registration.as_ref());
         let Some((entry, registration)) = found.filter(|_| state.is_in_scope(&key.device, &edge.device)) else {
             return Ok(
@@ -83,7 +123,7 @@ impl EdgeHub {
             let json = stored
                 .json
                 .as_deref()
-                .filter(|_| section != TwinSection::Reported || known.is_none());
+                .filter(|_| section != TwinSection::Reported || known.is_none() || needs_reported);
             (stored.version, json.unwrap_or("{}").to_owned())
         });
         let mut snapshot = DeviceSnapshot {
@@ -153,13 +193,17 @@ impl EdgeHub {
         let rule_set = self.cluster.policy().get().rules;
         let definitions = self.cluster.definitions().borrow().clone();
         let rules = rule_set.for_tenant(tenant).into_iter().flat_map(|rules| &rules.all);
-        let rules: Vec<u64> = rules
-            .filter(|rule| rule.runs_at_edge)
-            .map(|rule| rule.revision)
-            .collect();
+        let rules = rules.filter(|rule| rule.runs_at_edge);
+        let uses_models = rules.clone().any(|rule| rule.uses_models());
+        let rules: Vec<u64> = rules.map(|rule| rule.revision).collect();
         let tables: Vec<u64> = definitions
             .for_tenant(tenant, DefinitionKind::Table)
             .chain(definitions.for_tenant(tenant, DefinitionKind::Decoder))
+            .chain(
+                definitions
+                    .for_tenant(tenant, DefinitionKind::Model)
+                    .filter(|_| uses_models),
+            )
             .map(|(_, table)| table.revision)
             .collect();
         if rules.is_empty() {
@@ -185,7 +229,11 @@ impl EdgeHub {
         }
     }
 
-    pub(super) async fn definitions(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<EdgeDefinition>>> {
+    pub(super) async fn definitions(
+        &self,
+        (edge, state): (&DeviceKey, &DeviceState),
+        known: u64,
+    ) -> Result<Option<Vec<EdgeDefinition>>> {
         // The poll that announced the change may have reached another node.
         if !self.cluster.freshness().sync(DEADLINE).await {
             return Err(EdgeError::Unavailable("the upstream node is not ready".to_owned()));
@@ -221,6 +269,16 @@ impl EdgeHub {
             text: decoder.text.clone(),
             name: name.to_owned(),
         });
+        // A device may announce any model while the edge is disconnected.
+        let rule_of = |name: &String| rule_set.for_tenant(edge.tenant)?.get(name);
+        let needs_models =
+            mirrors_children(state) && scope.rules.iter().filter_map(rule_of).any(|rule| rule.uses_models());
+        let models = stored.for_tenant(edge.tenant, DefinitionKind::Model);
+        let models = models.filter(|_| needs_models).map(|(name, model)| EdgeDefinition {
+            kind: DefinitionKind::Model,
+            text: model.text.clone(),
+            name: name.to_owned(),
+        });
         let kind = DefinitionKind::Rule;
         let rules = scope.rules.into_iter().filter_map(|name| {
             Some(EdgeDefinition {
@@ -229,7 +287,7 @@ impl EdgeHub {
                 name,
             })
         });
-        let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
+        let all: Vec<_> = tables.chain(decoders).chain(models).chain(rules).collect();
         self.record_rules(edge, &all).await?;
         Ok((digest_of(&all) != known).then_some(all))
     }

@@ -1,5 +1,6 @@
 //! The upstream side: authorizes each request of an edge and answers it. [`registry`] has the operator's commands.
 
+mod children;
 mod copies;
 mod downstream;
 mod erasure_filter;
@@ -38,7 +39,6 @@ use crate::envelope::{self, PackedMessage, RequestHeader, ResponseHeader, SHARED
 use crate::protocol::{EdgeError, EdgeRequest, Enrollment, Offer, REQUEST_BYTES_MAX};
 use crate::Result;
 
-const REPORT_BYTES_MAX: usize = 8 * 1024;
 /// A larger request is decoded only with an upload slot, because it expands in memory.
 const SMALL_REQUEST_BYTES: usize = 2 * METHOD_BYTES_MAX;
 /// Scans of all shards that one node runs at once for its edges.
@@ -59,6 +59,7 @@ pub struct EdgeHub {
     uploads: UploadSlots,
     erasure_filters: erasure_filter::ErasureFilters,
     scans: Semaphore,
+    stranded: children::StrandedChildren,
 }
 
 impl EdgeHub {
@@ -70,6 +71,7 @@ impl EdgeHub {
             uploads: UploadSlots::default(),
             erasure_filters: erasure_filter::ErasureFilters::default(),
             scans: Semaphore::new(SCANS_MAX),
+            stranded: children::StrandedChildren::default(),
         });
         let running = hub.clone();
         cluster.supervise(arbiter, "the edge hub", move || running.clone().monitor());
@@ -208,7 +210,9 @@ impl EdgeHub {
             }
             EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
-            EdgeRequest::Definitions { digest } => codec::encode(&self.definitions(edge, digest).await),
+            EdgeRequest::WholeScope { digest } => codec::encode(&self.list_whole_scope(edge, digest).await),
+            EdgeRequest::FetchWhole(devices) => codec::encode(&self.fetch_whole(edge, devices).await),
+            EdgeRequest::Definitions { digest } => codec::encode(&self.definitions((edge, &state), digest).await),
             EdgeRequest::Image { device, id, offset } => {
                 codec::encode(&self.read_image(edge, device, (id, offset)).await)
             }

@@ -8,10 +8,10 @@ use cluster::edge_links::LinkSummary;
 use tokio::time::{sleep, timeout};
 
 use super::copies::instances;
-use super::{EdgeHub, ERA_SHIFT, REPORT_BYTES_MAX};
+use super::{EdgeHub, ERA_SHIFT};
 use crate::calls::{call_for_state, read_state};
 use crate::envelope::RequestHeader;
-use crate::protocol::{EdgeError, EdgeReport, Poll, PollResponse, POLL_WAIT_MAX};
+use crate::protocol::{EdgeError, EdgeReport, Poll, PollResponse, POLL_WAIT_MAX, REPORT_BYTES_MAX};
 use crate::Result;
 
 /// How often a held poll checks whether its edge is still refused.
@@ -37,7 +37,11 @@ impl EdgeHub {
         let report = Some(&poll.report)
             .filter(|json| json.len() <= REPORT_BYTES_MAX)
             .and_then(|json| serde_json::from_str(json).ok());
-        let report: EdgeReport = report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
+        let mut report: EdgeReport =
+            report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
+        if self.flag_stranded_children(edge, &mut report).await {
+            poll.report = serde_json::json!(report).to_string();
+        }
         let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report.clone())).await?;
         self.record_drain(edge, &state, (&poll, &report)).await;
         let now = self.cluster.clock().now();

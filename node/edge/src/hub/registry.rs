@@ -19,8 +19,8 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{audited, not_found, EdgeHub};
-use crate::calls::{administer, call_for_state, edge_scope, read_state};
-use crate::protocol::{EdgeError, EdgeReport};
+use crate::calls::{administer, call_for_state, read_state};
+use crate::protocol::{EdgeError, EdgeReport, RuleHealth};
 use crate::remote::RequestedSettings;
 use crate::{Result, DEADLINE};
 
@@ -123,10 +123,18 @@ impl EdgeHub {
         statuses.buffered(32).try_collect().await
     }
 
+    /// The last reported health of a rule on each edge of the tenant where it has a fault.
+    pub async fn rule_health(&self, tenant: TenantId, rule: &str) -> Result<Vec<(DeviceId, RuleHealth)>> {
+        let statuses = self.statuses(self.names(tenant)).await?.into_iter();
+        let active = statuses.filter(|it| it.state.edge_identity().is_some_and(|it| it.revoked_at.is_none()));
+        let faulty = active.filter_map(|it| Some((it.name, it.report?.rules.into_iter().find(|it| it.name == rule)?)));
+        Ok(faulty.collect())
+    }
+
     /// The devices of an edge, including its own.
     pub async fn devices(&self, edge: &DeviceKey) -> Result<Vec<ScopedDevice>> {
         self.check_exists(edge)?;
-        Ok(edge_scope(&self.cluster, edge).await?.devices)
+        Ok(self.whole_scope(edge, false).await?.devices)
     }
 
     /// Rejects all further requests of the edge, and returns the devices whose current keys it may have. Idempotent.

@@ -11,7 +11,7 @@ use cluster::catalog::{Image, ImageChange};
 use serde_json::value::{to_raw_value, RawValue};
 
 use super::EdgeUplink;
-use crate::calls::{administer, edge_scope};
+use crate::calls::administer;
 use crate::protocol::{EdgeError, EdgeRequest};
 use crate::Result;
 
@@ -133,7 +133,7 @@ impl EdgeUplink {
         }
         let tenant = TenantId::DEFAULT;
         let registry = self.cluster.images().borrow().clone();
-        let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
+        let devices = self.mirrors().await?;
         let needed: BTreeSet<ImageId> = devices
             .into_iter()
             .flat_map(|it| it.images)

@@ -8,9 +8,11 @@
 //! | `sync` | Mirrors the devices, with their `definitions` |
 //! | `images` | Caches artifacts |
 //! | `settings` | Applies the settings from upstream, and reverts those that fail their `trial` |
+//! | `diagnostics` | Collects the faults of rules and the rejected messages for upstream |
 
 mod backoff;
 mod definitions;
+mod diagnostics;
 mod erasures;
 mod images;
 mod logs;
@@ -26,6 +28,7 @@ mod status;
 mod sync;
 mod trial;
 mod uploader;
+mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -153,6 +156,7 @@ pub struct EdgeUplink {
     /// The current failure of each activity.
     problems: Mutex<BTreeMap<&'static str, String>>,
     agent_contact: Mutex<Option<Instant>>,
+    diagnostics: Mutex<diagnostics::Diagnostics>,
     parking: watch::Sender<parking::ParkedIndex>,
     /// Until then, upstream is taken to know no offers.
     fallback_until: Mutex<Option<Instant>>,
@@ -181,6 +185,7 @@ impl EdgeUplink {
             wanted: watch::Sender::default(),
             problems: Mutex::default(),
             agent_contact: Mutex::default(),
+            diagnostics: Mutex::default(),
             parking: watch::Sender::default(),
             fallback_until: Mutex::default(),
         });
@@ -216,6 +221,7 @@ impl EdgeUplink {
             self.enforce_limits(replica.outbox_heads()),
             self.watch_trials(),
             self.sync_devices(),
+            self.report_diagnostics(),
             self.cache_images()
         );
     }

@@ -72,7 +72,9 @@ impl EdgeUplink {
                 .then(|| "the edge's disk is nearly full, so it acknowledges no telemetry; free some space".to_owned()),
         );
         problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
-        Ok(UplinkStatus {
+        let diagnostics = lock(&self.diagnostics).clone();
+        problems.extend(diagnostics.problems);
+        let mut status = UplinkStatus {
             name: self.admission.name.clone(),
             tenant: self.settings.tenant.clone(),
             is_connected: connection.is_up(),
@@ -96,9 +98,13 @@ impl EdgeUplink {
                 has_agent: lock(&self.agent_contact).is_some_and(|at| at.elapsed() < AGENT_SILENCE_MAX),
                 is_synchronized,
                 problems,
+                mirrors_children: self.can_mirror_children(),
+                rules: diagnostics.rules,
             },
             state,
-        })
+        };
+        status.report.shorten();
+        Ok(status)
     }
 
     /// Stores the agent's report as the reported properties of the edge, and returns the edge's state.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actors::device::{DeviceState, KeyOwner, Refusal, RegistrationStatus, TwinSection};
-use actors::edge::{DeviceSnapshot, DeviceSync, EdgeCommand, EdgeQueue};
+use actors::edge::{DeviceExtras, DeviceSnapshot, DeviceSync, EdgeCommand, EdgeQueue, WholeSync};
 use actors::id::{DeviceId, ImageId};
 use actors::ports::CallError;
 use cluster::api::{digest_of, ScopeEntry};
@@ -14,9 +14,10 @@ use futures::{stream, StreamExt};
 use tokio::time::{timeout_at, Instant};
 
 use super::parking::ReplayMode;
+use super::whole::{awaited_report, ReportWaits};
 use super::{local_key, EdgeUplink, SyncWork};
-use crate::calls::{call_for_state, edge_scope, read_state};
-use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
+use crate::calls::{call_for_state, read_state};
+use crate::protocol::{EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
 use crate::{Result, DEADLINE};
 
 /// How often devices are checked whose twin waits for an upload.
@@ -28,10 +29,17 @@ struct SyncProgress {
     proposals: BTreeMap<DeviceId, (u64, u64)>,
     /// The devices that could not be mirrored, when to try again, and their consecutive failures.
     failed: BTreeMap<DeviceId, (EdgeError, Instant, u32)>,
+    reports: ReportWaits,
     /// As upstream last sent them.
     definitions: Vec<EdgeDefinition>,
     /// The era in which the mirrors were last compared.
     era: Option<u64>,
+}
+
+impl SyncProgress {
+    fn is_waiting(&self) -> bool {
+        !self.proposals.is_empty() || !self.failed.is_empty() || !self.reports.is_empty()
+    }
 }
 
 impl EdgeUplink {
@@ -41,7 +49,7 @@ impl EdgeUplink {
         let mut failures = 0_u32;
         loop {
             let has_work = work.wait_for(|work| work.is_due() || work.needs_check);
-            if progress.proposals.is_empty() && progress.failed.is_empty() {
+            if !progress.is_waiting() {
                 let _ = has_work.await;
             } else {
                 let _ = timeout_at(Instant::now() + PROPOSAL_INTERVAL, has_work).await;
@@ -69,8 +77,7 @@ impl EdgeUplink {
                 .next()
                 .map(|(id, (error, ..))| EdgeError::Invalid(format!("{id}: {error}")));
             self.track("synchronize a device", failure.map_or(Ok(()), Err));
-            self.work
-                .send_modify(|work| work.is_busy = !progress.proposals.is_empty() || !progress.failed.is_empty());
+            self.work.send_modify(|work| work.is_busy = progress.is_waiting());
             if failures > 0 {
                 self.back_off(failures).await;
             }
@@ -106,6 +113,8 @@ impl EdgeUplink {
                 .filter(|(id, (_, end))| *end <= confirmed && !parked.contains(*id))
                 .map(|(id, _)| id.clone()),
         );
+        work.changed
+            .extend(progress.reports.due(confirmed).filter(|id| !parked.contains(id)));
         work.changed.extend(
             progress
                 .failed
@@ -126,16 +135,15 @@ impl EdgeUplink {
     /// Adds the outdated devices to `changed`; in a new era, all. Returns those that upstream no longer lists, or whose
     /// status or credentials differ.
     async fn compare_scopes(&self, changed: &mut BTreeSet<DeviceId>, is_new_era: bool) -> Result<Vec<DeviceId>> {
-        let devices = edge_scope(&self.cluster, &self.key()).await?.devices;
+        let devices = self.mirrors().await?;
 
         let local: Vec<ScopeEntry> = devices.into_iter().map(|device| device.entry).collect();
         changed.extend(local.iter().filter(|_| is_new_era).map(|entry| entry.device.clone()));
-        let Some(upstream): Option<Vec<ScopeEntry>> = self
-            .request(EdgeRequest::Scope {
-                digest: digest_of(&local),
-            })
-            .await?
-        else {
+        let request = match digest_of(&local) {
+            digest if self.mirrors_whole_devices() => EdgeRequest::WholeScope { digest },
+            digest => EdgeRequest::Scope { digest },
+        };
+        let Some(upstream): Option<Vec<ScopeEntry>> = self.request(request).await? else {
             return Ok(Vec::new());
         };
         let mut local: BTreeMap<_, _> = local.into_iter().map(|entry| (entry.device.clone(), entry)).collect();
@@ -166,6 +174,7 @@ impl EdgeUplink {
         mut may_need_rules: bool,
         progress: &mut SyncProgress,
     ) -> Result<()> {
+        let mut known_children = BTreeSet::new();
         while !devices.is_empty() {
             let batch = &devices[..devices.len().min(FETCH_DEVICES_MAX)];
             let reads = join_all(
@@ -182,61 +191,68 @@ impl EdgeUplink {
             let states = states.collect::<Result<Vec<_>, _>>()?;
             let heads = self.heads()?;
             let parked = self.parking.borrow().with_state();
-            let fetches = batch.iter().zip(&states).map(|(device, state)| DeviceFetch {
-                device: device.clone(),
-                known: state.mirror().map(|mirror| (mirror.created_at, mirror.last_message)),
-            });
-            let results: Vec<FetchResult> = self.request(EdgeRequest::Fetch(fetches.collect())).await?;
+            let (results, mut children) = self.fetch(batch, &states).await?;
+            children.retain(|id| known_children.insert(id.clone()));
+            if !children.is_empty() {
+                Box::pin(self.fetch_all(children, may_need_rules, progress)).await?;
+                devices.retain(|id| !known_children.contains(id));
+                continue;
+            }
             if may_need_rules
-                && results
-                    .iter()
-                    .zip(&states)
-                    .any(|(result, state)| may_change_rules(result, state))
+                && results.iter().zip(&states).any(|((result, extras), state)| {
+                    may_change_rules((result, extras.as_ref()), state, &self.admission.name)
+                })
             {
                 self.sync_definitions(&mut progress.definitions).await?;
                 may_need_rules = false;
             }
 
             let queue = heads.queue(EdgeQueue::State);
-            let updates = batch.iter().zip(&states).zip(results).map(|((id, state), result)| {
-                let proposal = state.mirror().map_or(0, |mirror| mirror.last_proposal);
-                let end = progress
-                    .proposals
-                    .remove(id)
-                    .filter(|(known, _)| *known == proposal)
-                    .map_or(queue.end, |(_, end)| end);
-                let is_parked = parked.contains(id);
-                let confirmed_proposal = if end <= queue.confirmed && !is_parked {
-                    proposal
-                } else {
-                    0
-                };
-                async move {
-                    let sync = |snapshot: Box<DeviceSnapshot>| DeviceSync {
-                        snapshot: *snapshot,
-                        era: heads.era,
-                        confirmed_proposal,
-                        awaits_image: false,
+            let updates = batch
+                .iter()
+                .zip(&states)
+                .zip(results)
+                .map(|((id, state), (result, extras))| {
+                    let proposal = state.mirror().map_or(0, |mirror| mirror.last_proposal);
+                    let end = progress
+                        .proposals
+                        .remove(id)
+                        .filter(|(known, _)| *known == proposal)
+                        .map_or(queue.end, |(_, end)| end);
+                    let is_parked = parked.contains(id);
+                    let confirmed_proposal = if end <= queue.confirmed && !is_parked {
+                        proposal
+                    } else {
+                        0
                     };
-                    match result {
-                        // The twin lacks what rules did before the device was removed from the edge.
-                        FetchResult::Device(snapshot, _)
-                            if is_parked
-                                && state.mirror().is_none()
-                                && snapshot.status == RegistrationStatus::Enabled =>
-                        {
-                            Err(EdgeError::Unavailable(
-                                "its parked records are being uploaded".to_owned(),
-                            ))
+                    let confirmed_report = progress.reports.confirmed(id, state, (queue.confirmed, queue.end));
+                    let whole = extras.map(|extras| (extras, confirmed_report.filter(|_| !is_parked)));
+                    async move {
+                        let sync = |snapshot: Box<DeviceSnapshot>| DeviceSync {
+                            snapshot: *snapshot,
+                            era: heads.era,
+                            confirmed_proposal,
+                            awaits_image: false,
+                        };
+                        match result {
+                            // The twin lacks what rules did before the device was removed from the edge.
+                            FetchResult::Device(snapshot, _)
+                                if is_parked
+                                    && state.mirror().is_none()
+                                    && snapshot.status == RegistrationStatus::Enabled =>
+                            {
+                                Err(EdgeError::Unavailable(
+                                    "its parked records are being uploaded".to_owned(),
+                                ))
+                            }
+                            FetchResult::Device(snapshot, images) => {
+                                self.update_mirror((id, state), (sync(snapshot), whole), &images).await
+                            }
+                            FetchResult::OutOfScope => self.apply(id, EdgeCommand::Remove).await.map(|()| (0, None)),
+                            FetchResult::Failed(reason) => Err(EdgeError::Unavailable(reason)),
                         }
-                        FetchResult::Device(snapshot, images) => {
-                            self.update_mirror((id, state), sync(snapshot), &images).await
-                        }
-                        FetchResult::OutOfScope => self.apply(id, EdgeCommand::Remove).await.map(|()| 0),
-                        FetchResult::Failed(reason) => Err(EdgeError::Unavailable(reason)),
                     }
-                }
-            });
+                });
             let outcomes = join_all(updates).await;
             let end = self.heads()?.queue(EdgeQueue::State).end;
             let now = Instant::now();
@@ -245,9 +261,12 @@ impl EdgeUplink {
                     .failed
                     .remove(&id)
                     .map_or(1, |(.., count)| count.saturating_add(1));
+                progress
+                    .reports
+                    .update(&id, outcome.as_ref().ok().and_then(|it| it.1), end);
                 match outcome {
-                    Ok(0) => {}
-                    Ok(proposal) => drop(progress.proposals.insert(id, (proposal, end))),
+                    Ok((0, _)) => {}
+                    Ok((proposal, _)) => drop(progress.proposals.insert(id, (proposal, end))),
                     Err(error) => {
                         let retry_at = now + self.retry_pause(failures);
                         progress.failed.insert(id, (error, retry_at, failures));
@@ -258,13 +277,14 @@ impl EdgeUplink {
         Ok(())
     }
 
-    /// Returns the proposal that kept the twin from being updated, or 0.
+    /// `whole` has the other fields of a [`WholeSync`]. Returns the proposal that kept the twin from being updated, or
+    /// 0, and the [`awaited_report`].
     async fn update_mirror(
         &self,
         (id, state): (&DeviceId, &DeviceState),
-        mut sync: DeviceSync,
+        (mut sync, whole): (DeviceSync, Option<(DeviceExtras, Option<u64>)>),
         images: &[(ImageId, u64)],
-    ) -> Result<u64> {
+    ) -> Result<(u64, Option<u64>)> {
         let key = local_key(id);
         let protection = self.cluster.policy().get().keys;
         let is_recreated = state
@@ -286,18 +306,31 @@ impl EdgeUplink {
             .filter(|_| !is_recreated);
         self.use_cached_images((id, desired), &mut sync, images);
         let last_queued = sync.snapshot.queued.last().copied();
-        let state = call_for_state(&self.cluster, &key, EdgeCommand::Sync(Box::new(sync))).await?;
+        let is_disabled = sync.snapshot.status == RegistrationStatus::Disabled;
+        let command = match whole.clone() {
+            Some((extras, confirmed_report)) => EdgeCommand::SyncWhole(Box::new(WholeSync {
+                sync,
+                extras,
+                confirmed_report,
+            })),
+            None => EdgeCommand::Sync(Box::new(sync)),
+        };
+        let state = call_for_state(&self.cluster, &key, command).await?;
+        if is_disabled {
+            self.cluster.reconcile_modules(&key, Instant::now() + DEADLINE).await?;
+        }
         if state
             .mirror()
             .is_some_and(|mirror| Some(mirror.last_message) < last_queued)
         {
             self.work.send_modify(|work| work.changed.extend([id.clone()]));
         }
-        Ok(state.mirror().map_or(0, |mirror| mirror.last_proposal))
+        let report = whole.and_then(|(extras, _)| awaited_report(&state, &extras));
+        Ok((state.mirror().map_or(0, |mirror| mirror.last_proposal), report))
     }
 
     /// Succeeds also if the device does not exist.
-    async fn apply(&self, device: &DeviceId, command: EdgeCommand) -> Result<()> {
+    pub(super) async fn apply(&self, device: &DeviceId, command: EdgeCommand) -> Result<()> {
         match self.cluster.call(&local_key(device), command.into(), DEADLINE).await {
             Ok(_) | Err(CallError::Refused(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -305,12 +338,18 @@ impl EdgeUplink {
     }
 }
 
-fn may_change_rules(result: &FetchResult, state: &DeviceState) -> bool {
+fn may_change_rules(
+    (result, extras): (&FetchResult, Option<&DeviceExtras>),
+    state: &DeviceState,
+    edge: &DeviceId,
+) -> bool {
+    let gateway = state.registration.as_ref().and_then(|it| it.gateway.as_ref());
+    let has_moved = extras.is_some_and(|it| gateway.is_some_and(|old| old != it.gateway.as_ref().unwrap_or(edge)));
     let tags = TwinSection::Tags as usize;
     match result {
         FetchResult::Device(snapshot, _) => state
             .mirror()
-            .is_none_or(|mirror| mirror.versions[tags] != snapshot.sections[tags].0),
+            .is_none_or(|mirror| has_moved || mirror.versions[tags] != snapshot.sections[tags].0),
         FetchResult::OutOfScope | FetchResult::Failed(_) => false,
     }
 }

@@ -3,6 +3,7 @@
 pub mod local;
 pub mod remote;
 pub mod replay;
+pub mod rule_health;
 mod view;
 
 use std::sync::Arc;

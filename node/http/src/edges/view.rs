@@ -97,6 +97,7 @@ fn of_report(report: EdgeReport) -> EdgeView {
         discarded: report.discarded,
         erased: report.erased,
         problems: report.problems.into_iter().map(printable).collect(),
+        rules: report.rules.into_iter().map(super::rule_health::of_rule).collect(),
         ..EdgeView::default()
     }
 }

@@ -9,6 +9,7 @@ use crate::device::{
     split_model, DeliveryOutcome, DeviceCredentials, Event, Precondition, Refusal, SectionWrite, TwinSection, WriteMode,
 };
 use crate::edge::{DeviceMirror, DeviceSnapshot, DeviceSync, EdgeEvent, Presence, StateRecord, TwinProposal};
+use crate::id::DeviceId;
 use crate::rules;
 
 impl DecisionContext<'_> {
@@ -46,7 +47,8 @@ impl DecisionContext<'_> {
 }
 
 impl WorkingState<'_> {
-    pub(super) fn sync(&mut self, sync: &DeviceSync) -> Result<(), Refusal> {
+    /// `gateway` is set for the child of a gateway device.
+    pub(super) fn sync(&mut self, sync: &DeviceSync, gateway: Option<&DeviceId>) -> Result<(), Refusal> {
         let edge = self
             .context
             .policy
@@ -55,7 +57,8 @@ impl WorkingState<'_> {
             .ok_or_else(|| Refusal::edge("this node is not an edge"))?;
         let (snapshot, is_edge) = (&sync.snapshot, edge.name == self.context.key.device);
         let known = self.state.mirror().cloned();
-        let gateway = (!is_edge).then(|| edge.name.clone());
+        let has_gateway = !is_edge && self.context.key.device.is_device();
+        let gateway = has_gateway.then(|| gateway.unwrap_or(&edge.name).clone());
         self.run_decision(|it| it.put_device(snapshot.status, &gateway, &None, Precondition::None))?;
         let stored = self
             .state
@@ -115,7 +118,7 @@ impl WorkingState<'_> {
     }
 
     /// Returns whether the document has changed.
-    fn copy_section(&mut self, section: TwinSection, snapshot: &DeviceSnapshot) -> bool {
+    pub(super) fn copy_section(&mut self, section: TwinSection, snapshot: &DeviceSnapshot) -> bool {
         let (version, json) = &snapshot.sections[section as usize];
         // A connection takes a gap in the versions for a lost change.
         if self.state.twin.section(section).version.saturating_add(1) < *version && self.session().is_none() {

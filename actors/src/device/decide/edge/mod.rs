@@ -1,11 +1,13 @@
 //! Decisions for edges: their enrollment and uplink, and the restrictions that they put on other commands. [`upload`]
 //! validates what an edge sends, and [`mirror`] runs on the edge.
 
+mod children;
 mod local_values;
 mod mirror;
 mod modules;
 mod sender;
 mod upload;
+mod whole_device;
 
 use super::working_state::WorkingState;
 use super::DecisionContext;
@@ -50,9 +52,16 @@ impl DecisionContext<'_> {
             EdgeCommand::Drain => self.change_sent(|sent| sent.drain(self.now)),
             EdgeCommand::Sync(sync) => {
                 let mut working = WorkingState::new(self);
-                working.sync(sync)?;
+                working.sync(sync, None)?;
                 Ok(working.events)
             }
+            EdgeCommand::SyncWhole(whole) => {
+                let mut working = WorkingState::new(self);
+                working.sync_whole(whole)?;
+                Ok(working.events)
+            }
+            EdgeCommand::Inherit { parent, edge } => self.inherit(parent, edge.as_ref()),
+            EdgeCommand::ReportRejections => Ok(self.report_rejections()),
             EdgeCommand::AnnouncePresence => {
                 self.registered()?;
                 Ok(Vec::from_iter(
@@ -215,7 +224,9 @@ impl DecisionContext<'_> {
         if is_local_edge || self.state.edge_identity().is_some() {
             return Err(Refusal::edge("the device represents an edge, and cannot connect"));
         }
+        // A module identity has no gateway, and may connect on either side.
         let gateway = self.state.registration.as_ref().and_then(|it| it.gateway.as_ref());
+        let gateway = gateway.map(|gateway| self.state.inherited_edge().unwrap_or(gateway));
         match gateway.filter(|_| self.is_exclusive_edge(gateway)) {
             Some(edge) => Err(Refusal::edge(format!(
                 "the device is assigned to the edge {edge}, and must connect there"

@@ -72,10 +72,12 @@ impl DecisionContext<'_> {
         let rules = TenantRules::new(0, all, TenantRules::none().tables.clone());
 
         let mut known = self.state.clone();
+        // A child leaves an edge with its gateway.
+        let mut versions = Vec::from_iter(has_left.then(|| known.clone()));
         if let Some(registration) = known.registration.as_mut().filter(|_| has_left) {
             registration.gateway = Some(edge.clone());
         }
-        let mut versions = vec![known.clone()];
+        versions.push(known.clone());
         if let Some(offer) = offer {
             let sent = self.state.edge.as_ref().map(|it| &it.extension.sent);
             let Some(tags) = sent.and_then(|sent| sent.possible_tags(edge, offer.settled_at)) else {

@@ -8,11 +8,12 @@ use crate::device::jobs::{insert, leaves, value_at};
 use crate::device::twin::{apply_write, with_model_of};
 use crate::device::twin_merge::{decide_property, PropertyVerdict};
 use crate::device::{
-    check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, SectionWrite,
-    TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
+    check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, RejectionEvent,
+    SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
 };
 use crate::edge::{
-    EdgeEvent, RecordBody, RecordUpload, StateRecord, TwinConflict, TwinProposal, UploadCursor, EDGE_TIME_PROPERTY,
+    EdgeEvent, MessageMarker, ReadingPosition, RecordBody, RecordUpload, StateRecord, TwinConflict, TwinProposal,
+    UploadCursor, CLOCK_TOLERANCE_MS, EDGE_TIME_PROPERTY,
 };
 use crate::id::GatewayId;
 use crate::rules::{self, AlarmReporter};
@@ -42,7 +43,7 @@ impl DecisionContext<'_> {
             if Some(*number) <= last {
                 continue;
             }
-            let at = at.map(|at| at.min(self.now));
+            let (edge_time, at) = (*at, at.map(|at| at.min(self.now)));
             let has_effects = body.is_device_data()
                 || match body {
                     RecordBody::State(StateRecord::Alarm(alarm)) => alarm.change == rules::AlarmTransition::Raised,
@@ -53,7 +54,7 @@ impl DecisionContext<'_> {
             }
             last = Some(*number);
             let result = working.run_decision(|it| match body {
-                RecordBody::Telemetry(message) => it.upload_telemetry(message, at),
+                RecordBody::Telemetry(message) => it.upload_telemetry(upload, message, edge_time),
                 RecordBody::State(record) => it.upload_state(sender, record, at.unwrap_or(self.now)),
             });
             rejected += u64::from(result.is_err());
@@ -110,8 +111,20 @@ impl DecisionContext<'_> {
         Ok(working.events)
     }
 
-    fn upload_telemetry(&self, message: &TelemetryMessage, at: Option<Timestamp>) -> Result<Vec<Event>, Refusal> {
+    fn upload_telemetry(
+        &self,
+        upload: &RecordUpload,
+        message: &TelemetryMessage,
+        edge_time: Option<Timestamp>,
+    ) -> Result<Vec<Event>, Refusal> {
         check_telemetry(message)?;
+        let (marker, at) = (MessageMarker::read(message), edge_time.map(|at| at.min(self.now)));
+        let position = ReadingPosition {
+            queue: upload.queue,
+            is_former: !self.state.is_in_scope(&self.key.device, &upload.edge),
+            seq: marker.map(|it| it.seq),
+            at: edge_time.filter(|at| *at <= self.now.plus_millis(CLOCK_TOLERANCE_MS)),
+        };
         let mut message = message.clone();
         message.properties.retain(|(name, _)| name != EDGE_TIME_PROPERTY);
         if message.device_time.is_none() {
@@ -122,7 +135,7 @@ impl DecisionContext<'_> {
         }
         let time = at.map_or_else(|| "unknown".to_owned(), |at| at.to_string());
         message.properties.push((EDGE_TIME_PROPERTY.to_owned(), time));
-        Ok(self.record_deduplicated(&message))
+        Ok(self.record_deduplicated(&message, position, marker.is_some_and(|it| it.is_will)))
     }
 
     fn upload_state(
@@ -178,6 +191,10 @@ impl DecisionContext<'_> {
                 Vec::new()
             }
             StateRecord::MessageEnded { number, outcome } => self.end_message(*number, *outcome),
+            StateRecord::Rejections { count, messages } => {
+                let event = Event::Rejections(RejectionEvent::uploaded(*count, messages, self.now));
+                Vec::from_iter(self.policy.has_edge_extensions().then_some(event))
+            }
             StateRecord::Alarm(alarm) => {
                 let reporter = AlarmReporter {
                     edge,

@@ -1,0 +1,396 @@
+//! Evaluates the readings of an edge's device by their order on the edge (`docs/adr/0147`).
+//!
+//! A reading that is the newest for its rule is evaluated on arrival, and remembered. A reading that such a one has
+//! overtaken goes to [`super::edge_replay`], and never to the current alarm or window.
+
+use super::super::context::RuleInput;
+use super::super::definition::RuleWindow;
+use super::super::verdict::RuleVerdict;
+use super::super::{Alarm, Pane, Rule, RuleTimers};
+use super::RuleEvaluator;
+use crate::device::Event;
+use crate::edge::{
+    EdgeEvent, EdgeQueue, Excursion, OrderedReading, OrderedReplay, ReadingPosition, RuleOrder, CLOCK_TOLERANCE_MS,
+};
+use crate::event_time::TimeSource;
+use crate::time::Timestamp;
+
+/// Rules per device whose readings are ordered. Further rules use the order of arrival.
+const ORDERED_RULES_MAX: usize = 64;
+pub(super) const RECENT_READINGS_MAX: usize = 16;
+/// The range of the interval at which a rule checks whether the edge has uploaded its backlog.
+const RECHECK_MS_MIN: u64 = 500;
+const RECHECK_MS_MAX: u64 = 60_000;
+
+/// Where a reading belongs among those that a rule has seen.
+#[derive(Clone, Copy)]
+pub(super) struct Placement {
+    pub position: ReadingPosition,
+    /// See [`OrderedReading::at`].
+    pub at: Timestamp,
+    /// How many of the recent readings have overtaken it.
+    pub newer: usize,
+}
+
+/// The positions of the readings in a commit, by their `seq`.
+pub(super) fn positions_in(events: &[Event]) -> Vec<(u64, ReadingPosition)> {
+    let pairs = events.windows(2).filter_map(|pair| match pair {
+        [Event::Edge(event), Event::TelemetryRecorded(recorded)] => match **event {
+            EdgeEvent::ReadingPlaced(position) => Some((recorded.seq, position)),
+            _ => None,
+        },
+        _ => None,
+    });
+    pairs.collect()
+}
+
+impl RuleOrder {
+    /// Keeps the first and the last of consecutive readings with the same outcome, and at most the limit.
+    pub(super) fn compact(&mut self, rule: &Rule) {
+        let is_full = self.recent.len() > RECENT_READINGS_MAX;
+        let is_redundant = |three: &[OrderedReading]| {
+            !matches!(rule.window, RuleWindow::Last(_))
+                && three.iter().all(|it| it.outcome == three[0].outcome)
+                && (is_full || three[1].position.queue != EdgeQueue::High)
+        };
+        let redundant = self.recent.windows(3).position(is_redundant).map(|first| first + 1);
+        let Some(index) = redundant.or(is_full.then_some(0)) else {
+            return;
+        };
+        self.recent.remove(index);
+        if let Some(replay) = self.replay.as_mut().filter(|replay| index < replay.passed) {
+            replay.passed -= 1;
+        }
+    }
+
+    /// Whether the numbers show that no reading is missing between the replay and the newest reading.
+    fn is_gapless(&self) -> bool {
+        let Some(replay) = &self.replay else { return false };
+        let mut remaining = self.recent.iter().skip(replay.passed);
+        let follow = |last: u64, it: &OrderedReading| it.position.seq.filter(|seq| *seq <= last.saturating_add(1));
+        replay
+            .last
+            .seq
+            .and_then(|seq| remaining.try_fold(seq, follow))
+            .is_some()
+    }
+}
+
+impl RuleEvaluator<'_> {
+    fn stored_orders(&self) -> &[RuleOrder] {
+        let edge = self.state.edge.as_deref();
+        edge.map_or(&[][..], |edge| &edge.extension.rule_orders)
+    }
+
+    fn order(&self, rule: &Rule) -> Option<&RuleOrder> {
+        let all = self.orders.as_deref().unwrap_or(self.stored_orders());
+        all.iter().find(|order| order.rule == rule.name)
+    }
+
+    /// The caller passes it to [`Self::put_order`] afterwards.
+    fn take_order(&mut self, rule: &Rule) -> RuleOrder {
+        let mut all = self.orders.take().unwrap_or_else(|| self.stored_orders().to_vec());
+        let index = all.iter().position(|order| order.rule == rule.name);
+        let mut order = index.map(|index| all.swap_remove(index)).unwrap_or_default();
+        self.orders = Some(all);
+        if order.rule.is_empty() || order.revision != rule.revision {
+            // The outcomes of another revision say nothing about this one.
+            for reading in &mut order.recent {
+                (reading.outcome, reading.values) = ((Some(reading.is_raised), !reading.is_raised), Vec::new());
+            }
+            (order.rule, order.revision, order.replay) = (rule.name.clone(), rule.revision, None);
+        }
+        order
+    }
+
+    fn put_order(&mut self, order: RuleOrder) {
+        let all = self.orders.get_or_insert_default();
+        if all.len() < ORDERED_RULES_MAX {
+            all.push(order);
+        }
+    }
+
+    fn is_replaying(&self, rule: &Rule) -> bool {
+        self.order(rule).is_some_and(|order| order.replay.is_some())
+    }
+
+    pub(super) fn is_raised(&self, rule: &Rule) -> bool {
+        self.alarm(&rule.name).is_some_and(|alarm| alarm.raised_at.is_some())
+    }
+
+    /// The time before which the device's edge has uploaded everything.
+    fn edge_watermark(&self) -> Timestamp {
+        self.outages.edge.map_or(self.now, |contact| contact.watermark)
+    }
+
+    /// `None` if the reading has no position, or if its event time puts it in order.
+    pub(super) fn place(&self, rule: &Rule, input: &RuleInput<'_>) -> Option<Placement> {
+        let RuleInput::Telemetry(telemetry) = input else {
+            return None;
+        };
+        let index = self.positions.binary_search_by_key(&telemetry.recorded.seq, |it| it.0);
+        let position = self.positions[index.ok()?].1;
+        let recent = self.order(rule).map_or(&[][..], |order| &order.recent);
+        let mut placement = Placement {
+            position,
+            at: position.at.map_or(self.now, |at| at.min(self.now)),
+            newer: recent.iter().rev().take_while(|it| position.is_before(it)).count(),
+        };
+        let Some(source) = &rule.time else {
+            return Some(placement);
+        };
+        let at = input.event_time(rule).ok().filter(|_| rule.per.is_none())?;
+        let is_edge_time = *source == TimeSource::Device && at.is_none_or(|at| at == placement.at);
+        placement.at = at.unwrap_or(self.now);
+        if placement.newer == 0 {
+            return Some(placement);
+        }
+        let head = self.head(rule);
+        let newest = head.newest?;
+        if is_edge_time {
+            placement.at = placement.at.min(newest);
+        }
+        let at = placement.at;
+        let is_late = at.plus_millis(rule.lateness_ms()) < newest || Some(at) < head.until;
+        let needs_replay = match rule.window {
+            RuleWindow::Hopping { size_ms, hop_ms } => {
+                super::event_windows::is_late(rule, &head, at, (size_ms, hop_ms))
+            }
+            _ => at == newest || at < newest && (is_late || self.is_replaying(rule)),
+        };
+        needs_replay.then_some(placement)
+    }
+
+    /// Evaluates a reading of a rule without a window. `reported` is as in [`Self::add_reading`].
+    pub(super) fn add_verdict(
+        &mut self,
+        rule: &Rule,
+        (input, placement): (&RuleInput<'_>, Option<Placement>),
+        mut verdict: RuleVerdict,
+        reported: &[Option<f64>],
+    ) {
+        let outcome = (verdict.raise, verdict.clear);
+        let apply = |evaluator: &mut Self, verdict| match rule.time {
+            None => evaluator.apply_verdict(rule, verdict),
+            Some(_) => evaluator.add_reading(rule, input, verdict, reported),
+        };
+        let Some(placement) = placement.filter(|_| outcome != (None, false)) else {
+            return apply(self, verdict);
+        };
+        let (mut order, mut reading) = (self.take_order(rule), self.ordered(placement, outcome, &[]));
+        if placement.newer > 0 {
+            self.replay_reading(rule, &mut order, (reading, placement.newer), (input, verdict.values));
+        } else {
+            self.end_passed_replay(rule, &mut order, placement);
+            if rule.hold_ms > 0 && rule.time.is_none() {
+                self.advance_hold(rule, &mut order, placement);
+                verdict.since = Some(placement.at);
+            }
+            reading.was_raised = self.is_raised(rule);
+            apply(self, verdict);
+            self.remember(rule, &mut order, reading);
+        }
+        self.put_order(order);
+    }
+
+    /// Evaluates a reading of a rule with a window.
+    pub(super) fn add_values(
+        &mut self,
+        rule: &Rule,
+        (input, placement): (&RuleInput<'_>, Option<Placement>),
+        values: &[Option<f64>],
+    ) {
+        let Some(placement) = placement.filter(|_| values.iter().any(Option::is_some)) else {
+            return self.add_to_window(rule, input, values);
+        };
+        let (mut order, mut reading) = (self.take_order(rule), self.ordered(placement, (None, false), values));
+        if placement.newer == 0 {
+            self.end_passed_replay(rule, &mut order, placement);
+            reading.was_raised = self.is_raised(rule);
+            self.add_to_window(rule, input, values);
+            self.remember(rule, &mut order, reading);
+        } else if let Some(pane) = self.pane_with(rule, &order, placement, values) {
+            self.update_track(rule, self.head(rule), Some((Timestamp(0), Some(pane))));
+        } else if rule.per.is_some() {
+            self.count_late(rule, self.head(rule));
+        } else {
+            self.replay_reading(rule, &mut order, (reading, placement.newer), (input, String::new()));
+        }
+        self.put_order(order);
+    }
+
+    fn ordered(&self, placement: Placement, outcome: (Option<bool>, bool), values: &[Option<f64>]) -> OrderedReading {
+        OrderedReading {
+            position: placement.position,
+            at: placement.at,
+            received_at: self.now,
+            outcome,
+            values: values.to_vec(),
+            was_raised: false,
+            is_raised: false,
+        }
+    }
+
+    fn remember(&self, rule: &Rule, order: &mut RuleOrder, mut reading: OrderedReading) {
+        if reading.position.queue == EdgeQueue::Low && order.replay.is_none() {
+            order.recent.clear();
+        }
+        reading.is_raised = self.is_raised(rule);
+        order.recent.push(reading);
+        order.compact(rule);
+    }
+
+    /// A queue is uploaded in order, so its first reading that is not overtaken ends its replay.
+    fn end_passed_replay(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement) {
+        let queue = order.replay.as_ref().map(|replay| replay.last.queue);
+        if queue.is_some_and(|queue| placement.position.queue >= queue.max(EdgeQueue::Normal)) {
+            self.finish_replay(rule, order);
+        }
+    }
+
+    /// For a window by ingestion time: the pane of the overtaking reading, if it is still open, with the overtaken one
+    /// inserted before it.
+    fn pane_with(&self, rule: &Rule, order: &RuleOrder, placement: Placement, values: &[Option<f64>]) -> Option<Pane> {
+        let received_at = order.recent.iter().rev().nth(placement.newer - 1)?.received_at;
+        let contains = |pane: &&Pane| match rule.window {
+            RuleWindow::Hopping { hop_ms, .. } => (pane.begin..pane.begin.plus_millis(hop_ms)).contains(&received_at),
+            RuleWindow::Session { .. } => pane.begin <= received_at,
+            RuleWindow::None | RuleWindow::Last(_) => false,
+        };
+        let mut panes = self.panes(rule).iter();
+        let mut pane = panes.find(contains).filter(|_| rule.time.is_none())?.clone();
+        let at = placement.at.min(received_at.minus_millis(1));
+        for (index, (sums, value)) in pane.sums.iter_mut().zip(values).enumerate() {
+            let Some(value) = *value else { continue };
+            let new = rule.stats(index, at, value);
+            let mut merged = sums.map_or(new, |old| old.merge_unordered(&new));
+            if sums.is_some_and(|old| placement.newer == 1 && old.last_at > at) {
+                merged.previous = Some(value);
+            }
+            *sums = Some(merged);
+        }
+        Some(pane)
+    }
+
+    /// Raises a pending alarm whose hold had elapsed on the edge before this reading. If the reading may have overtaken
+    /// one that ended the condition, the replay decides.
+    fn advance_hold(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement) {
+        let pending = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_none());
+        let Some(alarm) = pending.filter(|alarm| alarm.since.plus_millis(rule.hold_ms) <= placement.at) else {
+            return;
+        };
+        let (own, previous) = (placement.position, order.recent.last().map(|it| it.position));
+        let is_next = |previous: &ReadingPosition| previous.seq.is_some_and(|seq| own.seq <= seq.checked_add(1));
+        match previous.filter(|previous| own.queue == EdgeQueue::High && !is_next(previous)) {
+            Some(_) if order.replay.is_some() => {}
+            Some(previous) => {
+                order.replay = Some(OrderedReplay {
+                    last: ReadingPosition {
+                        queue: EdgeQueue::High,
+                        ..previous
+                    },
+                    passed: order.recent.len(),
+                    excursion: Some(Excursion {
+                        since: alarm.since,
+                        values: alarm.values.clone(),
+                        is_shared: true,
+                        ..Excursion::default()
+                    }),
+                    is_cleared: false,
+                    panes: Vec::new(),
+                })
+            }
+            None if order.replay.is_some() => {}
+            None => self.end_hold(rule, alarm.since.plus_millis(rule.hold_ms)),
+        }
+    }
+
+    /// When to check the hold of a pending alarm; `None` if it has elapsed. A hold that began in an edge's backlog ends
+    /// once the edge has uploaded that period, and at the latest when it has elapsed since the upload.
+    pub(super) fn hold_due(&self, rule: &Rule, alarm: &Alarm) -> Option<Timestamp> {
+        let began_at = alarm.steps.first().map_or(alarm.since, |step| step.at);
+        if began_at <= alarm.since || rule.silent_ms.is_some() || self.state.edge.is_none() {
+            return self.pending_until(alarm.since, rule.hold_ms);
+        }
+        let latest = self.pending_until(began_at, rule.hold_ms)?;
+        let end = alarm.since.plus_millis(rule.hold_ms + CLOCK_TOLERANCE_MS);
+        (self.edge_watermark() < end || self.is_replaying(rule)).then(|| latest.min(end.max(self.recheck(began_at))))
+    }
+
+    /// The interval grows with the time that has been spent waiting.
+    fn recheck(&self, since: Timestamp) -> Timestamp {
+        let waited_ms = self.now.0.saturating_sub(since.0);
+        self.now
+            .plus_millis((waited_ms / 4).clamp(RECHECK_MS_MIN, RECHECK_MS_MAX))
+    }
+
+    pub(super) fn replay_due(&self, rule: &Rule) -> Option<Timestamp> {
+        let order = self.order(rule).filter(|order| order.replay.is_some())?;
+        Some(
+            self.recheck(
+                order
+                    .recent
+                    .get(order.replay.as_ref()?.passed)
+                    .or(order.recent.last())?
+                    .received_at,
+            ),
+        )
+    }
+
+    /// For a timer: makes [`Self::store_orders`] look at the rule's replay.
+    pub(super) fn check_replay(&mut self, rule: &Rule) {
+        if self.order(rule).is_some() {
+            let order = self.take_order(rule);
+            self.put_order(order);
+            self.drop_empty_track(rule);
+        }
+    }
+
+    /// Ends the replays that have all their readings, and emits the orders if they have changed.
+    pub(super) fn store_orders(&mut self) {
+        let Some(all) = &self.orders else { return };
+        let (rules, watermark) = (self.rules, self.edge_watermark());
+        let replaying = all.iter().filter(|order| order.replay.is_some());
+        let replaying: Vec<_> = replaying.filter_map(|order| rules.get(&order.rule)).collect();
+        for rule in replaying {
+            let mut order = self.take_order(rule);
+            // Without an edge there is no watermark, so the upload of a former edge gets until the next timer.
+            let is_uploaded = order.recent.iter().all(|it| it.received_at < watermark);
+            if is_uploaded || order.is_gapless() || !self.has_capacity(&rule.name) {
+                self.finish_replay(rule, &mut order);
+            }
+            let needs_timer = order.replay.is_some();
+            self.put_order(order);
+            if needs_timer {
+                self.update_track(rule, self.head(rule), None);
+            }
+        }
+        let mut all = self.orders.take().unwrap_or_default();
+        all.retain(|order| rules.get(&order.rule).is_some());
+        all.sort_by(|a, b| a.rule.cmp(&b.rule));
+        for order in all.iter_mut().filter(|order| order.replay.is_none()) {
+            let uploaded = order.recent.iter().take_while(|it| it.received_at < watermark).count();
+            order.recent.drain(..uploaded.saturating_sub(1));
+        }
+        if all != self.stored_orders() {
+            self.push(EdgeEvent::RuleOrdersChanged(all).into());
+        }
+    }
+
+    /// A threshold has state only for its alarm and for the timer of a replay.
+    fn drop_empty_track(&mut self, rule: &Rule) {
+        let is_empty = self.track(&rule.name).is_some_and(|track| {
+            let head = RuleTimers {
+                due: None,
+                ..track.head
+            };
+            head == RuleTimers::default()
+                && track.alarm.is_none()
+                && track.panes.is_empty()
+                && track.detectors.is_none()
+        });
+        if is_empty {
+            self.detach_rule(&rule.name, "");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The alarms for a backlog do not depend on the queues in which an edge uploads its readings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actors::device::{
+    apply, decide, ActiveJobSet, Command, DeviceState, Event, Policy, Precondition, RegistrationStatus,
+    TelemetryMessage,
+};
+use actors::edge::{
+    EdgeCommand, EdgeContact, EdgeDirectory, EdgeOptions, EdgeQueue, RecordBody, RecordUpload, EDGE_TIME_PROPERTY,
+};
+use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::level::Level;
+use actors::rules::{evaluate_rules_after_outages, AlarmState, RecentOutages, Rule, RuleEvalCache, RuleSet};
+use actors::time::{ClockSteps, Timestamp};
+
+const NOW: Timestamp = Timestamp(1_800_000_000_000);
+
+/// How the edge has dated its readings.
+#[derive(Clone, Copy, Debug)]
+enum EdgeClock {
+    /// One reading every 10 s.
+    Right,
+    /// All in one batch.
+    Equal,
+    Unset,
+    Ahead,
+}
+
+struct Upstream {
+    key: DeviceKey,
+    state: DeviceState,
+    policy: Policy,
+    cache: RuleEvalCache,
+    now: Timestamp,
+    watermark: Timestamp,
+    /// The latest state of each alarm that was raised, by number.
+    alarms: BTreeMap<u64, AlarmState>,
+}
+
+fn edge() -> DeviceId {
+    DeviceId::parse("plant").unwrap()
+}
+
+impl Upstream {
+    fn new(rule: &str) -> Self {
+        let rule = Arc::new(Rule::compile("r", 1, rule).unwrap().unwrap());
+        let directory = EdgeDirectory {
+            edges: [(DeviceKey::new(TenantId::DEFAULT, edge()), EdgeOptions::default())].into(),
+            ..EdgeDirectory::default()
+        };
+        let mut upstream = Self {
+            key: DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("pump").unwrap()),
+            state: DeviceState::default(),
+            policy: Policy {
+                edges: Some(Arc::new(directory)),
+                rules: Arc::new(RuleSet::new(1, [(TenantId::DEFAULT, rule)])),
+                active_jobs: Arc::new(ActiveJobSet {
+                    level: Level::UNATTENDED_EDGES,
+                    ..ActiveJobSet::default()
+                }),
+                ..Policy::default()
+            },
+            cache: RuleEvalCache::default(),
+            now: NOW,
+            watermark: Timestamp(0),
+            alarms: BTreeMap::new(),
+        };
+        upstream.run(&Command::PutDevice {
+            status: RegistrationStatus::Enabled,
+            condition: Precondition::None,
+            gateway: Some(edge()),
+            credentials: None,
+        });
+        upstream
+    }
+
+    fn run(&mut self, command: &Command) {
+        self.now = self.now.plus_millis(1);
+        let events = decide(&self.key, &self.state, command, &self.policy, self.now).unwrap();
+        for event in &events {
+            apply(&mut self.state, event, self.now).unwrap();
+        }
+        let outages = RecentOutages {
+            edge: Some(EdgeContact {
+                connected_at: NOW,
+                watermark: self.watermark,
+            }),
+            ..RecentOutages::NONE
+        };
+        let rules = self.policy.rules.for_tenant(TenantId::DEFAULT).unwrap();
+        let (device, rules) = ((&self.key, &mut self.state), (&**rules, &ClockSteps::default()));
+        for event in evaluate_rules_after_outages(&outages, &mut self.cache, device, (&events, true), rules, self.now) {
+            match event {
+                Event::AlarmChanged(it) if it.alarm.raised_at.is_some() => {
+                    self.alarms.insert(it.alarm.number, it.alarm.state());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Uploads readings such as `20 H95 L30` by priority, each in its own command.
+    fn upload(&mut self, readings: &str, clock: EdgeClock, has_markers: bool) {
+        let mut records: Vec<_> = (1..)
+            .zip(readings.split(' '))
+            .map(|(seq, word): (u64, &str)| match word.split_at(1) {
+                ("H", value) => (EdgeQueue::High, seq, value),
+                ("L", value) => (EdgeQueue::Low, seq, value),
+                _ => (EdgeQueue::Normal, seq, word),
+            })
+            .collect();
+        let start = NOW.minus_millis(10_000 * records.len() as u64);
+        records.sort_unstable();
+        for (queue, seq, value) in records {
+            let message = TelemetryMessage {
+                body: format!(r#"{{"t":{value}}}"#).into(),
+                properties: Vec::from_iter(has_markers.then(|| (EDGE_TIME_PROPERTY.to_owned(), format!("m{seq}")))),
+                ..TelemetryMessage::default()
+            };
+            let at = match clock {
+                EdgeClock::Right => Some(start.plus_millis(10_000 * seq)),
+                EdgeClock::Equal => Some(start),
+                EdgeClock::Unset => None,
+                EdgeClock::Ahead => Some(NOW.plus_millis(86_400_000 + seq)),
+            };
+            let upload = RecordUpload {
+                edge: edge(),
+                queue,
+                run: self.state.version,
+                records: vec![(seq, at, RecordBody::Telemetry(message))],
+            };
+            self.run(&EdgeCommand::Upload(upload).into());
+        }
+        // The edge reports an empty backlog, and the timers run.
+        self.now = self.now.plus_millis(2_000);
+        self.watermark = self.now;
+        self.run(&Command::ReadDevice);
+    }
+
+    /// The number of cleared alarms, and the state of the open one.
+    fn outcome(&self) -> (usize, Option<AlarmState>) {
+        let open = self.state.rules.as_ref().and_then(|it| it.get("r")?.alarm.as_ref());
+        let cleared = self.alarms.values().filter(|state| **state == AlarmState::Cleared);
+        (cleared.count(), open.map(|alarm| alarm.state()))
+    }
+}
+
+const THRESHOLD: &str = r#"{"raise":"body.t > 80"}"#;
+const HYSTERESIS: &str = r#"{"raise":"body.t > 80","clear":"body.t < 70"}"#;
+const LATCH: &str = r#"{"raise":"body.t > 80","latch":true}"#;
+const HOLD: &str = r#"{"raise":"body.t > 80","hold":"15s"}"#;
+const LAST: &str = r#"{"window":{"last":2},"raise":"avg(body.t) > 80"}"#;
+const TUMBLING: &str = r#"{"window":{"tumbling":"2s"},"raise":"last(body.t) > 80"}"#;
+const EVENT_TIME: &str = r#"{"time":"device","raise":"body.t > 80"}"#;
+const ACTIVE: Option<AlarmState> = Some(AlarmState::Active);
+
+#[test]
+fn alarms_follow_the_order_on_the_edge() {
+    for (rule, readings, expected) in [
+        (THRESHOLD, "20 21 H95", (0, ACTIVE)),
+        (THRESHOLD, "95 96 H20", (1, None)),
+        (THRESHOLD, "95 20 96 21 H97", (2, ACTIVE)),
+        (THRESHOLD, "90 H95 91 H20 20 H95", (1, ACTIVE)),
+        (THRESHOLD, "L95 20 L96 H20", (2, None)),
+        (THRESHOLD, "H95 20", (1, None)),
+        (HYSTERESIS, "L20 95 H75", (0, ACTIVE)),
+        (LATCH, "95 H20", (0, Some(AlarmState::Latched))),
+        (LATCH, "20 H95", (0, ACTIVE)),
+        (HOLD, "95 H20", (0, None)),
+        (HOLD, "95 95 H20", (1, None)),
+        (HOLD, "95 95 H95", (0, ACTIVE)),
+        (HOLD, "H95 20 20 H20", (0, None)),
+        (HOLD, "H95 95 95 H20", (1, None)),
+        (LAST, "20 90 H95", (0, ACTIVE)),
+        (LAST, "90 90 20 H95", (1, None)),
+        (TUMBLING, "20 21 H95", (0, ACTIVE)),
+        (TUMBLING, "95 H20", (0, None)),
+        (EVENT_TIME, "95 20 H95", (1, ACTIVE)),
+    ] {
+        let in_order = readings.replace(['H', 'L'], "");
+        for (readings, has_markers) in [(&*in_order, true), (readings, true), (readings, false)] {
+            let mut upstream = Upstream::new(rule);
+            upstream.upload(readings, EdgeClock::Right, has_markers);
+            assert_eq!(upstream.outcome(), expected, "{rule} {readings} {has_markers}");
+        }
+    }
+}
+
+#[test]
+fn the_order_does_not_depend_on_the_clock_of_the_edge() {
+    for clock in [EdgeClock::Equal, EdgeClock::Unset, EdgeClock::Ahead] {
+        for rule in [THRESHOLD, EVENT_TIME] {
+            for (readings, expected) in [("20 21 H95", (0, ACTIVE)), ("95 H20", (1, None)), ("H95 20", (1, None))] {
+                let mut upstream = Upstream::new(rule);
+                upstream.upload(readings, clock, true);
+                assert_eq!(upstream.outcome(), expected, "{rule} {readings} {clock:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_edge_with_a_new_disk_is_not_taken_for_a_backlog() {
+    let mut upstream = Upstream::new(THRESHOLD);
+    upstream.upload("20 20 H95", EdgeClock::Right, true);
+    upstream.now = upstream.now.plus_millis(60_000);
+    let message = TelemetryMessage {
+        body: br#"{"t":20}"#.to_vec(),
+        properties: vec![(EDGE_TIME_PROPERTY.to_owned(), "m1".to_owned())],
+        ..TelemetryMessage::default()
+    };
+    let upload = RecordUpload {
+        edge: edge(),
+        queue: EdgeQueue::Normal,
+        run: u64::MAX,
+        records: vec![(0, Some(upstream.now), RecordBody::Telemetry(message))],
+    };
+    upstream.run(&EdgeCommand::Upload(upload).into());
+    assert_eq!(upstream.outcome(), (1, None));
+}
