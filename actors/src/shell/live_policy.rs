@@ -40,6 +40,7 @@ impl LivePolicy {
         *current = Policy {
             active_jobs,
             rules,
+            open_devices: policy.open_devices && (current.open_devices || current.local_edge.is_none()),
             retention: current.retention.clone(),
             edges: current.edges.take(),
             local_edge: current.local_edge.take(),
@@ -76,6 +77,11 @@ impl LivePolicy {
         let mut directory = policy.edges.take().unwrap_or_default();
         update(Arc::make_mut(&mut directory));
         policy.edges = Some(directory).filter(|directory| !directory.edges.is_empty());
+    }
+
+    /// On an edge whose upstream is in production mode: rejects devices without credentials until the node restarts.
+    pub fn require_credentials(&self) {
+        self.policy.write().expect("no holder of this lock panics").open_devices = false;
     }
 
     /// Makes this node an edge. Call it before the first command.

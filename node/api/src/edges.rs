@@ -31,6 +31,9 @@ pub struct EdgeTokenView {
     /// For `holdfast edge init`; valid once.
     pub token: String,
     pub expires_at: String,
+    /// Whether the edge's current machine has a certificate from a CA on site, which new hardware does not get.
+    #[serde(default)]
+    pub has_site_certificate: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, utoipa::IntoParams)]

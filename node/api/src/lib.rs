@@ -27,6 +27,7 @@ pub mod device_trace;
 pub mod devices;
 pub mod drills;
 pub mod edge_settings;
+pub mod edge_trust;
 pub mod edges;
 pub mod enrollments;
 pub mod erasures;

@@ -196,7 +196,7 @@ impl CertificateFiles {
                 let Some(current) = control.current().tls.identity else {
                     return Ok(());
                 };
-                let new = load_successor(&current.facts, (certificate, key))?;
+                let new = load_successor(&current.facts, (certificate, key), control)?;
                 apply(&|config| {
                     let previous = config.tls.identity.replace(new.clone());
                     previous.is_some_and(|it| it.key.cert != new.key.cert)
@@ -211,7 +211,7 @@ impl CertificateFiles {
                 let Some(current) = verified else {
                     return Ok(());
                 };
-                let new = load_successor(&current.facts, (certificate, key))?;
+                let new = load_successor(&current.facts, (certificate, key), control)?;
                 let identity = PeerIdentity {
                     key: new.key.clone(),
                     roots: read_roots(ca)?,
@@ -264,8 +264,13 @@ fn replace<T: PartialEq>(current: &mut T, new: T) -> bool {
 }
 
 /// A certificate outside its validity period never replaces one within it.
-fn load_successor(current: &CertificateInfo, (certificate, key): (&Path, &Path)) -> Result<TlsIdentity, String> {
+fn load_successor(
+    current: &CertificateInfo,
+    (certificate, key): (&Path, &Path),
+    control: &Control,
+) -> Result<TlsIdentity, String> {
     let new = tls::load(certificate, key).map_err(|error| error.reason)?;
+    let new = tls::edge_ca::with_renewal(new, &control.start().node.data_dir);
     let problem = |facts: &CertificateInfo| {
         if facts.is_expired(SystemTime::now()) {
             return Some(format!("expired at {}", facts.not_after_text()));

@@ -88,7 +88,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         console: super::console::read(reader),
         uploads: super::uploads::read(reader, &directory, &data_dir),
         azure: security::azure(reader),
-        tls: tls::read(reader, &directory),
+        tls: tls::read(reader, &directory, &data_dir),
         log: log(reader),
         devices: DevicesSection {
             auto_register: reader.boolean("devices", "auto_register", false),

@@ -12,10 +12,10 @@ use super::reader::{ConfigReader, ValueSource};
 use super::{schema, ListenRemote, PeerSection, TlsSection};
 
 /// Also loads the certificates, so that unusable files are reported as configuration errors.
-pub fn read(reader: &mut ConfigReader<'_>, directory: &Path) -> TlsSection {
+pub fn read(reader: &mut ConfigReader<'_>, directory: &Path, data_dir: &Path) -> TlsSection {
     let listener = cert_key_paths(reader, "cert_file", "key_file");
     let is_configured = listener.is_configured();
-    let identity = listener.load(reader, directory);
+    let identity = listener.load(reader, directory, Some(data_dir));
     let peers = peers(reader, directory, &listener);
     TlsSection {
         peer_tls_requested: reader.text_or("tls", "peer_mode", "off") != "off",
@@ -63,7 +63,7 @@ fn peers(reader: &mut ConfigReader<'_>, directory: &Path, listener: &CertKeyPath
         );
         return None;
     }
-    let identity = selected.load(reader, directory)?;
+    let identity = selected.load(reader, directory, None)?;
     Some(PeerSection {
         identity: PeerIdentity {
             key: identity.key,
@@ -111,7 +111,8 @@ impl CertKeyPaths {
         self.certificate.is_some() || self.key.is_some()
     }
 
-    fn load(&self, reader: &mut ConfigReader<'_>, directory: &Path) -> Option<TlsIdentity> {
+    /// `data_dir` may contain a renewal of the certificate.
+    fn load(&self, reader: &mut ConfigReader<'_>, directory: &Path, data_dir: Option<&Path>) -> Option<TlsIdentity> {
         let (certificate_name, key_name) = self.names;
         let (certificate, key) = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => (certificate, key),
@@ -127,7 +128,10 @@ impl CertKeyPaths {
         };
         let (certificate, key) = (schema::resolve(directory, certificate), schema::resolve(directory, key));
         match tls::load(&certificate, &key) {
-            Ok(identity) => {
+            Ok(mut identity) => {
+                if let Some(data_dir) = data_dir {
+                    identity = tls::edge_ca::with_renewal(identity, data_dir);
+                }
                 if let Some(warning) = &identity.warning {
                     reader.warn("tls", certificate_name, warning.as_str());
                 }

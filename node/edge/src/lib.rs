@@ -10,13 +10,16 @@ mod metrics;
 mod modules;
 pub mod protocol;
 pub mod remote;
+pub mod trust_protocol;
 mod uplink;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+pub use hub::trust::{EdgeTrustOptions, EdgeTrustStatus, HubTrust};
 pub use hub::{EdgeHub, EdgeInvitation, EdgeStatus, HubSettings, SettingsChange};
 pub use modules::{module_health, ModuleHealth};
+pub use uplink::site_trust::{ConfiguredRoots, SiteListeners, SiteTrust};
 pub use uplink::{EdgeHost, EdgeUplink, UplinkSettings, UplinkStatus, UplinkTransport};
 
 use self::protocol::EdgeError;

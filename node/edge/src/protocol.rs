@@ -17,6 +17,8 @@ use cluster::edge_links::EdgeNotices;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::trust_protocol::{TrustReport, TrustRequest};
+
 pub use cluster::replica::OutboxRow;
 pub use offer::{Offer, OfferResponse, ParkedDevice, RecordLane, RefusalReason, ReplayOutcome};
 pub use whole::{RuleHealth, WholeFetch, WholeFetchResponse};
@@ -63,6 +65,8 @@ pub enum EdgeRequest {
     WholeScope { digest: u64 },
     /// [`WholeFetchResponse`]. Replaces `Fetch`.
     FetchWhole(Vec<WholeFetch>),
+    /// See [`TrustRequest`].
+    Trust(TrustRequest),
 }
 
 /// What an operator asks a connected edge to do. Sent as JSON, like the response that each variant names, which may
@@ -128,6 +132,7 @@ pub struct EdgeReport {
     pub parked_devices: Vec<ParkedDevice>,
     /// Whether `holdfast edge agent` has reported recently.
     pub has_agent: bool,
+    pub trust: TrustReport,
     /// Whether the edge has applied all upstream changes that it knows of.
     pub is_synchronized: bool,
     pub problems: Vec<String>,

@@ -15,8 +15,9 @@ use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::catalog::TenantRecord;
 use node_auth::identity::{sas, Certificate, CertificateScope};
+use node_auth::provisioning::forwarding::ForwardingEdge;
 use node_auth::provisioning::individual::{self, IndividualEnrollment};
-use node_auth::provisioning::{Registrar, RegistrationError};
+use node_auth::provisioning::{Registrar, RegistrationError, NOT_ASSIGNED_TO_EDGE};
 use node_auth::tls::{CertificateInfo, DeviceTrustStore};
 use node_backend::Backend;
 use node_base::clock::now;
@@ -66,9 +67,12 @@ pub struct EnrollmentRequest<'a> {
     pub peer: Option<SocketAddr>,
     /// `simplereenroll`, which requires a client certificate.
     pub is_renewal: bool,
+    /// Set if an edge has forwarded the request.
+    pub edge: Option<&'a ForwardingEdge>,
 }
 
 pub struct EnrollmentResponse {
+    pub device: DeviceId,
     /// In DER.
     pub certificate: Vec<u8>,
     /// Set if the client presented a certificate whose record was lost.
@@ -114,13 +118,18 @@ impl EnrollmentRequest<'_> {
         let chain = if validity.is_some() { self.chain } else { &[] };
         let registered = self
             .registrar
-            .register_for_certificate(self.tenant.id, (id.as_str(), proof.clone(), chain), self.peer)
+            .register_for_certificate(
+                self.tenant.id,
+                (id.as_str(), proof.clone(), chain),
+                (self.peer, self.edge),
+            )
             .await;
         let device = registered.map_err(|error| match error {
             RegistrationError::BadId | RegistrationError::Unauthenticated | RegistrationError::CertificateNotValid => {
                 EnrollmentError::Unauthenticated
             }
             RegistrationError::Disabled => DISABLED,
+            RegistrationError::NotAssignedToEdge => EnrollmentError::Forbidden(NOT_ASSIGNED_TO_EDGE),
             RegistrationError::QuotaExceeded => EnrollmentError::Forbidden("the tenant has reached its device quota"),
             RegistrationError::RateLimited => EnrollmentError::RateLimited(error.retry_after().unwrap_or(1).into()),
             RegistrationError::Unavailable => CallError::Unknown.into(),
@@ -201,6 +210,15 @@ impl EnrollmentRequest<'_> {
             };
             let now = now();
             let verified = stored.verify(proof, now, Policy::default().token_tolerance_secs);
+            if let Some(edge) = self.edge {
+                match edge.etag_of_own(self.backend, &device).await? {
+                    // The commit requires this etag, so it fails if the device has left the edge by then.
+                    Some(own) if own == etag => {}
+                    Some(_) => continue,
+                    None if verified.is_ok() => return Err(EnrollmentError::Forbidden(NOT_ASSIGNED_TO_EDGE)),
+                    None => return Err(self.refuse(&device, "the device is not assigned to the edge")),
+                }
+            }
             let mut issued = IssuedCredentials::from(stored);
             let recovery = match verified {
                 Ok(used) => {
@@ -245,6 +263,7 @@ impl EnrollmentRequest<'_> {
             {
                 Ok(_) => {
                     return Ok(EnrollmentResponse {
+                        device: device.device,
                         certificate: der,
                         recovery,
                     })
@@ -317,6 +336,7 @@ impl EnrollmentRequest<'_> {
         } else {
             "simpleenroll"
         };
+        let operation = ForwardingEdge::describe(self.edge, operation);
         let by = AuditOrigin {
             who: format!("device:{}", device.device),
             from: self

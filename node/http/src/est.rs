@@ -1,12 +1,16 @@
 //! The endpoints of EST (RFC 7030) at `/.well-known/est/{tenant}`. Without a tenant, the host name selects it.
+//! An edge forwards the requests upstream.
 
 use std::time::Duration;
 
 use actix_web::http::header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{web, HttpRequest, HttpResponse, ResponseError as _};
 use cluster::catalog::TenantRecord;
+use node_auth::provisioning::forwarding::ForwardedClient;
 use node_base::clock::now;
 use node_base::observe::metrics::names;
+use node_edge::trust_protocol::{EstEnrollment, EstFailure, EstRequest};
+use node_edge::EdgeUplink;
 use node_est::ca::DeviceCa;
 use node_est::enrollment::{EnrollmentError, EnrollmentRequest};
 use node_est::{recovery, trust_store, wire};
@@ -21,9 +25,19 @@ use crate::stale_catalog::not_current;
 use crate::worker::{ClientCertChain, Encrypted};
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+const UPLINK_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 pub async fn cacerts(app: web::Data<HttpAppState>, request: HttpRequest) -> HttpResponse {
     let issuers = app.config.tls.as_ref().map(|it| it.tls.issuers()).unwrap_or_default();
+    if let Some(uplink) = uplink(&app) {
+        let forwarded = forward(uplink, &request, None).await;
+        let with_own = |mut all: Vec<CertificateDer<'static>>| {
+            let missing: Vec<_> = issuers.into_iter().filter(|it| !all.contains(it)).collect();
+            all.extend(missing);
+            all
+        };
+        return respond(&request, forwarded.map(with_own));
+    }
     let resolved = resolve(&app, &request).await;
     respond(
         &request,
@@ -61,44 +75,87 @@ async fn issue(
         origin: "the limit for certificate requests",
     };
     let body = body::read(request, payload.into_inner(), limit).await?;
+    let authorization = request
+        .headers()
+        .get(AUTHORIZATION)
+        .and_then(|it| it.to_str().ok())
+        .unwrap_or_default();
+    let chain = request.conn_data::<ClientCertChain>().map_or(&[][..], |chain| &chain.0);
+    let requested_key =
+        || wire::requested_key(&body.bytes).map_err(|reason| HttpProblem::new(ProblemKind::BadRequest, reason));
+    if let Some(uplink) = uplink(app) {
+        requested_key()?;
+        let address = request.peer_addr().map(|peer| peer.ip().to_canonical());
+        let enrollment = EstEnrollment {
+            client: ForwardedClient::new(authorization.as_bytes(), chain, address),
+            body: body.bytes.to_vec(),
+            is_renewal,
+        };
+        return forward(uplink, request, Some(enrollment)).await;
+    }
     let (tenant, ca) = resolve(app, request).await?;
     if let Some(claimed) = node_trace::is_active().then(|| claimed_device(request)).flatten() {
         let tracer = node_trace::DeviceTracer::of_registration(Some(tenant.id), claimed.trim_start_matches("device "));
         crate::device_trace::requests::attach(request, tracer);
     }
-    let key = wire::requested_key(&body.bytes).map_err(|reason| HttpProblem::new(ProblemKind::BadRequest, reason))?;
+    let key = requested_key()?;
     let enrollment = EnrollmentRequest {
         backend: &*app.backend,
         registrar: app.config.registrar.as_ref().ok_or_else(not_current)?,
         device_roots: &app.config.device_roots,
         tenant: &tenant,
         ca: &ca,
-        authorization: request
-            .headers()
-            .get(AUTHORIZATION)
-            .and_then(|it| it.to_str().ok())
-            .unwrap_or_default(),
-        chain: request.conn_data::<ClientCertChain>().map_or(&[], |chain| &chain.0),
+        authorization,
+        chain,
         peer: request.peer_addr(),
         is_renewal,
+        edge: None,
     };
-    let result = enrollment.enroll(&key).await.map_err(|error| {
-        let problem = |kind| HttpProblem::new(kind, error.to_string());
-        match error {
-            EnrollmentError::Unauthenticated => problem(ProblemKind::Unauthenticated),
-            EnrollmentError::Forbidden(_) => problem(ProblemKind::Forbidden),
-            EnrollmentError::RateLimited(secs) => {
-                problem(ProblemKind::Overloaded).with_retry_after(Duration::from_secs(secs))
-            }
-            EnrollmentError::Unavailable(_) => problem(ProblemKind::Unavailable),
-        }
-    });
+    let result = enrollment.enroll(&key).await.map_err(|error| problem_of(&error));
     let outcome = result.as_ref().map_or_else(
         |problem| problem.kind.name(),
         |it| it.recovery.map_or("issued", |_| "recovered"),
     );
     metrics::counter!(names::EST_REQUESTS, "tenant" => tenant.name, "result" => outcome).increment(1);
     Ok(vec![result?.certificate.into()])
+}
+
+fn problem_of(error: &EnrollmentError) -> HttpProblem {
+    let problem = |kind| HttpProblem::new(kind, error.to_string());
+    match error {
+        EnrollmentError::Unauthenticated => problem(ProblemKind::Unauthenticated),
+        EnrollmentError::Forbidden(_) => problem(ProblemKind::Forbidden),
+        EnrollmentError::RateLimited(secs) => {
+            problem(ProblemKind::Overloaded).with_retry_after(Duration::from_secs(*secs))
+        }
+        EnrollmentError::Unavailable(_) => problem(ProblemKind::Unavailable),
+    }
+}
+
+/// Set if this node is an edge.
+fn uplink(app: &HttpAppState) -> Option<&EdgeUplink> {
+    app.config.data_services.as_ref()?.edges.uplink.as_deref()
+}
+
+async fn forward(
+    uplink: &EdgeUplink,
+    request: &HttpRequest,
+    enrollment: Option<EstEnrollment>,
+) -> Result<Vec<CertificateDer<'static>>, HttpProblem> {
+    let tenant = request.match_info().get("tenant").map(str::to_owned);
+    match uplink.forward_est(EstRequest { tenant, enrollment }).await {
+        Ok(certificates) => Ok(certificates.into_iter().map(CertificateDer::from).collect()),
+        Err(EstFailure::NoCa) => Err(HttpProblem::new(
+            ProblemKind::NotConfigured,
+            "the tenant is not that of this edge, or has no CA; create one upstream with `holdfast ca create`",
+        )),
+        Err(EstFailure::Unauthenticated) => Err(problem_of(&EnrollmentError::Unauthenticated)),
+        Err(EstFailure::Forbidden(reason)) => Err(HttpProblem::new(ProblemKind::Forbidden, reason)),
+        Err(EstFailure::RateLimited(secs)) => Err(problem_of(&EnrollmentError::RateLimited(secs))),
+        Err(EstFailure::Unavailable(reason)) => {
+            Err(problem_of(&EnrollmentError::Unavailable(reason)).with_retry_after(UPLINK_RETRY_AFTER))
+        }
+    }
 }
 
 /// An unknown tenant looks like one without a CA.

@@ -385,6 +385,7 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/edges/{name}" { get Token(DevicesRead) => edges::get, delete Token(CredentialsManage) => edges::delete }
     "/v1/edges/{name}/revoke" { post Token(CredentialsManage) => edges::revoke }
     "/v1/edges/{name}/replay" { post Token(DevicesWrite) => edges::replay::replay }
+    "/v1/edges/{name}/trust" { get Token(DevicesRead) => edges::trust::get, patch Token(CredentialsManage) => edges::trust::update }
     "/v1/edges/{name}/conflicts" { get Token(DevicesRead) => edges::conflicts }
     "/v1/edges/{name}/logs" { get Token(CredentialsManage) => edges::remote::logs }
     "/v1/edges/{name}/settings" { patch Token(CredentialsManage) => edges::remote::change_settings }

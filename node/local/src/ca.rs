@@ -52,6 +52,11 @@ impl CaDirectory {
         })
     }
 
+    /// Whether the directory contains a signing key.
+    pub fn can_sign(dir: &Path) -> bool {
+        dir.join(ROOT).exists()
+    }
+
     /// Opens an existing CA.
     pub fn open(dir: &Path) -> Result<Self, CliError> {
         let file = dir.join(ROOT);

@@ -286,7 +286,9 @@ impl ClusterDirectory {
         }
         for node in &self.file.nodes {
             create_private_dir(&node.dir)?;
-            if node.tls.is_some() && !has_certificate(node) {
+            // Upstream renews the certificate of an edge that has no CA of its own.
+            let is_renewed = node.dir.join("edge.key").exists() && !CaDirectory::can_sign(&self.path.join("ca"));
+            if node.tls.is_some() && !is_renewed && !has_certificate(node) {
                 issue_certificate(&self.authority()?, node)?;
             }
             if !node.config.exists() {

@@ -19,6 +19,7 @@ use node_http::DataServices;
 use node_sql::{PostgresSettings, SqlConcurrency, SqlService, SqlSettings};
 use node_test_runs::TestRunService;
 
+use super::edge_trust::EdgeTrust;
 use super::ServeError;
 
 /// Subdirectory of the data directory for the temporary files of large sorts and aggregations.
@@ -33,7 +34,7 @@ pub fn start(
     control: &Arc<node_config::control::Control>,
     cluster: &Cluster,
     (backups, images): (Option<Arc<BackupService>>, Arc<node_images::ImageServer>),
-    tls: Option<&Arc<ServerTls>>,
+    (tls, edge_trust): (Option<&Arc<ServerTls>>, EdgeTrust),
     (audit, authenticator): (Arc<AuditBuffer>, Arc<ConsumerAuthenticator>),
 ) -> Result<Option<DataServices>, ServeError> {
     if cluster.quarantine().is_some() {
@@ -79,7 +80,7 @@ pub fn start(
             .map_err(|source| ServeError::Listen { what, addr, source })?;
     }
     let thread = super::stamps::LinkThread::start();
-    let edges = super::edge::start(control, cluster, images, &thread);
+    let edges = super::edge::start(control, cluster, (images, edge_trust), &thread);
     let arbiter = thread.arbiter.clone();
     let (stamps, link) = super::stamps::start(control, cluster, thread);
     super::archive_link::connect(&archive, &stamps);

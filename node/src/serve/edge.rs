@@ -16,14 +16,21 @@ use node_images::ImageServer;
 use node_link::edge::{UplinkClient, UplinkServer};
 use node_regions::RecordedRoots;
 
+use super::edge_trust::EdgeTrust;
 use super::stamps::LinkThread;
 
-pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thread: &LinkThread) -> EdgeServices {
+pub fn start(
+    control: &Control,
+    cluster: &Cluster,
+    (images, trust): (Arc<ImageServer>, EdgeTrust),
+    thread: &LinkThread,
+) -> EdgeServices {
     let (config, latest) = (control.start(), LatestConfig::follow(control));
     let (current, node) = (latest.clone(), cluster.clone());
     let settings = HubSettings {
         is_production: config.security.mode == SecurityMode::Production,
         device_ca: Arc::new(move |tenant| device_ca(&current.get(), &node, tenant)),
+        trust: Some(trust.hub.clone()),
     };
     let hub = EdgeHub::start(cluster, settings, &thread.arbiter);
     let uplink = config.edge.as_ref().and_then(|section| {
@@ -38,6 +45,7 @@ pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thr
                 node_log: control.log.lines(),
             },
             image_bytes_max: config.artifacts.bytes_max,
+            trust: trust.site.clone(),
             image_link: Arc::new(move |id, until| images.link(&origin, (TenantId::DEFAULT, id), until)),
             has_destination: Arc::new(move |name| current.get().destinations.contains_key(name)),
         };
@@ -47,6 +55,7 @@ pub fn start(control: &Control, cluster: &Cluster, images: Arc<ImageServer>, thr
         EdgeUplink::start(cluster, settings, client, &thread.arbiter)
     });
     if let Some(uplink) = uplink.clone() {
+        trust.hub.registrar.forward_to(uplink.clone());
         control.on_reload(move |config| {
             config
                 .edge

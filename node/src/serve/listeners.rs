@@ -129,7 +129,12 @@ pub fn registrar(config: &NodeConfig, cluster: &Cluster, audit: Arc<AuditBuffer>
     });
     let tolerance_secs = config.policy().token_tolerance_secs;
     let backend = Arc::new(KeyWrapping(cluster.clone()));
-    Arc::new(Registrar::new(default_scope, backend, cluster.clock(), tolerance_secs).with_audit(audit))
+    let registrar = Registrar::new(default_scope, backend, cluster.clock(), tolerance_secs).with_audit(audit);
+    Arc::new(if config.edge.is_some() {
+        registrar.on_edge()
+    } else {
+        registrar
+    })
 }
 
 /// Firmware image distribution over both MQTT and HTTP.

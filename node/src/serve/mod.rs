@@ -10,6 +10,7 @@ mod bootstrap;
 mod consumer_lag;
 mod data_services;
 mod edge;
+mod edge_trust;
 mod files;
 mod first_token;
 mod health_monitor;

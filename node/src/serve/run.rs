@@ -326,10 +326,11 @@ fn start_listeners(
     cluster.supervise_local("the audit flush", audit.clone(), |cluster, audit| {
         audit.run_flush_loop(Arc::new(cluster))
     });
-    let registrar = Some(listeners::registrar(config, cluster, audit.clone()));
+    let registrar = listeners::registrar(config, cluster, audit.clone());
+    let edge_trust = super::edge_trust::start(control, cluster, (tls, &authority), (registrar.clone(), audit.clone()));
     let dependencies = ListenerDependencies {
         tls,
-        registrar: registrar.clone(),
+        registrar: Some(registrar.clone()),
         authority: authority.clone(),
         proxies: listeners::trusted_proxies(control),
     };
@@ -346,7 +347,7 @@ fn start_listeners(
         control,
         cluster,
         (backups.clone(), images.clone()),
-        tls,
+        (tls, edge_trust),
         (audit.clone(), authenticator.clone()),
     )?;
     let gateway = MqttGateway::start(mqtt, Arc::new(cluster.clone()), cluster.arbiters())
@@ -362,7 +363,7 @@ fn start_listeners(
     let settings = HttpConfig {
         limiters,
         audit,
-        registrar,
+        registrar: Some(registrar),
         starting,
         device_roots: authority,
         proxies: listeners::trusted_proxies(control),

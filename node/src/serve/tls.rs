@@ -36,7 +36,8 @@ pub fn start(control: &Arc<Control>) -> Result<Option<Arc<ServerTls>>, ServeErro
     control.on_reload(move |config| {
         if let Some(identity) = &config.tls.identity {
             let peer_roots = config.tls.peers.as_ref().map_or(&[][..], |it| &it.identity.roots);
-            reloaded.set_issuers(node_est::trust_store::server_issuers(identity, peer_roots));
+            let known = [peer_roots, &super::edge_trust::site_roots(config)[..]].concat();
+            reloaded.set_issuers(node_est::trust_store::server_issuers(identity, &known));
             reloaded.replace(identity.clone());
             log_certificate(LISTENERS, &identity.facts);
         }
@@ -51,7 +52,10 @@ pub fn authority(control: &Arc<Control>, cluster: &Cluster) -> DeviceTrustStore 
     let authority = DeviceTrustStore::default();
     let reloaded = authority.clone();
     authority.replace(&control.start().tls.device_roots);
-    control.on_reload(move |config| reloaded.replace(&config.tls.device_roots));
+    // An edge adds the CAs that it mirrors; see `edge_trust`.
+    if control.start().edge.is_none() {
+        control.on_reload(move |config| reloaded.replace(&config.tls.device_roots));
+    }
     cluster.supervise_local("the device CAs of other stamps", authority.clone(), follow_stamp_roots);
     authority
 }

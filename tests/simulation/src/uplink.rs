@@ -49,6 +49,7 @@ pub fn start_hub(cluster: &Cluster, env: &SimulatedEnv) -> Arc<EdgeHub> {
         HubSettings {
             is_production: false,
             device_ca: Arc::new(|_| None),
+            trust: None,
         },
         &env.arbiter,
     );
@@ -74,6 +75,7 @@ pub fn start_edge(cluster: &Cluster, env: &SimulatedEnv) -> Arc<EdgeUplink> {
         instance_file: None,
         host: node_edge::EdgeHost::default(),
         image_bytes_max: 0,
+        trust: None,
         image_link: Arc::new(|_, _| String::new()),
         has_destination: Arc::new(|_| false),
     };

@@ -4,6 +4,7 @@ use reqwest::Method;
 
 use super::{escape, query, ApiClient, ApiResponse, ClientError};
 use crate::edge_settings::{EdgeLogView, EdgeSettingsBody, EdgeSettingsView, ModuleLogBody};
+use crate::edge_trust::{EdgeTrustBody, EdgeTrustView};
 use crate::edges::{
     CreateEdgeBody, DesiredModulesView, EdgeConflictList, EdgeList, EdgeReplayView, EdgeRevocationView, EdgeTokenView,
     EdgeView, ModuleReportBody, ReplayEdgeBody,
@@ -41,6 +42,14 @@ impl ApiClient {
 
     pub async fn replay_edge(&self, name: &str, body: &ReplayEdgeBody) -> Response<EdgeReplayView> {
         self.send_as(Method::POST, &path(name, "/replay"), Some(body)).await
+    }
+
+    pub async fn edge_trust(&self, name: &str) -> Response<EdgeTrustView> {
+        self.get_as(&path(name, "/trust")).await
+    }
+
+    pub async fn update_edge_trust(&self, name: &str, body: &EdgeTrustBody) -> Response<EdgeTrustView> {
+        self.send_as(Method::PATCH, &path(name, "/trust"), Some(body)).await
     }
 
     pub async fn revoke_edge(&self, name: &str) -> Response<EdgeRevocationView> {

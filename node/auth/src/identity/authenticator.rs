@@ -56,8 +56,12 @@ impl Certificate {
         // notAfter includes its last second (RFC 5280, 4.1.2.5).
         let validity =
             CertificateInfo::read(der).map(|facts| at(facts.not_before)..at(facts.not_after.saturating_add(1)));
+        let mut validity = validity.unwrap_or_default();
+        if validity.start <= authority.time_floor() {
+            validity.start = Timestamp(0);
+        }
         Some(Self {
-            validity: validity.unwrap_or_default(),
+            validity,
             sha1: Sha1::digest(der).into(),
             sha256: Sha256::digest(der).into(),
             issued_for: authority.issued_for(chain),

@@ -8,18 +8,19 @@
 pub mod allocation;
 mod attempts;
 mod existing;
+pub mod forwarding;
 pub mod individual;
 mod outcome;
 mod trace;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actors::audit::{bounded_text, AuditOrigin};
 use actors::device::{
-    AuthProof, Command, CommandResponse, DeviceCredentials, Precondition, Refusal, RegistrationStatus, SectionWrite,
-    Thumbprint, TwinMatch, TwinSection, WriteOrigin,
+    AuthProof, Command, CommandResponse, DeviceCredentials, Precondition, Refusal, RegistrationStatus, SecretKey,
+    SectionWrite, Thumbprint, TwinMatch, TwinSection, WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
@@ -29,15 +30,17 @@ use cluster::catalog::{EnrollmentGroup, Reprovision, TenantRecord, Tenants};
 use node_backend::Backend;
 use node_base::audit::{AuditBuffer, AuditDetails};
 use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use self::forwarding::{ForwardingEdge, RegistrationForwarder};
 use crate::identity::{sas, AuthFailure, Certificate};
 use crate::tls::{verify_with_ca, DeviceTrustStore};
 
 pub use attempts::RegistrationRateLimiter;
-pub use outcome::{DeviceAssignment, RegistrationError, Substatus};
+pub use outcome::{DeviceAssignment, RegistrationError, Substatus, NOT_ASSIGNED_TO_EDGE};
 
 /// Maximum length of a registration ID.
 const ID_LEN_MAX: usize = 128;
@@ -63,6 +66,8 @@ pub struct Registrar {
     tolerance_secs: u32,
     /// Receives the audit records of rejected certificates.
     audit: Arc<AuditBuffer>,
+    /// Set on an edge, which registers no device itself.
+    forwarder: Option<OnceLock<Arc<dyn RegistrationForwarder>>>,
 }
 
 impl std::fmt::Debug for Registrar {
@@ -86,6 +91,9 @@ pub struct Registrant {
     request_payload: String,
     /// Set during an attempt. Groups are ignored if there is one.
     individual: Option<Box<individual::IndividualEnrollment>>,
+    /// The token as sent, which an edge passes on; empty for a certificate.
+    token: SecretKey,
+    edge: Option<ForwardingEdge>,
 }
 
 /// The enrollment group that authenticated a registrant.
@@ -139,12 +147,14 @@ impl Registrant {
             origin: Default::default(),
             request_payload: String::new(),
             individual: None,
+            token: SecretKey(Vec::new()),
+            edge: None,
         })
     }
 
     /// `None` if the registration ID is invalid, or the token is malformed or for another resource.
-    fn read(scope: ProvisioningScope, id: &str, token: &str) -> Option<Self> {
-        let token = sas::parse(token)?;
+    fn read(scope: ProvisioningScope, id: &str, text: &str) -> Option<Self> {
+        let token = sas::parse(text)?;
         let named = token.policy.as_deref().is_none_or(|policy| policy == "registration");
         let covers = token.covers(&format!("{}/registrations/{id}", scope.id));
         let is_valid = is_registration_id(id) && named && covers;
@@ -160,6 +170,8 @@ impl Registrant {
             origin: Default::default(),
             request_payload: String::new(),
             individual: None,
+            token: SecretKey(text.as_bytes().to_vec()),
+            edge: None,
         })
     }
 
@@ -170,8 +182,8 @@ impl Registrant {
     }
 }
 
-/// The operation requested for an already registered device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The operation requested for an already registered device. Part of the edge protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistrationOperation {
     /// Register again, following the group's reprovisioning policy.
     Register,
@@ -200,6 +212,7 @@ impl Registrar {
             clock,
             tolerance_secs,
             audit: AuditBuffer::new(),
+            forwarder: None,
         }
     }
 
@@ -210,7 +223,15 @@ impl Registrar {
     }
 
     /// Resolves an ID scope from the tenants or the configuration. `None` if it is unknown or its tenant is disabled.
+    /// An edge leaves that to upstream.
     pub fn scope(&self, id: &str) -> Option<ProvisioningScope> {
+        if self.forwarder.is_some() {
+            return Some(ProvisioningScope {
+                tenant: TenantId::DEFAULT,
+                id: id.to_owned(),
+                hub: String::new(),
+            });
+        }
         let tenants = self.backend.tenants().borrow().clone();
         let of_tenant = |tenant: &TenantRecord| {
             Some(ProvisioningScope {
@@ -261,6 +282,9 @@ impl Registrar {
         if !self.is_available() {
             return Err(RegistrationError::Unavailable);
         }
+        if self.forwarder.is_some() {
+            return self.forward(registrant, attempt).await;
+        }
         // The scope may have been removed since the connection was opened.
         if self.scope(&registrant.scope.id).as_ref() != Some(&registrant.scope) {
             return Err(RegistrationError::Unauthenticated);
@@ -273,7 +297,7 @@ impl Registrar {
         &self,
         tenant: TenantId,
         (id, proof, chain): (&str, AuthProof, &[CertificateDer<'static>]),
-        from: Option<SocketAddr>,
+        (from, edge): (Option<SocketAddr>, Option<&ForwardingEdge>),
     ) -> Result<DeviceId, RegistrationError> {
         let registrant = Registrant {
             scope: ProvisioningScope {
@@ -287,6 +311,8 @@ impl Registrar {
             origin: Default::default(),
             request_payload: String::new(),
             individual: None,
+            token: SecretKey(Vec::new()),
+            edge: edge.cloned(),
         };
         let (registrant, started) = (registrant.origin(from, "EST"), Instant::now());
         let result = self
@@ -327,6 +353,7 @@ impl Registrar {
             Some(credentials) => {
                 self.authenticated(registrant, &device, &credentials, (now, deadline))
                     .await?;
+                self.check_own_device(registrant, &device).await?;
                 match attempt {
                     // Reprovisioning would replace the certificates of an EST client.
                     RegistrationOperation::Register if !matches!(credentials, DeviceCredentials::Issued(_)) => {
@@ -351,12 +378,11 @@ impl Registrar {
             return Ok(());
         };
         tracing::debug!(registration = registrant.id, why = %reason, "registration rejected");
-        let (from, protocol) = &registrant.origin;
         let by = AuditOrigin {
             who: "nobody".into(),
-            from: from.clone(),
+            from: registrant.origin.0.clone(),
             node: self.backend.node(),
-            what: (*protocol).to_owned(),
+            what: registrant.audited_operation(),
             ..AuditOrigin::default()
         };
         let record = AuditDetails {
@@ -392,6 +418,7 @@ impl Registrar {
         let enrollment = self
             .enrollment(registrant, now)
             .ok_or(RegistrationError::Unauthenticated)?;
+        self.check_may_create(registrant, device).await?;
         let status = if enrollment.group.quarantine {
             RegistrationStatus::Disabled
         } else {
@@ -400,15 +427,19 @@ impl Registrar {
         let put = Command::PutDevice {
             status,
             condition: Precondition::Absent,
-            gateway: None,
+            gateway: registrant.edge.as_ref().map(|edge| edge.key.device.clone()),
             credentials: None,
         };
         match self.call(device, enrollment.audited(put), deadline).await {
             Ok(_) => {}
             // An operator or an interrupted attempt created the device. In quarantine it is disabled, but registration
             // is still completed.
-            Err(CallError::Refused(Refusal::AlreadyRegistered)) if enrollment.group.quarantine => {}
-            Err(CallError::Refused(Refusal::AlreadyRegistered)) => self.check_enabled(device, deadline).await?,
+            Err(CallError::Refused(Refusal::AlreadyRegistered)) => {
+                self.check_own_device(registrant, device).await?;
+                if !enrollment.group.quarantine {
+                    self.check_enabled(device, deadline).await?;
+                }
+            }
             Err(CallError::Refused(Refusal::TenantFull { .. })) => return Err(RegistrationError::QuotaExceeded),
             Err(CallError::Refused(Refusal::IdReserved { .. })) => return Err(RegistrationError::BadId),
             Err(_) => return Err(RegistrationError::Unavailable),
@@ -496,13 +527,12 @@ impl Registrar {
             }
             None => self.matching_group(registrant, now)?,
         };
-        let (from, protocol) = &registrant.origin;
         let by = AuditOrigin {
             who: format!("enrollment:{id}"),
             name: registrant.id.clone(),
-            from: from.clone(),
+            from: registrant.origin.0.clone(),
             node: self.backend.node(),
-            what: (*protocol).to_owned(),
+            what: registrant.audited_operation(),
             detail: String::new(),
         };
         Some(EnrollmentMatch {

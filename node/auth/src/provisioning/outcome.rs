@@ -1,12 +1,17 @@
-//! The outcome of a registration, in the response format of Azure's Device Provisioning Service.
+//! The outcome of a registration, in the response format of Azure's Device Provisioning Service. The types
+//! are part of the edge protocol: only append variants.
 
 use actors::id::DeviceId;
 use actors::time::Timestamp;
 use node_base::rfc3339;
+use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};
 
+pub const NOT_ASSIGNED_TO_EDGE: &str =
+    "the device is not assigned to this edge; assign it upstream with `holdfast device update ID --gateway EDGE`";
+
 /// A successful registration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceAssignment {
     pub registration: String,
     pub device: DeviceId,
@@ -15,14 +20,14 @@ pub struct DeviceAssignment {
     pub at: Timestamp,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Substatus {
     InitialAssignment,
     DeviceDataReset,
 }
 
 /// The reason why a registration failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistrationError {
     BadId,
     /// No group or device has the key. All such cases share one error, to prevent device ID enumeration.
@@ -35,6 +40,8 @@ pub enum RegistrationError {
     QuotaExceeded,
     /// A transient failure; a retry completes the registration.
     Unavailable,
+    /// The request came through an edge that may not register this device.
+    NotAssignedToEdge,
 }
 
 impl DeviceAssignment {
@@ -72,7 +79,7 @@ impl RegistrationError {
         match self {
             Self::BadId => 400,
             Self::Unauthenticated | Self::CertificateNotValid => 401,
-            Self::Disabled => 403,
+            Self::Disabled | Self::NotAssignedToEdge => 403,
             Self::RateLimited | Self::QuotaExceeded => 429,
             Self::Unavailable => 503,
         }
@@ -92,6 +99,7 @@ impl RegistrationError {
             Self::Unauthenticated => (401_002, "failed to authenticate the registration"),
             Self::CertificateNotValid => (401_002, "the certificate has expired or is not valid yet"),
             Self::Disabled => (403_003, "the device is disabled"),
+            Self::NotAssignedToEdge => (403_000, NOT_ASSIGNED_TO_EDGE),
             Self::RateLimited => (429_001, "too many registration attempts; try again"),
             Self::QuotaExceeded => (429_002, "the tenant has reached its device quota"),
             Self::Unavailable => (503_001, "failed to complete the registration; try again"),

@@ -2,9 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use actors::id::TenantId;
+use actors::time::Timestamp;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::catalog::tenants;
@@ -20,6 +24,8 @@ use super::{provider, CertificateInfo};
 pub struct DeviceTrustStore {
     own: Arc<RwLock<Option<Arc<dyn ClientCertVerifier>>>>,
     scoped: Arc<RwLock<Vec<ScopedRoot>>>,
+    generation: Arc<AtomicU64>,
+    time_floor_ms: Arc<AtomicU64>,
 }
 
 /// The tenants for which a CA of another stamp is trusted, each with whether it is that stamp's implicit tenant.
@@ -82,6 +88,21 @@ impl DeviceTrustStore {
                 tracing::warn!(%error, "failed to replace the device CA certificates; keeping the previous ones")
             }
         }
+        self.generation.fetch_add(1, Relaxed);
+    }
+
+    /// Changes whenever the CAs may have changed.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Relaxed)
+    }
+
+    /// Sets a time that is known to have passed, so that an edge whose clock is behind accepts new certificates.
+    pub fn set_time_floor(&self, floor: Timestamp) {
+        self.time_floor_ms.store(floor.0, Relaxed);
+    }
+
+    pub fn time_floor(&self) -> Timestamp {
+        Timestamp(self.time_floor_ms.load(Relaxed))
     }
 
     /// Replaces the CAs of other stamps, which are given in the form of [`encode_root`]. The `foreign` ones among
@@ -99,6 +120,7 @@ impl DeviceTrustStore {
             }
         }
         *self.scoped.write().unwrap_or_else(PoisonError::into_inner) = usable;
+        self.generation.fetch_add(1, Relaxed);
     }
 
     /// Like [`Self::issued_for`], for each CA of another stamp.
@@ -119,7 +141,8 @@ impl DeviceTrustStore {
 
     /// The identity in a certificate, if it is currently valid for client authentication and chains to a trusted CA.
     pub fn issued_for(&self, chain: &[CertificateDer<'static>]) -> Option<CertificateIdentity> {
-        let identity = issued(self.get()?.as_ref(), chain)?;
+        let floor = UnixTime::since_unix_epoch(Duration::from_millis(self.time_floor().0));
+        let identity = issued_at(self.get()?.as_ref(), chain, UnixTime::now().max(floor))?;
         if identity.tenant.as_deref().is_some_and(|name| name != tenants::DEFAULT) {
             return Some(identity);
         }
@@ -132,8 +155,16 @@ impl DeviceTrustStore {
 }
 
 fn issued(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'static>]) -> Option<CertificateIdentity> {
+    issued_at(verifier, chain, UnixTime::now())
+}
+
+fn issued_at(
+    verifier: &dyn ClientCertVerifier,
+    chain: &[CertificateDer<'static>],
+    now: UnixTime,
+) -> Option<CertificateIdentity> {
     let (leaf, intermediates) = chain.split_first()?;
-    verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).ok()?;
+    verifier.verify_client_cert(leaf, intermediates, now).ok()?;
     let facts = CertificateInfo::read(leaf).ok()?;
     let mut tenants = facts.names.iter().filter_map(|name| name.strip_prefix(TENANT_URI));
     let tenant = tenants.next().map(str::to_owned);
@@ -239,6 +270,12 @@ mod tests {
         }
         let node = authority.issued_for(&issued(&ours, node, days(-1, 5)));
         assert!(node.is_none_or(|issued| issued.device != "lamp"));
+        // On an edge whose clock is three days behind.
+        let future = issued(&ours, CertificateSubject::Device("lamp"), days(2, 5));
+        authority.set_time_floor(node_base::clock::now().plus_millis(3 * 86_400_000));
+        assert_eq!(authority.issued_for(&future), Some(lamps.clone()));
+        let certificate = crate::identity::Certificate::from_chain(&future, &authority).unwrap();
+        assert_eq!(certificate.check_validity(node_base::clock::now()), Ok(()));
         // During CA rotation both are trusted; afterwards only the new one is.
         authority.replace(&[der(ours.certificate_pem()), der(theirs.certificate_pem())]);
         assert_eq!(authority.issued_for(&lamp), Some(lamps));

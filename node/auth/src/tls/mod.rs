@@ -7,6 +7,7 @@ mod accept;
 mod authority;
 pub mod ca;
 mod certificate_info;
+pub mod edge_ca;
 mod files;
 mod hello;
 mod proof;
@@ -19,6 +20,7 @@ pub use authority::{
 };
 pub use certificate_info::CertificateInfo;
 pub use files::{bundle, certificates, certificates_in, check_private, load, TlsFileError, TlsFileKind, TlsIdentity};
+pub use rustls::pki_types::CertificateDer;
 pub use server::ServerTls;
 
 use std::sync::Arc;

@@ -243,6 +243,8 @@ metrics_table! {
         "Problems that `holdfast edge status` lists, such as a full disk or a wrong clock.";
     EDGE_COPY_POLLS Counter "holdfast_edge_copy_polls_total" ["tenant", "edge"] "polls"
         "Polls which showed that two machines use the key of one edge.";
+    EDGE_FORWARDED Counter "holdfast_edge_forwarded_requests_total" ["tenant", "edge", "service", "result"] "requests"
+        "Provisioning and EST requests that an edge has forwarded upstream.";
     EDGE_DROPPED Counter "holdfast_edge_dropped_messages_total" ["tenant", "edge"] "messages"
         "Low-priority messages that an edge has dropped from its full buffer.";
     EDGE_REJECTED Counter "holdfast_edge_rejected_messages_total" ["tenant", "edge"] "messages"

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::fs::{chown, symlink, MetadataExt as _};
+use std::os::unix::fs::{chown, symlink, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster::NodeAddress;
 use node_auth::tls::ca::CertificateSubject;
+use node_auth::tls::{edge_ca, pem};
 use node_config::edge::is_loopback;
 use node_edge::protocol::Enrollment;
+use node_edge::trust_protocol::CertifiedEnrollment;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkRoute};
 use node_local::ca::{CaDirectory, ROOT_DAYS};
 use node_local::directory::{
@@ -62,6 +64,10 @@ pub struct NewEdge<'a> {
     node_dir: PathBuf,
     /// What the directory contained before; `None` if it did not exist.
     existing: Option<BTreeSet<PathBuf>>,
+    /// In canonical form.
+    pub hosts: Vec<String>,
+    /// The `SubjectPublicKeyInfo` of the key for its server certificate.
+    pub public_key: Vec<u8>,
     is_finished: bool,
 }
 
@@ -78,6 +84,10 @@ impl<'a> NewEdge<'a> {
                     .advise("specify the name or IP address that devices connect to, without a port"),
             );
         }
+        let hosts = edge_ca::canonical_hosts(&args.hosts)
+            .map_err(|reason| CliError::new(Exit::Usage, format!("--host: {reason}")))?;
+        let (key, public_key) =
+            edge_ca::generate_key().map_err(|error| CliError::new(Exit::Internal, error.to_string()))?;
         let plan = LocalClusterPlan::new(args.base_port.unwrap_or(DEFAULT_BASE_PORT));
         let cluster = ClusterDirectory::plan_new(&args.dir.dir, plan)?;
         let (path, is_system) = (
@@ -106,6 +116,8 @@ impl<'a> NewEdge<'a> {
             cluster,
             node_dir,
             existing: path.exists().then(|| entries(&path)),
+            hosts,
+            public_key,
             is_finished: false,
         };
         create_private_dir(&path)?;
@@ -125,12 +137,42 @@ impl<'a> NewEdge<'a> {
             (&edge.node_dir.join("secret"), &edge.node_dir.join("edge.key")),
             &route.access,
         )?;
-        edge.issue_certificate()?;
+        write_private(&edge.node_dir.join("node-1.key"), key.as_bytes())?;
         Ok(edge)
     }
 
-    /// The certificate lasts as long as its CA, because no operator and no uplink may be there to renew it.
-    fn issue_certificate(&self) -> Result<(), CliError> {
+    /// Finishes with a certificate from upstream. The running edge mirrors the device CAs, so they are not copied.
+    pub fn finish_certified(self, mut certified: CertifiedEnrollment, mode: OutputMode) -> Result<(), CliError> {
+        let (certificate, ca) = (self.node_dir.join("node-1.pem"), self.cluster.path.join("ca/ca.pem"));
+        create_private_dir(&self.cluster.path.join("ca"))?;
+        for (file, der) in [(&certificate, &certified.certificate), (&ca, &certified.settings.root)] {
+            write_private(file, pem(der).as_bytes())?;
+            fs::set_permissions(file, fs::Permissions::from_mode(0o644))
+                .map_err(|error| CliError::disk(format!("failed to set the mode of {}", file.display()), &error))?;
+        }
+        let name = &self.route.access.edge.device;
+        for host in self
+            .hosts
+            .iter()
+            .filter(|host| !certified.settings.hosts.contains(host))
+        {
+            output::warn(&format!(
+                "the certificate does not name {host}, because that is a name of upstream; to approve it, list all hosts upstream with `holdfast edge trust {name} --host HOST`"
+            ));
+        }
+        if certified.changes_root {
+            output::warn(&format!(
+                "the previous machine had a certificate from a CA on site, so devices that trust only that CA will reject this one; copy node-1.pem and node-1.key from the previous machine to {}, or make the devices trust the new CA {}, which further replacements keep",
+                self.node_dir.display(),
+                ca.display()
+            ));
+        }
+        certified.enrollment.device_ca = None;
+        self.finish(&certified.enrollment, mode)
+    }
+
+    /// For an upstream that issues no certificates. This one lasts as long as its CA, because nothing renews it.
+    pub fn issue_certificate(&self) -> Result<(), CliError> {
         let (mut names, mut addresses) = (
             vec!["localhost".to_owned()],
             vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],

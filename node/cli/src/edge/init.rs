@@ -8,10 +8,12 @@ use clap::Args;
 use node_auth::tls::certificates;
 use node_config::edge::parse_upstream;
 use node_edge::protocol::{decode_response, EdgeError, EdgeRequest, Enrollment, EARLIEST};
+use node_edge::trust_protocol::TrustRequest;
 use node_edge::UplinkTransport as _;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkClient, UplinkRoute};
 use node_link::{HttpProxy, TunnelError};
 use node_local::uplink::uplink_route;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::files::{self, NewEdge};
@@ -89,10 +91,25 @@ pub async fn run(args: EdgeInitArgs, mode: OutputMode) -> Result<(), CliError> {
     match files::find_config(&args.dir.dir) {
         Some(config) => enroll_again(&args, &config, (route, token.secret), mode).await,
         None => {
-            check_clock()?;
             // Everything that can fail locally comes first, because enrolling uses up the token.
             let edge = NewEdge::prepare(&args, &route)?;
-            edge.finish(&enroll(&route, token.secret).await?, mode)
+            let request = TrustRequest::Enroll {
+                token: token.secret,
+                hosts: edge.hosts.clone(),
+                public_key: edge.public_key.clone(),
+            };
+            match send(&route, &EdgeRequest::Trust(request)).await? {
+                Ok(certified) => edge.finish_certified(certified, mode),
+                // Upstream has not been upgraded yet, and the token is unused.
+                Err(EdgeError::Invalid(_)) => {
+                    check_clock()?;
+                    edge.issue_certificate()?;
+                    let enrollment = enroll(&route, token.secret).await?;
+                    output::warn("upstream is below feature level 3, so this machine has created its own CA; devices will not trust replacement hardware unless you keep a copy of node-1.pem and node-1.key");
+                    edge.finish(&enrollment, mode)
+                }
+                Err(error) => Err(rejected(route.access.edge.device.as_str(), error.to_string())),
+            }
         }
     }
 }
@@ -152,17 +169,24 @@ async fn enroll_again(
 }
 
 async fn enroll(route: &UplinkRoute, token: [u8; 32]) -> Result<Enrollment, CliError> {
+    let response = send(route, &EdgeRequest::Enroll { token }).await?;
+    response.map_err(|error| rejected(route.access.edge.device.as_str(), error.to_string()))
+}
+
+/// The inner error is upstream's rejection of the request.
+async fn send<T: DeserializeOwned>(
+    route: &UplinkRoute,
+    request: &EdgeRequest,
+) -> Result<Result<T, EdgeError>, CliError> {
     let (name, dialled) = (&route.access.edge.device, route.clone());
     let client = UplinkClient::new(move || Ok(dialled.clone()));
     let mut failure = TunnelError::Closed;
     for attempt in 0..ATTEMPTS.max(route.urls.len() as u32) {
         tokio::time::sleep(Duration::from_millis(500) * attempt).await;
-        let request = client.send(EdgeRequest::Enroll { token }.encode());
-        failure = match tokio::time::timeout(ATTEMPT_TIMEOUT, request).await {
+        failure = match tokio::time::timeout(ATTEMPT_TIMEOUT, client.send(request.encode())).await {
             Ok(Ok(bytes)) => match decode_response(&bytes) {
-                Ok(enrollment) => return Ok(enrollment),
                 Err(EdgeError::Unavailable(reason)) => TunnelError::Failed(reason),
-                Err(error) => return Err(rejected(name.as_str(), error.to_string())),
+                response => return Ok(response),
             },
             Ok(Err(error)) => error,
             Err(_) => TunnelError::Failed("timed out".to_owned()),

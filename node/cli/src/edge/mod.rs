@@ -5,6 +5,7 @@ mod init;
 mod modules;
 mod remote;
 mod report;
+mod trust;
 
 use std::time::Duration;
 
@@ -83,6 +84,9 @@ pub enum EdgeCliCommand {
         #[arg(long)]
         discard: bool,
     },
+    /// Show or change the certificate of an edge, and which devices it may provision
+    #[command(after_help = "Example:\n  holdfast edge trust plant-7 --pem --dir /tmp/hf > ca.pem")]
+    Trust(trust::EdgeTrustArgs),
     /// Disconnect an edge, and list the device keys to rotate
     #[command(after_help = "Example:\n  holdfast edge revoke plant-7 --dir /tmp/hf")]
     Revoke(NamedEdge),
@@ -155,6 +159,7 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
                 report::replay,
             );
         }
+        EdgeCliCommand::Trust(args) => trust::run(args, mode).await?,
         EdgeCliCommand::Revoke(edge) => print(
             client(&edge.target)?.revoke_edge(&edge.name).await?,
             mode,

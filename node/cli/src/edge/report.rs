@@ -10,6 +10,12 @@ pub fn token(created: &EdgeTokenView) {
         "the token of edge {} is secret, and valid once until {}; on site, run `holdfast edge init --upstream URL --token-file FILE --dir DIR`",
         created.name, created.expires_at
     ));
+    if created.has_site_certificate {
+        output::warn(&format!(
+            "the devices of this edge trust a CA on its current machine, and will reject the certificate of new hardware; copy node-1.pem and node-1.key to it after enrolling, or first make the devices trust the CA that `holdfast edge trust {} --pem` prints",
+            created.name
+        ));
+    }
 }
 
 pub fn list(edges: &EdgeList) {

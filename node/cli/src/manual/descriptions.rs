@@ -673,9 +673,9 @@ pub const PROSE: &[(&str, &str)] = &[
     ),
     (
         "edge init",
-        "Generates the edge's keys and a certificate for its devices, and exchanges the token for a permanent key. \
-         Upstream must be reachable now, but not later. On the directory of an existing edge, it replaces only the \
-         key and keeps the buffer.",
+        "Generates the edge's keys, and exchanges the token for a permanent key and a certificate from the edge's CA \
+         upstream. Upstream must be reachable now, but not later. On the directory of an existing edge, it replaces \
+         only the key and keeps the buffer.",
     ),
     (
         "edge list",
@@ -691,6 +691,11 @@ pub const PROSE: &[(&str, &str)] = &[
         "edge conflicts",
         "A rule on the edge changes a twin at once. If upstream has changed the same value in the meantime, \
          upstream wins and the conflict is listed here. Each device retains its last 16 conflicts.",
+    ),
+    (
+        "edge trust",
+        "Each edge has its own CA upstream, so its devices also trust replacement hardware. A connected edge renews \
+         its certificate when the hosts change. Changes need the permission credentials:manage.",
     ),
     (
         "edge revoke",

@@ -4,6 +4,7 @@ mod children;
 mod copies;
 mod downstream;
 mod erasure_filter;
+mod forwarded;
 mod ingest;
 mod monitor;
 mod operations;
@@ -12,6 +13,7 @@ mod registry;
 mod sent;
 mod settings;
 mod site_data;
+pub mod trust;
 mod upload_slots;
 
 use std::sync::Arc;
@@ -33,10 +35,12 @@ use tokio::sync::Semaphore;
 pub use registry::{EdgeInvitation, EdgeStatus};
 pub use settings::SettingsChange;
 
+use self::trust::HubTrust;
 use self::upload_slots::UploadSlots;
 use crate::calls::{call_for_state, read_state};
 use crate::envelope::{self, PackedMessage, RequestHeader, ResponseHeader, SHARED_BYTES_MAX};
 use crate::protocol::{EdgeError, EdgeRequest, Enrollment, Offer, REQUEST_BYTES_MAX};
+use crate::trust_protocol::TrustRequest;
 use crate::Result;
 
 /// A larger request is decoded only with an upload slot, because it expands in memory.
@@ -51,11 +55,14 @@ const ERA_SHIFT: u32 = 24;
 pub struct HubSettings {
     pub is_production: bool,
     pub device_ca: Arc<dyn Fn(TenantId) -> Option<String> + Send + Sync>,
+    /// `None` if the node has no listeners for devices.
+    pub trust: Option<Arc<HubTrust>>,
 }
 
 pub struct EdgeHub {
     cluster: Cluster,
     settings: HubSettings,
+    arbiter: ArbiterHandle,
     uploads: UploadSlots,
     erasure_filters: erasure_filter::ErasureFilters,
     scans: Semaphore,
@@ -68,6 +75,7 @@ impl EdgeHub {
         let hub = Arc::new(Self {
             cluster: cluster.clone(),
             settings,
+            arbiter: arbiter.clone(),
             uploads: UploadSlots::default(),
             erasure_filters: erasure_filter::ErasureFilters::default(),
             scans: Semaphore::new(SCANS_MAX),
@@ -86,6 +94,10 @@ impl EdgeHub {
     }
 
     fn seed_of(&self, edge: &DeviceKey, state: &DeviceState) -> Result<[u8; 32]> {
+        self.derive_seed(edge, state, b"edge uplink")
+    }
+
+    fn derive_seed(&self, edge: &DeviceKey, state: &DeviceState, purpose: &[u8]) -> Result<[u8; 32]> {
         let credentials = state
             .edge_identity()
             .and(state.registration.as_ref())
@@ -99,7 +111,7 @@ impl EdgeHub {
             .get()
             .keys
             .to_plaintext(primary, &KeyOwner::Device(edge));
-        Ok(key.map_err(CallError::Refused)?.sign(b"edge uplink"))
+        Ok(key.map_err(CallError::Refused)?.sign(purpose))
     }
 
     /// Returns the edge's state if `public_key` is its key and it may connect. The read is linearizable, so a
@@ -175,7 +187,9 @@ impl EdgeHub {
         let request = EdgeRequest::decode(&request.unpack(REQUEST_BYTES_MAX)?)?;
         let state = match request {
             // These authorize themselves.
-            EdgeRequest::Enroll { .. } | EdgeRequest::Poll(_) => DeviceState::default(),
+            EdgeRequest::Enroll { .. } | EdgeRequest::Poll(_) | EdgeRequest::Trust(TrustRequest::Enroll { .. }) => {
+                DeviceState::default()
+            }
             _ => self.authorize(edge, public_key).await?,
         };
         Ok(match request {
@@ -208,6 +222,7 @@ impl EdgeHub {
                 };
                 codec::encode(&self.ingest((edge, &state), offer).await)
             }
+            EdgeRequest::Trust(request) => self.serve_trust((edge, &state), public_key, request).await?,
             EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
             EdgeRequest::WholeScope { digest } => codec::encode(&self.list_whole_scope(edge, digest).await),

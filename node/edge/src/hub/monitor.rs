@@ -42,7 +42,8 @@ impl EdgeHub {
             self.share_contacts(),
             self.watch_outages(),
             self.watch_artifacts(),
-            self.deliver_settings()
+            self.deliver_settings(),
+            self.announce_trust()
         );
     }
 

@@ -57,7 +57,7 @@ impl EdgeHub {
             ));
         }
         let options = invitation.options.or(self.options(edge)).unwrap_or_default();
-        let definition = put(definition_key(edge), json!(options), None);
+        let definition = put(definition_key(edge), self.definition_with(edge, json!(options)).0, None);
         let definitions = self.cluster.definitions().borrow().clone();
         definitions
             .validate(&definition)
@@ -236,7 +236,7 @@ impl EdgeHub {
     }
 }
 
-fn definition_key(edge: &DeviceKey) -> DefinitionKey {
+pub(super) fn definition_key(edge: &DeviceKey) -> DefinitionKey {
     (edge.tenant, DefinitionKind::Edge, edge.device.to_string())
 }
 

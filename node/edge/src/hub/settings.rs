@@ -131,7 +131,7 @@ impl EdgeHub {
         self.operate(edge, &EdgeOperation::Configure(settings)).await
     }
 
-    async fn sync_catalog(&self) -> Result<()> {
+    pub(super) async fn sync_catalog(&self) -> Result<()> {
         if self.cluster.freshness().sync(DEADLINE).await {
             Ok(())
         } else {

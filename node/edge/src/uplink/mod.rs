@@ -5,7 +5,7 @@
 //! | `poller` | Reports the status, learns of changes and runs method calls. The other tasks wait until it is connected |
 //! | `uploader` | Sends the buffer, by priority. `settlement` parks what upstream refuses, and `replay` offers it again |
 //! | `retention` | Keeps the buffer within its limit, and enforces `offline_max` |
-//! | `sync` | Mirrors the devices, with their `definitions` |
+//! | `sync` | Mirrors the devices, with their `definitions` and the `trust` settings |
 //! | `images` | Caches artifacts |
 //! | `settings` | Applies the settings from upstream, and reverts those that fail their `trial` |
 //! | `diagnostics` | Collects the faults of rules and the rejected messages for upstream |
@@ -14,6 +14,7 @@ mod backoff;
 mod definitions;
 mod diagnostics;
 mod erasures;
+mod forwarding;
 mod images;
 mod logs;
 mod operations;
@@ -24,9 +25,11 @@ mod requests;
 mod retention;
 mod settings;
 mod settlement;
+pub mod site_trust;
 mod status;
 mod sync;
 mod trial;
+mod trust;
 mod uploader;
 mod whole;
 
@@ -50,6 +53,8 @@ use tokio::time::Instant;
 
 pub use status::UplinkStatus;
 
+use self::forwarding::ForwardingLimits;
+use self::site_trust::SiteTrust;
 use crate::calls::read_state;
 use crate::protocol::{EdgeError, POLL_WAIT_MAX};
 use crate::{lock, Result, DEADLINE};
@@ -100,6 +105,8 @@ pub struct UplinkSettings {
     pub host: EdgeHost,
     /// Limit of the cached artifacts.
     pub image_bytes_max: u64,
+    /// `None` if the node has no listeners for devices.
+    pub trust: Option<Arc<SiteTrust>>,
     /// Signs a link from which devices download a cached image until the given time.
     pub image_link: Arc<dyn Fn(ImageId, Timestamp) -> String + Send + Sync>,
     /// Whether a destination with this name is configured on the edge.
@@ -149,6 +156,7 @@ pub struct EdgeUplink {
     started: Instant,
     transport: Arc<dyn UplinkTransport>,
     link: requests::LinkState,
+    forwarding: ForwardingLimits,
     connection: watch::Sender<Connection>,
     work: watch::Sender<SyncWork>,
     /// The artifacts to download, with their sizes and the devices that need them.
@@ -180,6 +188,7 @@ impl EdgeUplink {
             settings,
             transport,
             link: requests::LinkState::default(),
+            forwarding: ForwardingLimits::default(),
             connection: watch::Sender::default(),
             work: watch::Sender::default(),
             wanted: watch::Sender::default(),

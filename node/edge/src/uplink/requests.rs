@@ -13,6 +13,7 @@ use tokio::time::{timeout, Instant};
 use super::EdgeUplink;
 use crate::envelope::{self, RequestHeader, ResponseHeader, SHARED_BYTES_MAX};
 use crate::protocol::{decode_response, EdgeError, EdgeRequest};
+use crate::trust_protocol::TrustRequest;
 use crate::{lock, Result};
 
 /// The transport detects a dead connection much earlier.
@@ -50,7 +51,13 @@ impl Default for LinkState {
 
 impl EdgeUplink {
     pub(super) async fn request<T: DeserializeOwned>(&self, request: EdgeRequest) -> Result<T> {
-        let is_control = matches!(request, EdgeRequest::MethodResponse { .. } | EdgeRequest::EndPoll);
+        // The trust settings come from the node that announces their changes.
+        let is_control = matches!(
+            request,
+            EdgeRequest::MethodResponse { .. }
+                | EdgeRequest::EndPoll
+                | EdgeRequest::Trust(TrustRequest::Settings { .. })
+        );
         let message = request.encode();
         drop(request);
         if is_control {

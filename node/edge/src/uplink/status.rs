@@ -57,6 +57,7 @@ impl EdgeUplink {
         problems.extend(
             reverted.map(|_| "the settings from upstream were reverted; see `holdfast edge settings`".to_owned()),
         );
+        problems.extend(self.certificate_problem());
         problems.extend(specification_problem(&state));
         problems.extend(self.parking.borrow().problem(&self.admission.name));
         problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
@@ -96,6 +97,7 @@ impl EdgeUplink {
                 discarded: heads.extension.discarded,
                 parked_devices: self.parking.borrow().devices(),
                 has_agent: lock(&self.agent_contact).is_some_and(|at| at.elapsed() < AGENT_SILENCE_MAX),
+                trust: self.settings.trust.as_ref().map(|it| it.report()).unwrap_or_default(),
                 is_synchronized,
                 problems,
                 mirrors_children: self.can_mirror_children(),

@@ -86,6 +86,8 @@ impl EdgeUplink {
 
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
         let mut compared_era = progress.era;
+        self.sync_trust(work.needs_resync || work.changed.contains(&self.admission.name))
+            .await?;
         if work.needs_resync {
             let era = self.heads()?.era;
             let is_new_era = progress.era.is_some_and(|known| known != era);

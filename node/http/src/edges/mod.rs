@@ -4,6 +4,7 @@ pub mod local;
 pub mod remote;
 pub mod replay;
 pub mod rule_health;
+pub mod trust;
 mod view;
 
 use std::sync::Arc;
@@ -134,10 +135,12 @@ pub async fn create(context: HttpRequestContext, body: HttpRequestBody) -> Resul
         key,
     };
     let seed = hub(&context)?.create(context.actor(), &edge, invitation).await?;
+    let trust = hub(&context)?.trust_status(&edge).await;
     Ok(HttpResponse::Created()
         .insert_header((CACHE_CONTROL, "no-store"))
         .json(EdgeTokenView {
             name: body.name,
+            has_site_certificate: trust.is_ok_and(|it| it.has_site_certificate),
             token: EdgeAccess::new(edge, &seed, token).to_text(SecretKind::Token),
             expires_at: rfc3339::text(expires_at),
         }))
