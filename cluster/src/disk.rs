@@ -255,6 +255,26 @@ impl DiskGuard {
         self.free().saturating_sub(reserved)
     }
 
+    /// The bytes that the stores can grow to before the level leaves `Ample`, if they now have `stored_bytes`.
+    pub fn usable_with(&self, stored_bytes: u64) -> u64 {
+        (self.free() + stored_bytes).saturating_sub(self.watermarks.low)
+    }
+
+    /// Like [`Self::usable_with`], for a disk without other files.
+    pub fn usable_if_empty(&self) -> u64 {
+        self.size()
+            .saturating_sub(self.watermarks.low + self.watermarks.reserve())
+    }
+
+    /// Whether an edge can store state and high-priority messages. The last space is left to sessions and rules.
+    pub fn admits_high_priority(&self) -> bool {
+        match self.level() {
+            DiskLevel::Ample | DiskLevel::Low => true,
+            DiskLevel::Critical => self.free() > self.pending.load(Ordering::Relaxed) + self.watermarks.critical / 2,
+            DiskLevel::Full => false,
+        }
+    }
+
     /// The size of the disk in bytes, or the maximum if it is unknown.
     pub fn size(&self) -> u64 {
         self.space.size(&self.dir).unwrap_or(u64::MAX)

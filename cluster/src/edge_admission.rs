@@ -1,19 +1,22 @@
-//! On an edge: assigns messages to the queues of the buffer, and withholds acknowledgements when it is full.
+//! On an edge: assigns messages to the queues of the buffer, and withholds acknowledgements when it or the disk is full.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use actors::device::{Command, TelemetryMessage};
-use actors::edge::{EdgeQueue, OutboundPolicy};
+use actors::device::{Command, TelemetryMessage, WriteOrigin};
+use actors::edge::{EdgeQueue, EvaluatedMessages, OutboundPolicy};
 use actors::expr::Expr;
 use actors::id::DeviceId;
 use actors::payload::{DecoderSet, MessageFields};
 
 use crate::api::OutboxHeads;
+use crate::disk::{DiskGuard, DISK_FULL_MESSAGE};
+use crate::storage::reserve::DiskLevel;
 
-pub const BUFFER_FULL: &str = "the edge's buffer is full; restore the uplink or raise edge.buffer_bytes";
+pub const BUFFER_FULL: &str =
+    "the edge's buffer is full; restore the uplink, or raise edge.buffer_bytes if the disk has room";
 pub const OFFLINE_TOO_LONG: &str = "the edge has been offline for longer than edge.offline_max; restore the uplink";
 
 /// The reloadable part of the `[edge]` section.
@@ -36,72 +39,196 @@ impl EdgeLimits {
     }
 }
 
+/// What the disk allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskShare {
+    pub buffer_bytes: u64,
+    /// The same for a disk without other files.
+    pub buffer_bytes_max: u64,
+    /// What state and high priority may take beyond the rest, however small the buffer has become.
+    pub reserve_bytes: u64,
+}
+
+#[derive(Debug)]
+struct CurrentLimits {
+    configured: Arc<EdgeLimits>,
+    disk: DiskShare,
+    effective: Arc<EdgeLimits>,
+}
+
+impl CurrentLimits {
+    fn new(configured: Arc<EdgeLimits>, disk: DiskShare) -> Self {
+        let mut effective = EdgeLimits::clone(&configured);
+        effective.buffer_bytes = configured.buffer_bytes.min(disk.buffer_bytes);
+        Self {
+            configured,
+            disk,
+            effective: Arc::new(effective),
+        }
+    }
+
+    fn reserve_bytes(&self) -> u64 {
+        (self.effective.buffer_bytes / 16).max(self.disk.reserve_bytes.min(self.configured.buffer_bytes / 16))
+    }
+
+    fn has_room(&self, queue: EdgeQueue, heads: &OutboxHeads) -> bool {
+        let limit = self.effective.buffer_bytes;
+        match queue {
+            // Other messages do not use the reserve, even if they were in flight or the limit has fallen since.
+            EdgeQueue::State | EdgeQueue::High => {
+                let own = heads.queue(EdgeQueue::State).pending.bytes + heads.queue(EdgeQueue::High).pending.bytes;
+                let (others, shared) = (heads.guaranteed_bytes() - own, limit / 16 * 15);
+                own + others.min(shared) < shared + self.reserve_bytes()
+            }
+            EdgeQueue::Normal => !self.effective.is_full(heads),
+            EdgeQueue::Low => heads.pending_bytes() < limit,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct EdgeAdmission {
     /// The edge's device id.
     pub name: DeviceId,
-    limits: RwLock<Arc<EdgeLimits>>,
-    /// Set by the uplink service, like `is_expired`.
+    limits: RwLock<CurrentLimits>,
+    /// Set by the uplink service, like the next two.
     pub is_full: AtomicBool,
     pub is_expired: AtomicBool,
+    /// See [`OutboundPolicy::records_transitions`].
+    pub defers_transitions: AtomicBool,
     /// An edge with an empty data directory is fetching its devices.
     pub is_initializing: AtomicBool,
     /// See [`OutboundPolicy::records_local_values`].
     pub records_local_values: AtomicBool,
     /// The devices with rejected messages that upstream has not been told about.
     pub rejecting: Mutex<BTreeSet<DeviceId>>,
+    /// Bytes that were deleted from the buffer, and whose space may not have returned yet.
+    pub deleted_bytes: AtomicU64,
+    evaluated: EvaluatedMessages,
 }
 
 impl EdgeAdmission {
     pub fn new(name: DeviceId, limits: EdgeLimits) -> Self {
+        let unmeasured = DiskShare {
+            buffer_bytes: u64::MAX,
+            buffer_bytes_max: u64::MAX,
+            reserve_bytes: 0,
+        };
         Self {
             name,
-            limits: RwLock::new(Arc::new(limits)),
+            limits: RwLock::new(CurrentLimits::new(Arc::new(limits), unmeasured)),
             is_full: AtomicBool::default(),
             is_expired: AtomicBool::default(),
+            defers_transitions: AtomicBool::default(),
             is_initializing: AtomicBool::default(),
             records_local_values: AtomicBool::default(),
             rejecting: Mutex::default(),
+            deleted_bytes: AtomicU64::default(),
+            evaluated: EvaluatedMessages::default(),
         }
     }
 
+    /// The limits in effect: `buffer_bytes` is at most what the disk allows.
     pub fn limits(&self) -> Arc<EdgeLimits> {
-        self.limits.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current().effective.clone()
+    }
+
+    /// The argument of [`Self::set_limits`].
+    pub fn configured_limits(&self) -> Arc<EdgeLimits> {
+        self.current().configured.clone()
     }
 
     pub fn set_limits(&self, limits: EdgeLimits) {
-        *self.limits.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(limits);
+        let mut current = self.limits.write().unwrap_or_else(PoisonError::into_inner);
+        *current = CurrentLimits::new(Arc::new(limits), current.disk);
     }
 
-    /// The reason why the command must wait, if it must.
-    pub(crate) fn rejection(&self, device: &DeviceId, command: &Command, heads: &OutboxHeads) -> Option<&'static str> {
-        let limits = self.limits();
-        let has_room = |queue| match queue {
-            // Normal messages that were in flight when the buffer filled up do not use the reserve.
-            EdgeQueue::State | EdgeQueue::High => {
-                let normal = heads.queue(EdgeQueue::Normal).pending.bytes;
-                heads.guaranteed_bytes() - normal.saturating_sub(limits.buffer_bytes / 16 * 15) < limits.buffer_bytes
-            }
-            EdgeQueue::Normal => !limits.is_full(heads),
-            EdgeQueue::Low => heads.pending_bytes() < limits.buffer_bytes,
+    pub fn disk_share(&self) -> DiskShare {
+        self.current().disk
+    }
+
+    pub(crate) fn set_disk_share(&self, disk: DiskShare) {
+        let mut current = self.limits.write().unwrap_or_else(PoisonError::into_inner);
+        if current.disk != disk {
+            *current = CurrentLimits::new(current.configured.clone(), disk);
+        }
+    }
+
+    pub fn is_limited_by_disk(&self) -> bool {
+        let current = self.current();
+        current.disk.buffer_bytes < current.configured.buffer_bytes
+    }
+
+    /// Whether state records alone have the size of the reserve, and no room is left.
+    pub fn is_state_reserve_used(&self, heads: &OutboxHeads) -> bool {
+        let current = self.current();
+        heads.queue(EdgeQueue::State).pending.bytes >= current.reserve_bytes()
+            && !current.has_room(EdgeQueue::State, heads)
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        self.is_expired.load(Relaxed)
+    }
+
+    fn current(&self) -> RwLockReadGuard<'_, CurrentLimits> {
+        self.limits.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Why a record for `queue` must wait, if it must. `None` stands for a message that is not uploaded.
+    pub(crate) fn shortage(
+        &self,
+        queue: Option<EdgeQueue>,
+        heads: &OutboxHeads,
+        disk: &DiskGuard,
+    ) -> Option<&'static str> {
+        let fits_disk = match queue {
+            Some(EdgeQueue::State | EdgeQueue::High) => disk.admits_high_priority(),
+            _ => disk.level() == DiskLevel::Ample,
         };
-        let fits =
-            |message| EdgeQueue::ALL.into_iter().all(has_room) || self.queue_of(device, message).is_none_or(has_room);
-        let is_admitted = match command.without_audit() {
-            Command::RecordTelemetry { telemetry, .. } => fits(telemetry),
-            Command::RecordBatch { telemetry, .. } => telemetry.iter().all(fits),
-            Command::UpdateTwin { .. } => has_room(EdgeQueue::State),
+        let fits_buffer = queue.is_none_or(|queue| self.current().has_room(queue, heads));
+        (!fits_buffer)
+            .then_some(BUFFER_FULL)
+            .or((!fits_disk).then_some(DISK_FULL_MESSAGE))
+    }
+
+    /// The reason why the command must wait, if it must. Sessions and rules work for as long as the log can be written.
+    pub(crate) fn rejection(
+        &self,
+        device: &DeviceId,
+        command: &Command,
+        heads: &OutboxHeads,
+        disk: &DiskGuard,
+    ) -> Option<&'static str> {
+        if disk.level() == DiskLevel::Full && !disk.admits(command) {
+            return Some(DISK_FULL_MESSAGE);
+        }
+        let shortage = |queue| self.shortage(queue, heads, disk);
+        let of_messages = |messages: &[TelemetryMessage]| {
+            // Usually every queue has room, and the priorities need not be evaluated.
+            EdgeQueue::ALL.into_iter().find_map(|queue| shortage(Some(queue)))?;
+            messages.iter().find_map(|it| shortage(self.queue_of(device, it)))
+        };
+        let reason = match command.without_audit() {
+            // The gateway has checked for room. A rejection would block the later commands of the session.
+            Command::RecordTelemetry {
+                origin: WriteOrigin::Session { .. },
+                ..
+            }
+            | Command::UpdateTwin {
+                origin: WriteOrigin::Session { .. },
+                ..
+            } => None,
+            Command::RecordTelemetry { telemetry, .. } => of_messages(std::slice::from_ref(telemetry)),
+            Command::RecordBatch { telemetry, .. } => of_messages(telemetry),
+            Command::UpdateTwin { .. } => shortage(Some(EdgeQueue::State)),
             // Many devices do not retry after "not authorized".
             Command::OpenSession(_) if heads.contact_at.is_none() || self.is_initializing.load(Relaxed) => {
                 return Some("the edge has not fetched its devices yet")
             }
-            Command::OpenSession(open) => open.will.is_none() || has_room(EdgeQueue::State),
+            Command::OpenSession(_) => None,
             _ => return None,
         };
-        self.is_expired
-            .load(Relaxed)
-            .then_some(OFFLINE_TOO_LONG)
-            .or((!is_admitted).then_some(BUFFER_FULL))
+        self.has_expired().then_some(OFFLINE_TOO_LONG).or(reason)
     }
 }
 
@@ -135,5 +262,13 @@ impl OutboundPolicy for EdgeAdmission {
 
     fn records_presence(&self) -> bool {
         !self.is_full.load(Relaxed)
+    }
+
+    fn records_transitions(&self) -> bool {
+        !self.defers_transitions.load(Relaxed)
+    }
+
+    fn evaluated(&self) -> &EvaluatedMessages {
+        &self.evaluated
     }
 }

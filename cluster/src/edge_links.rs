@@ -41,6 +41,9 @@ pub struct EdgeFigures {
     pub rejected: u64,
     pub unhealthy_modules: u64,
     pub problems: u64,
+    /// Not shared, so only the node that has the uplink knows it.
+    #[serde(skip)]
+    pub damaged: u64,
 }
 
 /// Part of the edge protocol, like [`EdgeNotices`].

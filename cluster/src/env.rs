@@ -11,7 +11,7 @@ use actix_rt::{Arbiter, ArbiterHandle};
 pub use crate::background::{BackgroundJob, BackgroundWorker, WorkerPriority};
 use crate::storage::reserve::{DiskSpace, FileSystemSpace};
 use crate::storage::rocks::{RocksState, StateOptions};
-use crate::storage::segments::{LogFailureHandler, LogOptions, SegmentLog};
+use crate::storage::segments::{LogDirectory, LogFailureHandler, LogOptions, SegmentDirectory, SegmentLog};
 use crate::storage::{StateStore, StorageOpenError};
 use crate::transport::tls::{PeerTls, TlsConnector};
 use crate::transport::{PeerConnector, TcpConnector};
@@ -48,6 +48,9 @@ pub trait NodeEnv: Send + Sync + 'static {
         options: LogOptions,
         fatal: LogFailureHandler,
     ) -> Result<SegmentLog, StorageOpenError>;
+
+    /// The files of the Raft log, for a repair while it is closed.
+    fn log_directory(&self, dir: &Path, disk_bytes: u64) -> io::Result<Box<dyn SegmentDirectory>>;
 
     /// Opens the state store.
     fn open_state(&self, dir: &Path, options: StateOptions) -> Result<Arc<dyn StateStore>, StorageOpenError>;
@@ -98,6 +101,11 @@ impl NodeEnv for SystemEnv {
         fatal: LogFailureHandler,
     ) -> Result<SegmentLog, StorageOpenError> {
         SegmentLog::open(dir, options, fatal)
+    }
+
+    fn log_directory(&self, dir: &Path, disk_bytes: u64) -> io::Result<Box<dyn SegmentDirectory>> {
+        std::fs::create_dir_all(dir)?;
+        Ok(Box::new(LogDirectory::new(dir, disk_bytes)))
     }
 
     fn open_state(&self, dir: &Path, options: StateOptions) -> Result<Arc<dyn StateStore>, StorageOpenError> {

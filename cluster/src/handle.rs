@@ -3,6 +3,7 @@
 
 mod edge_capacity;
 mod edge_children;
+mod edge_disk;
 mod features;
 mod forwarding;
 mod history;
@@ -158,16 +159,10 @@ impl Cluster {
     }
 
     async fn execute(&self, device: &DeviceKey, command: Command, end: Instant) -> CallResult {
+        let mut is_evaluated = false;
         loop {
-            let (tx, rx) = oneshot::channel();
-            let reply = ReplyTo::new(move |result| {
-                let _ = tx.send(result);
-            });
-            self.submit(device.clone(), command.clone(), reply);
-            let result = match tokio::time::timeout_at(end, rx).await {
-                Ok(result) => result.unwrap_or(Err(CallError::Unknown)),
-                Err(_) => return Err(CallError::Unknown),
-            };
+            let result = self.attempt(device, command.clone(), end).await;
+            is_evaluated = is_evaluated || self.evaluate_withheld((device, &command), &result, end).await;
             let should_retry = match &result {
                 Err(CallError::NotLeader { .. } | CallError::Overloaded { .. }) => true,
                 Err(CallError::Unknown) => command.without_audit().is_read_only(),
@@ -178,6 +173,16 @@ impl Cluster {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    async fn attempt(&self, device: &DeviceKey, command: Command, end: Instant) -> CallResult {
+        let (tx, rx) = oneshot::channel();
+        let reply = ReplyTo::new(move |result| {
+            let _ = tx.send(result);
+        });
+        self.submit(device.clone(), command, reply);
+        let result = tokio::time::timeout_at(end, rx).await;
+        result.ok().and_then(Result::ok).unwrap_or(Err(CallError::Unknown))
     }
 
     /// Reads telemetry in seq order, after a linearizable read of the device.
@@ -652,7 +657,8 @@ impl Cluster {
     /// The reason this node rejects telemetry, if it does.
     pub fn telemetry_rejection_reason(&self) -> Option<&'static str> {
         let env = &self.running.replicas.env;
-        if self.is_disk_low() && !self.running.peers.can_forward_telemetry() {
+        // An edge decides by the priority of each message.
+        if self.is_disk_low() && env.config.edge.is_none() && !self.running.peers.can_forward_telemetry() {
             return Some("disk_nearly_full");
         }
         env.memory_full.load(Ordering::Relaxed).then_some("memory_full")

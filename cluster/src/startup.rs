@@ -46,7 +46,7 @@ impl Cluster {
 
 /// If a step fails, the remaining threads exit when their handles are dropped. `lock` is declared before the stores
 /// and their users, so that it is released after them.
-async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result<RunningNode, ClusterStartError> {
+async fn start_node(mut env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result<RunningNode, ClusterStartError> {
     let config = &env.config;
     let mut rng = StdRng::from_seed(config.seed);
     if let Some(edge) = &config.edge {
@@ -61,6 +61,7 @@ async fn start_node(env: StartupEnv, downlinks: Arc<dyn DownlinkSink>) -> Result
         stores: disk,
         quarantine,
     } = start::open_data_dir(&env, &mut rng)?;
+    env.fatal = disk.damage_handler.on_fatal();
     let threads = WorkerThreads::start(&*env.machine)?;
     let images = services::images::open_store(&env, &disk, quarantine.is_some())?;
 

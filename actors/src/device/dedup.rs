@@ -56,6 +56,10 @@ impl DedupWindows {
         })
     }
 
+    pub fn has_batch(&self, key: &str) -> bool {
+        self.batch(key).is_some()
+    }
+
     /// The seq at which this packet was stored, if it is still in the window. `last_seq` is the device's latest seq.
     pub fn packet(&self, packet_id: u16, digest: u64, last_seq: u64) -> Option<u64> {
         let key = packet_key(packet_id, digest);

@@ -65,6 +65,8 @@ pub enum EdgeCommand {
     SyncWhole(Box<WholeSync>),
     /// On the edge: buffers the new entries of the list of rejected messages.
     ReportRejections,
+    /// On the edge: runs the rules on messages without storing them.
+    Evaluate(super::WithheldTelemetry),
 }
 
 impl EdgeCommand {

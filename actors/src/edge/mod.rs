@@ -5,6 +5,7 @@
 //! in `device::decide::edge`.
 
 mod command;
+mod deferred;
 mod directory;
 mod instances;
 mod order;
@@ -12,11 +13,14 @@ mod outbound;
 mod record;
 mod sent;
 mod state;
+mod withheld;
 
 pub use command::{
     DeviceExtras, DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordOffer, RecordUpload, UpstreamMessage,
     WholeSync,
 };
+pub use deferred::DeferredRecord;
+pub(crate) use deferred::{defer_rule_records, release_deferred_record};
 pub use directory::{EdgeContact, EdgeDirectory, EdgeOptions};
 pub use instances::{instance_of, EdgeInstances, InstanceClaim, InstanceRank};
 pub(crate) use order::CLOCK_TOLERANCE_MS;
@@ -29,6 +33,7 @@ pub use state::{
     AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, Inheritance, LocalValue,
     MirrorExtension, OutboundRecord, TwinConflict, UploadCursor,
 };
+pub use withheld::{EvaluatedMessages, WithheldSender, WithheldTelemetry};
 
 /// The property with the time at which the edge stored a message.
 pub const EDGE_TIME_PROPERTY: &str = "hf-edge-time";

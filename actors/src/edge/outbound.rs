@@ -25,6 +25,11 @@ pub trait OutboundPolicy: Send + Sync + std::fmt::Debug {
 
     /// The device's list of rejected messages has a new entry.
     fn note_rejection(&self, device: &DeviceId);
+
+    /// `false` once the reserve for state is used up too. The records of rules are then deferred.
+    fn records_transitions(&self) -> bool;
+
+    fn evaluated(&self) -> &super::EvaluatedMessages;
 }
 
 /// Set in the policy of a node that is an edge.

@@ -57,6 +57,8 @@ pub struct EdgeExtension {
     pub rule_orders: Vec<RuleOrder>,
     /// Set on the edge once upstream has sent the whole device, which shows that both have this feature level.
     pub mirror: Option<MirrorExtension>,
+    /// On the edge: the records of rules that wait for room in the buffer, oldest first.
+    pub deferred: Vec<super::DeferredRecord>,
 }
 
 /// How a child belongs to an edge through its gateway device, or a module identity through its device.
@@ -227,6 +229,8 @@ pub enum EdgeEvent {
     /// Precedes the event that records a message, for the rules that evaluate it.
     ReadingPlaced(ReadingPosition),
     RuleOrdersChanged(Vec<RuleOrder>),
+    /// Replaces [`EdgeExtension::deferred`].
+    Deferred(Vec<super::DeferredRecord>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -333,6 +337,14 @@ impl EdgeEvent {
             }
             Self::AlarmRequested(new) => push_bounded(&mut edge.alarm_requests, new.clone(), ALARM_REQUESTS_MAX),
             Self::MirrorChanged(mirror) => edge.mirror = Some(mirror.clone()),
+            Self::Deferred(records) => {
+                edge.extension.deferred.clone_from(records);
+                if !records.is_empty() {
+                    // The next comparison then fetches the device, which releases the records.
+                    let mirror = edge.mirror.get_or_insert_default();
+                    (mirror.last_proposal, mirror.digest) = (version, 0);
+                }
+            }
             Self::VersionRaised(section, to) => {
                 let section = state.twin.section_mut(*section);
                 section.version = section.version.max(*to);

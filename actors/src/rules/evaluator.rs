@@ -267,9 +267,14 @@ impl<'a> RuleEvaluator<'a> {
             };
             self.update_track(rule, head, None);
             self.apply_verdict(rule, verdict);
-        } else if !rule.sees_all_telemetry() {
+        } else if !rule.sees_all_telemetry() || self.is_unstored_input() {
             self.update_track(rule, head, None);
         }
+    }
+
+    /// Whether the input is a message for which an edge has no room, so that it has left no trace in the state.
+    fn is_unstored_input(&self) -> bool {
+        self.state.mirror().is_some() && self.state.telemetry.last_at != Some(self.now)
     }
 
     /// Starts the inactivity timer of the device.

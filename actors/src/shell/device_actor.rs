@@ -162,6 +162,7 @@ impl DeviceActor {
 
     fn execute(&mut self, queued: QueuedCommand) {
         self.renumber_after_failover(&queued.command);
+        self.release_deferred_records(&queued.command);
         let rules = &self.shared.rules;
         let at = rules.clock.now();
         #[cfg(feature = "planted")]
@@ -242,6 +243,32 @@ impl DeviceActor {
             apply(&mut self.head, &event, at).expect("a device with a mirror is registered");
             events.insert(end_before_audit(events), event);
         }
+        if let Some(event) = edge::defer_rule_records(local, &self.head, events, at) {
+            apply(&mut self.head, &event, at).expect("a device with records is registered");
+            events.insert(end_before_audit(events), event);
+        }
+    }
+
+    /// On an edge, buffers the records that have waited for room, each with its own time.
+    fn release_deferred_records(&mut self, command: &Command) {
+        if self
+            .head
+            .edge
+            .as_ref()
+            .is_none_or(|it| it.extension.deferred.is_empty())
+        {
+            return;
+        }
+        let Some(local) = self.shared.rules.policy.get().local_edge else {
+            return;
+        };
+        while let Some((events, at)) = edge::release_deferred_record(&local, &self.head, command) {
+            let prev_version = self.head.version;
+            if events.iter().any(|event| apply(&mut self.head, event, at).is_err()) {
+                return;
+            }
+            self.submit_alone(prev_version, events, ReplyTo::discard(), at);
+        }
     }
 
     /// Upstream, makes the device's edge fetch the reported properties if the command has changed them.
@@ -273,12 +300,12 @@ impl DeviceActor {
         (self.head, self.floor) = (floor.state(), Some(Box::new(floor)));
     }
 
-    fn submit_alone(&self, prev_version: u64, event: Option<Event>, reply: ReplyTo, at: Timestamp) {
+    fn submit_alone(&self, prev_version: u64, events: impl IntoIterator<Item = Event>, reply: ReplyTo, at: Timestamp) {
         let ticket = self.shared.journal.submit(Submission {
             key: self.slot.key.clone(),
             prev_version,
             at,
-            events: Vec::from_iter(event),
+            events: Vec::from_iter(events),
             outcome: Ok(CommandResponse::Done),
             reply,
             downlinks: Vec::new(),
@@ -306,10 +333,15 @@ impl DeviceActor {
             command,
             Command::Rules(RuleRequest::Reevaluate | RuleRequest::ApplyEdits)
         );
-        if (tenant_rules.is_none() && self.head.rules.is_none())
-            || (events.is_empty() && !is_forced)
-            || self.slot.key.device.is_enrollment()
-        {
+        if (tenant_rules.is_none() && self.head.rules.is_none()) || self.slot.key.device.is_enrollment() {
+            return;
+        }
+        let inputs = policy.local_edge.as_ref().and_then(|edge| {
+            let evaluated = edge.outbound.evaluated();
+            evaluated.rule_inputs((&self.slot.key.device, &self.head), (command, events), at)
+        });
+        let inputs = inputs.as_deref().unwrap_or(events);
+        if inputs.is_empty() && !is_forced {
             return;
         }
         // Otherwise the alarms of the missing rule would end as if the rule had been deleted.
@@ -324,7 +356,7 @@ impl DeviceActor {
             return;
         }
         let tenant_rules = tenant_rules.map_or_else(|| TenantRules::none(), Arc::as_ref);
-        let applied = (&events[..], is_forced);
+        let applied = (inputs, is_forced);
         #[cfg(feature = "planted")]
         let applied = inject_alarm_bugs(&mut self.head, self.rule_cache.is_empty(), applied);
         let mut rule_events = rules::evaluate_rules_after_outages(

@@ -52,6 +52,13 @@ pub fn environment(keys: impl TableKeySource) -> rocksdb::Env {
     }
 }
 
+/// Encrypts or decrypts the bytes at `offset` of a table file, counted from the start of its header.
+pub fn apply_keystream(key: TableKey, offset: u64, bytes: &mut [u8]) {
+    let mut cipher = FileCipher::new(&key.into(), &[0; 16].into());
+    cipher.seek(offset);
+    cipher.apply_keystream(bytes);
+}
+
 extern "C" fn create_cipher(keys: &KeySource, header: &mut [u8; HEADER_BYTES]) -> CipherResult {
     keys.create(header).into()
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rocksdb_build as _;
 
-pub use ffi::environment;
+pub use ffi::{apply_keystream, environment};
 
 /// One page, as direct I/O requires. Equal to `kHeaderBytes` in `file_system.cc`.
 pub const HEADER_BYTES: usize = 4096;

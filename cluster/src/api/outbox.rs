@@ -76,6 +76,8 @@ pub struct OutboxExtension {
     /// that an operator has discarded.
     pub erased: u64,
     pub discarded: u64,
+    /// The unconfirmed records that repairs of the disk have found to be lost.
+    pub damaged: u64,
 }
 
 /// A change is skipped if the state that it was derived from has changed.

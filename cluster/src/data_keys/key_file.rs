@@ -38,7 +38,8 @@ impl DataKeyFile {
     /// # Errors
     /// `NotFound`, a disk error, or `InvalidData` if both copies are corrupt.
     pub fn read(dir: &Path) -> io::Result<Self> {
-        let bytes = fs::read(dir.join(FILE))?;
+        let stored = fs::File::open(dir.join(FILE))?;
+        let bytes = file::read_intact_pages(&stored, 0..stored.metadata()?.len() as usize);
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let body = sealed::open_raw(first).or_else(|_| sealed::open_raw(second))?;
         let decoded = codec::decode_prefix(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;

@@ -53,6 +53,10 @@ impl KeySpace {
         prefixed(self.internal(RECLAIM_QUEUE, &[]))
     }
 
+    pub fn internal_rows(self) -> KeyRange {
+        prefixed([&self.before_kind()[..], &[INTERNAL]].concat())
+    }
+
     pub fn all_pack_links(self) -> KeyRange {
         prefixed(self.internal(LINK, &[]))
     }

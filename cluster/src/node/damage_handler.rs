@@ -9,7 +9,7 @@ use std::sync::Arc;
 use actors::time::Clock;
 use tokio::sync::watch;
 
-use crate::fatal::{FatalError, OnFatal};
+use crate::fatal::{FatalError, FatalKind, OnFatal};
 use crate::storage::corruption::{CorruptionFinding, CorruptionMarker};
 use crate::storage::corruption_detection::{is_unreadable, CorruptionHandler};
 use crate::storage::known_peers::KnownPeers;
@@ -20,6 +20,8 @@ pub struct NodeCorruptionHandler {
     /// Whether other nodes may have the lost data. Without peers, the process simply exits. Evaluated on demand,
     /// because peers may have joined since startup.
     pub has_peers: Box<dyn Fn() -> bool + Send + Sync>,
+    /// An edge restarts to repair itself, whatever is corrupt.
+    pub is_edge: bool,
     /// The reason the process must restart. Set once.
     pub restart_reason: watch::Sender<Option<String>>,
     pub fatal: OnFatal,
@@ -30,7 +32,7 @@ impl NodeCorruptionHandler {
     pub fn on_state_corruption(self: &Arc<Self>) -> CorruptionHandler {
         let damage_handler = self.clone();
         Arc::new(move |error: &io::Error| {
-            if KnownPeers::is_sole(&damage_handler.dir) {
+            if !damage_handler.is_edge && KnownPeers::is_sole(&damage_handler.dir) {
                 return (damage_handler.fatal)(FatalError::disk(format!(
                     "applied state is corrupt and some shards have no other replica, so automatic repair is not \
                      possible: {error}"
@@ -54,6 +56,18 @@ impl NodeCorruptionHandler {
         })
     }
 
+    /// On an edge, turns the corruption that a component finds by itself into a repair instead of an exit.
+    pub fn on_fatal(self: &Arc<Self>) -> OnFatal {
+        let damage_handler = self.clone();
+        Arc::new(move |error: FatalError| {
+            if damage_handler.is_edge && error.kind == FatalKind::Corruption {
+                damage_handler.quarantine("state", error.reason);
+            } else {
+                (damage_handler.fatal)(error);
+            }
+        })
+    }
+
     /// Restarts the process so that startup checks the affected data again.
     pub fn recheck_on_restart(&self, what: &'static str, reason: String) {
         let now = self.clock.now();
@@ -68,7 +82,7 @@ impl NodeCorruptionHandler {
     }
 
     fn report(&self, what: &'static str, reason: String, update: impl FnOnce(&mut CorruptionMarker)) {
-        if !(self.has_peers)() {
+        if !self.is_edge && !(self.has_peers)() {
             return (self.fatal)(FatalError::disk(format!("{what} is corrupt: {reason}")));
         }
         self.restart_reason.send_if_modified(|restart_reason| {
@@ -76,7 +90,12 @@ impl NodeCorruptionHandler {
                 return false;
             }
             tracing::error!(what, %reason, "data corruption detected");
-            match self.write(update) {
+            let written = if self.is_edge {
+                self.write(|damage| damage.request_repair(CorruptionFinding::new(&reason, self.clock.now())))
+            } else {
+                self.write(update)
+            };
+            match written {
                 Ok(()) => *restart_reason = Some(format!("{what} is corrupt: {reason}")),
                 Err(error) => {
                     (self.fatal)(FatalError::disk(format!(
@@ -123,6 +142,7 @@ mod tests {
             dir: dir.to_owned(),
             clock: Arc::new(FrozenTestClock),
             has_peers: Box::new(move || has_peers),
+            is_edge: false,
             restart_reason: watch::channel(None).0,
             fatal: Arc::new(move |reason| sink.lock().unwrap().push(reason.reason)),
         };

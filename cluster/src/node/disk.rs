@@ -1,7 +1,8 @@
 //! Opens a node's data directory and handles corrupt or unrecognized contents.
 //!
 //! Corrupt applied state is moved aside and rebuilt from peers. A corrupt log or identity quarantines the node: the
-//! directory is left untouched, and the process runs without stores only to report its state.
+//! directory is left untouched, and the process runs without stores only to report its state. An edge repairs itself
+//! instead; see [`super::edge_repair`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,13 +14,14 @@ use rand::rngs::StdRng;
 use rand::Rng;
 
 use super::damage_handler::NodeCorruptionHandler;
+use super::edge_repair;
 use super::ledger::FileLedger;
 use crate::api::ClusterStartError;
 use crate::config::ClusterConfig;
 use crate::data_keys::{DataKeyError, DataKeyStore};
 use crate::disk::DiskGuard;
 use crate::env::NodeEnv;
-use crate::fatal::{FatalError, FatalKind, OnFatal};
+use crate::fatal::{is_corruption, FatalError, FatalKind, OnFatal};
 use crate::faults::DiskFaults;
 use crate::shared_packs::SharedPackState;
 use crate::storage::corruption::{self, CorruptionFinding, CorruptionMarker};
@@ -29,8 +31,9 @@ use crate::storage::encryption::{self, ValueCipher};
 use crate::storage::identity::{DirIdentity, DirLock, ExpectedIdentity, IdentityError, IsFresh};
 use crate::storage::known_peers::KnownPeers;
 use crate::storage::memory::{MemoryLog, MemoryState};
+use crate::storage::reserve::DiskReserve;
 use crate::storage::restore_marker::RestoreMarker;
-use crate::storage::rocks::{BlockCache, StateOptions};
+use crate::storage::rocks::{BlockCache, StateAccess, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{log_watermark, shard_watermarks, LogStore, StateStore, StorageOpenError};
 use crate::{images, raft};
@@ -168,6 +171,7 @@ pub fn open(mut context: OpenContext<'_>) -> Result<OpenedDataDir, ClusterStartE
         metrics::counter!("holdfast_damage_found_total", "store" => "log").increment(1);
     }
     let opened = match &damage.quarantined {
+        _ if context.config.edge.is_some() => open_or_repair_stores(&mut context, &mut damage),
         Some(found) => Err(DataDirError::DataLost(found.reason.clone())),
         None => open_stores(&mut context, &mut damage),
     };
@@ -183,7 +187,7 @@ pub fn open(mut context: OpenContext<'_>) -> Result<OpenedDataDir, ClusterStartE
         Err(DataDirError::Fatal(error)) => return Err(error),
         Err(DataDirError::DataLost(reason)) => reason,
     };
-    if !has_peers(&context) {
+    if context.config.edge.is_some() || !has_peers(&context) {
         // No other node could serve in the meantime or supply the lost data.
         let dir = dir.display().to_string();
         return Err(ClusterStartError::Corrupt { dir, reason });
@@ -200,6 +204,40 @@ pub fn open(mut context: OpenContext<'_>) -> Result<OpenedDataDir, ClusterStartE
         stores: quarantine_stores(&context),
         quarantine: Some(reason),
     })
+}
+
+/// An edge has no peers, so it repairs whatever is damaged by itself.
+fn open_or_repair_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> Result<Stores, DataDirError> {
+    let dir = &context.config.data_dir;
+    let reason = match damage.state.as_ref().or(damage.quarantined.as_ref()) {
+        Some(found) => found.reason.clone(),
+        None if edge_repair::has_lost_identity(dir) => "the identity file is missing".to_owned(),
+        None => match open_stores(context, damage) {
+            Err(DataDirError::DataLost(reason)) => reason,
+            Err(DataDirError::Fatal(error)) if is_damage(&error) => error.to_string(),
+            opened => return opened,
+        },
+    };
+    tracing::error!(%reason, "the edge's data is damaged; repairing it");
+    metrics::counter!("holdfast_damage_found_total", "store" => "state").increment(1);
+    damage.request_repair(CorruptionFinding::new(reason, context.clock.now()));
+    // The repair needs the space.
+    let marked = DiskReserve::new(dir, 0).release().and_then(|()| damage.write(dir));
+    marked.map_err(disk_error("failed to record data corruption"))?;
+    edge_repair::repair(context, damage)?;
+    (damage.state, damage.quarantined) = (None, None);
+    damage.write(dir).map_err(disk_error("failed to record the repair"))?;
+    open_stores(context, damage)
+}
+
+/// A key file that is only outdated is no damage: the operator has the right one.
+fn is_damage(error: &ClusterStartError) -> bool {
+    match error {
+        ClusterStartError::Corrupt { .. } => true,
+        ClusterStartError::Disk { source, .. }
+        | ClusterStartError::MissingKey(DataKeyError::KeyFile { source, .. }) => is_corruption(source),
+        _ => false,
+    }
 }
 
 fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> Result<Stores, DataDirError> {
@@ -234,6 +272,9 @@ fn open_stores(context: &mut OpenContext<'_>, damage: &mut CorruptionMarker) -> 
         &identity,
         fresh,
     )?;
+    if config.edge.is_some() && !fresh {
+        check_for_hidden_loss(context, &log, (&cache, &data_keys.cipher))?;
+    }
     let state = open_state(
         context,
         (&cache, &has_space, &data_keys.cipher),
@@ -356,6 +397,25 @@ pub fn missing_log_data(data_dir: &Path, shards: u16, log: &dyn LogStore) -> std
     Ok(None)
 }
 
+fn check_for_hidden_loss(
+    context: &OpenContext<'_>,
+    log: &dyn LogStore,
+    (cache, cipher): (&BlockCache, &ValueCipher),
+) -> Result<(), DataDirError> {
+    let data_dir = &context.config.data_dir;
+    let options = StateOptions {
+        access: StateAccess::ReadOnly,
+        must_exist: true,
+        cipher: cipher.clone(),
+        ..StateOptions::new(cache.clone())
+    };
+    let dir = data_dir.join("state");
+    let state = context.machine.open_state(&dir, options);
+    let state = state.map_err(|error| open_error(&dir, error))?;
+    let loss = edge_repair::hidden_loss(data_dir, log, &*state).map_err(disk_error("failed to read the state"))?;
+    loss.map_or(Ok(()), |reason| Err(DataDirError::DataLost(reason)))
+}
+
 fn open_state(
     context: &OpenContext<'_>,
     (cache, has_space, cipher): (&BlockCache, &HasSpace, &ValueCipher),
@@ -416,6 +476,7 @@ fn damage_handler(
         dir: context.config.data_dir.clone(),
         clock: context.clock.clone(),
         has_peers: Box::new(has_peers),
+        is_edge: context.config.edge.is_some(),
         restart_reason: tokio::sync::watch::channel(None).0,
         fatal: context.fatal.clone(),
     })

@@ -8,6 +8,8 @@ pub mod disk;
 #[cfg(test)]
 mod disk_fault_tests;
 pub mod downlink_counters;
+pub mod edge_repair;
+mod edge_space;
 mod expired_space;
 pub mod flusher;
 mod full_disks;

@@ -258,14 +258,18 @@ pub fn read_catalog(
     config: &ClusterConfig,
     replicas: &Arc<ReplicaManager>,
 ) -> Result<CatalogWatches, ClusterStartError> {
-    let watches =
-        replicas
-            .read_catalog()
-            .map_err(|error| match replicas.damage_handler.restart_reason.borrow().clone() {
-                // The corruption has been recorded, and the next start handles it.
-                Some(reason) => ClusterStartError::RestartRequired(reason),
-                None => error,
-            })?;
+    let watches = replicas
+        .read_catalog()
+        .inspect_err(|error| {
+            if config.edge.is_some() && matches!(error, ClusterStartError::Corrupt { .. }) {
+                replicas.damage_handler.quarantine("state", error.to_string());
+            }
+        })
+        .map_err(|error| match replicas.damage_handler.restart_reason.borrow().clone() {
+            // The corruption has been recorded, and the next start handles it.
+            Some(reason) => ClusterStartError::RestartRequired(reason),
+            None => error,
+        })?;
     if watches.catalog.borrow().stage(config.node_id) == Some(NodeStage::Removed) {
         let reason = format!(
             "node {} was removed from this cluster, and node ids cannot be reused; join as a new node with a token \

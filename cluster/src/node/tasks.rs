@@ -8,6 +8,8 @@ use tokio::sync::watch;
 
 use super::catching_up::CatalogMonitor;
 use super::disk::Stores;
+use super::edge_repair::checkpoint::BufferCheckpointTask;
+use super::edge_space::EdgeSpaceTask;
 use super::flusher::{Flusher, FLUSH_BYTES};
 use super::full_disks::FullDiskMonitor;
 use super::health_monitor::HealthMonitor;
@@ -141,6 +143,24 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         level: context.replicas.env.level.clone(),
     });
     tasks.push(supervised!("size_retention", size_retention));
+    if let Some(admission) = &context.env.config.edge {
+        let space = Arc::new(EdgeSpaceTask {
+            admission: admission.clone(),
+            env: context.replicas.env.clone(),
+            peers: peers.clone(),
+            log: context.disk.log.clone(),
+            worker: context.replicas.hashing.clone(),
+        });
+        let checkpoints = Arc::new(BufferCheckpointTask {
+            peers: peers.clone(),
+            worker: context.replicas.env.expiry_worker.clone(),
+            dir: context.env.config.data_dir.clone(),
+        });
+        tasks.extend([
+            supervised!("edge_space", space),
+            supervised!("buffer_checkpoints", checkpoints),
+        ]);
+    }
     (tasks, handles)
 }
 

@@ -511,7 +511,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, id: &LogId, kind: u8, body: &[u8]) {
     out.extend_from_slice(body);
 }
 
-pub(super) fn decode_entry(bytes: &Bytes) -> io::Result<RaftEntry> {
+pub fn decode_entry(bytes: &Bytes) -> io::Result<RaftEntry> {
     if bytes.len() < ENTRY_HEADER_LEN {
         return Err(invalid("log entry is too short"));
     }

@@ -33,6 +33,19 @@ pub fn write_rule_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWrit
     }
 }
 
+/// Writes the rows of the device's open alarms again.
+pub fn write_open(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
+    for track in state.rules.iter().flat_map(|rules| &rules.all) {
+        if let Some(alarm) = track.alarm.as_deref().cloned() {
+            let revision = track.head.revision;
+            rows.put(
+                rows.space.alarm(key, &track.rule),
+                codec::encode(&AlarmRow { revision, alarm }),
+            );
+        }
+    }
+}
+
 /// Writes an alarm change. `gone` identifies, by rule and number, the cleared alarm that it evicts.
 pub fn write(changed: &AlarmChanged, evicted: Option<(Box<str>, u64)>, key: &DeviceKey, rows: &mut RowWriter<'_>) {
     let space = rows.space;

@@ -40,6 +40,7 @@ mod queries;
 mod recovery;
 mod replication;
 mod resync;
+mod salvage;
 mod tables;
 
 use tables::ShardTables;
@@ -68,6 +69,7 @@ pub struct ShardApply {
     telemetry_sizes: Arc<TelemetrySizes>,
     /// Computes the digests of replicated tenants.
     hashing: Option<Arc<BackgroundWorker>>,
+    is_salvaging: bool,
 }
 
 impl ShardApply {
@@ -84,6 +86,7 @@ impl ShardApply {
             feed_waiters: shared.published().feed_waiters.clone(),
             telemetry_sizes: shared.published().telemetry_sizes.clone(),
             hashing: Some(shared.hashing.clone()),
+            is_salvaging: false,
         })
     }
 
@@ -100,6 +103,9 @@ impl ShardApply {
         item: &ShardBatchItem,
         rows: &mut RowWriter<'_>,
     ) -> io::Result<ItemOutcome> {
+        if self.is_salvaging {
+            return self.salvage_item(at, item, rows);
+        }
         let outcome = self.apply_to_device(at, item, rows)?;
         if outcome == ItemOutcome::Applied {
             self.audit(item, rows)?;

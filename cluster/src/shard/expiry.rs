@@ -102,6 +102,15 @@ impl TelemetryExpiry {
         }
     }
 
+    /// For an edge, whose history is limited by its disk even without a configured limit.
+    #[must_use]
+    pub fn accepting_cutoff(self) -> Self {
+        Self {
+            accepts_cutoff: true,
+            ..self
+        }
+    }
+
     /// Also expires what retention by size deletes. A cutoff in the future stems from a wrong clock.
     #[must_use]
     pub fn with_cutoff(self, cutoff: Option<SizeCutoff>) -> Self {

@@ -8,7 +8,7 @@ pub mod batch;
 mod batch_reader;
 mod cache;
 pub mod capitals;
-mod census;
+pub mod census;
 pub mod conflicts;
 pub mod due;
 pub mod erased_device;

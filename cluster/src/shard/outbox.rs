@@ -80,6 +80,15 @@ impl OutboxWriter {
         self.published.clone()
     }
 
+    pub fn heads(&self) -> OutboxHeads {
+        self.heads
+    }
+
+    /// For a repair, between two entries.
+    pub fn replace_heads(&mut self, heads: OutboxHeads) {
+        (self.heads, self.is_dirty) = (heads, true);
+    }
+
     /// Appends the records of an applied item.
     pub fn append(&mut self, item: &ShardBatchItem, rows: &mut RowWriter<'_>) {
         for event in &item.events {
@@ -214,6 +223,15 @@ impl OutboxReader {
             decoded.is_ok() && span.total.bytes < bytes_min
         })?;
         decoded.map(|()| span).map_err(invalid)
+    }
+
+    /// The keys of the released and the dropped rows.
+    pub(crate) fn dead_ranges(&self) -> io::Result<Vec<KeyRange>> {
+        let released = EdgeQueue::ALL.map(|queue| key_range(self.space, queue, 0..self.heads.queue(queue).start));
+        let (confirmed, droppable_from) = (self.heads.queue(EdgeQueue::Low).confirmed, self.heads.droppable_from);
+        let reserved = self.scan(EdgeQueue::Low, confirmed..droppable_from, u64::MAX, drop)?;
+        let dropped = key_range(self.space, EdgeQueue::Low, reserved.to..droppable_from);
+        Ok(released.into_iter().chain([dropped]).collect())
     }
 
     /// The oldest rows that upstream has not confirmed.

@@ -572,15 +572,16 @@ impl ShardRuntime {
                         WriteAccess::Closed => return reply.send(Err(actors::device::Refusal::TenantInactive.into())),
                     };
                     let is_telemetry = crate::disk::is_telemetry(&command);
-                    if !self.env.disk.admits(&command) || (is_telemetry && (self.env.needs_low_disk)(self.group.shard))
-                    {
-                        return reply.send(Err(CallError::Overloaded {
-                            what: crate::disk::DISK_FULL_MESSAGE.into(),
-                        }));
-                    }
-                    let edge = self.env.config.edge.as_ref();
-                    let outbox = || self.group.shared.published().outbox.borrow();
-                    if let Some(what) = edge.and_then(|edge| edge.rejection(&key.device, &command, &outbox())) {
+                    let disk = &self.env.disk;
+                    let rejection = if let Some(edge) = &self.env.config.edge {
+                        let heads = *self.group.shared.published().outbox.borrow();
+                        edge.rejection(&key.device, &command, &heads, disk)
+                    } else {
+                        let is_full =
+                            !disk.admits(&command) || (is_telemetry && (self.env.needs_low_disk)(self.group.shard));
+                        is_full.then_some(crate::disk::DISK_FULL_MESSAGE)
+                    };
+                    if let Some(what) = rejection {
                         return reply.send(Err(CallError::Overloaded { what: what.into() }));
                     }
                     let full = self.env.memory_full.load(std::sync::atomic::Ordering::Relaxed);

@@ -101,6 +101,16 @@ impl CorruptionMarker {
         }
     }
 
+    /// Records corruption that the node repairs by itself at its next start. If that keeps happening, `quarantined` is
+    /// set, which tells the repair to keep less.
+    pub fn request_repair(&mut self, finding: CorruptionFinding) {
+        if self.state.is_none() {
+            self.quarantined = None;
+            self.record_read_error(&finding, finding.at);
+            self.state = Some(finding);
+        }
+    }
+
     /// Whether corruption was recorded very recently, by the process that this one replaces.
     pub fn is_recent(&self, now: Timestamp) -> bool {
         let last = self.incidents.last();

@@ -2,10 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::path::Path;
 
 use super::corruption_detection::unreadable;
 use super::sealed;
+use super::segments::SegmentFile;
+
+const PAGE_BYTES: usize = 4096;
 
 /// Extension of a file that is being written. A leftover one is incomplete.
 pub const TEMP_EXTENSION: &str = "tmp";
@@ -32,6 +36,24 @@ pub fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unreadable(error)),
     }
+}
+
+/// Reads a range of a file. Pages that cannot be read are zeros, which no checksum accepts.
+pub fn read_intact_pages(file: &dyn SegmentFile, range: Range<usize>) -> Vec<u8> {
+    let mut bytes = vec![0; range.len()];
+    if file.read_at(&mut bytes, range.start as u64).is_ok() {
+        return bytes;
+    }
+    let mut at = range.start;
+    while at < range.end {
+        let end = range.end.min((at + 1).next_multiple_of(PAGE_BYTES));
+        let page = &mut bytes[at - range.start..end - range.start];
+        if file.read_at(page, at as u64).is_err() {
+            page.fill(0);
+        }
+        at = end;
+    }
+    bytes
 }
 
 /// Makes the names in a directory durable.

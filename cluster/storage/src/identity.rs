@@ -197,6 +197,33 @@ impl DirIdentity {
         Ok(())
     }
 
+    /// Replaces the identity, whatever its condition, with that of an initialised directory of at least this level.
+    pub fn recreate(
+        dir: &Path,
+        expected: &ExpectedIdentity,
+        level: Level,
+        is_encrypted: bool,
+    ) -> Result<(), IdentityError> {
+        let known = Self::read(dir).ok().flatten();
+        let new = Self {
+            cluster_id: expected.cluster_id.clone(),
+            node_id: expected.node_id,
+            node_uuid: expected.fresh_uuid,
+            shards: expected.shards,
+            created_at: known.as_ref().map_or(expected.now, |it| it.created_at),
+            initialised: true,
+            starts: known.as_ref().map_or(0, |it| it.starts),
+            level: known.map_or(level, |it| it.level.max(level)),
+            is_encrypted,
+        };
+        new.save(dir)
+    }
+
+    /// Deletes an identity that is corrupt.
+    pub fn remove(dir: &Path) -> io::Result<()> {
+        fs::remove_file(dir.join(FILE))
+    }
+
     /// Gives the directory another node id. Its stores must not contain any Raft state.
     pub fn assign_id(self, dir: &Path, node_id: NodeId) -> Result<(), IdentityError> {
         Self { node_id, ..self }.save(dir)
@@ -252,7 +279,7 @@ impl DirIdentity {
         }
     }
 
-    fn check(&self, dir: &Path, expected: &ExpectedIdentity) -> Result<(), IdentityError> {
+    pub fn check(&self, dir: &Path, expected: &ExpectedIdentity) -> Result<(), IdentityError> {
         let dir = dir.to_owned();
         if self.cluster_id != expected.cluster_id {
             return Err(IdentityError::OtherCluster {

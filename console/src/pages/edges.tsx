@@ -63,6 +63,7 @@ export function Edges() {
             { title: 'Backlog', cell: backlog },
             { title: 'Oldest unsent', cell: ({ backlog }) => time(backlog?.oldest_unsent_at) },
             { title: 'Dropped', cell: ({ dropped }) => dropped },
+            { title: 'Damaged', cell: ({ damaged }) => damaged },
             { title: 'Rejected', cell: ({ rejected }) => rejected },
             { title: 'Modules', cell: ({ modules }) => (modules.length ? `${modules.filter(({ healthy }) => healthy).length} of ${modules.length} healthy` : '–') },
             { title: 'Problem', cell: ({ problems }) => problems.join('; ') || '–' },

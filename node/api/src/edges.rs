@@ -68,6 +68,9 @@ pub struct EdgeView {
     pub uploaded: u64,
     /// Low-priority messages that were dropped from a full buffer.
     pub dropped: u64,
+    /// Buffered messages and state changes that were lost to damage on the edge's disk.
+    #[serde(default)]
+    pub damaged: u64,
     /// Records that upstream did not accept when they were first uploaded. They were parked or discarded.
     pub rejected: u64,
     /// Refused records that the edge keeps, and offers again when their device changes.
@@ -143,8 +146,11 @@ pub struct EdgeBacklogView {
     /// Messages and state changes that upstream has not confirmed.
     pub messages: u64,
     pub bytes: u64,
-    /// `edge.buffer_bytes`.
+    /// `edge.buffer_bytes`, or less if the disk has no room for that.
     pub limit_bytes: u64,
+    /// `edge.buffer_bytes`.
+    #[serde(default)]
+    pub configured_limit_bytes: u64,
     pub oldest_unsent_at: Option<String>,
     /// `messages` for `state`, `high`, `normal` and `low`.
     pub by_priority: BTreeMap<String, u64>,

@@ -12,6 +12,7 @@ pub(crate) fn figures(report: &EdgeReport, oldest_unsent_ms: u64, edge: &DeviceS
         buffer_bytes: report.buffer_bytes,
         oldest_unsent_ms,
         dropped: report.dropped,
+        damaged: report.damaged,
         rejected: report.rejected,
         unhealthy_modules: modules.filter(|module| !module.is_healthy()).count() as u64,
         problems: report.problems.len() as u64,
@@ -45,6 +46,7 @@ pub(crate) fn export((tenant, edge): (&str, &str), is_connected: Option<bool>, f
     }
     if let Some(figures) = figures {
         metrics::counter!("holdfast_edge_dropped_messages_total", &labels).absolute(figures.dropped);
+        metrics::counter!("holdfast_edge_damaged_messages_total", &labels).absolute(figures.damaged);
         metrics::counter!("holdfast_edge_rejected_messages_total", &labels).absolute(figures.rejected);
     }
 }

@@ -117,12 +117,16 @@ pub struct EdgeReport {
     /// `None` if the edge supports neither settings, logs nor erasures from upstream.
     pub settings: Option<SettingsReport>,
     pub devices: u64,
+    /// The limit in effect, which the disk may keep below the configured one.
     pub buffer_bytes: u64,
+    pub configured_buffer_bytes: u64,
     /// The backlog, in the order of [`EdgeQueue::ALL`].
     pub queues: [RecordTotal; 4],
     pub oldest_unsent_at: Option<Timestamp>,
     pub uploaded: u64,
     pub dropped: u64,
+    /// Buffered records that were lost to damage on the edge's disk.
+    pub damaged: u64,
     pub rejected: u64,
     /// See [`cluster::api::OutboxExtension`].
     pub parked: RecordTotal,

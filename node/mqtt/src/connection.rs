@@ -39,6 +39,7 @@ use super::session::SessionGuard;
 use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 use super::waiting::{ConnectionTimer, ReadThrottle};
+use super::withheld::WithheldPublishes;
 use super::{closer, metrics, trace};
 
 /// The number that identifies the response to an announcement. Commands count from 1.
@@ -74,6 +75,8 @@ pub struct MqttConnection<S> {
     pub(super) aliases: TopicAliases,
     /// Packets that wait for their turn or for capacity.
     pub(super) input: InputQueue,
+    /// Set while publishes wait for room on an edge.
+    pub(super) withheld: Option<Box<WithheldPublishes>>,
     /// An oversized packet that is being skipped.
     pub(super) oversized: Option<Box<OversizedPublish>>,
     /// Since when packets have not been processed as they arrive.
@@ -146,6 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             shared,
             socket,
             input: InputQueue::default(),
+            withheld: None,
             oversized: None,
             backlogged_since: None,
             polled_at: now,
@@ -208,7 +212,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.submit_messages();
         self.check_deadlines()?;
         self.socket.release_input_buffer();
-        let buffered = self.socket.buffered() + self.input.bytes() + self.downlinks.queued_bytes();
+        let withheld = self.withheld.as_ref().map_or(0, |withheld| withheld.bytes());
+        let buffered = self.socket.buffered() + self.input.bytes() + withheld + self.downlinks.queued_bytes();
         if !self.session.buffered.set(buffered) {
             return Err(DisconnectCause::BuffersFull);
         }
@@ -391,6 +396,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.process_packet(next)?;
         }
         self.expire_input()?;
+        self.release_withheld()?;
         while self.processes_immediately() || self.reads_ahead() {
             if !self.read_packet()? {
                 break;

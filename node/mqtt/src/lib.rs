@@ -51,6 +51,7 @@ mod twin;
 mod upgrade;
 mod waiting;
 mod websocket;
+mod withheld;
 
 pub use limits::MqttLimits;
 pub use listener::{GatewayConfig, GatewayTls, MqttGateway};

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::device::Command;
-use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, TenantId};
+use actors::device::{Command, TelemetryMessage};
+use actors::edge::{EdgeQueue, OutboundPolicy as _};
+use actors::id::{DeviceId, DeviceKey, GatewayId, NodeId, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use cluster::api::{MessagesTaken, TakeMessages};
@@ -85,6 +86,17 @@ pub trait DevicePort: Send + Sync + 'static {
     fn refuses_telemetry(&self) -> Option<&'static str> {
         None
     }
+    /// Whether this node is an edge that lacks the room for some kind of message.
+    fn is_edge_short_of_room(&self) -> bool {
+        false
+    }
+    /// The queue of the edge's buffer that a message belongs to; `None` if it is not uploaded.
+    fn edge_queue(&self, _device: &DeviceId, _message: &TelemetryMessage) -> Option<EdgeQueue> {
+        None
+    }
+    fn edge_has_room(&self, _queue: Option<EdgeQueue>) -> bool {
+        true
+    }
     /// Fetches messages from the device's queue for a connection. Must be called on an arbiter.
     fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback);
 }
@@ -157,6 +169,15 @@ impl DevicePort for cluster::Cluster {
     }
     fn refuses_telemetry(&self) -> Option<&'static str> {
         cluster::Cluster::telemetry_rejection_reason(self)
+    }
+    fn is_edge_short_of_room(&self) -> bool {
+        !cluster::Cluster::edge_has_room(self, &EdgeQueue::ALL.map(Some))
+    }
+    fn edge_queue(&self, device: &DeviceId, message: &TelemetryMessage) -> Option<EdgeQueue> {
+        self.edge_admission()?.queue_of(device, message)
+    }
+    fn edge_has_room(&self, queue: Option<EdgeQueue>) -> bool {
+        cluster::Cluster::edge_has_room(self, &[queue])
     }
     fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback) {
         let cluster = self.clone();

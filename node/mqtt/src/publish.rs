@@ -74,6 +74,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.on_quota_exceeded(publish, &target);
             return Ok(());
         }
+        let Some(publish) = self.withhold(publish, &device, &target) else {
+            return Ok(());
+        };
         match target {
             PublishTopic::TwinGet { rid } => self.on_twin_get(publish, device, rid),
             PublishTopic::TwinReported { rid, if_version } => self.on_twin_reported(publish, device, (rid, if_version)),

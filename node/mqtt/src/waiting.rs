@@ -239,6 +239,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.desired.check_at(),
             self.children.as_ref().and_then(|children| children.next_deadline()),
             self.queue_retry_at(),
+            self.withheld_retry_at(),
             self.input_deadline(),
             self.reads_ahead_at(),
             self.messages_due_at(),

@@ -203,7 +203,7 @@ static FIXES: &[RejectionFix] = &[
     fix(&["busy", "tenant_quota", "too_many_connections"], "a quota of the tenant or a limit of the node is reached{detail}",
         "reduce the rate or the number of clients; `holdfast tenant list {dir}` shows the quotas"),
     fix(&["overload"], "the node is overloaded, and drops messages with QoS 0", "publish with QoS 1, or more slowly"),
-    fix(&["disk_nearly_full", "memory_full"], "the node is short of disk space or memory",
+    fix(&["disk_nearly_full", "edge_full", "memory_full"], "the node is short of disk space or memory",
         "free some; `holdfast status {dir}` shows which"),
     fix(&["unanswered", "missed_desired", "broken"], "the node failed to complete a request or a delivery in time",
         "connect again, and resend what was not acknowledged; `holdfast status {dir}` shows the node's state"),

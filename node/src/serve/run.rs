@@ -201,6 +201,7 @@ async fn serve(
         // Checked first: corruption may be the cause of the other failures.
         reason = cluster.must_restart() => {
             gateway.shutdown(RESTART_GRACE).await;
+            cluster.flush_before_repair().await;
             return Err(ServeError::RestartRequired(reason));
         }
         reason = cluster.fatal() => return Err(ServeError::Fatal(reason)),

@@ -23,7 +23,7 @@ use crate::state_kinds::{searched_sections, InBackup, RowGroup};
 
 /// The number of terms to skip, because the original cluster may have used them after the restore point. Receipts from
 /// those terms are reported as absent.
-const TERMS_SKIPPED: u64 = 1 << 20;
+pub(crate) const TERMS_SKIPPED: u64 = 1 << 20;
 
 /// Summary of a Raft group after its restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -120,6 +120,9 @@ impl ShardRuntime {
             if self.group.voters().into_iter().any(&*self.env.is_disk_low_on) {
                 expiry = expiry.without_delay();
             }
+            if config.edge.is_some() {
+                expiry = expiry.accepting_cutoff();
+            }
             expiry = expiry.with_cutoff(shared.published().size_cutoff.get());
             serving.sweeps.skip_tenants(self.tenants.inactive());
             let work = serving.sweeps.sweep(shared, &expiry)?;

@@ -4,8 +4,10 @@ mod batch;
 mod empty_kinds;
 mod on_disk;
 mod properties;
+mod salvage;
 mod space;
 mod state;
+mod table_blocks;
 mod table_keys;
 mod table_load;
 
@@ -24,7 +26,7 @@ use self::space::LevelSizes;
 use super::corruption_detection::{unreadable, unreadable_from_text};
 use super::StorageOpenError;
 
-pub use state::{RocksState, StateOptions};
+pub use state::{RocksState, StateAccess, StateOptions};
 
 /// See [`StateOptions::open_files_max`].
 const DEFAULT_OPEN_FILES_MAX: u64 = 512;

@@ -21,8 +21,8 @@ use super::on_disk::{self, CheckpointView};
 use super::space::{DeletedRanges, LevelSizes};
 use super::table_load::{unfinished_files, TableLoad};
 use super::{
-    base_options, batch, before_read, io_error, open_error, properties, reject_missing_current, supports_direct_io,
-    table_keys, BlockCache,
+    base_options, batch, before_read, io_error, open_error, properties, reject_missing_current, salvage,
+    supports_direct_io, table_keys, BlockCache,
 };
 use crate::bulk_load::BulkLoad;
 use crate::disk_space::{self, HasSpace};
@@ -37,8 +37,18 @@ const DELETED_RANGE_BYTES_MIN: u64 = 128 << 10;
 /// Deleted keys after which the check for an empty range gives up.
 const SKIPPED_KEYS_MAX: u64 = 1_000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StateAccess {
+    ReadWrite,
+    /// Changes and deletes no file of the store.
+    ReadOnly,
+    /// First replaces a damaged store by its intact rows. Other rows are lost, or return in an older version.
+    Salvage,
+}
+
 #[derive(Clone)]
 pub struct StateOptions {
+    pub access: StateAccess,
     pub cache: BlockCache,
     /// The directory was used before, so an empty one is rejected: entries purged from the log exist nowhere else.
     pub must_exist: bool,
@@ -58,6 +68,7 @@ pub struct StateOptions {
 impl StateOptions {
     pub fn new(cache: BlockCache) -> Self {
         Self {
+            access: StateAccess::ReadWrite,
             cache,
             must_exist: false,
             memtable_bytes: 64 << 20,
@@ -90,16 +101,24 @@ impl RocksState {
     /// # Errors
     /// `Corrupt` if the files checked at open are corrupt or missing. Other corruption is detected on read.
     pub fn open(dir: &Path, options: StateOptions) -> Result<Self, StorageOpenError> {
+        let disk_error = |source| StorageOpenError::Disk {
+            dir: dir.to_owned(),
+            source,
+        };
+        if options.access == StateAccess::Salvage {
+            salvage::rebuild(dir, &options).map_err(disk_error)?;
+        }
         reject_missing_current(dir, options.must_exist)?;
         on_disk::clear(dir)
             .and_then(|()| unfinished_files(dir).try_for_each(std::fs::remove_file))
             .and_then(|()| table_keys::check_keys(&options.cipher, dir))
-            .map_err(|source| StorageOpenError::Disk {
-                dir: dir.to_owned(),
-                source,
-            })?;
+            .map_err(disk_error)?;
         let rocks = rocks_options(&options, dir);
-        let db = DB::open(&rocks, dir).map_err(|e| open_error(dir, &e))?;
+        let db = match options.access {
+            StateAccess::ReadOnly => DB::open_for_read_only(&rocks, dir, false),
+            StateAccess::ReadWrite | StateAccess::Salvage => DB::open(&rocks, dir),
+        };
+        let db = db.map_err(|e| open_error(dir, &e))?;
         Ok(Self {
             db: Arc::new(db),
             options: Arc::new(rocks),
@@ -112,6 +131,13 @@ impl RocksState {
             has_space: options.has_space,
             cipher: options.cipher,
         })
+    }
+
+    pub(super) fn last_key(&self) -> io::Result<Option<Vec<u8>>> {
+        let mut rows = self.db.raw_iterator();
+        rows.seek_to_last();
+        rows.status().map_err(|e| io_error(&e))?;
+        Ok(rows.key().map(<[u8]>::to_vec))
     }
 }
 

@@ -37,7 +37,7 @@ impl TableKeySource for ValueCipher {
     }
 }
 
-fn key(cipher: &ValueCipher, page: &[u8]) -> io::Result<Option<TableKey>> {
+pub fn key(cipher: &ValueCipher, page: &[u8]) -> io::Result<Option<TableKey>> {
     let decode = |stored| {
         cipher
             .decode(MAGIC, stored)?

@@ -293,6 +293,27 @@ pub fn read(segment: &[u8], at: SegmentPosition, salt: u32) -> Option<DecodedWri
     })
 }
 
+/// The salt with which the checksum of a segment's first write matches. A payload cannot be at that position.
+pub fn salt_of(segment: &[u8]) -> Option<u32> {
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+    let (crc, checked) = segment.split_first_chunk()?;
+    let len = u32::from_le_bytes(*checked.first_chunk()?) as usize;
+    // Runs the checksum backwards.
+    let mut state = !u32::from_le_bytes(*crc);
+    for byte in checked.get(..len.checked_add(HEADER_LEN - 4)?)?.iter().rev() {
+        for _ in 0..8 {
+            let has_carried = state >> 31 == 1;
+            state = if has_carried {
+                ((state ^ POLYNOMIAL) << 1) | 1
+            } else {
+                state << 1
+            };
+        }
+        state ^= u32::from(*byte);
+    }
+    Some(!state)
+}
+
 /// `total_len` is the end of `rest`, relative to `at`.
 fn read_change(rest: &mut &[u8], at: SegmentPosition, total_len: usize) -> Option<SegmentChange> {
     let kind = rest.try_get_u8().ok()?;

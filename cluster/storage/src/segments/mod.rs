@@ -11,9 +11,11 @@ mod overlay;
 mod queue;
 mod recover;
 mod roll;
+mod salvage;
 mod shredder;
 mod writer;
 
-pub use files::{SegmentDirectory, SegmentFile};
+pub use files::{LogDirectory, SegmentDirectory, SegmentFile};
 pub use log::{LogOptions, SegmentLog};
+pub use salvage::{replace_log, salvage_entries};
 pub use writer::{LogFailureHandler, SegmentWriter};

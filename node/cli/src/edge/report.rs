@@ -75,10 +75,16 @@ pub fn status(edge: &EdgeView) {
                 queues.join(", ")
             ),
         );
-        field(
-            "buffer",
-            format!("{percent:.1} % of {}", node_config::bytes::show(backlog.limit_bytes)),
-        );
+        let limit = if backlog.limit_bytes < backlog.configured_limit_bytes {
+            let configured = node_config::bytes::show(backlog.configured_limit_bytes);
+            format!(
+                "{}MiB; the disk has no room for the configured {configured}",
+                backlog.limit_bytes >> 20
+            )
+        } else {
+            node_config::bytes::show(backlog.limit_bytes)
+        };
+        field("buffer", format!("{percent:.1} % of {limit}"));
         field("oldest unsent", or_dash(backlog.oldest_unsent_at.as_ref()));
         field(
             "messages",
@@ -104,6 +110,12 @@ pub fn status(edge: &EdgeView) {
         field(
             "parked",
             format!("{} of {}, which {}", parked.records, parked.device, parked.reason),
+        );
+    }
+    if edge.damaged > 0 {
+        field(
+            "damaged",
+            format!("{} records were lost to disk damage; replace the disk", edge.damaged),
         );
     }
     if edge.allow_direct == Some(true) {

@@ -178,7 +178,7 @@ impl EdgeUplink {
         transport: Arc<dyn UplinkTransport>,
         arbiter: &ArbiterHandle,
     ) -> Option<Arc<Self>> {
-        let site = EdgeLimits::clone(&cluster.edge_admission()?.limits());
+        let site = EdgeLimits::clone(&cluster.edge_admission()?.configured_limits());
         let uplink = Arc::new(Self {
             remote: settings::RemoteSettings::load(settings.host.data_dir.as_deref(), site.clone()),
             agent_queries: Mutex::default(),

@@ -1,10 +1,11 @@
-//! Keeps the buffer within `buffer_bytes`, deletes confirmed records, and enforces `offline_max`.
+//! Keeps the buffer within its limit, deletes confirmed records, and enforces `offline_max`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actors::edge::EdgeQueue;
+use actors::level::Level;
 use cluster::api::{OutboxChange, OutboxHeads};
 use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
 use tokio::sync::watch;
@@ -18,6 +19,10 @@ const CONFIRMED_RETENTION: Duration = Duration::from_secs(3_600);
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
 /// Bytes that one step deletes at most.
 const STEP_BYTES_MAX: u64 = 16 << 20;
+/// On a disk that limits the buffer, confirmed records take at most one part in this many of it.
+const RETAINED_DIVISOR: u64 = 4;
+/// The limit follows the disk without notice, and a disconnected edge may poll rarely.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest interval between two checks, and between two warnings about dropped messages.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -51,6 +56,7 @@ impl EdgeUplink {
             tokio::select! {
                 _ = changes.changed() => sleep(CHECK_INTERVAL).await,
                 _ = connection.changed() => {}
+                () = cluster::aligned_tick::sleep(DISK_CHECK_INTERVAL) => {}
             }
         }
     }
@@ -78,6 +84,10 @@ impl EdgeUplink {
             (true, false) => self.work.send_modify(|work| work.needs_resync = true),
             _ => {}
         }
+        let defers = self.cluster.level() >= Level::UNATTENDED_EDGES && self.admission.is_state_reserve_used(heads);
+        if self.admission.defers_transitions.swap(defers, Relaxed) && !defers {
+            self.work.send_modify(|work| work.needs_resync = true);
+        }
     }
 
     /// The positions below which confirmed records are old enough. None are during an outage, which may be a failover.
@@ -100,7 +110,9 @@ impl EdgeUplink {
         let limit = self.admission.limits().buffer_bytes;
         let target = limit / 32 * 31;
         let step = STEP_BYTES_MAX.min(limit / 32);
-        let needs_space = heads.pending_bytes() + heads.retained_bytes() > target || self.cluster.is_disk_low();
+        let needs_space = heads.pending_bytes() + heads.retained_bytes() > target
+            || self.cluster.is_disk_low()
+            || self.admission.is_limited_by_disk() && heads.retained_bytes() > limit / RETAINED_DIVISOR;
         let releasable = EdgeQueue::ALL.into_iter().rev().map(|queue| {
             let head = heads.queue(queue);
             (
@@ -124,6 +136,10 @@ impl EdgeUplink {
             .replica()?
             .read_outbox(move |outbox| outbox.scan(queue, numbers, step, drop))
             .await?;
-        Ok(span.to > span.from && self.change_outbox(change(span)).await?)
+        let is_deleted = span.to > span.from && self.change_outbox(change(span)).await?;
+        if is_deleted {
+            self.admission.deleted_bytes.fetch_add(span.total.bytes, Relaxed);
+        }
+        Ok(is_deleted)
     }
 }

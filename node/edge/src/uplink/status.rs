@@ -60,6 +60,7 @@ impl EdgeUplink {
         problems.extend(self.certificate_problem());
         problems.extend(specification_problem(&state));
         problems.extend(self.parking.borrow().problem(&self.admission.name));
+        problems.extend(self.buffer_size_problem(heads.pending_bytes()));
         problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
         problems.extend(
             self.admission
@@ -68,9 +69,9 @@ impl EdgeUplink {
                 .then(|| OFFLINE_TOO_LONG.to_owned()),
         );
         problems.extend(
-            self.cluster
-                .is_disk_low()
-                .then(|| "the edge's disk is nearly full, so it acknowledges no telemetry; free some space".to_owned()),
+            self.cluster.is_disk_low().then(|| {
+                "the edge's disk is nearly full, so acknowledgements are withheld; free some space".to_owned()
+            }),
         );
         problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
         let diagnostics = lock(&self.diagnostics).clone();
@@ -87,10 +88,12 @@ impl EdgeUplink {
                 settings: Some(settings),
                 devices: devices.saturating_sub(u64::from(state.registration.is_some())),
                 buffer_bytes: limits.buffer_bytes,
+                configured_buffer_bytes: self.admission.configured_limits().buffer_bytes,
                 queues: heads.queues.map(|queue| queue.pending),
                 oldest_unsent_at,
                 uploaded: heads.uploaded,
                 dropped: heads.dropped,
+                damaged: heads.extension.damaged,
                 rejected: heads.rejected,
                 parked: heads.extension.parked,
                 erased: heads.extension.erased,
@@ -177,6 +180,21 @@ impl EdgeUplink {
                 0
             }
         }
+    }
+
+    /// Other files on a disk that is large enough become a problem only when the backlog needs their space.
+    fn buffer_size_problem(&self, backlog_bytes: u64) -> Option<String> {
+        let (disk, configured) = (
+            self.admission.disk_share(),
+            self.admission.configured_limits().buffer_bytes,
+        );
+        let matters = configured > disk.buffer_bytes_max || backlog_bytes > disk.buffer_bytes / 2;
+        (matters && disk.buffer_bytes < configured).then(|| {
+            format!(
+                "edge.buffer_bytes does not fit the disk, which limits the buffer to {} MiB; lower it, or provide more space",
+                disk.buffer_bytes >> 20
+            )
+        })
     }
 
     fn clock_problem(&self) -> Option<String> {

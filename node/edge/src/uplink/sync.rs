@@ -289,9 +289,10 @@ impl EdgeUplink {
     ) -> Result<(u64, Option<u64>)> {
         let key = local_key(id);
         let protection = self.cluster.policy().get().keys;
+        // A repair of the disk may have lost the time.
         let is_recreated = state
             .mirror()
-            .is_some_and(|mirror| mirror.created_at != sync.snapshot.created_at);
+            .is_some_and(|mirror| ![sync.snapshot.created_at, Default::default()].contains(&mirror.created_at));
         if is_recreated {
             self.apply(id, EdgeCommand::Remove).await?;
         }

@@ -79,6 +79,7 @@ fn of_report(report: EdgeReport) -> EdgeView {
             messages: report.backlog().records,
             bytes: report.backlog().bytes,
             limit_bytes: report.buffer_bytes,
+            configured_limit_bytes: report.configured_buffer_bytes.max(report.buffer_bytes),
             oldest_unsent_at: report
                 .oldest_unsent_at
                 .map(|at| rfc3339::text(at.min(node_base::clock::now()))),
@@ -91,6 +92,7 @@ fn of_report(report: EdgeReport) -> EdgeView {
         synchronized: report.is_synchronized,
         uploaded: report.uploaded,
         dropped: report.dropped,
+        damaged: report.damaged,
         rejected: report.rejected,
         parked: report.parked.records,
         parked_devices: report.parked_devices.into_iter().map(of_parked).collect(),

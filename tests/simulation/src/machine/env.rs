@@ -13,7 +13,7 @@ use actors::time::{Clock, Timestamp};
 use cluster::env::{BackgroundWorker, EventLoops, NodeEnv, WatchdogCheck, WorkerPriority};
 use cluster::storage::reserve::DiskSpace;
 use cluster::storage::rocks::StateOptions;
-use cluster::storage::segments::{LogFailureHandler, LogOptions, SegmentLog};
+use cluster::storage::segments::{LogFailureHandler, LogOptions, SegmentDirectory, SegmentLog};
 use cluster::storage::{StateStore, StorageOpenError};
 use cluster::transport::tls::PeerTls;
 use cluster::transport::{AcceptedStream, ByteStream, PeerConnector, PeerListener};
@@ -96,6 +96,10 @@ impl NodeEnv for SimulatedEnv {
             files.complete_io();
         }));
         Ok(log)
+    }
+
+    fn log_directory(&self, _: &Path, _: u64) -> io::Result<Box<dyn SegmentDirectory>> {
+        Ok(Box::new(self.disk.log.clone()))
     }
 
     fn open_state(&self, _: &Path, _: StateOptions) -> Result<Arc<dyn StateStore>, StorageOpenError> {

@@ -46,6 +46,14 @@ impl DecisionContext<'_> {
     }
 }
 
+impl TwinProposal {
+    /// The paths of the values in [`Self::replaced`].
+    pub(crate) fn paths(&self) -> Vec<Vec<String>> {
+        let patch = parse_object(&self.write.json).unwrap_or_default();
+        leaves(&patch).into_iter().map(|(path, _)| path).collect()
+    }
+}
+
 impl WorkingState<'_> {
     /// `gateway` is set for the child of a gateway device.
     pub(super) fn sync(&mut self, sync: &DeviceSync, gateway: Option<&DeviceId>) -> Result<(), Refusal> {

@@ -71,6 +71,7 @@ impl DecisionContext<'_> {
                         .map(|edge| edge.buffer(StateRecord::presence(self.state))),
                 ))
             }
+            EdgeCommand::Evaluate(_) => self.enabled().map(|()| Vec::new()),
             EdgeCommand::Remove => self.delete_device(Precondition::None),
             EdgeCommand::ReplaceReported(json) => self.replace_reported(json),
         }
