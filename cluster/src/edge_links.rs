@@ -44,6 +44,8 @@ pub struct EdgeFigures {
     /// Not shared, so only the node that has the uplink knows it.
     #[serde(skip)]
     pub damaged: u64,
+    #[serde(skip)]
+    pub parked: u64,
 }
 
 /// Part of the edge protocol, like [`EdgeNotices`].

@@ -96,12 +96,12 @@ def outage(cloud: Stamp, edge: Stamp) -> None:
     assert [it["body"] for it in stored] == [*range(2, 30, 3), *range(1, 30, 3), *range(0, 30, 3)]
     assert all(datetime.fromisoformat(it["device_time"]).timestamp() < killed_at for it in stored)
     assert site.api("GET", "devices/pump/twin")["reported"] == {"rpm": 1}
-    assert [it["body"] for name in ("stolen", "moved") for it in site.stored(name)] == ["before"] * 2
+    assert (cloud.telemetry("stolen", "acme"), cloud.telemetry("moved", "acme")) == (["before"], ["before", "after"])
     eventually("the changes arrive", lambda: pump.of("messages") == list(range(20)) and pump.of("twin"))
     assert pump.of("twin") == [{"rpm": 2, "$version": 2}] and not site.has("moved") and not site.has("deleted")
     eventually("the revocation disconnects", lambda: not stolen.client.is_connected())
     eventually("messages complete", lambda: not site.api("GET", "devices/pump/messages")["items"])
-    eventually("rejections are counted", lambda: cloud.metric("holdfast_edge_rejected_messages_total") == 3)
+    eventually("rejections are counted", lambda: cloud.metric("holdfast_edge_rejected_messages_total") == 2)
 
 
 def webhook(node: Stamp, name: str) -> list[bytes]:

@@ -21,6 +21,21 @@ fn local_rules_act_offline_and_an_outage_is_one_alarm() {
 }
 
 #[test]
+fn a_record_is_judged_by_what_the_edge_knew() {
+    run_script("HOLDFAST_PYTHON", "edges_backlog.py", "known_versions");
+}
+
+#[test]
+fn refused_records_are_parked_until_they_are_accepted_erased_or_discarded() {
+    run_script("HOLDFAST_PYTHON", "edges_backlog.py", "parking");
+}
+
+#[test]
+fn a_restore_loses_no_backlog_and_undoes_neither_actions_nor_erasures() {
+    run_script("HOLDFAST_PYTHON", "edges_backlog.py", "restore");
+}
+
+#[test]
 fn jobs_and_cached_firmware_reach_devices() {
     run("jobs");
 }

@@ -65,12 +65,14 @@ export function Edges() {
             { title: 'Dropped', cell: ({ dropped }) => dropped },
             { title: 'Damaged', cell: ({ damaged }) => damaged },
             { title: 'Rejected', cell: ({ rejected }) => rejected },
+            { title: 'Parked', cell: ({ parked }) => parked },
             { title: 'Modules', cell: ({ modules }) => (modules.length ? `${modules.filter(({ healthy }) => healthy).length} of ${modules.length} healthy` : '–') },
             { title: 'Problem', cell: ({ problems }) => problems.join('; ') || '–' },
             { title: 'Actions', cell: ({ name, state }) => canManage && state !== 'revoked' && (<Action action={() => revoke(name)} confirmText={`${name} will be disconnected, and can upload its backlog only after it enrolls again.`}>Revoke</Action>) },
           ]}
         />
       </Panel>
+      {shown && Boolean(shown.parked) && <Parked edge={shown} refresh={edges.refresh} />}
       {shown && <Modules edge={shown} />}
       {shown && <RuleFaults edge={shown} />}
       {shown && isUpstream && <Conflicts key={shown.name} name={shown.name} />}
@@ -87,6 +89,27 @@ export function Edges() {
         </FormDialog>
       )}
     </View>
+  );
+}
+
+function Parked({ edge, refresh }: { edge: Edge; refresh: () => void }) {
+  const can = usePermissions();
+  const canReplay = edge.connected && can('devices:write');
+  const replay = async (body: { device?: string; discard?: boolean }) => {
+    await request({ method: 'POST', path: `${PATH}/${encodeSegment(edge.name)}/replay`, body });
+    refresh();
+  };
+  return (
+    <Panel title={`Parked records of ${edge.name}`} headerActions={canReplay && <Action action={() => replay({})}>Offer again</Action>}>
+      <Table label="Parked records" rows={edge.parked_devices ?? []} id={({ device }) => device} empty="The edge is counting its parked records."
+        columns={[
+          { title: 'Device', cell: ({ device }) => device },
+          { title: 'Records', cell: ({ records }) => records },
+          { title: 'Reason', cell: ({ reason }) => `The device ${reason}` },
+          { title: 'Actions', cell: ({ device, records }) => canReplay && can('data:erase') && (<Action action={() => replay({ device, discard: true })} confirmText={`Up to ${records} records of ${device} will be deleted for good.`}>Discard</Action>) },
+        ]}
+      />
+    </Panel>
   );
 }
 

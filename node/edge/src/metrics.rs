@@ -13,6 +13,7 @@ pub(crate) fn figures(report: &EdgeReport, oldest_unsent_ms: u64, edge: &DeviceS
         oldest_unsent_ms,
         dropped: report.dropped,
         damaged: report.damaged,
+        parked: report.parked.records,
         rejected: report.rejected,
         unhealthy_modules: modules.filter(|module| !module.is_healthy()).count() as u64,
         problems: report.problems.len() as u64,
@@ -40,6 +41,7 @@ pub(crate) fn export((tenant, edge): (&str, &str), is_connected: Option<bool>, f
             "holdfast_edge_modules_unhealthy",
             figures.map(|it| it.unhealthy_modules),
         ),
+        ("holdfast_edge_parked_records", figures.map(|it| it.parked)),
         ("holdfast_edge_problems", figures.map(|it| it.problems)),
     ] {
         metrics::gauge!(name, &labels).set(value.map_or(f64::NAN, |value| value as f64));

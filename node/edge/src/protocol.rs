@@ -134,6 +134,8 @@ pub struct EdgeReport {
     pub discarded: u64,
     /// Those with the most parked records.
     pub parked_devices: Vec<ParkedDevice>,
+    /// The [`OfferResponse::erasures`] for which the parked records were checked.
+    pub erasures: Option<u64>,
     /// Whether `holdfast edge agent` has reported recently.
     pub has_agent: bool,
     pub trust: TrustReport,

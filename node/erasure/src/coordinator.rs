@@ -207,6 +207,9 @@ pub(crate) async fn expire_records(service: ErasureService) {
 async fn expire_tenant(service: &ErasureService, tenant: TenantId) -> Result<()> {
     let cluster = &service.cluster;
     let cutoff = cluster.clock().now().minus_millis(RECORD_RETENTION_DAYS * 86_400_000);
+    // An erasure must outlast the backlogs that it applies to.
+    let oldest = service.edges.oldest_possible_record(tenant).await?;
+    let cutoff = oldest.map_or(cutoff, |oldest| oldest.min(cutoff));
     let query = ErasureQuery {
         tenant,
         id_max: first_id_at(cutoff),

@@ -86,7 +86,7 @@ impl ErasureService {
     pub(crate) fn edges_out_of_reach(&self, tenant: TenantId, copies: Option<&EdgeCopies>) -> Vec<String> {
         let Some(copies) = copies else {
             let all = self.edges.names(tenant);
-            let fact = "This erasure does not reach edges, because the cluster's upgrade was not finished. These may have the data";
+            let fact = "This erasure does not reach edges, because a restore listed it, or the cluster's upgrade was not finished. These may have the data";
             return Vec::from_iter(sentence(fact, all.iter().map(|edge| &edge.device)));
         };
         let sentences = [

@@ -22,9 +22,9 @@ use crate::machine::network::CLIENT_HOST;
 use crate::machine::process::SimulatedProcess;
 use crate::machine::time::{self, now_ms};
 use crate::node::{self, CurrentNodeClock, NodeControl, NodeExit};
-use crate::schedule::{FaultKind, Schedule, TIGHT_DISK_NODE};
+use crate::schedule::{FaultKind, Schedule, EDGE_NODE, TIGHT_DISK_NODE};
 use crate::workloads::{self, Workloads};
-use crate::world::{NodeEndpoint, Phase, Violation, World};
+use crate::world::{BackupStep, NodeEndpoint, Phase, Violation, World};
 use crate::{coverage, trace, verdict};
 
 /// Part of the message of `EIO`.
@@ -44,6 +44,7 @@ struct NodeMachine {
     /// The disk that is not mounted, and its `has_new_disk`.
     unmounted: Option<(Disk, bool)>,
     remount_at_ms: Option<u64>,
+    backup: Option<Disk>,
     process: Option<(SimulatedProcess, Rc<NodeControl>)>,
     wall_offset_ms: Arc<AtomicI64>,
     starts: u32,
@@ -66,6 +67,7 @@ impl NodeMachine {
             has_new_disk: false,
             unmounted: None,
             remount_at_ms: None,
+            backup: None,
             process: None,
             wall_offset_ms: Arc::default(),
             starts: 0,
@@ -227,6 +229,9 @@ impl Scheduler {
         for fault in self.injector.advance(&self.world) {
             self.begin(&fault);
         }
+        if let Some(step) = self.world.backup_step.take() {
+            self.run_backup_step(step);
+        }
         self.add_admitted_nodes();
         self.measure_disks();
         for machine in self.machines.values_mut() {
@@ -304,6 +309,20 @@ impl Scheduler {
             let is_tight =
                 aged.has_tight_disk && machine.id == TIGHT_DISK_NODE && self.world.phase.get() > Phase::Setup;
             machine.disk.measure(is_tight.then_some(self.state_bytes_max * 5 / 4));
+        }
+    }
+
+    fn run_backup_step(&mut self, step: BackupStep) {
+        tracing::warn!(?step, "BACKUP");
+        for machine in self.machines.values_mut().filter(|machine| machine.id != EDGE_NODE) {
+            machine.crash(&self.world, true, &mut self.rng);
+            if step == BackupStep::Create {
+                machine.backup = Some(machine.disk.backup(&mut self.rng));
+                continue;
+            }
+            machine.disk = machine.backup.take().expect("a backup precedes the restore");
+            let shards = actors::id::ShardMap::new(self.world.schedule.cluster.shards);
+            cluster::services::aging::mark_restored(&*machine.disk.state, shards).expect("the state is not corrupt");
         }
     }
 

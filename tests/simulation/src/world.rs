@@ -46,6 +46,13 @@ pub enum Phase {
     Audit,
 }
 
+/// What an operator does to the upstream cluster of an edge, once per run. Its nodes lose power for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupStep {
+    Create,
+    Restore,
+}
+
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Violation {
@@ -87,6 +94,8 @@ pub struct World {
     pub last_change_ms: Cell<u64>,
     /// The winner of the latest election, until the twin workload takes it.
     pub elected: Cell<Option<NodeId>>,
+    /// The scheduler takes it in its next step.
+    pub backup_step: Cell<Option<BackupStep>>,
     pub history: RefCell<Vec<HistoryRecord>>,
     /// The first violation, which ends the run.
     pub violation: RefCell<Option<Violation>>,
@@ -108,6 +117,7 @@ impl World {
             effects: RefCell::default(),
             last_change_ms: Cell::new(0),
             elected: Cell::new(None),
+            backup_step: Cell::new(None),
             history: RefCell::default(),
             violation: RefCell::default(),
             unfinished: RefCell::default(),

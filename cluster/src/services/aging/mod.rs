@@ -3,6 +3,7 @@
 //! A running cluster assigns the current time to each message, so a loaded history would expire as fast as it was loaded.
 
 mod history;
+mod restored;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,6 +28,7 @@ use crate::storage::rocks::{BlockCache, RocksState, StateOptions};
 use crate::storage::segments::{LogOptions, SegmentLog};
 use crate::storage::{submit_and_wait, LogOp, LogStore, StateBatch, StateOp, StateStore};
 pub use history::SyntheticHistory;
+pub use restored::mark_restored;
 
 /// About the size of a file that a compaction writes.
 const FILE_ROWS: usize = 100_000;

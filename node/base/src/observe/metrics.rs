@@ -247,6 +247,8 @@ metrics_table! {
         "Provisioning and EST requests that an edge has forwarded upstream.";
     EDGE_DROPPED Counter "holdfast_edge_dropped_messages_total" ["tenant", "edge"] "messages"
         "Low-priority messages that an edge has dropped from its full buffer.";
+    EDGE_PARKED Gauge "holdfast_edge_parked_records" ["tenant", "edge"] "records"
+        "Records that upstream has refused, and that an edge keeps. Aggregate nodes with max.";
     EDGE_DAMAGED Counter "holdfast_edge_damaged_messages_total" ["tenant", "edge"] "messages"
         "Buffered messages and state changes that an edge has lost to damage on its disk.";
     EDGE_REJECTED Counter "holdfast_edge_rejected_messages_total" ["tenant", "edge"] "messages"

@@ -11,7 +11,7 @@ use cluster::{ErasureMatcher, CLOCK_OFFSET_MAX_MS};
 
 use super::EdgeHub;
 use crate::calls::read_state;
-use crate::protocol::EdgeError;
+use crate::protocol::{EdgeError, EdgeReport};
 use crate::{lock, Result};
 
 const RECORDS_PER_PAGE: u32 = 1_000;
@@ -111,6 +111,15 @@ impl EdgeHub {
         let filter = Arc::new(filter);
         lock(&self.erasure_filters).insert(tenant, filter.clone());
         Ok(filter)
+    }
+
+    /// Whether the edge must offer its parked records, so that they are checked.
+    pub(super) async fn has_new_erasure(&self, edge: &DeviceKey, report: &EdgeReport) -> bool {
+        if report.parked.records == 0 {
+            return false;
+        }
+        let version = self.cluster.erasure_version(edge.tenant).await;
+        version.is_ok_and(|version| report.erasures != Some(version))
     }
 
     /// `None` if the device has no erasures.

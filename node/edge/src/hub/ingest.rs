@@ -12,7 +12,7 @@ use cluster::quota::billable_messages;
 use futures::{stream, StreamExt};
 
 use super::erasure_filter::{ErasureFilter, UploadClock};
-use super::sent::sent_to;
+use super::sent::{earliest_record, sent_to};
 use super::EdgeHub;
 use crate::protocol::{EdgeError, Offer, OfferResponse, RefusalReason, UploadResponse, UploadRow, EARLIEST};
 use crate::{millis, Result, DEADLINE};
@@ -102,11 +102,10 @@ impl EdgeHub {
             ..OfferResponse::default()
         };
         let settled_at = sent_to(state).and_then(|sent| sent.settled_at);
-        let created_at = state.registration.as_ref().map(|it| it.created_at);
         let clock = UploadClock {
             run: offer.run,
             offset_ms: offer.clock_offset_ms,
-            earliest: settled_at.or(created_at).unwrap_or(EARLIEST),
+            earliest: earliest_record(state),
             now: self.cluster.clock().now(),
         };
         let (mut held, mut refused_count) = (offer.held, 0);

@@ -69,11 +69,14 @@ impl EdgeHub {
         // The edge may have been revoked or displaced during the wait, and method calls have payloads.
         let state = self.authorize(edge, public_key).await?;
         self.check_active(edge, &state, poll.id)?;
+        let has_new_erasure = self.has_new_erasure(edge, &report).await;
+        let mut notices = open.finish();
+        notices.needs_resync |= has_new_erasure;
         Ok(PollResponse {
             now: self.cluster.clock().now(),
             era: state.version >> ERA_SHIFT,
             definitions: self.definitions_version(edge.tenant),
-            notices: open.finish(),
+            notices,
         })
     }
 

@@ -2,14 +2,15 @@
 
 use actors::device::{DeviceState, TwinSection};
 use actors::edge::{EdgeCommand, EdgeQueue, SentVersions};
-use actors::id::{DeviceId, DeviceKey};
+use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
 use actors::ports::CallError;
+use actors::time::Timestamp;
 use cluster::catalog::DefinitionKind;
 
 use super::EdgeHub;
 use crate::calls::{call_for_state, read_state};
-use crate::protocol::{EdgeDefinition, EdgeReport, Poll};
+use crate::protocol::{EdgeDefinition, EdgeReport, Poll, EARLIEST};
 
 /// At least as long as an edge retains confirmed records.
 const DRAIN_INTERVAL_MS: u64 = 3_600_000;
@@ -21,7 +22,28 @@ pub(super) fn sent_to(state: &DeviceState) -> Option<&SentVersions> {
     state.edge.as_ref().map(|edge| &edge.extension.sent)
 }
 
+/// The edge that `state` represents has no older records to upload.
+pub(super) fn earliest_record(state: &DeviceState) -> Timestamp {
+    let created_at = state.registration.as_ref().map(|it| it.created_at);
+    sent_to(state)
+        .and_then(|sent| sent.settled_at)
+        .or(created_at)
+        .unwrap_or(EARLIEST)
+}
+
 impl EdgeHub {
+    /// The time of the oldest record that an edge of the tenant may still upload. A revoked edge may enroll again.
+    pub async fn oldest_possible_record(&self, tenant: TenantId) -> Result<Option<Timestamp>, CallError> {
+        let mut times = Vec::new();
+        for edge in self.names(tenant) {
+            let state = read_state(&self.cluster, &edge).await?;
+            if state.edge_identity().is_some_and(|it| !it.public_key.is_empty()) {
+                times.push(earliest_record(&state));
+            }
+        }
+        Ok(times.into_iter().min())
+    }
+
     pub(super) fn records_sent_versions(&self) -> bool {
         self.cluster.level() >= Level::UNATTENDED_EDGES
     }

@@ -96,6 +96,7 @@ impl EdgeUplink {
                 damaged: heads.extension.damaged,
                 rejected: heads.rejected,
                 parked: heads.extension.parked,
+                erasures: self.parking.borrow().erasures,
                 erased: heads.extension.erased,
                 discarded: heads.extension.discarded,
                 parked_devices: self.parking.borrow().devices(),

@@ -82,6 +82,20 @@ impl Disk {
         Self::new(host_of(self.node) + REJOIN_ID_STEP * u64::from(number), segment_bytes)
     }
 
+    /// A copy of a disk that no process uses.
+    pub fn backup(&self, rng: &mut SmallRng) -> Self {
+        let node = self.node + REJOIN_ID_STEP;
+        copy_directory(&self.dir, &directory(node, 0)).expect("the working directory is writable");
+        Self {
+            dir: directory(node, 0),
+            log: self.log.after_crash(false, rng),
+            state: copy_state(&self.state).expect("the state is not corrupt"),
+            condition: self.condition.clone(),
+            node,
+            generation: 0,
+        }
+    }
+
     /// Updates the free space. With `state_bytes_max`, other files take all the space that such a state does not need.
     pub fn measure(&self, state_bytes_max: Option<u64>) {
         if self.state.unflushed_bytes() >= MEMTABLE_BYTES && !self.condition.is_hung.load(Relaxed) {

@@ -15,6 +15,9 @@ pub const EDGE_NODE: NodeId = 4;
 #[serde(deny_unknown_fields)]
 pub struct EdgeLayout {
     pub buffer_bytes: u64,
+    /// Whether upstream is restored. The buffer must then have room for all confirmed records.
+    #[serde(default)]
+    pub is_restored: bool,
 }
 
 impl Schedule {
@@ -26,10 +29,18 @@ impl Schedule {
             schedule.machines.step_ms,
         ) = (EDGE_NODE, 3, 5);
         schedule.load.message_interval_ms = rng.random_range(20..=150);
+        let is_restored = rng.random_bool(0.3);
         schedule.edge = Some(EdgeLayout {
-            buffer_bytes: 1 << rng.random_range(16..=19),
+            buffer_bytes: 1 << if is_restored { 21 } else { rng.random_range(16..=19) },
+            is_restored,
         });
         schedule.faults = (0..rng.random_range(3..=8)).map(|_| draw_fault(rng)).collect();
+        // Changes upstream must meet a backlog.
+        schedule.faults.push(Fault {
+            kind: FaultKind::Partition,
+            nodes: vec![3],
+            ..draw_fault(rng)
+        });
         schedule.faults.sort_by_key(|fault| fault.at_ms);
         schedule
     }

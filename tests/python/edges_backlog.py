@@ -1,0 +1,150 @@
+"""Changes upstream during an outage. Usage: edges_backlog.py SCENARIO BINARY DIRECTORY BASE_PORT"""
+
+import json
+import os
+import shutil
+import signal
+import sys
+from typing import Any
+
+from edge_site import NAME, Site
+from edges import Device
+from polling import eventually
+from stamp_cluster import Stamp, run_scenario
+
+
+def valve_rule(where: str, **desired: str) -> Any:
+    return {"run_at": "edge", "where": where, "raise": "body.t > 80", "then": [{"twin": {"desired": desired}}]}
+
+
+def desired(node: Stamp, device: str) -> Any:
+    return node.request("GET", f"/api/v1/devices/{device}/twin")["desired"]
+
+
+def await_synchronized(site: Site) -> None:
+    site.plug()
+    site.run("edge", "status", NAME, "--wait", "60s")
+
+
+def known_versions(cloud: Stamp, edge: Stamp) -> None:
+    """Each device's rule, tags or assignment change while the edge acts on what it knew."""
+    cloud.create()
+    site = Site(cloud, edge)
+    names = ("edited", "deleted", "retagged", "moved")
+    for name in names:
+        site.api("PUT", f"rules/{name}", valve_rule(f"tags.kind = '{name}'", valve="closed", by=name))
+    keys = {name: site.add(name, desired={"valve": "open"}, tags={"kind": name}) for name in names}
+    await_synchronized(site)
+    devices = [Device(edge, name, key) for name, key in keys.items()]
+
+    site.unplug()
+    site.api("PUT", "rules/edited", valve_rule("tags.kind = 'edited'", valve="closed", fan="on"))
+    site.api("DELETE", "rules/deleted")
+    for number in range(20):
+        site.api("PATCH", "devices/retagged/twin", {"tags": {"kind": number}})
+    site.api("PATCH", "devices/moved", {"gateway": None})
+    for device in devices:
+        device.publish("telemetry", {"t": 95})
+        device.publish("twin/reported/1", {"valve": "closed"})
+        device.publish("twin/reported/2", {"t": 95})
+    await_synchronized(site)
+
+    for name, device in zip(names, devices, strict=True):
+        twin = site.api("GET", f"devices/{name}/twin")
+        assert twin["desired"] == {"valve": "closed", "by": name}, twin
+        assert twin["reported"] == {"valve": "closed", "t": 95}, twin
+        assert cloud.telemetry(name) == [{"t": 95}]
+        assert {patch.get("valve", "closed") for patch in device.of("twin")} == {"closed"}, device.received
+    alarms = site.api("GET", "alarms")["items"] + site.api("GET", "alarms?state=cleared")["items"]
+    assert {alarm["rule"] for alarm in alarms} >= set(names), alarms
+    assert site.status()["conflicts"] == 0 and site.local()["rejected"] == 0
+
+
+def parking(cloud: Stamp, edge: Stamp) -> None:
+    cloud.create()
+    site = Site(cloud, edge)
+    for name in ("disabled", "deleted", "erased", "other"):
+        site.add(name)
+    site.unplug()
+    site.store("disabled", [0])
+    site.api("PATCH", "devices/disabled", {"status": "disabled"})
+    for name in ("deleted", "erased"):
+        site.api("DELETE", f"devices/{name}")
+    for name in ("disabled", "deleted", "erased", "other"):
+        assert site.store(name, [1, 2, 3]) < 300
+    await_synchronized(site)
+    assert (cloud.telemetry("disabled"), cloud.telemetry("other")) == ([0], [1, 2, 3])
+    eventually("upstream shows them", lambda: site.status()["parked"] == 9)
+    assert "3 of disabled, which is disabled" in site.run("edge", "status", NAME)
+    assert cloud.result("edge", "replay", NAME)["parked"] == 9
+
+    edge.signal(signal.SIGKILL)
+    edge.up()
+    site.api("PATCH", "devices/disabled", {"status": "enabled"})
+    eventually("the edge enables it", lambda: site.store("disabled", [4]) < 300)
+    eventually("they arrive by themselves, in order", lambda: cloud.telemetry("disabled") == [0, 1, 2, 3, 4])
+
+    site.run("erase", "create", "--device", "erased", "--force", "--wait")
+    eventually("the erasure reaches them", lambda: site.local()["erased"] == 3)
+    site.add("erased")
+    developer = cloud.result("token", "create", "--name", "app", "--role", "developer")["token"]
+    assert cloud.send("POST", f"/api/v1/edges/{NAME}/replay", {"discard": True}, developer).status == 403
+    assert cloud.result("edge", "replay", NAME, "--device", "deleted", "--discard")["parked"] == 0
+    status = site.local()
+    assert (status["parked"], status["discarded"], status["problems"]) == (0, 3, []), status
+    assert cloud.telemetry("erased") == []
+
+
+def restore(cloud: Stamp, edge: Stamp) -> None:
+    """The restore loses an assignment, a rule, an erasure and messages."""
+    backups = str(cloud.directory.parent / "backups")
+    cloud.environment["HOLDFAST_BACKUP_URL"] = backups
+    cloud.environment["HOLDFAST_BACKUP_INTERVAL"] = "1s"
+    cloud.create()
+    site = Site(cloud, edge)
+    key = site.add("pump", desired={"valve": "open"})
+    site.add("truck")
+    site.api("PUT", "devices/late", {})
+    cloud.run("backup", "create")
+    shutil.copytree(backups, backups + "-early")
+    site.add("late")
+    site.api("PUT", "rules/hot", valve_rule("id = 'pump'", valve="closed"))
+    await_synchronized(site)
+    pump = Device(edge, "pump", key)
+    pump.publish("telemetry", {"t": 95})
+    site.store("truck", [{"driver": "a"}, {"driver": "b"}])
+    await_synchronized(site)
+    assert desired(cloud, "pump") == {"valve": "closed"}
+    site.unplug()
+    site.store("truck", [{"driver": "a", "backlog": True}])
+    site.store("late", list(range(50)))
+    site.run("erase", "create", "--device", "truck", "--where", "body.driver = 'a'", "--wait")
+
+    cloud.down()
+    for folder, _, _ in os.walk(backups):
+        if os.path.basename(folder) == "erasures":
+            shutil.copytree(folder, folder.replace(backups, backups + "-early"), dirs_exist_ok=True)
+    root_key = cloud.scratch("root_key", (cloud.directory / "root_key").read_text())
+    shutil.rmtree(cloud.directory)
+    del cloud.environment["HOLDFAST_BACKUP_URL"]
+    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={cloud.port}"]
+    cloud.run("backup", "restore", "--from", backups + "-early", *options)
+    cloud.up()
+    site.plug()
+    eventually("the backlog is parked", lambda: site.local()["parked"] == 50)
+    site.await_problem("the restored cluster does not assign it")
+    assert site.store("late", [50]) < 300, "the edge serves the device until the resume"
+    site.api("PATCH", "devices/late", {"gateway": NAME})
+    cloud.run("backup", "resume")
+    await_synchronized(site)
+    assert cloud.telemetry("late") == list(range(51))
+    assert cloud.telemetry("truck") == [{"driver": "b"}] and site.local()["erased"] == 2
+    assert desired(edge, "pump") == {"valve": "closed"} and "open" not in json.dumps(pump.of("twin"))
+    (conflict,) = cloud.result("edge", "conflicts", NAME)["items"]
+    assert (conflict["edge_value"], conflict["upstream_value"]) == ("closed", "open")
+    site.api("PATCH", "devices/pump/twin", {"desired": {"valve": "half"}})
+    eventually("an operator's value wins", lambda: desired(edge, "pump") == {"valve": "half"})
+
+
+if __name__ == "__main__":
+    run_scenario([known_versions, parking, restore], sys.argv[1:])
