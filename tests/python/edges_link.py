@@ -227,7 +227,7 @@ def cloned_card(cloud: Stamp, spare: Stamp) -> None:
 
 
 def idle(cloud: Stamp, spare: Stamp) -> None:
-    """Measures each minute after the first. IDLE_MINUTES=17 includes the periodic comparison of the devices."""
+    """Measures each minute after the first. IDLE_MINUTES=17 includes the periodic comparisons with upstream."""
     cloud.create(shards=2)
     names = ("idle", "agent", "problem", "revoked", "disabled", "deleted")
     first_port = int(os.environ.get("EDGE_PORTS", spare.port))

@@ -148,7 +148,12 @@ impl EdgeHub {
         let child = match known {
             Some((child, due)) if Instant::now() < due => child,
             _ => {
-                let (child, pause) = match timeout(STRANDED_TIMEOUT, self.scan_family(edge)).await {
+                // All edges poll anew when a node has restarted.
+                let scan = async {
+                    let _permit = self.scans.acquire().await;
+                    self.scan_family(edge).await
+                };
+                let (child, pause) = match timeout(STRANDED_TIMEOUT, scan).await {
                     Ok(Ok((_, children))) => {
                         let mut ids = children.links.into_iter().map(|link| link.device);
                         (ids.find(DeviceId::is_device), STRANDED_INTERVAL)

@@ -127,12 +127,20 @@ impl Connection {
     }
 }
 
+/// A part of a resync. The parts take turns, so that no minute of an idle edge has the traffic of all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RoutineCheck {
+    Devices,
+    Trust,
+    Definitions,
+}
+
 /// What the `sync` task has to do.
 #[derive(Default)]
 struct SyncWork {
     needs_resync: bool,
-    /// A resync that is expected to find nothing, so the edge still counts as synchronized.
-    needs_check: bool,
+    /// It is expected to find nothing, so the edge still counts as synchronized.
+    check: Option<RoutineCheck>,
     needs_definitions: bool,
     /// Whether the tenant has any edge rules.
     has_rules: bool,

@@ -12,7 +12,7 @@ use cluster::edge_links::EdgeMethodCall;
 use cluster::CLOCK_OFFSET_MAX_MS;
 use tokio::time::{sleep, timeout, Instant};
 
-use super::{backoff, local_key, Connection, EdgeUplink, UplinkStatus, RETRY_PAUSE};
+use super::{backoff, local_key, Connection, EdgeUplink, RoutineCheck, UplinkStatus, RETRY_PAUSE};
 use crate::envelope::{RequestHeader, ResponseHeader};
 use crate::protocol::{decode_response, EdgeError, EdgeReport, EdgeRequest, Poll, PollResponse};
 use crate::{metrics, millis, Result};
@@ -30,7 +30,8 @@ const TRANSIT_MS_MAX: u64 = 5_000;
 /// How often the time of the last contact is stored, at least.
 const CONTACT_INTERVAL_MS: u64 = 600_000;
 /// A safety net: lost notifications normally cause a resync at once.
-const CHECK_INTERVAL: Duration = Duration::from_secs(900);
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
+const CHECKS: [RoutineCheck; 3] = [RoutineCheck::Devices, RoutineCheck::Trust, RoutineCheck::Definitions];
 /// How often an upstream that accepts no envelope is offered one again.
 const ENVELOPE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -74,6 +75,7 @@ impl EdgeUplink {
             stored_instance: predecessor,
         };
         let (mut outage, mut check_at) = (None, Instant::now() + CHECK_INTERVAL);
+        let mut checks = CHECKS.into_iter().cycle();
         loop {
             chain.id = chain.id.wrapping_add(1);
             match self.poll(&mut chain).await {
@@ -88,7 +90,9 @@ impl EdgeUplink {
                     }
                     self.work.send_modify(|work| {
                         work.needs_resync |= notices.needs_resync;
-                        work.needs_check |= needs_check;
+                        if needs_check {
+                            work.check = checks.next();
+                        }
                         work.needs_definitions |= has_definitions;
                         work.has_rules = response.definitions != 0;
                         work.changed.extend(notices.changed);

@@ -15,7 +15,7 @@ use tokio::time::{timeout_at, Instant};
 
 use super::parking::ReplayMode;
 use super::whole::{awaited_report, ReportWaits};
-use super::{local_key, EdgeUplink, SyncWork};
+use super::{local_key, EdgeUplink, RoutineCheck, SyncWork};
 use crate::calls::{call_for_state, read_state};
 use crate::protocol::{EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
 use crate::{Result, DEADLINE};
@@ -48,7 +48,7 @@ impl EdgeUplink {
         let mut progress = SyncProgress::default();
         let mut failures = 0_u32;
         loop {
-            let has_work = work.wait_for(|work| work.is_due() || work.needs_check);
+            let has_work = work.wait_for(|work| work.is_due() || work.check.is_some());
             if !progress.is_waiting() {
                 let _ = has_work.await;
             } else {
@@ -58,7 +58,6 @@ impl EdgeUplink {
             let mut taken = SyncWork::default();
             self.work.send_modify(|work| {
                 (taken.has_rules, taken.is_busy) = (work.has_rules, work.is_busy || work.is_due());
-                work.needs_resync |= work.needs_check;
                 std::mem::swap(work, &mut taken);
             });
             if self
@@ -86,9 +85,13 @@ impl EdgeUplink {
 
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
         let mut compared_era = progress.era;
-        self.sync_trust(work.needs_resync || work.changed.contains(&self.admission.name))
+        let check = work.check;
+        let is_due = |part| work.needs_resync || check == Some(part);
+        let needs_devices = is_due(RoutineCheck::Devices);
+        let needs_definitions = is_due(RoutineCheck::Definitions) || work.needs_definitions;
+        self.sync_trust(is_due(RoutineCheck::Trust) || work.changed.contains(&self.admission.name))
             .await?;
-        if work.needs_resync {
+        if needs_devices {
             let era = self.heads()?.era;
             let is_new_era = progress.era.is_some_and(|known| known != era);
             let revoked = self.compare_scopes(&mut work.changed, is_new_era).await?;
@@ -102,7 +105,6 @@ impl EdgeUplink {
         }
         self.parking
             .send_if_modified(|index| index.request(ReplayMode::UntilRefused, |id| work.changed.contains(id)));
-        let needs_definitions = work.needs_resync || work.needs_definitions;
         if needs_definitions {
             self.sync_definitions(&mut progress.definitions).await?;
         }
