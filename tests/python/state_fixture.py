@@ -296,8 +296,7 @@ class Fixture(ExitStack):
         self.callback(edge.down)
         site = Site(home, edge, self.tenant)
         site.add("valve", desired={"valve": "open"})
-        if site.status().get("settings"):  # Released versions have none.
-            site.run("edge", "configure", EDGE, "--set", "offline_max=30d", "--wait", "1m")
+        site.run("edge", "configure", EDGE, "--set", "offline_max=30d", "--wait", "1m")
         eventually("the edge has its rule", lambda: edge.send("GET", "/api/v1/rules/valve").status == 200)
         site.unplug()
         site.store("valve", [{"leak": True}])

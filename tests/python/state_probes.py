@@ -189,7 +189,10 @@ PROBES = {
     "retention policies": Probe(resources("retention-policies/default")),
     "conflicts": Probe(resources("tenants/{tenant}/conflicts"), ignored="id", grows=True),
     "allocations": Probe(lambda cluster, _: [it.get("allocation") for it in cluster.get("enrollments/roaming")]),
-    "edges": Probe(resources("edges"), ignored="last_contact version devices backlog uploaded problems"),
+    "edges": Probe(resources("edges"), ignored="last_contact version devices backlog uploaded problems settings"),
+    "edge settings": Probe(
+        lambda cluster, _: [it["requested"] for edge in cluster.get("edges") for it in edge["settings"]["items"]]
+    ),
     "device CA": Probe(resources("ca"), ignored="recovery"),
     "device CA key": Probe(ca_key, writes=True),
     "models": Probe(resources(f"models/{MODEL}")),

@@ -158,3 +158,36 @@ fn models_and_reports_from_upstream_reach_the_edge() {
 fn rule_faults_rejections_and_wills_reach_upstream() {
     run_script("HOLDFAST_PYTHON", "edges_mirror.py", "diagnostics");
 }
+
+#[test]
+fn settings_from_upstream_are_validated_and_survive_an_outage() {
+    run_script("HOLDFAST_PYTHON", "edges_remote.py", "settings");
+}
+
+#[test]
+fn a_bad_rate_is_reverted_and_an_outage_reverts_nothing() {
+    run_script("HOLDFAST_PYTHON", "edges_remote.py", "revert");
+}
+
+#[test]
+fn a_failed_module_shows_its_output_and_can_be_retried() {
+    run_script("HOLDFAST_PYTHON", "edges_remote.py", "modules");
+}
+
+#[test]
+fn an_edge_connects_under_a_path_prefix() {
+    run_script("HOLDFAST_PYTHON", "edges_remote.py", "path_prefix");
+}
+
+#[test]
+fn erasures_reach_an_edge_with_a_wrong_clock() {
+    let dir = tempfile::tempdir().unwrap();
+    let variables = BTreeMap::from_iter(chaos::clocks::prepare(dir.path()).unwrap());
+    chaos::clocks::set(&chaos::clocks::file(dir.path(), 1), -3 * 86_400_000).unwrap();
+    run_script_with(
+        "HOLDFAST_PYTHON",
+        "edges_remote.py",
+        "erasures",
+        &[("CLOCK_BEHIND", serde_json::to_string(&variables).unwrap())],
+    );
+}

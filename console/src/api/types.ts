@@ -51,6 +51,7 @@ export type DecoderTest = Schemas['DecoderTestView'];
 export type Usage = Schemas['UsageView'];
 export type ChattyReport = Schemas['ChattyReport'];
 export type Slos = Schemas['SloList'];
+export type EdgeLog = Schemas['EdgeLogView'];
 export type EdgeToken = Schemas['EdgeTokenView'];
 export type EdgeRevocation = Schemas['EdgeRevocationView'];
 export type EdgeConflicts = Schemas['EdgeConflictList'];

@@ -11,6 +11,7 @@ import type { Tone } from '../ui/basics';
 import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
 import { Topology } from './cluster/topology';
+import { EdgeLogs, EdgeSettings } from './edge-remote';
 
 const PATH = '/api/v1/edges';
 const TONES: Record<string, Tone> = { connected: 'good', running: 'good', pending: 'busy', starting: 'busy', revoked: 'plain', unknown: 'warn' };
@@ -75,6 +76,8 @@ export function Edges() {
       {shown && Boolean(shown.parked) && <Parked edge={shown} refresh={edges.refresh} />}
       {shown && <Modules edge={shown} />}
       {shown && <RuleFaults edge={shown} />}
+      {shown && <EdgeSettings key={`settings ${shown.name}`} edge={shown} canChange={canManage} refresh={edges.refresh} />}
+      {shown && can('credentials:manage') && <EdgeLogs key={`logs ${shown.name}`} edge={shown} />}
       {shown && isUpstream && <Conflicts key={shown.name} name={shown.name} />}
       {isCreating && (
         <FormDialog title="New edge" submitLabel="Create" close={() => setCreating(false)}

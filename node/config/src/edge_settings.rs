@@ -146,7 +146,7 @@ mod tests {
             ("edge.rate_bytes", "1", "rate_bytes: 1B is out of range"),
             ("rate_bytes", "fast", "not a valid size"),
             ("offline_max", "5s", "1h to 3650d"),
-            ("high", "tags.kind = 'pump'", "high: uses tags.kind"),
+            ("high", "seq > 1", "high: uses seq"),
             ("low", "stream = '\x1b'", "control character"),
             ("module_keys_file", "keys.pem", "can be changed only on site"),
             ("edge.upstream", "https://other", "can be changed only on site"),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::{kill, killpg, Signal};
 use nix::unistd::Pid;
+use node_base::observe::log_tail::without_tokens;
 use rustix::process::{prlimit, Resource, Rlimit};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt as _;
@@ -171,7 +172,8 @@ async fn copy_output(mut output: Receiver, log: ModuleLog) -> String {
             .lines()
             .rfind(|line| !line.trim().is_empty())
         {
-            line.clone_into(&mut last_line);
+            // It becomes part of the status, which needs no more than `devices:read`.
+            last_line = without_tokens(line);
         }
         tokio::time::sleep(LOG_PAUSE).await;
     }

@@ -80,7 +80,8 @@ fn printable_line(line: &str) -> String {
     printable + "\n"
 }
 
-fn without_tokens(line: &str) -> String {
+/// Redacts the API tokens in a line.
+pub fn without_tokens(line: &str) -> String {
     let mut parts = line.split(TOKEN_PREFIX);
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -698,6 +698,16 @@ pub const PROSE: &[(&str, &str)] = &[
          its certificate when the hosts change. Changes need the permission credentials:manage.",
     ),
     (
+        "edge logs",
+        "Upstream, the edge must be connected. Control characters are escaped, and API tokens are redacted. Needs the \
+         permission credentials:manage, and is audited.",
+    ),
+    (
+        "edge configure",
+        "An offline edge receives the change when it connects. It reverts a lower rate or a smaller buffer that fails \
+         its trial. Keys, paths and the upstream URL change only on site. Needs the permission credentials:manage.",
+    ),
+    (
         "edge revoke",
         "Upstream rejects the edge's key and token from the next request on. The list contains its devices with \
          symmetric keys, and former devices that still use a key that they had there. The edge keeps its buffer, \
