@@ -122,7 +122,7 @@ def restore(cloud: Stamp, edge: Stamp) -> None:
 
     cloud.down()
     for folder, _, _ in os.walk(backups):
-        if os.path.basename(folder) == "erasures":
+        if os.path.basename(folder) == "erased":
             shutil.copytree(folder, folder.replace(backups, backups + "-early"), dirs_exist_ok=True)
     root_key = cloud.scratch("root_key", (cloud.directory / "root_key").read_text())
     shutil.rmtree(cloud.directory)
@@ -138,7 +138,8 @@ def restore(cloud: Stamp, edge: Stamp) -> None:
     cloud.run("backup", "resume")
     await_synchronized(site)
     assert cloud.telemetry("late") == list(range(51))
-    assert cloud.telemetry("truck") == [{"driver": "b"}] and site.local()["erased"] == 2
+    assert cloud.telemetry("truck") == [{"driver": "b"}]
+    assert site.local()["erased"] == 2, site.local()
     assert desired(edge, "pump") == {"valve": "closed"} and "open" not in json.dumps(pump.of("twin"))
     (conflict,) = cloud.result("edge", "conflicts", NAME)["items"]
     assert (conflict["edge_value"], conflict["upstream_value"]) == ("closed", "open")
