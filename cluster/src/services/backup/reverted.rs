@@ -4,6 +4,7 @@
 use std::io;
 
 use actors::device::{DeviceCredentials, DeviceRegistration, RegistrationStatus, SecretKey};
+use actors::edge::{EdgeIdentity, EdgeState};
 use actors::id::{ShardId, TenantId};
 use actors::time::Timestamp;
 use serde::Serialize;
@@ -20,6 +21,7 @@ pub enum RevertedKind {
     Policy,
     Enrollment,
     Tenant,
+    Edge,
     Device,
 }
 
@@ -56,13 +58,27 @@ impl StateRestore {
             let (state, _) = crate::shard::rows::decode_core(core)?;
             io::Result::Ok(state.registration)
         };
-        let mut found = Vec::new();
+        let generation = GENERATION;
+        let (space, mut found) = (KeySpace { shard, generation }, Vec::new());
         let mut compare = |row: &[u8], core: &[u8]| -> io::Result<()> {
             let (Some(key), Some(before)) = (keys::parse_device(row), registration(core)?) else {
                 return Ok(());
             };
             let after = later_view.get(&later_space.device(&key))?;
             let after = after.map(|core| registration(&core)).transpose()?.flatten();
+            let identity = |row: Option<Vec<u8>>| EdgeState::decode_row(&row?).ok()?.identity;
+            let may_be_edge = before.gateway.is_none() && after.is_some();
+            let row = if may_be_edge {
+                later_view.get(&later_space.edge_state(&key))?
+            } else {
+                None
+            };
+            if let Some(later) = identity(row) {
+                let earlier = identity(self.store.get(&space.edge_state(&key))?);
+                let change = earlier.and_then(|earlier| edge_change(&earlier, &later));
+                let edge = (RevertedKind::Edge, key.tenant, key.device.as_str());
+                found.extend(change.map(|change| entry(&restored, edge, change)));
+            }
             let changes = device_changes(&before, after.as_ref()).into_iter();
             let id = key.device.as_str();
             let credentials = after.as_ref().and_then(|it| it.credentials.as_deref());
@@ -74,8 +90,7 @@ impl StateRestore {
             }));
             Ok(())
         };
-        let generation = GENERATION;
-        let KeyRange { from, to } = KeySpace { shard, generation }.devices();
+        let KeyRange { from, to } = space.devices();
         let mut outcome = Ok(());
         self.store.view().scan(&from, &to, &mut |row, core| {
             outcome = compare(row, core);
@@ -119,6 +134,16 @@ fn device_changes(before: &DeviceRegistration, after: Option<&DeviceRegistration
     let is_revoked = after.credentials.as_deref().is_some_and(DeviceCredentials::is_revoked);
     let changed = (!same_credentials).then_some(if is_revoked { "revoked" } else { CREDENTIALS_CHANGED });
     disabled.into_iter().chain(changed).collect()
+}
+
+fn edge_change(before: &EdgeIdentity, after: &EdgeIdentity) -> Option<&'static str> {
+    if before.revoked_at.is_some() {
+        None
+    } else if after.revoked_at.is_some() {
+        Some("revoked")
+    } else {
+        (!before.public_key.is_empty() && before.public_key != after.public_key).then_some(CREDENTIALS_CHANGED)
+    }
 }
 
 /// Compares digests, because rotating the root key changes the stored bytes of every key.
@@ -172,4 +197,27 @@ fn catalog_changes(restored: &Grants, later: &Grants, now: Timestamp) -> Vec<Rev
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_edge_whose_key_would_be_valid_again_is_listed() {
+        let edge = |key: &[u8], is_revoked: bool| EdgeIdentity {
+            public_key: key.to_vec(),
+            revoked_at: is_revoked.then_some(Timestamp(1)),
+            ..EdgeIdentity::default()
+        };
+        for (before, after, expected) in [
+            (edge(b"a", false), edge(b"a", false), None),
+            (edge(b"a", false), edge(b"a", true), Some("revoked")),
+            (edge(b"a", false), edge(b"b", false), Some(CREDENTIALS_CHANGED)),
+            (edge(b"a", true), edge(b"b", false), None),
+            (edge(b"", false), edge(b"a", false), None),
+        ] {
+            assert_eq!(edge_change(&before, &after), expected, "{before:?} {after:?}");
+        }
+    }
 }

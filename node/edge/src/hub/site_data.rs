@@ -69,7 +69,7 @@ impl EdgeHub {
         self.operate(edge, &EdgeOperation::Erase(Box::new(erasure))).await
     }
 
-    async fn check_upgraded(&self, edge: &DeviceKey) -> Result<()> {
+    pub async fn check_upgraded(&self, edge: &DeviceKey) -> Result<()> {
         self.check_exists(edge)?;
         match self.last_report(edge).await? {
             Some(report) if report.settings.is_none() => Err(EdgeError::Invalid(format!(

@@ -34,6 +34,8 @@ struct SyncProgress {
     definitions: Vec<EdgeDefinition>,
     /// The era in which the mirrors were last compared.
     era: Option<u64>,
+    /// A position in the state queue after the twin proposals of all mirrors that were removed.
+    removed_until: u64,
 }
 
 impl SyncProgress {
@@ -45,7 +47,10 @@ impl SyncProgress {
 impl EdgeUplink {
     pub(super) async fn sync_devices(&self) {
         let mut work = self.work.subscribe();
-        let mut progress = SyncProgress::default();
+        let mut progress = SyncProgress {
+            era: self.heads().ok().map(|heads| heads.era),
+            ..SyncProgress::default()
+        };
         let mut failures = 0_u32;
         loop {
             let has_work = work.wait_for(|work| work.is_due() || work.check.is_some());
@@ -212,6 +217,8 @@ impl EdgeUplink {
             }
 
             let queue = heads.queue(EdgeQueue::State);
+            let has_removed_proposals = queue.confirmed < progress.removed_until;
+            let removes = results.iter().any(|(result, _)| *result == FetchResult::OutOfScope);
             let updates = batch
                 .iter()
                 .zip(&states)
@@ -241,12 +248,12 @@ impl EdgeUplink {
                         match result {
                             // The twin lacks what rules did before the device was removed from the edge.
                             FetchResult::Device(snapshot, _)
-                                if is_parked
+                                if (is_parked || has_removed_proposals)
                                     && state.mirror().is_none()
                                     && snapshot.status == RegistrationStatus::Enabled =>
                             {
                                 Err(EdgeError::Unavailable(
-                                    "its parked records are being uploaded".to_owned(),
+                                    "earlier records are still being uploaded".to_owned(),
                                 ))
                             }
                             FetchResult::Device(snapshot, images) => {
@@ -259,6 +266,9 @@ impl EdgeUplink {
                 });
             let outcomes = join_all(updates).await;
             let end = self.heads()?.queue(EdgeQueue::State).end;
+            if removes {
+                progress.removed_until = end;
+            }
             let now = Instant::now();
             for (id, outcome) in devices.drain(..outcomes.len().max(1)).zip(outcomes) {
                 let failures = progress

@@ -41,6 +41,7 @@ pub async fn replay(
             uplink.replay(device.as_ref(), discard).await
         }
         None => {
+            services.hub.check_upgraded(&edge).await?;
             services
                 .hub
                 .operate(&edge, &EdgeOperation::Replay { device, discard })
