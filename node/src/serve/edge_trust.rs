@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::Cluster;
 use node_auth::provisioning::{Registrar, RegistrationRateLimiter};
@@ -13,6 +14,7 @@ use node_edge::{ConfiguredRoots, HubTrust, SiteListeners, SiteTrust};
 
 /// The name under which `edge init` copies upstream's device CAs if upstream cannot keep them current.
 const COPIED_ROOTS_FILE: &str = "device-ca.pem";
+const INIT_DURATION_MAX: Duration = Duration::from_secs(120);
 
 pub struct EdgeTrust {
     pub hub: Arc<HubTrust>,
@@ -72,8 +74,23 @@ fn load_renewal(control: &Control, data_dir: &Path) {
 fn configured_roots(config: &NodeConfig) -> ConfiguredRoots {
     let setting = config.settings.iter().find(|it| it.key == "tls.device_roots_file");
     let file = setting.and_then(|it| it.value.as_deref());
+    let is_copy = file.is_some_and(|it| it.trim_matches(['"', '\'']) == COPIED_ROOTS_FILE);
     ConfiguredRoots {
         roots: config.tls.device_roots.clone(),
-        is_copy: file.is_some_and(|it| it.trim_matches(['"', '\'']) == COPIED_ROOTS_FILE),
+        is_copy,
+        is_unedited_copy: is_copy && is_unedited(config),
     }
+}
+
+/// Whether the copy is as old as the secret that `edge init` has written, and has the layout that upstream produces.
+fn is_unedited(config: &NodeConfig) -> bool {
+    let modified = |name| std::fs::metadata(config.file.with_file_name(name)).and_then(|it| it.modified());
+    let is_as_old = matches!((modified(COPIED_ROOTS_FILE), modified("secret")), (Ok(copy), Ok(secret)) if copy <= secret + INIT_DURATION_MAX);
+    let blocks = config
+        .tls
+        .device_roots
+        .iter()
+        .map(|der| pem::Pem::new("CERTIFICATE", der.to_vec()));
+    let text = std::fs::read_to_string(config.file.with_file_name(COPIED_ROOTS_FILE));
+    is_as_old && text.is_ok_and(|text| text == pem::encode_many(&Vec::from_iter(blocks)))
 }

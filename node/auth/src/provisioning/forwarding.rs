@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use actors::device::{AuthProof, Command, CommandResponse, DeviceView, Refusal, SecretKey};
+use actors::device::{AuthProof, CommandResponse, Refusal, SecretKey};
+use actors::edge::{EdgeCommand, EdgeExtension};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
 use node_backend::Backend;
@@ -94,30 +95,21 @@ impl ForwardingEdge {
         }
     }
 
-    /// The etag of the device's registration, if the device or its gateway is assigned to this edge.
+    /// The etag of the device's registration, if it is one of the devices that this edge mirrors.
     pub async fn etag_of_own(&self, backend: &dyn Backend, device: &DeviceKey) -> Result<Option<u64>, CallError> {
-        if device.tenant != self.key.tenant {
+        if device.tenant != self.key.tenant || *device == self.key {
             return Ok(None);
         }
-        let Some(view) = read_device(backend, device).await? else {
-            return Ok(None);
+        let read = backend.call_active(device, EdgeCommand::ReadForWrite.into(), READ_TIMEOUT);
+        let state = match read.await {
+            Ok(CommandResponse::EdgeDevice(state)) => state.into_state(EdgeExtension::default()),
+            Ok(CommandResponse::ExtendedEdgeDevice(extended)) => extended.0.into_state(extended.1),
+            Ok(_) => return Err(CallError::Unknown),
+            Err(CallError::Refused(Refusal::NotRegistered)) => return Ok(None),
+            Err(error) => return Err(error),
         };
-        let is_own = match view.gateway.clone() {
-            Some(gateway) if gateway == self.key.device => true,
-            Some(gateway) => read_device(backend, &DeviceKey::new(device.tenant, gateway))
-                .await?
-                .is_some_and(|parent| parent.gateway.as_ref() == Some(&self.key.device)),
-            None => false,
-        };
-        Ok(is_own.then_some(view.etag))
-    }
-}
-
-async fn read_device(backend: &dyn Backend, device: &DeviceKey) -> Result<Option<Box<DeviceView>>, CallError> {
-    match backend.call_active(device, Command::ReadDevice, READ_TIMEOUT).await {
-        Ok(CommandResponse::Device(view)) => Ok(Some(view)),
-        Ok(_) | Err(CallError::Refused(Refusal::NotRegistered)) => Ok(None),
-        Err(error) => Err(error),
+        let is_own = state.is_in_scope(&device.device, &self.key.device);
+        Ok(state.registration.as_ref().filter(|_| is_own).map(|it| it.etag))
     }
 }
 

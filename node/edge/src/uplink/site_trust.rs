@@ -28,6 +28,8 @@ pub struct ConfiguredRoots {
     pub roots: Vec<CertificateDer<'static>>,
     /// Whether the file is the copy of upstream's CAs that `edge init` has written. An operator may have added others.
     pub is_copy: bool,
+    /// Whether it is that copy, and has not been edited since.
+    pub is_unedited_copy: bool,
 }
 
 /// The parts of the node that the settings apply to.
@@ -179,11 +181,12 @@ impl StoredTrust {
         let listed = self.settings.as_ref().and_then(|it| it.device_ca.as_deref());
         let mut roots = listed.and_then(|pem| certificates_in(pem).ok()).unwrap_or_default();
         let listed_count = roots.len();
+        let is_replaced = configured.is_unedited_copy && self.settings.is_some();
         for root in &configured.roots {
             let is_copied = configured.is_copy && self.copied_roots.contains(&root.to_vec());
             match (roots[..listed_count].contains(root), is_copied) {
                 (true, false) if configured.is_copy => self.copied_roots.push(root.to_vec()),
-                (false, false) => roots.push(root.clone()),
+                (false, false) if !is_replaced => roots.push(root.clone()),
                 _ => {}
             }
         }
@@ -202,18 +205,20 @@ mod tests {
 
     #[test]
     fn upstream_removes_only_the_roots_that_came_from_it() {
-        // Each letter is a CA. Whether the file is a copy; its CAs; upstream's lists over time; the trusted CAs.
-        for (is_copy, configured, lists, expected) in [
-            (false, "", &["a", "ab", "b"][..], "b"),
-            (false, "s", &["a", ""], "s"),
-            (false, "a", &["a", ""], "a"),
-            (true, "as", &["a"], "as"),
-            (true, "as", &["a", "b"], "bs"),
-            (true, "as", &["a", "", "a"], "as"),
+        // Each letter is a CA. The kind of file; its CAs; upstream's lists over time; the trusted CAs.
+        for (file, configured, lists, expected) in [
+            ("own", "", &["a", "ab", "b"][..], "b"),
+            ("own", "s", &["a", ""], "s"),
+            ("own", "a", &["a", ""], "a"),
+            ("copy", "a", &["b"], "b"),
+            ("edited", "as", &["a"], "as"),
+            ("edited", "as", &["a", "b"], "bs"),
+            ("edited", "as", &["a", "", "a"], "as"),
         ] {
             let configured = ConfiguredRoots {
                 roots: configured.bytes().map(|name| vec![name].into()).collect(),
-                is_copy,
+                is_copy: file != "own",
+                is_unedited_copy: file == "copy",
             };
             let (mut stored, mut trusted) = (StoredTrust::default(), Vec::new());
             for list in lists {
