@@ -4,8 +4,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from azure.iot.device import IoTHubDeviceClient, MethodResponse, ProxyOptions
-from edge_site import Proxy, Site
+from azure.iot.device import X509, IoTHubDeviceClient, MethodResponse, ProvisioningDeviceClient, ProxyOptions
+from edge_site import NAME, Proxy, Site
+from edges_trust import SCOPE, Factory, acme_site, root_of, sign
 from polling import eventually
 from stamp_cluster import Stamp, run_scenario
 
@@ -42,5 +43,30 @@ def gateway(cloud: Stamp, edge: Stamp) -> None:
     client.shutdown()
 
 
+def provisioning(cloud: Stamp, edge: Stamp) -> None:
+    site, factory = acme_site(cloud, edge), Factory(cloud, "factory")
+    site.run("edge", "trust", NAME, "--provision-certificates")
+    site.api("PUT", "enrollments/pumps", {"authorities": [factory.pem]})
+    key = sign(site.api("PUT", "enrollments/meters", {"desired": {"rpm": 1}})["primary_key"], "meter")
+    x509 = X509(*map(str, factory.issue("pump")))
+    options: dict[str, Any] = {
+        "server_verification_cert": root_of(edge),
+        "proxy_options": ProxyOptions("HTTP", "127.0.0.1", Proxy(port=edge.port + 4).port),
+    }
+    by_key = ProvisioningDeviceClient.create_from_symmetric_key("localhost", "meter", SCOPE, key, **options)
+    by_x509 = ProvisioningDeviceClient.create_from_x509_certificate("localhost", "pump", SCOPE, x509, **options)
+    meter_hub, pump_hub = (it.register().registration_state.assigned_hub for it in (by_key, by_x509))
+    assert meter_hub == pump_hub == "localhost"
+    site.unplug()
+    meter = IoTHubDeviceClient.create_from_symmetric_key(key, meter_hub, "meter", **options)
+    pump = IoTHubDeviceClient.create_from_x509_certificate(x509, pump_hub, "pump", **options)
+    assert meter.get_twin()["desired"]["rpm"] == 1
+    pump.send_message('{"t": 1}')
+    site.plug()
+    assert cloud.telemetry("pump", "acme") == [{"t": 1}]
+    meter.shutdown()
+    pump.shutdown()
+
+
 if __name__ == "__main__":
-    run_scenario([gateway], sys.argv[1:])
+    run_scenario([gateway, provisioning], sys.argv[1:])

@@ -110,6 +110,36 @@ fn modules_are_verified_limited_and_rolled_back() {
 }
 
 #[test]
+fn replacement_hardware_has_the_same_root() {
+    run_script("HOLDFAST_PYTHON", "edges_trust.py", "replacement");
+}
+
+#[test]
+fn the_root_of_an_edge_survives_a_new_root_key_a_restore_and_a_failover() {
+    run_script("HOLDFAST_PYTHON", "edges_trust.py", "lasting_root");
+}
+
+#[test]
+fn device_cas_follow_upstream_and_survive_a_restart() {
+    run_script("HOLDFAST_PYTHON", "edges_trust.py", "device_cas");
+}
+
+#[test]
+fn an_edge_renews_only_its_own_devices() {
+    run_script("HOLDFAST_PYTHON", "edges_trust.py", "certificates");
+}
+
+#[test]
+fn an_edge_provisions_devices_but_takes_over_none() {
+    run_script("HOLDFAST_PYTHON", "edges_trust.py", "provisioning");
+}
+
+#[test]
+fn azures_sdk_is_provisioned_through_an_edge() {
+    run_script("HOLDFAST_PYTHON_AZURE", "edges_azure.py", "provisioning");
+}
+
+#[test]
 fn azures_sdk_uses_an_edge_as_its_gateway() {
     run_script("HOLDFAST_PYTHON_AZURE", "edges_azure.py", "gateway");
 }

@@ -54,6 +54,7 @@ export type Slos = Schemas['SloList'];
 export type EdgeLog = Schemas['EdgeLogView'];
 export type EdgeToken = Schemas['EdgeTokenView'];
 export type EdgeRevocation = Schemas['EdgeRevocationView'];
+export type EdgeTrust = Schemas['EdgeTrustView'];
 export type EdgeConflicts = Schemas['EdgeConflictList'];
 export type StandbyCheck = Schemas['StandbyCheckView'];
 export type Stamps = Schemas['StampsView'];

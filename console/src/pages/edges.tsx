@@ -12,6 +12,7 @@ import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel,
 import { emptyText, Table } from '../ui/table';
 import { Topology } from './cluster/topology';
 import { EdgeLogs, EdgeSettings } from './edge-remote';
+import { Trust } from './edge-trust';
 
 const PATH = '/api/v1/edges';
 const TONES: Record<string, Tone> = { connected: 'good', running: 'good', pending: 'busy', starting: 'busy', revoked: 'plain', unknown: 'warn' };
@@ -78,6 +79,7 @@ export function Edges() {
       {shown && <RuleFaults edge={shown} />}
       {shown && <EdgeSettings key={`settings ${shown.name}`} edge={shown} canChange={canManage} refresh={edges.refresh} />}
       {shown && can('credentials:manage') && <EdgeLogs key={`logs ${shown.name}`} edge={shown} />}
+      {shown && isUpstream && <Trust key={`trust ${shown.name}`} name={shown.name} canManage={canManage} />}
       {shown && isUpstream && <Conflicts key={shown.name} name={shown.name} />}
       {isCreating && (
         <FormDialog title="New edge" submitLabel="Create" close={() => setCreating(false)}
