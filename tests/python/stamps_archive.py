@@ -190,5 +190,39 @@ def rolled_back_standby(eu: Stamp, us: Stamp) -> None:
     assert sql(us, "SELECT count(*) FROM telemetry")["rows"] == [[10]]
 
 
+def restored_stamp(eu: Stamp, us: Stamp) -> None:
+    """The lost stamp is restored with its archive, and takes the tenant back before the adoption."""
+    root = eu.directory.parent
+    eu.environment["HOLDFAST_ARCHIVE_URL"] = str(root / "bucket")
+    for stamp in (eu, us):
+        stamp.create(shards=1)
+    eu.link(us)
+    eu.request("PUT", "/api/v1/devices/meter", {})
+    send(eu, 10, "meter")
+    eu.run("archive", "flush")
+    eu.replicate("default", us)
+    eu.run("backup", "create", "--to", str(root / "backup"))
+    eu.down()
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    eventually("us serves the tenant", lambda: us.is_ready("default"))
+    send(us, 5, "meter")
+
+    lost = eu.directory.rename(root / "lost")
+    options = ["--root-key-file", str(lost / "root_key"), "--nodes=1", f"--base-port={eu.port}"]
+    eu.run("backup", "restore", "--from", str(root / "backup"), *options)
+    eu.up()
+    us.link(eu)
+    eventually("the link is up", lambda: eu.metric("holdfast_stamp_link_up") == 1)
+    eu.run("tenant", "replicate", "default", "--stop", "--force")
+    eu.run("backup", "resume")
+    us.replicate("default", eu)
+    us.run("tenant", "switchover", "default", "--to", "eu", "--force")
+    eu.run("archive", "adopt")
+    eu.run("archive", "flush")
+    eu.replicate("default", us)
+    for stamp in (eu, us):
+        assert sql(stamp, "SELECT count(*) FROM telemetry")["rows"] == [[15]], stamp.name
+
+
 if __name__ == "__main__":
-    run_scenario([history, rolled_back_standby], sys.argv[1:])
+    run_scenario([history, rolled_back_standby, restored_stamp], sys.argv[1:])

@@ -48,6 +48,11 @@ fn a_standby_with_a_paused_archive_is_not_ready() {
 }
 
 #[test]
+fn an_adoption_after_a_deleted_copy_keeps_each_message_once() {
+    run_script("HOLDFAST_PYTHON", "stamps_archive.py", "restored_stamp");
+}
+
+#[test]
 fn an_erasure_reaches_both_stamps() {
     run("erasure");
 }

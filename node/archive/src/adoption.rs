@@ -188,7 +188,14 @@ impl TenantArchive {
             };
         };
         let stored = self.folder().await?.read_checkpoint(name).await?;
+        let replicated = self
+            .has_replicated_positions(&stored)
+            .await?
+            .then(|| stored.positions.clone());
         let mut adopted = with_valid_positions(stored, name, &own, self.restored_ms()?);
+        if let Some(positions) = replicated {
+            adopted.positions = positions;
+        }
         self.split_positions(&own, &mut adopted.positions)?;
         Ok(adopted)
     }

@@ -201,6 +201,26 @@ impl TenantArchive {
         }
     }
 
+    /// Whether the positions of a checkpoint refer to the feeds that this stamp has from the other one, because one of
+    /// the two archives was copied from the other. This stamp's manifest cannot tell once its copy was deleted.
+    pub(crate) async fn has_replicated_positions(&self, stored: &Manifest) -> Result<bool> {
+        let (Some(record), Some(state)) = (self.replication(), stored.mirror()) else {
+            return Ok(false);
+        };
+        let has_followed = record.phase.is_follower() || (record.phase.is_source() && record.epoch > state.epoch);
+        if !has_followed || !self.can_mirror() || self.peer_shards(&record) != Some(self.cluster().shard_count()) {
+            return Ok(false);
+        }
+        let Ok(peer) = self.refresh_peer_manifest(Arc::default()).await else {
+            return Ok(false);
+        };
+        let is_copy = |copy: &MirrorState, of: &MirrorState| copy.source.as_ref().is_some_and(|it| it.0 == of.id);
+        let is_related = peer.mirror().is_some_and(|it| is_copy(it, state) || is_copy(state, it));
+        let ends = self.feed_ends().await?;
+        let mut positions = stored.positions.iter();
+        Ok(is_related && positions.all(|(shard, it)| ends.get(shard).is_some_and(|end| it.offset <= *end)))
+    }
+
     /// Does nothing without a state. The new data version makes the checkpoint follow.
     async fn change_mirror(&self, change: impl Fn(&mut MirrorState)) -> Result<()> {
         if self.cached_manifest().mirror().is_none() && self.manifest().await?.mirror().is_none() {
