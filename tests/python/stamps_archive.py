@@ -184,6 +184,7 @@ def rolled_back_standby(eu: Stamp, us: Stamp) -> None:
     eventually("the pause is reported", lambda: "archive adopt" in str(eu.replication()["history_gap"]))
     report = " ".join(eu.run("tenant", "check", "default", code=1).split())
     assert "--tenant default` on stamp us" in report, report
+    assert "archive adopt" in eu.run("tenant", "switchover", "default", "--to", "us", code=65)
     us.run("archive", "adopt")
     eventually("the history is complete", lambda: not eu.replication()["history_gap"])
     eu.replicate("default", us)

@@ -24,6 +24,9 @@ pub trait ArchivedHistory: Send + Sync + 'static {
 
     /// Without `asks_standby`, the active stamp reports only on itself.
     fn gap(&self, tenant: TenantId, asks_standby: bool) -> BoxFuture<'static, Option<HistoryGap>>;
+
+    /// On the active stamp: why the standby cannot use its archive.
+    fn standby_failure(&self, tenant: TenantId) -> BoxFuture<'static, Option<String>>;
 }
 
 /// Why a stamp lacks archived history.
@@ -83,6 +86,12 @@ impl StampService {
                 is_closing: false,
             })
         })
+    }
+
+    /// Set if the standby would archive nothing after a switchover, and might fail queries.
+    pub(crate) async fn archive_failure(&self, tenant: TenantId) -> Option<String> {
+        let failure = self.history.get()?.standby_failure(tenant);
+        tokio::time::timeout(CHECK_TIMEOUT, failure).await.ok().flatten()
     }
 
     /// Fails if a switchover would end the replication while the standby lacks archived history or an erasure.

@@ -350,12 +350,14 @@ impl StampService {
             (report.missing_images > 0).then(|| format!("the standby lacks {} firmware images", report.missing_images));
         if !force {
             // One refusal names every loss that --force would accept.
-            let (losses, inability) = futures::join!(
+            let (losses, inability, archive) = futures::join!(
                 self.switchover_losses(tenant, &record.peer),
-                self.inability_to_commit(tenant, &record.peer)
+                self.inability_to_commit(tenant, &record.peer),
+                self.archive_failure(tenant)
             );
             let mut reasons = losses?;
             reasons.extend(inability.filter(|_| reasons.is_empty()));
+            reasons.extend(archive);
             reasons.extend(report.blocker.or(late).or(images));
             if !reasons.is_empty() {
                 return conflict(format!("{}; --force switches over anyway", reasons.join("; ")));

@@ -31,6 +31,11 @@ impl ArchivedHistory for LocalArchive {
             })
         })
     }
+
+    fn standby_failure(&self, tenant: TenantId) -> BoxFuture<'static, Option<String>> {
+        let archive = self.0.clone();
+        Box::pin(async move { archive.standby_failure(tenant).await })
+    }
 }
 
 struct StampArchiveLink(Weak<StampService>);

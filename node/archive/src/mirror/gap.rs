@@ -13,6 +13,8 @@ use crate::tenant::TenantArchive;
 use crate::Archive;
 
 const INCOMPLETE: &str = "the standby's archived history is incomplete";
+/// Starts the reason if the archive is paused or its store fails. The other stamp compares it.
+const UNUSABLE: &str = "the standby's archived history is incomplete: on the standby";
 const GIVE_UP: &str = "if that stamp's archive is lost, confirm it with `holdfast archive adopt --yes`";
 
 /// A standby's answer to [`PeerRequest::History`].
@@ -36,6 +38,17 @@ impl Archive {
         let archive = self.tenant(tenant).ok().filter(|_| self.is_enabled())?;
         let unknown = |error| Some(gap(format!("failed to check the archived history: {error}"), false));
         archive.history_gap(asks_standby).await.unwrap_or_else(unknown)
+    }
+
+    /// On the active stamp: why the standby cannot use its archive. `None` also if it does not answer.
+    pub async fn standby_failure(&self, tenant: TenantId) -> Option<String> {
+        let archive = self
+            .tenant(tenant)
+            .ok()
+            .filter(|it| self.is_enabled() && it.can_mirror())?;
+        let history: StandbyHistory = archive.call_peer(PeerRequest::History).await.ok()?;
+        let (reason, _) = history.gap?;
+        reason.starts_with(UNUSABLE).then_some(reason)
     }
 }
 
@@ -85,7 +98,7 @@ impl TenantArchive {
         // After a rollback of its disks, a standby still records a complete history, but copies nothing.
         if found.is_some() || self.is_paused() {
             if let Err(error @ (ArchiveError::Paused(_) | ArchiveError::Store(_))) = self.check_ownership().await {
-                found = Some(gap(format!("{INCOMPLETE}: on the standby, {error}"), false));
+                found = Some(gap(format!("{UNUSABLE}, {error}"), false));
             }
         }
         Ok(StandbyHistory {
