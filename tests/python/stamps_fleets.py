@@ -53,6 +53,12 @@ def replaced(eu: Stamp, us: Stamp) -> None:
         new.run("tenant", "replicate", "default", "--stop", "--force")
         new.run("tenant", "roots", "default", "--forget", "us")
         eventually("default trusts no CA", lambda: trusted(new) == {("us", "us")})
+
+        # The file still has the CA, and only the record assigns it to its fleet.
+        new.run("tenant", "replicate", "us", "--stop", "--force")
+        new.run("tenant", "roots", "us", "--forget", "us")
+        assert "O=us" in new.run("tenant", "roots", "us")
+        assert trusted(new) == {("us", "us")}
     finally:
         new.down()
 

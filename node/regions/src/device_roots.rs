@@ -101,22 +101,43 @@ impl StampService {
                 self.tenant_name(tenant)
             )));
         }
+        let configured = self.roots_kept_for(tenant).await;
         for stored in former {
-            // Without this record, the renamed fleet's CAs in this stamp's file would count for `default`.
-            let removal = match stored
-                .read()
-                .ok()
-                .filter(|it| it.is_inherited && tenant == TenantId::DEFAULT)
-            {
-                Some(mut record) => {
-                    record.roots.clear();
-                    DefinitionChange::put(stored.key(), serde_json::json!(record).to_string(), None)
-                }
+            // Without such a record, the renamed fleet's CAs in a replacement's file would count for `default`.
+            let rest = stored.read().ok().and_then(|mut record| {
+                record
+                    .roots
+                    .retain(|root, is_implicit| *is_implicit && configured.contains(root));
+                let is_needed = !record.roots.is_empty() || (record.is_inherited && tenant == TenantId::DEFAULT);
+                is_needed.then_some(record)
+            });
+            let removal = match rest {
+                Some(record) => DefinitionChange::put(stored.key(), serde_json::json!(record).to_string(), None),
                 None => DefinitionChange::Remove { at: stored.key() },
             };
             self.change_device_roots(removal, Some(by.clone())).await?;
         }
         self.sync_catalog().await
+    }
+
+    /// The CAs that this stamp or the other one has in its file for a renamed fleet, whose stamp it replaces.
+    async fn roots_kept_for(&self, tenant: TenantId) -> BTreeSet<String> {
+        if !tenant.is_renamed() {
+            return BTreeSet::new();
+        }
+        let kept = |facts: &StampFacts| -> BTreeSet<String> {
+            let configured = facts.nodes.values().flat_map(|it| &it.configuration.device_roots);
+            configured
+                .filter(|root| facts.foreign_roots.contains(*root))
+                .cloned()
+                .collect()
+        };
+        let mut roots = kept(&self.stamp_facts("").await);
+        let peer = self.stamps().tenants.get(&tenant).map(|it| it.peer.clone());
+        if let Some(peer) = peer {
+            roots.extend(self.read_facts_of(&peer, TICK, kept).await.unwrap_or_default());
+        }
+        roots
     }
 
     /// For the tenants that are shared with `peer`: the CAs that are recorded of it, and those of former stamps.
