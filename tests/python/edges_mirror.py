@@ -112,11 +112,11 @@ def reported(cloud: Stamp, edge: Stamp) -> None:
     model = {"@context": "dtmi:dtdl:context;2", "@id": MODEL, "@type": "Interface", "contents": contents}
     site.run("model", "put", cloud.scratch("pump.json", json.dumps(model)))
     site.run("model", "assign", MODEL, "--where", "id = 'pump'")
-    put_edge_rule(site, "odd", {"where": f"model = '{MODEL}'", "raise": "NOT conforms()"})
+    put_edge_rule(site, "hot", {"where": f"model = '{MODEL}'", "raise": "body.t > 80"})
     settle(site)
     pump = Device(edge, "pump", key)
-    pump.publish("telemetry", {"t": "text"})
-    eventually("the rule knows the model", lambda: site.alarms() == [("odd", "pump")])
+    pump.publish("telemetry", {"t": 90})
+    eventually("the rule knows the model", lambda: site.alarms() == [("hot", "pump")])
 
     site.unplug()
     Device(cloud, "pump", key).publish("twin/reported/1", {"mode": "direct", "cell": 4})

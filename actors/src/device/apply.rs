@@ -389,10 +389,10 @@ fn record(state: &mut DeviceState, recorded: &TelemetryRecorded, at: Timestamp) 
         state.telemetry.last_seq.checked_add(1) == Some(recorded.seq),
         "the telemetry seq is out of sequence",
     )?;
-    if recorded.will {
+    if recorded.will && recorded.ordinal != TelemetryRecorded::UPLOADED_WILL {
         let session = state.session.as_deref_mut().filter(|session| session.will.is_some());
         drop_will(session.ok_or(InvalidEvent("no session has a will"))?);
-    } else if recorded.ordinal != 0 {
+    } else if !recorded.will && recorded.ordinal != 0 {
         state.consume_ordinal(recorded.ordinal)?;
     }
     let head = &mut state.telemetry;

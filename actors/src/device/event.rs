@@ -211,6 +211,12 @@ pub struct TelemetryRecorded {
     pub telemetry: TelemetryMessage,
 }
 
+impl TelemetryRecorded {
+    /// The `ordinal` of a will that an edge has published, and that no session here has. Requires
+    /// [`crate::level::Level::UNATTENDED_EDGES`].
+    pub const UPLOADED_WILL: u64 = u64::MAX;
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinSectionChanged {
     pub section: TwinSection,

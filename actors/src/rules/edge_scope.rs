@@ -67,11 +67,6 @@ impl Rule {
                 .is_some_and(|device| !UpstreamFields::new(EvalSubject::Device(device), rules).excludes(self))
     }
 
-    /// Whether it compares messages with their device's model.
-    pub fn uses_models(&self) -> bool {
-        self.names().iter().any(FieldPath::is_conformance)
-    }
-
     /// The patches that its actions apply to a section of the twin.
     pub(crate) fn twin_patches(&self, section: TwinSection) -> impl Iterator<Item = &str> {
         let actions = self.then.iter().chain(&self.after).filter(|_| !self.shadow);

@@ -202,6 +202,26 @@ fn the_order_does_not_depend_on_the_clock_of_the_edge() {
 }
 
 #[test]
+fn a_will_is_stored_with_its_mark_although_no_session_has_it() {
+    let upstream = Upstream::new(THRESHOLD);
+    let message = TelemetryMessage {
+        properties: vec![(EDGE_TIME_PROPERTY.to_owned(), "w1".to_owned())],
+        ..TelemetryMessage::default()
+    };
+    let upload = RecordUpload {
+        edge: edge(),
+        queue: EdgeQueue::Normal,
+        run: 1,
+        records: vec![(0, Some(NOW), RecordBody::Telemetry(message))],
+    };
+    let command = EdgeCommand::Upload(upload).into();
+    let events = decide(&upstream.key, &upstream.state, &command, &upstream.policy, NOW).unwrap();
+    assert!(events
+        .iter()
+        .any(|event| matches!(event, Event::TelemetryRecorded(it) if it.will)));
+}
+
+#[test]
 fn an_edge_with_a_new_disk_is_not_taken_for_a_backlog() {
     let mut upstream = Upstream::new(THRESHOLD);
     upstream.upload("20 20 H95", EdgeClock::Right, true);

@@ -142,7 +142,7 @@ pub struct EdgeReport {
     /// Whether the edge has applied all upstream changes that it knows of.
     pub is_synchronized: bool,
     pub problems: Vec<String>,
-    /// Whether it can send [`EdgeRequest::FetchWhole`], and install models.
+    /// Whether it can send [`EdgeRequest::FetchWhole`].
     pub mirrors_children: bool,
     /// Only those with a fault.
     pub rules: Vec<RuleHealth>,

@@ -167,7 +167,9 @@ impl DecisionContext<'_> {
         will: bool,
     ) -> Vec<Event> {
         let mut events = Vec::with_capacity(2);
+        let will = will && self.policy.has_edge_extensions();
         let arrival = TelemetryArrival {
+            ordinal: if will { TelemetryRecorded::UPLOADED_WILL } else { 0 },
             will,
             position: Some(position),
             ..TelemetryArrival::default()

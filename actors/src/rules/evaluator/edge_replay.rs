@@ -207,8 +207,16 @@ impl RuleEvaluator<'_> {
         // Readings have been forgotten between the overtaken ones and those that remain.
         let is_exact = order.recent.len().saturating_sub(replay.passed) < RECENT_READINGS_MAX;
         self.pass_recent(rule, &mut replay, &order.recent);
+        let mut is_continued = false;
         if matches!(rule.window, RuleWindow::Hopping { .. } | RuleWindow::Session { .. }) {
             self.close_replay_window(rule, &mut replay);
+            // The newest reading continues the excursion, although its window may not have ended yet.
+            let newest = order.recent.last().map(|it| [rule.pane_of(it, it.at)]);
+            let verdict = newest.and_then(|panes| self.replay_window(rule, &panes, None));
+            is_continued = verdict.is_some_and(|it| it.raise == Some(true)) && replay.is_raised();
+        }
+        if let Some(excursion) = replay.excursion.take_if(|it| is_continued && !it.is_recorded) {
+            return self.continue_excursion(rule, excursion);
         }
         if !rule.decides_on_arrival() || !is_exact {
             let end = order.recent.last().map_or(self.now, |it| it.at);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use actors::device::DeviceState;
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::CallError;
 use cluster::api::{digest_of, ScopeEntry};
@@ -34,11 +33,6 @@ fn whole_digest(digest: u64) -> u64 {
     } else {
         digest_of(&digest)
     }
-}
-
-/// `state` is that of the device that represents the edge.
-pub(super) fn mirrors_children(state: &DeviceState) -> bool {
-    state.edge_identity().and_then(|it| it.mirrors_children()) == Some(true)
 }
 
 impl EdgeHub {

@@ -14,7 +14,6 @@ use cluster::freshness::CatalogVersion;
 use cluster::requests::edges::{images_in_desired, EdgeScope};
 use futures::{stream, StreamExt};
 
-use super::children::mirrors_children;
 use super::EdgeHub;
 use crate::calls::{edge_scope, read_state};
 use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, WholeFetch, FETCH_DEVICES_MAX};
@@ -193,17 +192,13 @@ impl EdgeHub {
         let rule_set = self.cluster.policy().get().rules;
         let definitions = self.cluster.definitions().borrow().clone();
         let rules = rule_set.for_tenant(tenant).into_iter().flat_map(|rules| &rules.all);
-        let rules = rules.filter(|rule| rule.runs_at_edge);
-        let uses_models = rules.clone().any(|rule| rule.uses_models());
-        let rules: Vec<u64> = rules.map(|rule| rule.revision).collect();
+        let rules: Vec<u64> = rules
+            .filter(|rule| rule.runs_at_edge)
+            .map(|rule| rule.revision)
+            .collect();
         let tables: Vec<u64> = definitions
             .for_tenant(tenant, DefinitionKind::Table)
             .chain(definitions.for_tenant(tenant, DefinitionKind::Decoder))
-            .chain(
-                definitions
-                    .for_tenant(tenant, DefinitionKind::Model)
-                    .filter(|_| uses_models),
-            )
             .map(|(_, table)| table.revision)
             .collect();
         if rules.is_empty() {
@@ -229,11 +224,7 @@ impl EdgeHub {
         }
     }
 
-    pub(super) async fn definitions(
-        &self,
-        (edge, state): (&DeviceKey, &DeviceState),
-        known: u64,
-    ) -> Result<Option<Vec<EdgeDefinition>>> {
+    pub(super) async fn definitions(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<EdgeDefinition>>> {
         // The poll that announced the change may have reached another node.
         if !self.cluster.freshness().sync(DEADLINE).await {
             return Err(EdgeError::Unavailable("the upstream node is not ready".to_owned()));
@@ -269,16 +260,6 @@ impl EdgeHub {
             text: decoder.text.clone(),
             name: name.to_owned(),
         });
-        // A device may announce any model while the edge is disconnected.
-        let rule_of = |name: &String| rule_set.for_tenant(edge.tenant)?.get(name);
-        let needs_models =
-            mirrors_children(state) && scope.rules.iter().filter_map(rule_of).any(|rule| rule.uses_models());
-        let models = stored.for_tenant(edge.tenant, DefinitionKind::Model);
-        let models = models.filter(|_| needs_models).map(|(name, model)| EdgeDefinition {
-            kind: DefinitionKind::Model,
-            text: model.text.clone(),
-            name: name.to_owned(),
-        });
         let kind = DefinitionKind::Rule;
         let rules = scope.rules.into_iter().filter_map(|name| {
             Some(EdgeDefinition {
@@ -287,7 +268,7 @@ impl EdgeHub {
                 name,
             })
         });
-        let all: Vec<_> = tables.chain(decoders).chain(models).chain(rules).collect();
+        let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
         self.record_rules(edge, &all).await?;
         Ok((digest_of(&all) != known).then_some(all))
     }

@@ -1,4 +1,4 @@
-//! Installs the rules, tables, decoders and models from upstream in the edge's catalog.
+//! Installs the rules, tables and decoders from upstream in the edge's catalog.
 
 use actors::id::TenantId;
 use cluster::api::digest_of;
@@ -30,8 +30,7 @@ impl EdgeUplink {
         let obsolete = installed
             .all(DefinitionKind::Rule)
             .chain(installed.all(DefinitionKind::Table))
-            .chain(installed.all(DefinitionKind::Decoder))
-            .chain(installed.all(DefinitionKind::Model));
+            .chain(installed.all(DefinitionKind::Decoder));
         for (at, _) in
             obsolete.filter(|((_, kind, name), _)| !known.iter().any(|it| (it.kind, &it.name) == (*kind, name)))
         {
