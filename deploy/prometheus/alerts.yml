@@ -567,6 +567,14 @@ groups:
           summary: "Edge {{ $labels.edge }} has dropped messages, or upstream has rejected them"
           runbook: docs/operations.md#holdfastedgelostmessages
 
+      - alert: HoldfastEdgeDiskDamaged
+        expr: max by (job, tenant, edge) (increase(holdfast_edge_damaged_messages_total[1h])) > 0
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Edge {{ $labels.edge }} has lost messages to a damaged disk"
+          runbook: docs/operations.md#holdfastedgediskdamaged
+
       - alert: HoldfastEdgeCloned
         expr: max by (job, tenant, edge) (increase(holdfast_edge_copy_polls_total[15m])) > 0
         for: 0s

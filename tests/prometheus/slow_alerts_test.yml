@@ -652,6 +652,8 @@ tests:
         values: '0x20'
       - series: 'holdfast_edge_modules_unhealthy{job="eu", instance="a", tenant="acme", edge="plant-7"}'
         values: '0x4 1x15'
+      - series: 'holdfast_edge_damaged_messages_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '0x4 1x15'
       - series: 'holdfast_edge_copy_polls_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
         values: '0x4 1x15'
       - series: 'holdfast_edge_problems{job="eu", instance="a", tenant="acme", edge="plant-7"}'
@@ -697,6 +699,16 @@ tests:
             exp_annotations:
               summary: Edge plant-7 has dropped messages, or upstream has rejected them
               runbook: docs/operations.md#holdfastedgelostmessages
+      - eval_time: 2m
+        alertname: HoldfastEdgeDiskDamaged
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeDiskDamaged
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 has lost messages to a damaged disk
+              runbook: docs/operations.md#holdfastedgediskdamaged
       - eval_time: 2m
         alertname: HoldfastEdgeCloned
         exp_alerts: []

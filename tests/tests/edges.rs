@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use holdfast_tests::clients::dev::free_ports;
 use holdfast_tests::scenarios::{drill, run_script, run_script_with};
+use holdfast_tests::small_disk::SmallDisk;
 
 fn run(scenario: &str) {
     run_script("HOLDFAST_PYTHON", "edges.py", scenario);
@@ -53,6 +54,53 @@ fn a_token_works_once_and_a_revoked_edge_keeps_its_buffer() {
 #[test]
 fn a_failover_or_a_reverted_disk_loses_and_repeats_nothing() {
     run("lost_state");
+}
+
+fn run_disk(scenario: &str) {
+    run_script("HOLDFAST_PYTHON", "edges_disk.py", scenario);
+}
+
+fn run_on_card(scenario: &str) {
+    let Some(card) = SmallDisk::mount(300) else {
+        return println!("not tested: a small card needs permission to mount a tmpfs");
+    };
+    let env = [("CARD", card.path().display().to_string())];
+    run_script_with("HOLDFAST_PYTHON", "edges_disk.py", scenario, &env);
+}
+
+#[test]
+fn rules_see_withheld_messages_once() {
+    run_disk("full_buffer");
+}
+
+#[test]
+fn rules_act_when_the_reserve_is_used_up() {
+    run_disk("used_reserve");
+}
+
+#[test]
+fn the_buffer_follows_a_small_card_and_returns_its_space() {
+    run_on_card("small_card");
+}
+
+#[test]
+fn rules_and_alarms_work_when_other_files_fill_the_card() {
+    run_on_card("foreign_files");
+}
+
+#[test]
+fn damaged_tables_cost_only_counted_records() {
+    run_disk("damaged_tables");
+}
+
+#[test]
+fn a_damaged_log_or_metadata_costs_only_counted_records() {
+    run_disk("damaged_log_and_metadata");
+}
+
+#[test]
+fn a_repaired_edge_serves_without_its_uplink() {
+    run_disk("repair_offline");
 }
 
 fn run_link(scenario: &str) {

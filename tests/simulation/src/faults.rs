@@ -60,7 +60,9 @@ impl FaultEffects {
         for node in fault.nodes.iter().copied() {
             let effects = self.nodes.entry(node).or_default();
             match fault.kind {
-                FaultKind::Kill | FaultKind::PowerCut | FaultKind::Stop => effects.is_down = true,
+                FaultKind::Kill | FaultKind::PowerCut | FaultKind::Stop | FaultKind::DamagedDisk => {
+                    effects.is_down = true
+                }
                 FaultKind::Pause => effects.is_paused = true,
                 FaultKind::Overload { period_ms } => effects.turn_period_ms = Some(period_ms),
                 FaultKind::SlowDisk { ms } => effects.disk_latency_ms = effects.disk_latency_ms.max(ms),

@@ -264,6 +264,11 @@ impl Scheduler {
             match fault.kind {
                 FaultKind::Kill => machine.crash(world, false, &mut self.rng),
                 FaultKind::PowerCut => machine.crash(world, true, &mut self.rng),
+                FaultKind::DamagedDisk => {
+                    machine.crash(world, true, &mut self.rng);
+                    let damaged = machine.disk.damage_edge(&mut self.rng);
+                    damaged.expect("the working directory is writable");
+                }
                 FaultKind::ReplaceNode { is_dead: true } => {
                     machine.crash(world, true, &mut self.rng);
                     machine.is_destroyed = true;

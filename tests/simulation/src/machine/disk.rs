@@ -6,11 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::{fs, io};
 
+use actors::edge::EdgeQueue;
 use actors::id::{host_of, REJOIN_ID_STEP};
+use cluster::keys;
+use cluster::state_kinds::RowKind;
 use cluster::storage::memory::MemoryState;
 use cluster::storage::reserve::DiskSpace;
 use cluster::storage::{StateBatch, StateOp, StateStore};
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
 use rand::Rng;
 
 use super::log_files::LogFiles;
@@ -105,6 +109,25 @@ impl Disk {
         self.condition
             .used_bytes
             .store(others + self.state.stored_bytes() + self.log.stored_bytes(), Relaxed);
+    }
+
+    /// Loses a row of buffered telemetry, if the state has one. The damaged identity file starts the repair.
+    pub fn damage_edge(&self, rng: &mut SmallRng) -> io::Result<()> {
+        let queues = [EdgeQueue::High, EdgeQueue::Normal, EdgeQueue::Low].map(|queue| queue as u8);
+        let mut rows = Vec::new();
+        self.state.view().scan(&[], &[u8::MAX], &mut |key, _| {
+            let queue = keys::after_kind(key, RowKind::OutboxRecords).and_then(|rest| rest.first());
+            if queue.is_some_and(|queue| queues.contains(queue)) {
+                rows.push(key.to_vec());
+            }
+            true
+        })?;
+        let lost = rows.choose(rng).map(|key| StateOp::Delete { key: key.clone() });
+        self.state.write(StateBatch {
+            ops: lost.into_iter().collect(),
+        })?;
+        self.state.flush()?;
+        fs::write(self.dir.join("identity"), [0xa5; 64])
     }
 
     /// Returns the disk as the next process finds it, if the current one ends now.

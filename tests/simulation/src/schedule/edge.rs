@@ -55,6 +55,8 @@ fn draw_fault(rng: &mut SmallRng) -> Fault {
         (FaultKind::Pause, edge.clone()),
         (FaultKind::ResetConnections, edge.clone()),
         (FaultKind::Latency { ms: 300 }, edge.clone()),
+        (FaultKind::FullDisk, edge.clone()),
+        (FaultKind::DamagedDisk, edge.clone()),
         (FaultKind::SlowDisk { ms: 300 }, edge),
         (FaultKind::BreakLinks(LinkDirection::Outgoing), vec![node[0], 3]),
         (FaultKind::PowerCut, vec![0, 1, 2]),

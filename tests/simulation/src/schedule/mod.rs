@@ -140,6 +140,8 @@ pub enum FaultKind {
     HungDisk,
     /// Other files take nearly all free space.
     FullDisk,
+    /// A power cut that damages the identity file and a row of an edge's buffer.
+    DamagedDisk,
     /// The next sync of the log fails. The node may exit with that error.
     FailSync,
     ClockJump {
@@ -197,6 +199,7 @@ impl FaultKind {
             Self::SlowDisk { .. } => "slow-disk",
             Self::HungDisk => "hung-disk",
             Self::FullDisk => "full-disk",
+            Self::DamagedDisk => "damaged-disk",
             Self::FailSync => "fail-sync",
             Self::ClockJump { .. } => "clock-jump",
             Self::Drain => "drain",

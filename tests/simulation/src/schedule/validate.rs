@@ -93,7 +93,12 @@ impl Schedule {
         if BTreeSet::from_iter(&fault.nodes).len() < fault.nodes.len() {
             return Err("nodes lists a rank twice".into());
         }
-        if !fault.kind.applies_to(self.stamps.is_some()) {
+        let is_on_edge = self.edge.is_some() && fault.nodes == [3] && fault.shard.is_none();
+        if fault.kind == FaultKind::DamagedDisk && !is_on_edge {
+            return Err("damaged-disk is available only on an edge".into());
+        }
+        let fills_edge = is_on_edge && fault.kind == FaultKind::FullDisk;
+        if !fills_edge && !fault.kind.applies_to(self.stamps.is_some()) {
             return Err(format!(
                 "{} is not available {} stamps",
                 fault.kind.name(),

@@ -1,0 +1,249 @@
+"""Edges whose buffer or disk is full or damaged. Usage: edges_disk.py SCENARIO BINARY DIRECTORY BASE_PORT
+
+`small_card` and `foreign_files` need $CARD, an empty file system of 300 MiB.
+"""
+
+import contextlib
+import json
+import os
+import signal
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from edge_site import Site
+from edges import Device
+from polling import eventually, poll
+from stamp_cluster import Stamp, run_scenario
+
+MIB = 1 << 20
+HOT = {
+    "run_at": "edge",
+    "raise": "body.t > 80",
+    "then": [{"twin": {"desired": {"valve": "closed"}}}],
+    "after": [{"twin": {"desired": {"valve": "open"}}}],
+}
+
+
+def noise(size: int) -> str:
+    return os.urandom(size // 2).hex()
+
+
+def data(edge: Stamp) -> Path:
+    return edge.directory / "node-1" / "data"
+
+
+def prepare(cloud: Stamp, edge: Stamp, **settings: str) -> tuple[Site, str]:
+    """Returns an unplugged site with a rule, and the key of its device `pump`."""
+    cloud.create()
+    site = Site(cloud, edge, "default", (), **settings)
+    site.api("PUT", "rules/hot", HOT)
+    key = site.add("pump")
+    site.add("bulk")
+    eventually("the edge has the rule", lambda: edge.send("GET", "/api/v1/rules/hot").status == 200)
+    site.plug()
+    site.unplug()
+    return site, key
+
+
+def move_to_card(edge: Stamp) -> Path:
+    card = Path(os.environ["CARD"])
+    edge.directory = card / "edge"
+    return card
+
+
+def await_valve(edge: Stamp, state: str) -> None:
+    def valve() -> Any:
+        return edge.request("GET", "/api/v1/devices/pump/twin")["desired"].get("valve")
+
+    poll(f"the valve is {state}", lambda: valve() == state, 20)
+
+
+def send(device: Device, body: object, qos: int) -> Any:
+    return device.client.publish(f"{device.prefix}telemetry", json.dumps(body), qos)
+
+
+def fill_buffer(site: Site, size: int) -> None:
+    while site.store("bulk", [noise(size) for _ in range(10)]) < 300 or "full" not in str(site.local()["problems"]):
+        pass
+
+
+def full_buffer(cloud: Stamp, edge: Stamp) -> None:
+    site, key = prepare(cloud, edge, buffer_bytes="64KiB")
+    pump = Device(edge, "pump", key)
+    fill_buffer(site, 1000)
+
+    send(pump, {"t": 90}, 0)
+    await_valve(edge, "closed")
+    assert site.store("pump", [{"t": 20}]) >= 400
+    await_valve(edge, "open")
+    withheld = [send(pump, {"t": t}, 1) for t in (21, 91)]
+    await_valve(edge, "closed")
+    pump.publish("telemetry/alarm", "overtakes")
+    assert not any(it.is_published() for it in withheld)
+
+    site.plug()
+    eventually("the withheld messages are stored", lambda: len(site.stored("pump")) == 3)
+    site.plug()
+    assert [it["body"] for it in site.stored("pump")] == ["overtakes", {"t": 21}, {"t": 91}]
+    assert [it["valve"] for it in pump.of("twin")] == ["closed", "open", "closed"], "no reading is evaluated twice"
+
+
+def used_reserve(cloud: Stamp, edge: Stamp) -> None:
+    site, key = prepare(cloud, edge, buffer_bytes="64KiB")
+    pump = Device(edge, "pump", key)
+    fill_buffer(site, 1000)
+    for t, valve in [(90, "closed"), (20, "open")] * 50 + [(90, "closed")]:
+        send(pump, {"t": t}, 0)
+        await_valve(edge, valve)
+    assert site.local()["backlog"]["bytes"] < 80 << 10
+    site.plug()
+    eventually("upstream has the last alarm", lambda: site.alarms() == [("hot", "pump")])
+    eventually("and the last value", lambda: site.api("GET", "devices/pump/twin")["desired"] == {"valve": "closed"})
+    await_valve(edge, "closed")
+
+
+def small_card(cloud: Stamp, edge: Stamp) -> None:
+    move_to_card(edge)
+    site, _ = prepare(cloud, edge)
+    site.await_problem("does not fit the disk")
+    assert 64 * MIB < site.local()["backlog"]["limit_bytes"] < 150 * MIB
+    while not site.local()["dropped"]:
+        site.store("bulk", [noise(16_000) for _ in range(10)], "debug")
+    assert site.store("pump", ["normal"]) < 300
+    fill_buffer(site, 16_000)
+    assert site.store("pump", ["fire"], "alarm") < 300
+
+    site.plug()
+    eventually("there is room again", lambda: site.store("pump", ["again"]) < 300)
+    site.unplug()
+    refused = sum(site.store("bulk", [noise(16_000) for _ in range(10)]) >= 400 for _ in range(200))
+    assert refused < 10, "the space of the uploaded backlog is free again"
+    assert [it["body"] for it in site.stored("pump")][:2] == ["fire", "normal"]
+
+
+def foreign_files(cloud: Stamp, edge: Stamp) -> None:
+    filler = move_to_card(edge) / "filler"
+    site, key = prepare(cloud, edge)
+    with contextlib.suppress(OSError), filler.open("wb", buffering=0) as file:
+        while True:
+            file.write(bytes(MIB))
+    site.await_problem("disk is nearly full")
+    pump = Device(edge, "pump", key)
+    withheld = send(pump, {"t": 90}, 1)
+    await_valve(edge, "closed")
+    pump.publish("telemetry/alarm", "fire")
+    assert not withheld.is_published()
+
+    filler.unlink()
+    eventually("there is room again", withheld.is_published)
+    site.plug()
+    assert [it["body"] for it in site.stored("pump")] == ["fire", {"t": 90}]
+    assert site.alarms() == [("hot", "pump")]
+
+
+def overwrite(file: Path, share: float, size: int = 512) -> None:
+    """Overwrites the bytes at `share` of the file's content."""
+    length = len(file.read_bytes().rstrip(b"\0"))
+    with file.open("r+b") as opened:
+        opened.seek(int(max(length - size, 0) * share))
+        opened.write(b"\xa5" * min(size, length))
+
+
+def largest(directory: Path, pattern: str) -> Path:
+    return max(
+        (it for it in directory.rglob(pattern) if it.is_file()), key=lambda it: len(it.read_bytes().rstrip(b"\0"))
+    )
+
+
+def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], object], int]], is_killed: bool) -> None:
+    """Applies each damage to a backlog of 200 messages, of which it may cost the given number."""
+    site, _ = prepare(cloud, edge)
+    counted = 0
+    for index, (damage, lost_max) in enumerate(damages):
+        device = f"device-{index}"
+        site.plug()
+        key = site.add(device)
+        site.unplug()
+        edge.down()
+        edge.up()
+        for first in range(0, 200, 10):
+            assert site.store(device, [[number, noise(1000)] for number in range(first, first + 10)]) < 300
+        if is_killed:
+            edge.signal(signal.SIGKILL)
+        edge.down()
+        damage(data(edge))
+        edge.up()
+        site.proxy.is_plugged = True
+
+        def is_uploaded() -> bool:
+            with contextlib.suppress(OSError, AssertionError):
+                return bool((it := site.local())["connected"] and not it["backlog"]["messages"])
+            return False
+
+        eventually("the edge has repaired itself", is_uploaded)
+        Device(edge, device, key).publish("telemetry", [200, ""])
+        site.plug()
+        numbers, damaged = [it["body"][0] for it in site.stored(device)], site.local()["damaged"]
+        lost = 201 - len(numbers)
+        print(f"damage {index}: {lost} lost, {damaged - counted} counted")
+        assert numbers == sorted(set(numbers)) and numbers[-1] == 200, numbers
+        assert lost <= lost_max and lost <= damaged - counted <= lost + 3
+        counted = damaged
+    eventually("upstream has the count", lambda: cloud.metric("holdfast_edge_damaged_messages_total") == counted)
+
+
+def damaged_tables(cloud: Stamp, edge: Stamp) -> None:
+    def damage_blocks(directory: Path) -> None:
+        for tenth in range(1, 10):
+            overwrite(largest(directory / "state", "*.sst"), tenth / 10)
+
+    damages: list[tuple[Callable[[Path], object], int]] = [
+        (damage_blocks, 150),
+        (lambda it: overwrite(largest(it / "state", "*.sst"), 1), 0),
+        (lambda it: overwrite(largest(it / "state", "MANIFEST-*"), 0.5, 64), 0),
+    ]
+    survive(cloud, edge, damages, is_killed=False)
+
+
+def damaged_log_and_metadata(cloud: Stamp, edge: Stamp) -> None:
+    def damage_metadata(directory: Path) -> None:
+        for file in directory.iterdir():
+            if file.is_file() and 0 < file.stat().st_size < MIB:
+                overwrite(file, 0)
+
+    damages: list[tuple[Callable[[Path], object], int]] = [
+        (lambda it: overwrite(largest(it / "log", "*"), 0.7), 50),
+        (damage_metadata, 0),
+        (lambda it: (it / "state" / "CURRENT").unlink(), 0),
+    ]
+    survive(cloud, edge, damages, is_killed=True)
+
+
+def repair_offline(cloud: Stamp, edge: Stamp) -> None:
+    site, key = prepare(cloud, edge)
+    assert site.store("bulk", ["kept"]) < 300
+    edge.down()
+    (data(edge) / "state" / "CURRENT").unlink()
+    edge.up()
+    Device(edge, "pump", key).publish("telemetry", {"t": 90})
+    await_valve(edge, "closed")
+    site.plug()
+    assert [it["body"] for name in ("bulk", "pump") for it in site.stored(name)] == ["kept", {"t": 90}]
+    assert site.local()["damaged"] == 0 and site.alarms() == [("hot", "pump")]
+
+
+if __name__ == "__main__":
+    run_scenario(
+        [
+            full_buffer,
+            used_reserve,
+            small_card,
+            foreign_files,
+            damaged_tables,
+            damaged_log_and_metadata,
+            repair_offline,
+        ],
+        sys.argv[1:],
+    )
