@@ -157,6 +157,11 @@ def largest(directory: Path, pattern: str) -> Path:
     )
 
 
+def damage_log(directory: Path, share: float) -> None:
+    """A whole page, because writes are padded."""
+    overwrite(largest(directory / "log", "*"), share, 4096)
+
+
 def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], object], int]], is_killed: bool) -> None:
     """Applies each damage to a backlog of 200 messages, of which it may cost the given number."""
     site, _ = prepare(cloud, edge)
@@ -166,12 +171,14 @@ def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], obje
         site.plug()
         key = site.add(device)
         site.unplug()
-        edge.down()
-        edge.up()
         for first in range(0, 200, 10):
             assert site.store(device, [[number, noise(1000)] for number in range(first, first + 10)]) < 300
         if is_killed:
             edge.signal(signal.SIGKILL)
+        else:
+            # A start moves the backlog from the log into a table.
+            edge.down()
+            edge.up()
         edge.down()
         damage(data(edge))
         edge.up()
@@ -198,9 +205,12 @@ def damaged_tables(cloud: Stamp, edge: Stamp) -> None:
     def damage_blocks(directory: Path) -> None:
         for tenth in range(1, 10):
             overwrite(largest(directory / "state", "*.sst"), tenth / 10)
+        # Otherwise the log would restore the rows.
+        overwrite(largest(directory / "log", "*"), 0, 10 * MIB)
 
     damages: list[tuple[Callable[[Path], object], int]] = [
-        (damage_blocks, 150),
+        (lambda it: damage_log(it, 0.5), 0),
+        (damage_blocks, 190),
         (lambda it: overwrite(largest(it / "state", "*.sst"), 1), 0),
         (lambda it: overwrite(largest(it / "state", "MANIFEST-*"), 0.5, 64), 0),
     ]
@@ -214,7 +224,7 @@ def damaged_log_and_metadata(cloud: Stamp, edge: Stamp) -> None:
                 overwrite(file, 0)
 
     damages: list[tuple[Callable[[Path], object], int]] = [
-        (lambda it: overwrite(largest(it / "log", "*"), 0.7), 50),
+        (lambda it: damage_log(it, 0.7), 50),
         (damage_metadata, 0),
         (lambda it: (it / "state" / "CURRENT").unlink(), 0),
     ]

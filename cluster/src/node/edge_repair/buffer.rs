@@ -65,7 +65,6 @@ pub fn record_counts(mut items: &[u8]) -> io::Result<QueueNumbers> {
 pub fn first_numbers(counts: &BTreeMap<u64, QueueNumbers>, known: &[BufferCheckpoint]) -> BTreeMap<u64, QueueNumbers> {
     let mut numbers = BTreeMap::new();
     let newest = known.last().copied().unwrap_or_default();
-    // Later passes replace the results of earlier ones.
     let mut next = ends(&newest.heads);
     for (index, count) in counts.range(..=newest.index).rev() {
         next = combine(next, *count, u64::saturating_sub);
@@ -78,6 +77,13 @@ pub fn first_numbers(counts: &BTreeMap<u64, QueueNumbers>, known: &[BufferCheckp
         numbers.insert(*index, next);
         (next, previous) = (combine(next, *count, u64::saturating_add), *index);
     }
+    numbers.extend(exact_numbers(counts, known));
+    numbers
+}
+
+/// [`first_numbers`] of the entries that no gap separates from a checkpoint.
+pub fn exact_numbers(counts: &BTreeMap<u64, QueueNumbers>, known: &[BufferCheckpoint]) -> BTreeMap<u64, QueueNumbers> {
+    let mut numbers = BTreeMap::new();
     for checkpoint in known {
         let mut next = ends(&checkpoint.heads);
         for (index, count) in (0..=checkpoint.index)

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use actors::edge::EdgeQueue;
 use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::wire::codec;
 use bytes::Bytes;
 
-use super::buffer::{first_numbers, record_counts, ExpectedBuffer, QueueNumbers};
+use super::buffer::{exact_numbers, first_numbers, record_counts, ExpectedBuffer, QueueNumbers};
 use super::checkpoint::BufferCheckpoint;
 use super::read_meta;
 use crate::api::OutboxHeads;
@@ -144,7 +145,7 @@ impl SalvagedGroup {
                 .map(|batch| record_counts(&batch[1..]));
             Ok((*index, counts.transpose()?.unwrap_or_default()))
         });
-        let numbers = first_numbers(&counts.collect::<io::Result<_>>()?, &known);
+        let numbers = self.numbers_to_replay(&counts.collect::<io::Result<_>>()?, &known)?;
 
         let shared = self.open(None)?;
         let mut machine = GroupMachine::new(shared.clone(), Box::new(ShardApply::new(&shared)?.for_salvage()));
@@ -162,7 +163,8 @@ impl SalvagedGroup {
             while let Some(passed) = pending.next_if(|it| it.index < *index) {
                 change_heads(&|heads| *heads = passed.heads)?;
             }
-            change_heads(&|heads| set_ends(heads, numbers[index]))?;
+            let Some(first) = numbers.get(index) else { continue };
+            change_heads(&|heads| set_ends(heads, *first))?;
             // Unlike a batch, other entries cannot tell whether they were applied before.
             let payload = payload.as_ref().filter(|it| is_batch(it) || *index > known[0].index);
             let (index, term) = (*index, *term);
@@ -178,6 +180,28 @@ impl SalvagedGroup {
             heads,
             lost_entries: last.saturating_sub(counted_to) - later,
         })
+    }
+
+    /// Omits an entry that the rows already contain unless its numbers are exact. Under higher numbers it would repeat
+    /// its records and replace others.
+    fn numbers_to_replay(
+        &self,
+        counts: &BTreeMap<u64, QueueNumbers>,
+        known: &[BufferCheckpoint],
+    ) -> io::Result<BTreeMap<u64, QueueNumbers>> {
+        let (exact, view, space) = (exact_numbers(counts, known), self.store.view(), self.space());
+        let mut numbers = first_numbers(counts, known);
+        for (index, count) in counts.iter().filter(|(index, _)| !exact.contains_key(index)) {
+            let mut is_stored = *index <= self.meta.applied_index();
+            for queue in EdgeQueue::ALL.into_iter().filter(|queue| count[*queue as usize] > 0) {
+                let from = space.outbox_row(queue, numbers[index][queue as usize]);
+                is_stored = is_stored || view.first(&from, &space.outbox_row(queue, u64::MAX))?.is_some();
+            }
+            if is_stored {
+                numbers.remove(index);
+            }
+        }
+        Ok(numbers)
     }
 
     /// One or two, oldest first. The file is preferred, because the row may be lost or outdated.
