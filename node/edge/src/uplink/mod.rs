@@ -38,6 +38,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use actors::device::DeviceState;
 use actors::id::{DeviceId, DeviceKey, ImageId, ShardId, TenantId};
 use actors::ports::CallError;
 use actors::time::Timestamp;
@@ -172,6 +173,8 @@ pub struct EdgeUplink {
     /// The current failure of each activity.
     problems: Mutex<BTreeMap<&'static str, String>>,
     agent_contact: Mutex<Option<Instant>>,
+    /// The last state that was read of the device that represents the edge.
+    known_state: Mutex<DeviceState>,
     diagnostics: Mutex<diagnostics::Diagnostics>,
     parking: watch::Sender<parking::ParkedIndex>,
     /// Until then, upstream is taken to know no offers.
@@ -202,6 +205,7 @@ impl EdgeUplink {
             wanted: watch::Sender::default(),
             problems: Mutex::default(),
             agent_contact: Mutex::default(),
+            known_state: Mutex::default(),
             diagnostics: Mutex::default(),
             parking: watch::Sender::default(),
             fallback_until: Mutex::default(),

@@ -19,6 +19,7 @@ use crate::{lock, millis, Result, DEADLINE};
 
 /// The agent reports every few seconds.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(20);
+const READ_WAIT_ON_FULL_DISK: Duration = Duration::from_millis(500);
 
 pub struct UplinkStatus {
     pub name: DeviceId,
@@ -35,8 +36,30 @@ pub struct UplinkStatus {
 }
 
 impl EdgeUplink {
+    /// A read can wait behind a write that a full disk blocks, and the status must report that disk.
+    async fn state_for_status(&self) -> Result<DeviceState> {
+        let key = self.key();
+        let is_blocked = async {
+            loop {
+                tokio::time::sleep(READ_WAIT_ON_FULL_DISK).await;
+                if self.cluster.is_disk_low() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            state = read_state(&self.cluster, &key) => {
+                let state = state?;
+                lock(&self.known_state).clone_from(&state);
+                Ok(state)
+            }
+            () = is_blocked => Ok(lock(&self.known_state).clone()),
+        }
+    }
+
     pub async fn status(&self) -> Result<UplinkStatus> {
-        let state = read_state(&self.cluster, &self.key()).await?;
+        let state = self.state_for_status().await?;
         let heads = self.heads()?;
         let limits = self.admission.limits();
         let oldest_unsent_at = if heads.pending_bytes() > 0 {
