@@ -143,6 +143,11 @@ def diagnostics(cloud: Stamp, edge: Stamp) -> None:
     assert site.status()["rules"] == site.local()["rules"]
     assert "not evaluated" in site.run("edge", "status", NAME)
 
+    put_edge_rule(site, "stop", {"raise": "body.stop", "then": [{"method": {"name": "stop"}}]})
+    site.add("absent")
+    site.store("absent", [{"stop": True}])
+    eventually("a failed action arrives", lambda: "rule stop failed" in " ".join(site.status()["problems"]))
+
     client = mqtt.Client(CallbackAPIVersion.VERSION2, "pump", reconnect_on_failure=False)
     client.username_pw_set("pump", key)
     client.will_set("devices/pump/telemetry", '"gone"', 1)

@@ -141,7 +141,7 @@ function RuleFaults({ edge }: { edge: Edge }) {
         columns={[
           { title: 'Rule', cell: ({ name, disabled }) => (disabled ? `${name} (disabled)` : name) },
           { title: 'Not evaluated', cell: ({ unevaluated }) => unevaluated.map(({ count, device, detail }) => `${count}, such as ${device}: ${detail}`).join('; ') || '–' },
-          { title: 'Overdue notifications', cell: ({ overdue_notifications }) => overdue_notifications },
+          { title: 'Notifications being retried', cell: ({ retrying_notifications }) => retrying_notifications },
           { title: 'Failed notifications', cell: ({ failed_notifications }) => failed_notifications },
           { title: 'Error', cell: ({ error }) => error ?? '–' },
         ]}

@@ -133,11 +133,11 @@ pub struct EdgeRuleView {
     pub unevaluated: Vec<UnevaluatedView>,
     /// Whether the evaluation has failed, so that the edge no longer runs the rule.
     pub disabled: bool,
-    /// Notifications and method calls that have been waiting for more than a minute.
-    pub overdue_notifications: u64,
+    /// Notifications and method calls that have failed, and that the edge retries.
+    pub retrying_notifications: u64,
     /// Notifications and method calls that the edge has given up on.
     pub failed_notifications: u64,
-    /// Why one of those failed.
+    /// Why one of either kind failed.
     pub error: Option<String>,
 }
 

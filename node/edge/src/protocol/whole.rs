@@ -34,9 +34,10 @@ pub struct RuleHealth {
     pub undecided: u64,
     /// Whether the evaluation has failed, so that the edge no longer runs the rule.
     pub is_disabled: bool,
-    /// Notifications and method calls that have been waiting for more than a minute.
-    pub overdue: u64,
-    /// Those that the edge has given up on, and the reason for one of them.
+    /// Notifications and method calls that have failed, and that the edge retries.
+    pub retrying: u64,
+    /// Those that the edge has given up on.
     pub failed: u64,
+    /// Why one of either kind failed.
     pub error: Option<String>,
 }

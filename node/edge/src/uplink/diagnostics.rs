@@ -9,6 +9,7 @@ use actors::id::TenantId;
 use actors::ports::CallError;
 use cluster::api::NotificationQuery;
 use cluster::requests::alarms::ListNotifications;
+use cluster::requests::delivery_errors::ListDeliveryErrors;
 use tokio::time::{sleep, Instant};
 
 use super::{EdgeUplink, PROBLEM_CHARS_MAX};
@@ -18,7 +19,8 @@ use crate::{lock, DEADLINE};
 const TICK: Duration = Duration::from_secs(2);
 /// The longest pause between two reports of the same kind.
 const PAUSE_MAX: Duration = Duration::from_secs(900);
-const OVERDUE_MS: u64 = 60_000;
+/// A method call that is still pending after this long has failed at least once.
+const METHOD_OVERDUE_MS: u64 = 10_000;
 /// The part of a status report that the health of rules may use.
 const RULES_BYTES_MAX: usize = 2_500;
 const DETAIL_CHARS_MAX: usize = 120;
@@ -64,7 +66,7 @@ impl RuleHealth {
     /// Equal for two states that differ only in their counts and examples.
     fn kind(&self) -> impl PartialEq + '_ {
         let reasons: Vec<_> = self.unevaluated.iter().map(|it| it.reason).collect();
-        let counts = [self.undecided, self.overdue, self.failed].map(|count| count > 0);
+        let counts = [self.undecided, self.retrying, self.failed].map(|count| count > 0);
         (&self.name, reasons, self.is_disabled, counts)
     }
 
@@ -80,8 +82,9 @@ impl RuleHealth {
                 self.failed
             ))
         } else {
-            (self.overdue > 0)
-                .then(|| format!("the edge has failed to deliver notifications of the rule {name} for over a minute"))
+            (self.retrying > 0).then(|| {
+                format!("a notification or method call of the rule {name} failed on the edge, and is retried: {error}")
+            })
         }
     }
 }
@@ -167,12 +170,27 @@ impl EdgeUplink {
             .rpc()
             .node(self.cluster.gateway().node, ListNotifications(query), DEADLINE);
         let devices = page.await?.devices;
-        let overdue_before = self.cluster.clock().now().minus_millis(OVERDUE_MS);
+        let request = ListDeliveryErrors(Some(TenantId::DEFAULT));
+        let errors = self
+            .cluster
+            .rpc()
+            .node(self.cluster.gateway().node, request, DEADLINE)
+            .await?
+            .0;
+        let overdue_before = self.cluster.clock().now().minus_millis(METHOD_OVERDUE_MS);
         for device in devices {
-            for pending in device.pending.iter().filter(|it| it.at < overdue_before) {
-                all.get_mut(&*pending.rule)
-                    .into_iter()
-                    .for_each(|health| health.overdue += 1);
+            // Others wait on purpose, for example during quiet hours.
+            for pending in &device.pending {
+                let error = errors
+                    .get(&(TenantId::DEFAULT, pending.to.to_string()))
+                    .map(String::as_str);
+                let is_overdue = pending.to.is_empty() && pending.at < overdue_before;
+                let error = error.or(is_overdue.then_some("the device has not answered the method call"));
+                let (Some(health), Some(error)) = (all.get_mut(&*pending.rule), error) else {
+                    continue;
+                };
+                health.retrying += 1;
+                health.error.get_or_insert_with(|| shortened(error, DETAIL_CHARS_MAX));
             }
             for dead in &device.dead {
                 let Some(health) = all.get_mut(&*dead.notification.rule) else {

@@ -19,7 +19,7 @@ pub(super) fn of_rule(health: RuleHealth) -> EdgeRuleView {
         name: printable(health.name),
         unevaluated: unevaluated.collect(),
         disabled: health.is_disabled,
-        overdue_notifications: health.overdue,
+        retrying_notifications: health.retrying,
         failed_notifications: health.failed,
         error: health.error.map(printable),
     }
@@ -59,17 +59,13 @@ pub async fn add_to_watch(context: &HttpRequestContext, rule: &str, watch: &mut 
 fn fault_of(health: &RuleHealth) -> Option<String> {
     Some(match health {
         RuleHealth { is_disabled: true, .. } => "the rule failed and is disabled".to_owned(),
-        RuleHealth {
-            failed: count @ 1..,
-            error,
-            ..
-        } => {
-            let error = printable(error.clone().unwrap_or_default());
-            format!("{count} notifications or method calls failed: {error}")
+        RuleHealth { error: Some(error), .. } => {
+            let count = health.failed.saturating_add(health.retrying);
+            format!(
+                "{count} notifications or method calls failed: {}",
+                printable(error.clone())
+            )
         }
-        RuleHealth {
-            overdue: count @ 1.., ..
-        } => format!("{count} notifications have been waiting for over a minute"),
         RuleHealth {
             undecided: count @ 1.., ..
         } => {
