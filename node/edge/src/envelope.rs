@@ -27,7 +27,8 @@ pub const SHARED_BYTES_MAX: usize = 4 * 1024;
 pub struct RequestHeader {
     /// The request shares the connection of the polls, so a large response must not be sent.
     pub is_shared: bool,
-    /// Of a poll: the previous one was [`ResponseHeader::Refused`], so upstream waits for the refusal to end.
+    /// Of a poll: the previous one was [`ResponseHeader::Refused`], so this one has no report. Upstream waits for the
+    /// refusal to end, and then answers [`EdgeError::Invalid`].
     pub was_refused: bool,
     /// Of a poll: see [`actors::edge::InstanceClaim::predecessor`].
     pub predecessor: Option<u32>,

@@ -24,13 +24,17 @@ impl EdgeHub {
         mut poll: Poll,
         header: RequestHeader,
     ) -> Result<PollResponse> {
-        let mut wait = Duration::from_millis(poll.wait_ms).min(POLL_WAIT_MAX);
+        let wait = Duration::from_millis(poll.wait_ms).min(POLL_WAIT_MAX);
         if header.was_refused {
             let _ = timeout(wait, self.refusal_ended((edge, public_key), poll.id)).await;
-            wait = Duration::ZERO;
         }
         let state = self.authorize(edge, public_key).await?;
         self.admit_instance(edge, &state, (poll.id, header.predecessor)).await?;
+        if header.was_refused {
+            return Err(EdgeError::Invalid(
+                "the refusal has ended; poll again with the status".to_owned(),
+            ));
+        }
         if let Some(identity) = state.edge_identity().filter(|_| poll.report.is_empty()) {
             poll.report.clone_from(&identity.report);
         }

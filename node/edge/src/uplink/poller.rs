@@ -223,7 +223,7 @@ impl EdgeUplink {
         if chain.sealed_at.elapsed() >= ENVELOPE_INTERVAL {
             self.link.is_bare.store(false, Relaxed);
         }
-        let (header, limit) = (
+        let (mut header, limit) = (
             chain.header,
             wait + RESPONSE_TIMEOUT * (1 + u32::from(chain.previous.is_none())),
         );
@@ -239,7 +239,7 @@ impl EdgeUplink {
                 wait_ms: millis(wait),
                 definitions: chain.definitions,
                 lag_ms,
-                report: if is_changed || was_bare {
+                report: if is_changed && !header.was_refused || was_bare {
                     serde_json::to_string(&chain.report).expect("plain data serializes to JSON")
                 } else {
                     String::new()
@@ -250,6 +250,12 @@ impl EdgeUplink {
                 // An older upstream closes the connection after one request if it refuses the edge.
                 Err(_) if !was_bare && is_bare() && chain.previous.is_none() => self.transport.reconnect(false),
                 Err(_) if !was_bare && is_bare() => {}
+                Ok((_, response))
+                    if header.was_refused
+                        && matches!(decode_response::<PollResponse>(&response), Err(EdgeError::Invalid(_))) =>
+                {
+                    header.was_refused = false;
+                }
                 result => break result?,
             }
         };
