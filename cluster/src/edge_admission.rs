@@ -35,7 +35,12 @@ pub struct EdgeLimits {
 impl EdgeLimits {
     /// The last sixteenth of the buffer is reserved for state and high priority.
     pub fn is_full(&self, heads: &OutboxHeads) -> bool {
-        heads.guaranteed_bytes() >= self.buffer_bytes / 16 * 15
+        self.used_bytes(heads) >= self.buffer_bytes / 16 * 15
+    }
+
+    /// Parked records may exceed the limit by a quarter, so that a refused backlog does not stop the other devices.
+    pub fn used_bytes(&self, heads: &OutboxHeads) -> u64 {
+        heads.guaranteed_bytes() - heads.extension.parked.bytes.min(self.buffer_bytes / 4)
     }
 }
 
@@ -77,7 +82,7 @@ impl CurrentLimits {
             // Other messages do not use the reserve, even if they were in flight or the limit has fallen since.
             EdgeQueue::State | EdgeQueue::High => {
                 let own = heads.queue(EdgeQueue::State).pending.bytes + heads.queue(EdgeQueue::High).pending.bytes;
-                let (others, shared) = (heads.guaranteed_bytes() - own, limit / 16 * 15);
+                let (others, shared) = (self.effective.used_bytes(heads) - own, limit / 16 * 15);
                 own + others.min(shared) < shared + self.reserve_bytes()
             }
             EdgeQueue::Normal => !self.effective.is_full(heads),
@@ -270,5 +275,27 @@ impl OutboundPolicy for EdgeAdmission {
 
     fn evaluated(&self) -> &EvaluatedMessages {
         &self.evaluated
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_parked_backlog_leaves_room_for_other_devices() {
+        let limits = EdgeLimits {
+            buffer_bytes: 1_600,
+            rate_bytes: 0,
+            offline_max: Duration::ZERO,
+            high: None,
+            local: None,
+            low: None,
+        };
+        for (parked, is_full) in [(1_600, false), (1_900, true)] {
+            let mut heads = OutboxHeads::default();
+            heads.extension.parked.bytes = parked;
+            assert_eq!(limits.is_full(&heads), is_full, "{parked}");
+        }
     }
 }

@@ -114,7 +114,8 @@ impl EdgeSpaceTask {
         let has_grown = stored_bytes > payload_bytes / 2 && written - progress.trimmed_at > payload_bytes / 64;
         if is_low || has_grown {
             progress.trimmed_at = written;
-            let spare = payload_bytes.saturating_sub(heads.pending_bytes() + heads.retained_bytes());
+            let buffered = heads.pending_bytes() + heads.retained_bytes() + heads.extension.parked.bytes;
+            let spare = payload_bytes.saturating_sub(buffered);
             let each = (spare / 4).checked_shr(progress.low_checks.saturating_sub(1));
             progress.deleted_bytes += self.trim_copies(&shared, each.unwrap_or(0)).await?;
         }

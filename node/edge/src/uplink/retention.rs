@@ -76,7 +76,7 @@ impl EdgeUplink {
         }
         // A draining buffer is refilled at once, so the flag is cleared only well below the limit.
         let was_full = self.admission.is_full.load(Relaxed);
-        let is_full = limits.is_full(heads) || was_full && heads.guaranteed_bytes() > limits.buffer_bytes / 8 * 7;
+        let is_full = limits.is_full(heads) || was_full && limits.used_bytes(heads) > limits.buffer_bytes / 8 * 7;
         self.admission.is_full.store(is_full, Relaxed);
         match (was_full, is_full) {
             (false, true) => tracing::error!("{BUFFER_FULL}. Until then it withholds acknowledgements"),
