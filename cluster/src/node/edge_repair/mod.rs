@@ -21,6 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use actors::edge::EdgeQueue;
 use actors::id::{NodeId, ShardId};
 use actors::level::{CurrentLevel, Level};
 use actors::wire::codec;
@@ -155,7 +156,10 @@ fn rebuild_stores(
     let expected = shard.replay_shard(known)?;
     ends[1].index = ends[1].index.max(known.map_or(0, |known| known.index + 1));
     let heads = buffer::recount(&*state, space, expected, now)?;
-    rows::prepare_to_serve(&*state, space, term_of(&ends[1]) / TERMS_SKIPPED)?;
+    let has_lost_state = expected.lost_entries > 0
+        || heads.queue(EdgeQueue::State).pending.records < expected.heads.queue(EdgeQueue::State).pending.records
+        || heads.extension.parked.records < expected.heads.extension.parked.records;
+    rows::prepare_to_serve(&*state, space, term_of(&ends[1]) / TERMS_SKIPPED, has_lost_state)?;
 
     // One batch, because the new term tells a repeated repair that the old log is applied and its losses are counted.
     let mut ops = vec![StateOp::Put {

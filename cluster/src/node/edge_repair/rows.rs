@@ -30,6 +30,9 @@ const ESSENTIAL_KINDS: [RowKind; 9] = [
     RowKind::GroupOffsets,
 ];
 
+/// Differs from the era of every upstream.
+const UNKNOWN_ERA: u64 = u64::MAX;
+
 /// Removes what would fail when it is read. `stored` is the store below `state`, which resolves shared packs.
 pub fn remove_unusable(
     stored: &dyn StateStore,
@@ -106,7 +109,7 @@ fn repair_queue(view: &dyn StateView, device: &DeviceKey, rows: &mut RowWriter<'
 }
 
 /// Rebuilds the rows that follow from the devices, and marks every device to be fetched again.
-pub fn prepare_to_serve(state: &dyn StateStore, space: KeySpace, repairs: u64) -> io::Result<()> {
+pub fn prepare_to_serve(state: &dyn StateStore, space: KeySpace, repairs: u64, has_lost_state: bool) -> io::Result<()> {
     let view = state.view();
     state.write(RowWriter::collect(space, |rows| {
         // The catalog may be older than the fence.
@@ -129,8 +132,16 @@ pub fn prepare_to_serve(state: &dyn StateStore, space: KeySpace, repairs: u64) -
             if device.registration.is_some() && !actors::rules::is_group(&key.device) {
                 counts.count(key.tenant, false, key.device.is_device());
                 // Without a mirror, its messages would not be buffered. Its twin waits until the state is uploaded.
-                let mirror = device.edge.get_or_insert_default().mirror.get_or_insert_default();
+                let edge = device.edge.get_or_insert_default();
+                let mirror = edge.mirror.get_or_insert_default();
                 (mirror.digest, mirror.last_proposal) = (0, device.version);
+                // As after a restore upstream, the edge then sends its reports and the values of its rules again.
+                if has_lost_state {
+                    mirror.era = UNKNOWN_ERA;
+                    for value in &mut edge.extension.local_values {
+                        value.era = UNKNOWN_ERA;
+                    }
+                }
                 rows::write_edge_state(&device, &key, rows);
             }
         }
