@@ -132,10 +132,15 @@ impl EdgeUplink {
                 }
                 None => return Ok(false),
             };
-        let span = self
+        let (end, is_confirmed) = (numbers.end, numbers.end <= heads.queue(queue).confirmed);
+        let mut span = self
             .replica()?
             .read_outbox(move |outbox| outbox.scan(queue, numbers, step, drop))
             .await?;
+        // A repair may have lost the last confirmed rows. The gap must not keep the other queues from being trimmed.
+        if is_confirmed && span.total.records == 0 {
+            span.to = end;
+        }
         let is_deleted = span.to > span.from && self.change_outbox(change(span)).await?;
         if is_deleted {
             self.admission.deleted_bytes.fetch_add(span.total.bytes, Relaxed);
