@@ -189,6 +189,13 @@ fn alarms_follow_the_order_on_the_edge() {
 }
 
 #[test]
+fn an_alarm_returns_if_an_incomplete_window_has_cleared_it() {
+    let mut upstream = Upstream::new(r#"{"window":{"last":3},"raise":"avg(body.t) > 60"}"#);
+    upstream.upload("H95 H95 H95 H20 95 95 H20", EdgeClock::Right, true);
+    assert_eq!(upstream.outcome().1, ACTIVE);
+}
+
+#[test]
 fn the_order_does_not_depend_on_the_clock_of_the_edge() {
     for clock in [EdgeClock::Equal, EdgeClock::Unset, EdgeClock::Ahead] {
         for rule in [THRESHOLD, EVENT_TIME] {

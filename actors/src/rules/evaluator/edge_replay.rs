@@ -234,6 +234,13 @@ impl RuleEvaluator<'_> {
         }
         match replay.excursion {
             Some(excursion) if !excursion.is_recorded => self.continue_excursion(rule, excursion),
+            // The newest reading has ended the alarm, but its window lacked the overtaken readings.
+            Some(excursion) if matches!(rule.window, RuleWindow::Last(_)) && !self.is_raised(rule) => {
+                if let Some(newest) = order.recent.last().filter(|it| !it.is_raised) {
+                    let since = excursion.since.max(newest.at.minus_millis(rule.hold_ms));
+                    self.continue_excursion(rule, Excursion { since, ..excursion });
+                }
+            }
             None if replay.is_cleared => self.apply_verdict(rule, verdict_of((Some(false), true), String::new())),
             _ => {}
         }
