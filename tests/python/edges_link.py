@@ -355,6 +355,16 @@ def released_edge(cloud: Stamp, spare: Stamp) -> None:
         assert status["rejected"] == 0 and "cloned" not in str(status["problems"])
         assert Device(edge, "pump", key).is_accepted
 
+        # A refused record does not stop its queue while the upgrade is unfinished.
+        edge.add("retired")
+        relay.is_plugged = False
+        eventually("the edge notices", lambda: not edge.local()["connected"])
+        edge.store("retired", [1])
+        cloud.request("DELETE", "/api/v1/devices/retired")
+        relay.is_plugged = True
+        eventually("the record is parked", lambda: edge.local()["parked"] == 1)
+        edge.settle()
+
 
 def released_upstream(cloud: Stamp, spare: Stamp) -> None:
     """An edge that was upgraded too early works with the previous release, and while that is being upgraded."""

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use actors::audit::AuditOrigin;
 use actors::edge::{EdgeQueue, EdgeRecord};
 use actors::id::DeviceId;
 use actors::level::Level;
@@ -10,7 +11,7 @@ use cluster::api::{OutboxChange, OutboxHeads, ParkedKey, ParkedRecord, QueueSpan
 
 use super::EdgeUplink;
 use crate::protocol::{EdgeError, OfferResponse, RecordLane, UploadRow};
-use crate::Result;
+use crate::{Result, DEADLINE};
 
 /// Refused low-priority records are dropped once the parked records use this fraction of the buffer.
 const LOW_PARKING_DIVISOR: u64 = 4;
@@ -52,6 +53,9 @@ impl EdgeUplink {
     ) -> Result<()> {
         let mut park = refused_records(rows, response);
         if !self.can_park() {
+            if !park.is_empty() {
+                self.finish_upgrade().await;
+            }
             return self.confirm_without_parking(heads, rows, (&park, response)).await;
         }
         if !park.is_empty() {
@@ -102,6 +106,19 @@ impl EdgeUplink {
             unpark: Vec::new(),
         })
         .await
+    }
+
+    /// Ends the rollback window early, so that the next upload can park the records that stop a queue.
+    async fn finish_upgrade(&self) {
+        let by = AuditOrigin {
+            who: format!("edge:{}", self.admission.name),
+            node: self.cluster.gateway().node,
+            what: "finish the upgrade to park refused records".to_owned(),
+            ..AuditOrigin::default()
+        };
+        if let Err(error) = self.cluster.raise_level(by, DEADLINE).await {
+            tracing::warn!(%error, "failed to raise the feature level; retrying");
+        }
     }
 
     /// A queue stops at its first refused record.
