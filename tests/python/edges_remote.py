@@ -74,6 +74,13 @@ def settings(cloud: Stamp, edge: Stamp) -> None:
     records = (f"log of edge {NAME}", "16GiB")
     eventually("both are audited", lambda: all(it in json.dumps(site.api("GET", "audit?limit=1000")) for it in records))
 
+    # An empty disk gets the settings before the devices.
+    edge.down()
+    shutil.rmtree(edge.directory / "node-1" / "data")
+    edge.up()
+    eventually("the device is mirrored", lambda: site.has("pump"))
+    assert value_of(site.local(), "local") == ("stream = 'raw'", "upstream")
+
 
 def revert(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()

@@ -21,6 +21,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// The pause after a failed delivery, and after a successful one. A check sends nothing to an edge that is current.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const RECHECK_PAUSE: Duration = Duration::from_secs(300);
+/// How long the devices of an edge wait for its first settings.
+const FIRST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A change of validated settings.
 pub struct SettingsChange {
@@ -115,6 +117,19 @@ impl EdgeHub {
                 }
             }
             tokio::time::sleep_until(tick).await;
+        }
+    }
+
+    /// An edge with an empty disk gets its settings before its devices, because it would upload their `local` messages.
+    pub(super) async fn deliver_first_settings(&self, edge: &DeviceKey) {
+        let known = self.last_report(edge).await.ok().flatten().and_then(|it| it.settings);
+        if known.is_some_and(|it| it.revision == 0) {
+            let delivered = async {
+                while self.deliver(edge).await.is_err() {
+                    tokio::time::sleep(TICK).await;
+                }
+            };
+            let _ = tokio::time::timeout(FIRST_DELIVERY_TIMEOUT, delivered).await;
         }
     }
 
