@@ -143,6 +143,11 @@ impl EdgeHub {
         // The edge may have newer settings than this node.
         self.sync_catalog().await?;
         let settings = self.requested_settings(edge).unwrap_or_default();
+        if self.is_paused() && settings.revision < known.revision {
+            return Err(EdgeError::Unavailable(
+                "the restore has lost a later change of the settings".to_owned(),
+            ));
+        }
         self.operate(edge, &EdgeOperation::Configure(settings)).await
     }
 

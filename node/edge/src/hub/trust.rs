@@ -127,6 +127,11 @@ impl EdgeHub {
                 let settings = self.trust_settings(edge, state);
                 codec::encode(&settings.map(|it| (digest_of(&it) != digest).then_some(it)))
             }
+            TrustRequest::Certify { .. } if self.is_paused() => {
+                return Err(EdgeError::Unavailable(
+                    "upstream was restored, and may lack hosts of the edge; check `holdfast edge trust`, then run `holdfast backup resume`".to_owned(),
+                ))
+            }
             TrustRequest::Certify { public_key } => {
                 self.sync_catalog().await?;
                 codec::encode(&self.certify(edge, state, &public_key))
