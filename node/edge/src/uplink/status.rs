@@ -17,6 +17,7 @@ use crate::modules::specification_problem;
 use crate::protocol::{EdgeError, EdgeReport, OutboxRow, EARLIEST};
 use crate::{lock, millis, Result, DEADLINE};
 
+const RULES_AT_RISK: &str = "Local rules miss the readings of clients that stop sending without acknowledgements";
 /// The agent reports every few seconds.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(20);
 const READ_WAIT_ON_FULL_DISK: Duration = Duration::from_millis(500);
@@ -84,7 +85,11 @@ impl EdgeUplink {
         problems.extend(specification_problem(&state));
         problems.extend(self.parking.borrow().problem(&self.admission.name));
         problems.extend(self.buffer_size_problem(heads.pending_bytes()));
-        problems.extend(limits.is_full(&heads).then(|| BUFFER_FULL.to_owned()));
+        problems.extend(
+            limits
+                .is_full(&heads)
+                .then(|| format!("{BUFFER_FULL}. {RULES_AT_RISK}")),
+        );
         problems.extend(
             self.admission
                 .is_expired
