@@ -216,10 +216,13 @@ def device_cas(cloud: Stamp, edge: Stamp) -> None:
     def accepted() -> list[str]:
         return [name for name, context in contexts.items() if connects(edge, "pump", context)]
 
+    def await_accepted(names: list[str]) -> None:
+        eventually(f"the edge trusts {names}", lambda: accepted() == names)
+
     configure(edge, "local")
     for upstream in (["old"], ["old", "new"], ["new"]):
         configure(cloud, *upstream)
-        eventually(f"the edge trusts {upstream}", lambda names=upstream: accepted() == [*names, "local"])
+        await_accepted([*upstream, "local"])
     eventually("upstream knows", lambda: site.api("GET", f"edges/{NAME}/trust")["site_device_cas"] == 1)
 
     site.unplug()

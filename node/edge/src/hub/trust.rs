@@ -129,7 +129,7 @@ impl EdgeHub {
             }
             TrustRequest::Certify { .. } if self.is_paused() => {
                 return Err(EdgeError::Unavailable(
-                    "upstream was restored, and may lack hosts of the edge; check `holdfast edge trust`, then run `holdfast backup resume`".to_owned(),
+                    "upstream was restored, and may lack hosts of the edge; check `holdfast edge trust NAME`, then run `holdfast backup resume`".to_owned(),
                 ))
             }
             TrustRequest::Certify { public_key } => {
