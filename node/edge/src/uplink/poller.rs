@@ -159,16 +159,10 @@ impl EdgeUplink {
         let clock = self.cluster.clock();
         let sent_at = clock.now();
         let (report, ends_early) = (chain.report.clone(), wait > ACTIVE_WAIT && chain.previous.is_some());
-        // Upstream ignores the report of an edge that it refuses.
-        let is_held = chain.header.was_refused;
         let response = tokio::select! {
-            response = self.send_poll(chain, (wait, is_changed && !is_held), status.oldest_unsent_ms) => response?,
+            response = self.send_poll(chain, (wait, is_changed), status.oldest_unsent_ms) => response?,
             never = self.watch_status(&report, ends_early) => match never {},
         };
-        if is_held {
-            // The next poll sends it.
-            chain.report = EdgeReport::default();
-        }
         let now = clock.now();
         let heads = self.heads()?;
         let answered_from = sent_at.max(now.minus_millis(TRANSIT_MS_MAX));
