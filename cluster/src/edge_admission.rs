@@ -16,7 +16,7 @@ use crate::disk::{DiskGuard, DISK_FULL_MESSAGE};
 use crate::storage::reserve::DiskLevel;
 
 pub const BUFFER_FULL: &str =
-    "the edge's buffer is full; restore the uplink, or raise edge.buffer_bytes if the disk has room";
+    "the edge's buffer is full; restore the uplink, or raise edge.buffer_bytes if the disk has free space";
 pub const OFFLINE_TOO_LONG: &str = "the edge has been offline for longer than edge.offline_max; restore the uplink";
 
 /// The reloadable part of the `[edge]` section.
@@ -105,7 +105,7 @@ pub struct EdgeAdmission {
     pub is_initializing: AtomicBool,
     /// See [`OutboundPolicy::records_local_values`].
     pub records_local_values: AtomicBool,
-    /// The devices with rejected messages that upstream has not been told about.
+    /// The devices with rejected messages that have not been reported upstream.
     pub rejecting: Mutex<BTreeSet<DeviceId>>,
     /// Bytes that were deleted from the buffer, and whose space may not have returned yet.
     pub deleted_bytes: AtomicU64,
@@ -164,7 +164,7 @@ impl EdgeAdmission {
         current.disk.buffer_bytes < current.configured.buffer_bytes
     }
 
-    /// Whether state records alone have the size of the reserve, and no room is left.
+    /// Whether state records alone have the size of the reserve, and no space is left.
     pub fn is_state_reserve_used(&self, heads: &OutboxHeads) -> bool {
         let current = self.current();
         heads.queue(EdgeQueue::State).pending.bytes >= current.reserve_bytes()
@@ -179,7 +179,7 @@ impl EdgeAdmission {
         self.limits.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why a record for `queue` must wait, if it must. `None` stands for a message that is not uploaded.
+    /// Why a record for `queue` must wait, if it must. `None` means a message that is not uploaded.
     pub(crate) fn shortage(
         &self,
         queue: Option<EdgeQueue>,
@@ -209,7 +209,7 @@ impl EdgeAdmission {
         }
         let shortage = |queue| self.shortage(queue, heads, disk);
         let of_messages = |messages: &[TelemetryMessage]| {
-            // Usually every queue has room, and the priorities need not be evaluated.
+            // Usually every queue has free space, and the priorities need not be evaluated.
             EdgeQueue::ALL.into_iter().find_map(|queue| shortage(Some(queue)))?;
             messages.iter().find_map(|it| shortage(self.queue_of(device, it)))
         };

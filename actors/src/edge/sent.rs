@@ -33,7 +33,7 @@ pub struct SentRule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentTags {
     pub edge: DeviceId,
-    /// `None` stands for whatever the edge had received before upstream kept this list.
+    /// `None` means the unknown versions that the edge received before upstream kept this list.
     pub json: Option<String>,
     pub replaced_at: Option<Timestamp>,
 }

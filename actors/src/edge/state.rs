@@ -385,7 +385,7 @@ impl DeviceState {
         self.edge.as_ref()?.extension.mirror.as_ref()
     }
 
-    /// On the edge: how many rejected messages upstream has not been told about.
+    /// On the edge: how many rejected messages have not been reported upstream.
     pub fn unsent_rejections(&self) -> u64 {
         let both = self.rejections.as_deref().zip(self.mirror_extension());
         both.map_or(0, |(log, mirror)| log.total.saturating_sub(mirror.sent_rejections))

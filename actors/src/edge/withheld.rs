@@ -1,4 +1,4 @@
-//! On an edge, rules also see the telemetry for which it has no room. This module remembers those messages, so that
+//! On an edge, rules also see the telemetry that it cannot store. This module remembers those messages, so that
 //! rules do not see one again when it is resent or finally stored.
 
 use std::collections::{BTreeMap, VecDeque};

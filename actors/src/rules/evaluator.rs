@@ -272,7 +272,7 @@ impl<'a> RuleEvaluator<'a> {
         }
     }
 
-    /// Whether the input is a message for which an edge has no room, so that it has left no trace in the state.
+    /// Whether the input is a message that an edge cannot store, so that it has left no trace in the state.
     fn is_unstored_input(&self) -> bool {
         self.state.mirror().is_some() && self.state.telemetry.last_at != Some(self.now)
     }

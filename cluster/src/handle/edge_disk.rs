@@ -36,7 +36,7 @@ impl Cluster {
         }
     }
 
-    /// Whether there is room in all `queues`. `None` stands for messages that are not uploaded. Always `true` on other
+    /// Whether all `queues` have free space. `None` means messages that are not uploaded. Always `true` on other
     /// nodes, and on an edge that rejects everything because of `edge.offline_max`.
     pub fn edge_has_room(&self, queues: &[Option<EdgeQueue>]) -> bool {
         let Some(edge) = self.running.config.edge.as_ref().filter(|edge| !edge.has_expired()) else {
@@ -50,7 +50,7 @@ impl Cluster {
         queues.iter().all(|queue| edge.shortage(*queue, &heads, disk).is_none())
     }
 
-    /// Runs the rules if `result` means that the edge has no room for the telemetry in `command`. Returns whether it did.
+    /// Runs the rules if `result` means that the edge cannot store the telemetry in `command`. Returns whether it did.
     pub(super) async fn evaluate_withheld(
         &self,
         (device, command): (&DeviceKey, &Command),

@@ -42,7 +42,7 @@ pub struct ChildPage {
 pub struct ChildLink {
     pub device: DeviceId,
     pub parent: DeviceId,
-    /// The edge that it has been told.
+    /// The edge that it has stored.
     pub edge: Option<DeviceId>,
 }
 

@@ -22,6 +22,9 @@ use crate::raft::machine::{GroupShared, RowWriter};
 use crate::state_kinds::RowKind;
 use crate::storage::{StateStore, StateView};
 
+/// The number of terms to skip, because the original cluster may have used them after the restore point. Receipts from
+/// those terms are reported as absent.
+pub(crate) const TERMS_SKIPPED: u64 = 1 << 20;
 /// Devices renumbered by one log entry.
 const DEVICES_MAX: usize = 2_048;
 

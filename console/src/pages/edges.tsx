@@ -111,7 +111,7 @@ function Parked({ edge, refresh }: { edge: Edge; refresh: () => void }) {
           { title: 'Device', cell: ({ device }) => device },
           { title: 'Records', cell: ({ records }) => records },
           { title: 'Reason', cell: ({ reason }) => `The device ${reason}` },
-          { title: 'Actions', cell: ({ device, records }) => canReplay && can('data:erase') && (<Action action={() => replay({ device, discard: true })} confirmText={`Up to ${records} records of ${device} will be deleted for good.`}>Discard</Action>) },
+          { title: 'Actions', cell: ({ device, records }) => canReplay && can('data:erase') && (<Action action={() => replay({ device, discard: true })} confirmText={`Up to ${records} records of ${device} will be deleted permanently.`}>Discard</Action>) },
         ]}
       />
     </Panel>

@@ -20,7 +20,7 @@ pub struct EdgeTrustView {
     pub name: String,
     /// The root certificate in PEM that signs the certificates of this edge, on any hardware.
     pub ca: String,
-    /// Provisioned devices are told to connect to the first one.
+    /// Provisioned devices are assigned to the first one.
     pub hosts: Vec<String>,
     pub provisions_certificates: bool,
     /// Whether the edge presents a certificate from another CA. Upstream neither renews nor replaces it.

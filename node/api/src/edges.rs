@@ -146,7 +146,7 @@ pub struct EdgeBacklogView {
     /// Messages and state changes that upstream has not confirmed.
     pub messages: u64,
     pub bytes: u64,
-    /// `edge.buffer_bytes`, or less if the disk has no room for that.
+    /// `edge.buffer_bytes`, or less if the disk is too small for that.
     pub limit_bytes: u64,
     /// `edge.buffer_bytes`.
     #[serde(default)]

@@ -37,7 +37,7 @@ pub struct EdgeCopies {
     /// The devices of each edge that has not confirmed.
     pending: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
     confirmed: BTreeSet<DeviceId>,
-    /// The edges that may have had a device that was already deleted. They are not told its id.
+    /// The edges that may have had a device that was already deleted. They do not receive its id.
     unreachable: BTreeSet<DeviceId>,
 }
 

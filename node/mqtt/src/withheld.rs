@@ -1,4 +1,4 @@
-//! On an edge: the publishes for which its buffer or its disk has no room.
+//! On an edge: the publishes for which its buffer or its disk has no space.
 //!
 //! Rules evaluate such a message at once. It then waits here, unacknowledged, and delays only the later publishes of its
 //! own priority. The connection must stay usable, because it carries the actions of those rules.

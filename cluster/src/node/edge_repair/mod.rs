@@ -35,7 +35,7 @@ use crate::keys::{self, KeySpace};
 use crate::raft::log;
 use crate::raft::machine::GroupMeta;
 use crate::raft::types::{term_of, RaftMembership, RaftVote, StoredMembership};
-use crate::services::backup::TERMS_SKIPPED;
+use crate::shard::renumbering::TERMS_SKIPPED;
 use crate::shared_packs::SharedPackState;
 use crate::storage::corruption::CorruptionMarker;
 use crate::storage::encryption::ValueCipher;

@@ -22,9 +22,9 @@ use crate::payload::PAYLOAD_APP;
 use crate::raft::log::{decode_entry, log_id};
 use crate::raft::machine::{GroupMachine, GroupMeta, GroupShared, RaftPosition};
 use crate::raft::types::{term_of, EntryPayload, LogId};
-use crate::services::backup::TERMS_SKIPPED;
 use crate::shard::apply::ShardApply;
 use crate::shard::outbox::OutboxWriter;
+use crate::shard::renumbering::TERMS_SKIPPED;
 use crate::storage::{compression, StateBatch, StateOp, StateStore};
 
 pub struct SalvagedGroup {

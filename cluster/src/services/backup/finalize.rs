@@ -17,13 +17,9 @@ use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
 use crate::shard::batch::BatchBuilder;
 use crate::shard::erased_device::deletion_events;
-use crate::shard::renumbering::Renumbering;
+use crate::shard::renumbering::{Renumbering, TERMS_SKIPPED};
 use crate::shard::rows;
 use crate::state_kinds::{searched_sections, InBackup, RowGroup};
-
-/// The number of terms to skip, because the original cluster may have used them after the restore point. Receipts from
-/// those terms are reported as absent.
-pub(crate) const TERMS_SKIPPED: u64 = 1 << 20;
 
 /// Summary of a Raft group after its restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

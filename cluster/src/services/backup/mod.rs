@@ -21,7 +21,6 @@ mod state_restore;
 pub use crate::raft::group::PlainLogEntry;
 pub use crate::raft::machine::RaftPosition;
 pub use finalize::RestoredGroup;
-pub(crate) use finalize::TERMS_SKIPPED;
 pub use full_backup::{BackupRow, FullBackup, FullBackupHeader};
 pub use receipts::receipts_of;
 pub use restored_cluster::{node_uuid, RestoredCluster, RestoredNode};

@@ -78,7 +78,7 @@ pub fn status(edge: &EdgeView) {
         let limit = if backlog.limit_bytes < backlog.configured_limit_bytes {
             let configured = node_config::bytes::show(backlog.configured_limit_bytes);
             format!(
-                "{}MiB; the disk has no room for the configured {configured}",
+                "{}MiB; the disk is too small for the configured {configured}",
                 backlog.limit_bytes >> 20
             )
         } else {

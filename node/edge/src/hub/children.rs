@@ -143,7 +143,7 @@ impl EdgeHub {
         let child = match known {
             Some((child, due)) if Instant::now() < due => child,
             _ => {
-                // All edges poll anew when a node has restarted.
+                // All edges poll again when a node has restarted.
                 let scan = async {
                     let _permit = self.scans.acquire().await;
                     self.scan_family(edge).await

@@ -124,7 +124,7 @@ impl TenantCopy<'_> {
         let mut withheld = 0;
         for (&(name, modified, difference), erased_until) in files.iter().zip(erasures) {
             let is_undated = difference == Difference::Withhold && Some(modified) <= joined;
-            // A restore gives its files a new time, so the restore point has to stand for theirs.
+            // A restore gives its files a new time, so the restore point is used instead.
             let restored_to = restore
                 .restored_to
                 .filter(|_| is_undated && Some(modified) <= restore.started_at);
