@@ -64,7 +64,8 @@ pub enum EdgeRequest {
     /// Like `Scope`, with the children of gateway devices and module identities. Only in an envelope, like the next.
     WholeScope { digest: u64 },
     /// [`WholeFetchResponse`]. Replaces `Fetch`.
-    FetchWhole(Vec<WholeFetch>),
+    /// It fails in another era, because the edge would take a rollback for an operator's change.
+    FetchWhole { era: u64, devices: Vec<WholeFetch> },
     /// See [`TrustRequest`].
     Trust(TrustRequest),
 }

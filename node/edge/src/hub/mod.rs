@@ -201,7 +201,9 @@ impl EdgeHub {
                 self.cluster.edge_links().end_poll(edge);
                 codec::encode(&Ok::<_, EdgeError>(()))
             }
-            EdgeRequest::Upload { era, .. } | EdgeRequest::Offer(Offer { era, .. })
+            EdgeRequest::Upload { era, .. }
+            | EdgeRequest::FetchWhole { era, .. }
+            | EdgeRequest::Offer(Offer { era, .. })
                 if era != state.version >> ERA_SHIFT =>
             {
                 return Err(EdgeError::Unavailable(
@@ -226,7 +228,7 @@ impl EdgeHub {
             EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
             EdgeRequest::WholeScope { digest } => codec::encode(&self.list_whole_scope(edge, digest).await),
-            EdgeRequest::FetchWhole(devices) => codec::encode(&self.fetch_whole(edge, devices).await),
+            EdgeRequest::FetchWhole { devices, .. } => codec::encode(&self.fetch_whole(edge, devices).await),
             EdgeRequest::Definitions { digest } => codec::encode(&self.definitions(edge, digest).await),
             EdgeRequest::Image { device, id, offset } => {
                 codec::encode(&self.read_image(edge, device, (id, offset)).await)

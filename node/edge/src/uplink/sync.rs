@@ -200,7 +200,7 @@ impl EdgeUplink {
             let states = states.collect::<Result<Vec<_>, _>>()?;
             let heads = self.heads()?;
             let parked = self.parking.borrow().with_state();
-            let (results, mut children) = self.fetch(batch, &states).await?;
+            let (results, mut children) = self.fetch(heads.era, batch, &states).await?;
             children.retain(|id| known_children.insert(id.clone()));
             if !children.is_empty() {
                 Box::pin(self.fetch_all(children, may_need_rules, progress)).await?;

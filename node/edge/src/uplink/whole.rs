@@ -106,6 +106,7 @@ impl EdgeUplink {
     /// Returns the results for the first devices, and the children to mirror before them.
     pub(super) async fn fetch(
         &self,
+        era: u64,
         ids: &[DeviceId],
         states: &[DeviceState],
     ) -> Result<(Vec<(FetchResult, Option<DeviceExtras>)>, Vec<DeviceId>)> {
@@ -121,7 +122,8 @@ impl EdgeUplink {
             let results: Vec<FetchResult> = self.request(request).await?;
             return Ok((results.into_iter().map(|result| (result, None)).collect(), Vec::new()));
         }
-        let response: WholeFetchResponse = self.request(EdgeRequest::FetchWhole(fetches.collect())).await?;
+        let devices = fetches.collect();
+        let response: WholeFetchResponse = self.request(EdgeRequest::FetchWhole { era, devices }).await?;
         let results = response
             .results
             .into_iter()

@@ -10,6 +10,8 @@ use super::{Fault, FaultKind, LinkDirection, Schedule, FAULT_PHASE_MS};
 use crate::seeds::Seeds;
 
 pub const EDGE_NODE: NodeId = 4;
+/// A restore renumbers only the devices in the state store, so they must be flushed before the backup.
+const RESTORED_FLUSH_INTERVAL_MS: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -30,6 +32,9 @@ impl Schedule {
         ) = (EDGE_NODE, 3, 5);
         schedule.load.message_interval_ms = rng.random_range(20..=150);
         let is_restored = rng.random_bool(0.3);
+        if is_restored {
+            schedule.cluster.flush_interval_ms = RESTORED_FLUSH_INTERVAL_MS;
+        }
         schedule.edge = Some(EdgeLayout {
             buffer_bytes: 1 << if is_restored { 21 } else { rng.random_range(16..=19) },
             is_restored,

@@ -101,6 +101,9 @@ async fn set_up(world: &World) -> Result<(), Violation> {
     };
     retry(world, (UPSTREAM_NODE, "create the edge"), create).await?;
     operator::set_up(world).await?;
+    if is_restored(world) {
+        sleep_ms(3 * world.schedule.cluster.flush_interval_ms).await;
+    }
     caught_up(world).await.map(drop)
 }
 
