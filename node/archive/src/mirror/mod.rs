@@ -204,10 +204,11 @@ impl TenantArchive {
     /// Whether the positions of a checkpoint refer to the feeds that this stamp has from the other one, because one of
     /// the two archives was copied from the other. This stamp's manifest cannot tell once its copy was deleted.
     pub(crate) async fn has_replicated_positions(&self, stored: &Manifest) -> Result<bool> {
-        let (Some(record), Some(state)) = (self.replication(), stored.mirror()) else {
+        let Some(record) = self.replication() else {
             return Ok(false);
         };
-        let has_followed = record.phase.is_follower() || (record.phase.is_source() && record.epoch > state.epoch);
+        let epoch = stored.mirror().map_or(0, |state| state.epoch);
+        let has_followed = record.phase.is_follower() || (record.phase.is_source() && record.epoch > epoch);
         if !has_followed || !self.can_mirror() || self.peer_shards(&record) != Some(self.cluster().shard_count()) {
             return Ok(false);
         }
@@ -215,7 +216,16 @@ impl TenantArchive {
             return Ok(false);
         };
         let is_copy = |copy: &MirrorState, of: &MirrorState| copy.source.as_ref().is_some_and(|it| it.0 == of.id);
-        let is_related = peer.mirror().is_some_and(|it| is_copy(it, state) || is_copy(state, it));
+        let is_related = match stored.mirror() {
+            Some(state) => peer.mirror().is_some_and(|it| is_copy(it, state) || is_copy(state, it)),
+            // The checkpoint is older than the replication. A copied file keeps its content and its creation time.
+            None => {
+                let own: std::collections::BTreeSet<_> =
+                    stored.files.values().map(|it| (it.created_ms, &it.checksums)).collect();
+                let mut theirs = peer.files.values();
+                theirs.any(|it| own.contains(&(it.created_ms, &it.checksums)))
+            }
+        };
         let ends = self.feed_ends().await?;
         let mut positions = stored.positions.iter();
         Ok(is_related && positions.all(|(shard, it)| ends.get(shard).is_some_and(|end| it.offset <= *end)))
