@@ -42,6 +42,9 @@ impl TenantArchive {
             }
         }
         let checkpoint = self.checkpoints().await?.pop();
+        if checkpoint.is_some() {
+            self.check_feeds_are_copied()?;
+        }
         let found = self.manifest_to_adopt(checkpoint.as_ref()).await?;
         self.check_not_of_renamed_tenant(&found).await?;
         let (is_empty, mut held) = (found.files.is_empty(), BTreeSet::new());

@@ -231,6 +231,15 @@ impl TenantArchive {
         Ok(is_related && positions.all(|(shard, it)| ends.get(shard).is_some_and(|end| it.offset <= *end)))
     }
 
+    /// An adoption cannot relate positions to incomplete feeds, and would archive their rows again.
+    pub(crate) fn check_feeds_are_copied(&self) -> Result<()> {
+        if self.replication().is_none_or(|it| it.phase.has_complete_copy()) {
+            return Ok(());
+        }
+        let reason = "this stamp has no complete copy of the tenant yet; adopt the archive when it is the standby";
+        Err(ArchiveError::Invalid(reason.to_owned()))
+    }
+
     /// Does nothing without a state. The new data version makes the checkpoint follow.
     async fn change_mirror(&self, change: impl Fn(&mut MirrorState)) -> Result<()> {
         if self.cached_manifest().mirror().is_none() && self.manifest().await?.mirror().is_none() {
