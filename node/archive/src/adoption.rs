@@ -191,10 +191,10 @@ impl TenantArchive {
             };
         };
         let stored = self.folder().await?.read_checkpoint(name).await?;
-        let replicated = self
-            .has_replicated_positions(&stored)
-            .await?
-            .then(|| stored.positions.clone());
+        // A manifest that has survived knows better: after a rollback of the disks, offsets may have been used twice.
+        let lineage = |it: &Manifest| it.header.as_ref().map(|header| header.lineage.clone());
+        let is_replicated = lineage(&own) != lineage(&stored) && self.has_replicated_positions(&stored).await?;
+        let replicated = is_replicated.then(|| stored.positions.clone());
         let mut adopted = with_valid_positions(stored, name, &own, self.restored_ms()?);
         if let Some(positions) = replicated {
             adopted.positions = positions;
