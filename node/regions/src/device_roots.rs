@@ -101,7 +101,7 @@ impl StampService {
                 self.tenant_name(tenant)
             )));
         }
-        let configured = self.roots_kept_for(tenant).await;
+        let configured = self.roots_kept_for(tenant).await?;
         for stored in former {
             // Without such a record, the renamed fleet's CAs in a replacement's file would count for `default`.
             let rest = stored.read().ok().and_then(|mut record| {
@@ -121,9 +121,9 @@ impl StampService {
     }
 
     /// The CAs that this stamp or the other one has in its file for a renamed fleet, whose stamp it replaces.
-    async fn roots_kept_for(&self, tenant: TenantId) -> BTreeSet<String> {
+    async fn roots_kept_for(&self, tenant: TenantId) -> Result<BTreeSet<String>> {
         if !tenant.is_renamed() {
-            return BTreeSet::new();
+            return Ok(BTreeSet::new());
         }
         let kept = |facts: &StampFacts| -> BTreeSet<String> {
             let configured = facts.nodes.values().flat_map(|it| &it.configuration.device_roots);
@@ -135,9 +135,15 @@ impl StampService {
         let mut roots = kept(&self.stamp_facts("").await);
         let peer = self.stamps().tenants.get(&tenant).map(|it| it.peer.clone());
         if let Some(peer) = peer {
-            roots.extend(self.read_facts_of(&peer, TICK, kept).await.unwrap_or_default());
+            let theirs = self.read_facts_of(&peer, TICK, kept).await;
+            if theirs.is_none() && StampRetention::current_name(&self.stamps(), tenant).is_some() {
+                return Err(StampError::Unreachable(format!(
+                    "stamp {peer} does not answer, and may have these CAs in its file; try again when it is back"
+                )));
+            }
+            roots.extend(theirs.unwrap_or_default());
         }
-        roots
+        Ok(roots)
     }
 
     /// For the tenants that are shared with `peer`: the CAs that are recorded of it, and those of former stamps.
