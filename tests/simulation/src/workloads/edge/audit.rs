@@ -11,7 +11,7 @@ use super::devices::{is_secret, SentMessages, STREAMS};
 use super::operator::ErasureTimes;
 use super::{desired, retry, UPSTREAM_NODE};
 use crate::coverage;
-use crate::schedule::EDGE_NODE;
+use crate::schedule::{FaultKind, EDGE_NODE};
 use crate::workloads::device_key;
 use crate::world::{Violation, World, REQUEST_DEADLINE};
 
@@ -43,9 +43,11 @@ pub async fn check(
                 .is_some_and(|(local, upstream)| twins_agree(world, &local, &upstream))
         };
         if !world.wait_until(agree).await {
+            let local = desired(world, EDGE_NODE, device).await;
+            let upstream = desired(world, UPSTREAM_NODE, device).await;
             return Err(Violation::new(
                 "changes_arrive",
-                format!("the desired properties of device-{device} differ"),
+                format!("the desired properties of device-{device} differ: {local:?} and {upstream:?}"),
             ));
         }
     }
@@ -63,7 +65,7 @@ pub async fn check(
     let is_counted = other <= report.damaged
         && other + low <= report.damaged + report.dropped
         && other + low + secret <= report.damaged + report.dropped + report.erased;
-    if is_counted && report.dropped <= secret + low + unknown {
+    if is_counted && (super::is_restored(world) || report.dropped <= secret + low + unknown) {
         Ok(())
     } else {
         Err(Violation::new(
@@ -104,6 +106,7 @@ async fn check_telemetry(
             return violation("device_order", "upstream has another order than the edge");
         }
     }
+    let has_disk_fault = world.has_fault(|kind| matches!(kind, FaultKind::FullDisk | FaultKind::DamagedDisk));
     for (number, at_ms) in sent.acknowledged.iter().copied() {
         let arrived_at = stored.iter().find(|it| it.0 == number).map(|it| it.1);
         let is_secret = is_secret(device, number);
@@ -117,6 +120,8 @@ async fn check_telemetry(
                 );
             }
             Some(_) => {}
+            // The restore has lost it, and the edge keeps confirmed messages only while its disk permits.
+            None if at_ms < erasure.restored_ms && has_disk_fault => {}
             None if is_secret => missing.secret += 1,
             None if STREAMS[number % 3] == "low" => missing.low += 1,
             None => {

@@ -27,6 +27,8 @@ pub struct ErasureTimes {
     pub requested_ms: u64,
     /// Upstream's time once the erasure was stored.
     pub stored_at: Timestamp,
+    /// The simulation's time of the restore that followed, or 0.
+    pub restored_ms: u64,
 }
 
 fn put_rule(name: &str, text: String) -> Box<DefinitionChange> {
@@ -169,6 +171,7 @@ pub async fn erase_and_restore(world: &World) -> Result<ErasureTimes, Violation>
         Ok(node.clock().now())
     };
     let stored_at = retry(world, (UPSTREAM_NODE, "erase"), erase).await?;
+    let mut restored_ms = 0;
     if is_restored(world) {
         sleep_ms(rng.random_range(0..3_000)).await;
         world.backup_step.set(Some(BackupStep::Create));
@@ -178,9 +181,11 @@ pub async fn erase_and_restore(world: &World) -> Result<ErasureTimes, Violation>
         world.backup_step.set(Some(BackupStep::Restore));
         coverage::count("edge: upstream was restored");
         sleep_ms(100).await;
+        restored_ms = now_ms();
     }
     Ok(ErasureTimes {
         requested_ms,
         stored_at,
+        restored_ms,
     })
 }
