@@ -17,6 +17,15 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Reads a server frame of at most 125 bytes, and returns its first byte and its payload.
+fn short_frame(stream: &mut impl Read) -> (u8, Vec<u8>) {
+    let mut head = [0; 2];
+    stream.read_exact(&mut head).expect("the connection should stay open");
+    let mut payload = vec![0; usize::from(head[1])];
+    stream.read_exact(&mut payload).unwrap();
+    (head[0], payload)
+}
+
 fn websocket(address: SocketAddr, extra: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream
@@ -61,25 +70,26 @@ fn websocket_compression_is_not_offered_and_floods_are_bounded() {
         stream.write_all(&frame(first | last, &[*byte])).unwrap();
         stream.write_all(&frame(0x89, b"")).unwrap();
     }
-    // For a burst of pings, only the last one must be answered.
+    while short_frame(&mut stream).0 != 0x82 {}
+
+    // The client reads nothing, so the pongs fill the socket's buffers and then the node's.
     let flood = frame(0x89, &[b'p'; 125]).repeat(100);
-    let mut reader = stream.try_clone().unwrap();
-    let reading = std::thread::spawn(move || {
-        // Read until the PINGRESP, which follows all pongs.
-        let (mut received, mut buffer) = (Vec::new(), vec![0; 64 * 1024]);
-        while !received.ends_with(&[0x82, 2, 0xd0, 0]) {
-            match reader.read(&mut buffer) {
-                Ok(0) | Err(_) => return None,
-                Ok(count) => received.extend_from_slice(&buffer[..count]),
-            }
-        }
-        Some(received.len())
-    });
-    for _ in 0..200 {
+    for _ in 0..1000 {
         stream.write_all(&flood).unwrap();
     }
-    stream.write_all(&frame(0x82, &packet(0xc0, &[]))).unwrap();
-    let received = reading.join().unwrap().expect("the connection should stay open");
-    assert!(received > 127, "{received} bytes");
+    stream.write_all(&frame(0x82, &packet(0xc0, &[]).repeat(62))).unwrap();
+    // More than the socket's buffers hold, so the node has read the PINGREQs when this returns.
+    for _ in 0..1000 {
+        stream.write_all(&flood).unwrap();
+    }
+    let (mut reader, mut responses, mut pongs) = (std::io::BufReader::new(stream), Vec::new(), 0);
+    while responses != [0xd0, 0].repeat(62) {
+        match short_frame(&mut reader) {
+            (0x8a, _) => pongs += 1,
+            (_, payload) => responses.extend(payload),
+        }
+    }
+    // For a burst of pings, only the last one must be answered.
+    assert!(pongs > 0);
     fixture.assert_still_serving();
 }
