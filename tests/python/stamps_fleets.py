@@ -13,10 +13,10 @@ FLEETS = ("eu", "us")
 def replaced(eu: Stamp, us: Stamp) -> None:
     """The new cluster has the device CA of us in its file, and gets both fleets from us."""
     root = eu.directory.parent
+    files = {it: (root / f"{it}-ca/device-{SIGNED}.pem", root / f"{it}-ca/device-{SIGNED}.key") for it in FLEETS}
 
     def trusted(stamp: Stamp) -> set[tuple[str, str]]:
         """The pairs of a CA and a fleet that accepts it."""
-        files = {it: (root / f"{it}-ca/device-{SIGNED}.pem", root / f"{it}-ca/device-{SIGNED}.key") for it in FLEETS}
         return {(ca, it) for ca in FLEETS for it in FLEETS if connects(stamp, SIGNED, files[ca], f"{it}.example")}
 
     for stamp in (eu, us):
@@ -45,9 +45,14 @@ def replaced(eu: Stamp, us: Stamp) -> None:
     try:
         new.create(shards=1)
         us.link(new)
-        for tenant in ("us", "default"):
+        us.replicate("us", new)
+        us.run("tenant", "replicate", "us", "--stop")
+        for tenant in ("default", "us"):
             us.replicate(tenant, new)
             us.run("tenant", "switchover", tenant, "--to", "new", "--force")
+            if tenant == "default":
+                eventually("default trusts the CA of eu", lambda: connects(new, SIGNED, files["eu"], "eu.example"))
+                assert not connects(new, SIGNED, files["us"], "eu.example"), "the cluster has no copy of us"
         eventually("each fleet trusts its own CA", lambda: trusted(new) == {("eu", "eu"), ("us", "us")})
 
         new.run("tenant", "replicate", "default", "--stop", "--force")

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::StampFacts;
 use crate::rpc::DEADLINE;
-use crate::{Result, StampError, StampRetention, StampService, TICK};
+use crate::{RecordedRoots, Result, StampError, StampRetention, StampService, TICK};
 
 /// CA certificates in base64, each with whether its certificates belong to the tenant if they name none.
 pub(crate) type DeviceRoots = BTreeMap<String, bool>;
@@ -34,6 +34,10 @@ pub struct StampDeviceRoots {
     /// record, and is not that stamp's partner.
     #[serde(default)]
     pub(crate) is_inherited: bool,
+    /// In an inherited record of `default`: the CAs of renamed fleets, which this stamp's file may have. The records of
+    /// those fleets are not sufficient, because they exist only with a copy of the fleet.
+    #[serde(default)]
+    pub(crate) excluded: BTreeSet<String>,
     /// See [`crate::former_roots`].
     #[serde(default)]
     pub(crate) seen_in: BTreeMap<String, BTreeSet<u64>>,
@@ -213,21 +217,30 @@ impl StampService {
             self.stored_record(tenant),
             facts.device_roots(tenant, facts.nodes.values()),
         );
+        let configured = (self.settings.configuration)().device_roots;
         let is_partner = facts.implicit_tenant.is_renamed()
             && self.shard_map_of(peer) == Some(self.cluster.shard_map())
-            && !has_root_of_other_fleet(&(self.settings.configuration)().device_roots, facts, &roots);
+            && !has_root_of_other_fleet(&configured, facts, &roots);
         let is_new = !is_partner && !facts.recorded_tenants.contains(&tenant);
         let is_inherited = stored.as_ref().map_or(is_new, |it| it.is_inherited);
-        let stored = stored.map(|it| it.roots);
-        if stored.as_ref() == Some(&roots) {
+        let mut excluded = BTreeSet::new();
+        if is_inherited && tenant == TenantId::DEFAULT {
+            excluded = &RecordedRoots::read(&self.definitions()).of_renamed_fleets & &configured;
+            excluded.extend(facts.roots_of_renamed_fleets());
+        }
+        if stored
+            .as_ref()
+            .is_some_and(|it| it.roots == roots && it.excluded == excluded)
+        {
             return None;
         }
-        let by = (stored.unwrap_or_default() != roots).then(|| self.actor("device CAs of the other stamp"));
+        let by = (stored.unwrap_or_default().roots != roots).then(|| self.actor("device CAs of the other stamp"));
         let record = StampDeviceRoots {
             stamp: peer.to_owned(),
             tenant: self.tenant_name(tenant),
             roots,
             is_inherited,
+            excluded,
             seen_in: BTreeMap::new(),
         };
         let text = serde_json::json!(record).to_string();

@@ -13,14 +13,29 @@ pub struct RecordedRoots {
     pub by_root: TenantsByRoot,
     /// Whether `default` began on another stamp.
     is_default_inherited: bool,
+    /// The CAs whose certificates belong to a renamed fleet, even if this stamp has no copy of that fleet.
+    pub(crate) of_renamed_fleets: BTreeSet<String>,
 }
 
 impl RecordedRoots {
     pub fn read(definitions: &Definitions) -> Self {
-        let mut of_default = definitions.list::<StampDeviceRoots>(TenantId::DEFAULT);
+        let of_default = definitions.list::<StampDeviceRoots>(TenantId::DEFAULT);
+        let of_default = Vec::from_iter(of_default.filter_map(|it| it.read().ok()));
+        Self::new(StampDeviceRoots::by_root(definitions, |_, _| true), of_default)
+    }
+
+    fn new(by_root: TenantsByRoot, of_default: Vec<StampDeviceRoots>) -> Self {
+        let is_default_inherited = of_default.iter().any(|it| it.is_inherited);
+        let mut of_renamed_fleets = BTreeSet::from_iter(of_default.into_iter().flat_map(|it| it.excluded));
+        for (root, tenants) in &by_root {
+            if tenants.iter().any(|(id, is_implicit)| *is_implicit && id.is_renamed()) {
+                of_renamed_fleets.insert(root.clone());
+            }
+        }
         Self {
-            by_root: StampDeviceRoots::by_root(definitions, |_, _| true),
-            is_default_inherited: of_default.any(|it| it.read().is_ok_and(|it| it.is_inherited)),
+            by_root,
+            is_default_inherited,
+            of_renamed_fleets,
         }
     }
 
@@ -30,10 +45,12 @@ impl RecordedRoots {
         if implicit != TenantId::DEFAULT || !self.is_default_inherited {
             return BTreeSet::new();
         }
-        let of_others = self.by_root.iter().filter(|(_, tenants)| {
-            tenants.get(&implicit) != Some(&true) && tenants.values().any(|is_implicit| *is_implicit)
-        });
-        of_others.map(|(root, _)| root.clone()).collect()
+        let is_shared = |root: &&String| self.by_root.get(*root).and_then(|it| it.get(&implicit)) == Some(&true);
+        self.of_renamed_fleets
+            .iter()
+            .filter(|root| !is_shared(root))
+            .cloned()
+            .collect()
     }
 
     /// The CAs for a new edge. An edge of a tenant that began as `default` accepts certificates that name no tenant
@@ -91,13 +108,22 @@ mod tests {
                     by_root.entry(root.to_owned()).or_default().insert(tenant, true);
                 }
             }
-            let all = RecordedRoots {
-                by_root,
-                is_default_inherited,
-            };
+            let mut of_default = StampDeviceRoots::default();
+            of_default.is_inherited = is_default_inherited;
+            let all = RecordedRoots::new(by_root, vec![of_default]);
             let of = |tenant| all.for_edge(tenant, implicit, &[configured.to_owned()].into()).concat();
             assert_eq!([EU, US].map(of), expected, "{case}");
             assert_eq!(of(TenantId(7)), configured, "{case}");
         }
+    }
+
+    #[test]
+    fn a_root_of_a_renamed_fleet_stays_foreign_without_a_copy_of_that_fleet() {
+        let mut of_default = StampDeviceRoots::default();
+        of_default.is_inherited = true;
+        of_default.excluded = ["shared", "u"].map(String::from).into();
+        let by_root = [("shared".to_owned(), [(EU, true)].into())].into();
+        let all = RecordedRoots::new(by_root, vec![of_default]);
+        assert_eq!(all.foreign(EU), ["u".to_owned()].into());
     }
 }

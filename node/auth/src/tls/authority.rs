@@ -105,15 +105,15 @@ impl DeviceTrustStore {
         Timestamp(self.time_floor_ms.load(Relaxed))
     }
 
-    /// Replaces the CAs of other stamps, which are given in the form of [`encode_root`]. The `foreign` ones among
-    /// them issue no certificate for this stamp's implicit tenant, even if they are also configured here.
+    /// Replaces the CAs of other stamps, which are given in the form of [`encode_root`]. The `foreign` CAs issue
+    /// no certificate for this stamp's implicit tenant, even if they are also configured here.
     pub fn replace_scoped(&self, roots: &BTreeMap<String, RootTenants>, foreign: &BTreeSet<String>) {
         let mut usable = Vec::new();
-        for (root, tenants) in roots {
+        for root in BTreeSet::from_iter(roots.keys().chain(foreign)) {
             match decode_root(root).and_then(|der| verifier(&[der])) {
                 Ok(verifier) => usable.push(ScopedRoot {
                     verifier,
-                    tenants: Arc::new(tenants.clone()),
+                    tenants: Arc::new(roots.get(root).cloned().unwrap_or_default()),
                     is_foreign: foreign.contains(root),
                 }),
                 Err(error) => tracing::warn!(%error, "failed to load a device CA of another stamp"),

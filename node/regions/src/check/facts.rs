@@ -101,6 +101,8 @@ pub(crate) struct StampFacts {
     pub recorded_tenants: BTreeSet<TenantId>,
     /// See [`RecordedRoots::foreign`].
     pub foreign_roots: BTreeSet<String>,
+    /// See [`RecordedRoots::of_renamed_fleets`].
+    pub renamed_fleet_roots: BTreeSet<String>,
     /// The valid cluster-wide tokens that are neither sign-ins nor administrators'.
     pub application_tokens: u64,
     /// The names of edges that several tenants have which began as `default`.
@@ -127,6 +129,7 @@ impl StampFacts {
             former_roots: TenantsByRoot::new(),
             recorded_tenants: BTreeSet::new(),
             foreign_roots: BTreeSet::new(),
+            renamed_fleet_roots: BTreeSet::new(),
             application_tokens: 0,
             common_edges: BTreeSet::new(),
         }
@@ -138,6 +141,13 @@ impl StampFacts {
         let mut roots = configured_roots(tenant, self.implicit_tenant, &self.foreign_roots, configured);
         add_roots_of(tenant, &self.former_roots, &mut roots);
         roots
+    }
+
+    /// The CAs that this stamp has configured or recorded for a renamed fleet.
+    pub fn roots_of_renamed_fleets(&self) -> BTreeSet<String> {
+        let renamed = self.nodes.values().filter(|_| self.implicit_tenant.is_renamed());
+        let configured = renamed.flat_map(|it| &it.configuration.device_roots);
+        configured.chain(&self.renamed_fleet_roots).cloned().collect()
     }
 }
 
@@ -202,10 +212,12 @@ impl StampService {
                 && token.expires > now
                 && !matches!(&*token.role, "owner" | "operator")
         };
+        let recorded_roots = RecordedRoots::read(&definitions);
         StampFacts {
             implicit_tenant,
             recorded_tenants: recorded.collect(),
-            foreign_roots: RecordedRoots::read(&definitions).foreign(implicit_tenant),
+            foreign_roots: recorded_roots.foreign(implicit_tenant),
+            renamed_fleet_roots: recorded_roots.of_renamed_fleets,
             application_tokens: access.tokens.iter().filter(|(_, token)| is_application(token)).count() as u64,
             common_edges: repeated(edges.map(|(.., name)| name.clone())),
             peer_roots,
