@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use actors::device::{Command, TelemetryMessage, WriteOrigin};
@@ -13,6 +13,7 @@ use actors::payload::{DecoderSet, MessageFields};
 
 use crate::api::OutboxHeads;
 use crate::disk::{DiskGuard, DISK_FULL_MESSAGE};
+use crate::edge_shares::{DeviceShares, DividedSpace};
 use crate::storage::reserve::DiskLevel;
 
 pub const BUFFER_FULL: &str =
@@ -36,6 +37,20 @@ impl EdgeLimits {
     /// The last sixteenth of the buffer is reserved for state and high priority.
     pub fn is_full(&self, heads: &OutboxHeads) -> bool {
         self.used_bytes(heads) >= self.buffer_bytes / 16 * 15
+    }
+
+    /// Whether the backlog has reached the last eighth before the reserve, which an edge with rules divides among its
+    /// devices.
+    pub fn is_nearly_full(&self, heads: &OutboxHeads) -> bool {
+        self.divided_space(heads).is_some()
+    }
+
+    fn divided_space(&self, heads: &OutboxHeads) -> Option<DividedSpace> {
+        let (used, sixteenth) = (self.used_bytes(heads), self.buffer_bytes / 16);
+        Some(DividedSpace {
+            used_bytes: used.checked_sub(13 * sixteenth)?,
+            free_bytes: (15 * sixteenth).saturating_sub(used),
+        })
     }
 
     /// Parked records may exceed the limit by a quarter, so that a refused backlog does not stop the other devices.
@@ -86,7 +101,11 @@ impl CurrentLimits {
                 own + others.min(shared) < shared + self.reserve_bytes()
             }
             EdgeQueue::Normal => !self.effective.is_full(heads),
-            EdgeQueue::Low => heads.pending_bytes() < limit,
+            // Waits only while older ones are being dropped, even if the other queues alone exceed the limit.
+            EdgeQueue::Low => {
+                let low = heads.queue(EdgeQueue::Low);
+                heads.pending_bytes() < limit || low.pending.bytes < limit / 32 || heads.droppable_from >= low.end
+            }
         }
     }
 }
@@ -96,8 +115,9 @@ pub struct EdgeAdmission {
     /// The edge's device id.
     pub name: DeviceId,
     limits: RwLock<CurrentLimits>,
-    /// Set by the uplink service, like the next two.
+    /// Set by the uplink service, like the next three.
     pub is_full: AtomicBool,
+    pub has_rules: AtomicBool,
     pub is_expired: AtomicBool,
     /// See [`OutboundPolicy::records_transitions`].
     pub defers_transitions: AtomicBool,
@@ -110,6 +130,7 @@ pub struct EdgeAdmission {
     /// Bytes that were deleted from the buffer, and whose space may not have returned yet.
     pub deleted_bytes: AtomicU64,
     evaluated: EvaluatedMessages,
+    shares: Mutex<DeviceShares>,
 }
 
 impl EdgeAdmission {
@@ -123,6 +144,7 @@ impl EdgeAdmission {
             name,
             limits: RwLock::new(CurrentLimits::new(Arc::new(limits), unmeasured)),
             is_full: AtomicBool::default(),
+            has_rules: AtomicBool::default(),
             is_expired: AtomicBool::default(),
             defers_transitions: AtomicBool::default(),
             is_initializing: AtomicBool::default(),
@@ -130,6 +152,7 @@ impl EdgeAdmission {
             rejecting: Mutex::default(),
             deleted_bytes: AtomicU64::default(),
             evaluated: EvaluatedMessages::default(),
+            shares: Mutex::default(),
         }
     }
 
@@ -171,6 +194,49 @@ impl EdgeAdmission {
             && !current.has_room(EdgeQueue::State, heads)
     }
 
+    /// The devices whose `normal` messages must wait because they have used their share of the buffer.
+    pub fn devices_without_room(&self, heads: &OutboxHeads) -> Vec<DeviceId> {
+        let space = self.divided_space(heads);
+        space.map_or_else(Vec::new, |space| self.shares().exhausted(space))
+    }
+
+    /// Forgets what the devices have stored, once the backlog has left the divided space.
+    pub fn reset_shares(&self, heads: &OutboxHeads) {
+        if self.divided_space(heads).is_none() {
+            *self.shares() = DeviceShares::default();
+        }
+    }
+
+    /// `None` unless the shares of the devices apply.
+    fn divided_space(&self, heads: &OutboxHeads) -> Option<DividedSpace> {
+        if self.has_rules.load(Relaxed) {
+            self.current().effective.divided_space(heads)
+        } else {
+            None
+        }
+    }
+
+    fn shares(&self) -> MutexGuard<'_, DeviceShares> {
+        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts the messages of an admitted command towards the share of their device.
+    pub(crate) fn charge(&self, device: &DeviceId, command: &Command, heads: &OutboxHeads) {
+        let messages: &[TelemetryMessage] = match command.without_audit() {
+            Command::RecordTelemetry { telemetry, .. } => std::slice::from_ref(telemetry),
+            Command::RecordBatch { telemetry, .. } => telemetry,
+            _ => return,
+        };
+        if self.divided_space(heads).is_none() {
+            return;
+        }
+        for message in messages {
+            if self.queue_of(device, message) == Some(EdgeQueue::Normal) {
+                self.shares().charge(device, message);
+            }
+        }
+    }
+
     pub(crate) fn has_expired(&self) -> bool {
         self.is_expired.load(Relaxed)
     }
@@ -179,9 +245,11 @@ impl EdgeAdmission {
         self.limits.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Why a record for `queue` must wait, if it must. `None` means a message that is not uploaded.
+    /// Why a record for `queue` must wait, if it must. `None` means a message that is not uploaded. Without a
+    /// `device`, returns why the record of some device may have to wait.
     pub(crate) fn shortage(
         &self,
+        device: Option<&DeviceId>,
         queue: Option<EdgeQueue>,
         heads: &OutboxHeads,
         disk: &DiskGuard,
@@ -191,7 +259,9 @@ impl EdgeAdmission {
             _ => disk.level() == DiskLevel::Ample,
         };
         let fits_buffer = queue.is_none_or(|queue| self.current().has_room(queue, heads));
-        (!fits_buffer)
+        let has_share = |space: DividedSpace| device.is_some_and(|device| self.shares().has_room(device, space));
+        let fits_share = queue != Some(EdgeQueue::Normal) || self.divided_space(heads).is_none_or(has_share);
+        (!fits_buffer || !fits_share)
             .then_some(BUFFER_FULL)
             .or((!fits_disk).then_some(DISK_FULL_MESSAGE))
     }
@@ -207,7 +277,7 @@ impl EdgeAdmission {
         if disk.level() == DiskLevel::Full && !disk.admits(command) {
             return Some(DISK_FULL_MESSAGE);
         }
-        let shortage = |queue| self.shortage(queue, heads, disk);
+        let shortage = |queue| self.shortage(Some(device), queue, heads, disk);
         let of_messages = |messages: &[TelemetryMessage]| {
             // Usually every queue has free space, and the priorities need not be evaluated.
             EdgeQueue::ALL.into_iter().find_map(|queue| shortage(Some(queue)))?;
@@ -282,20 +352,42 @@ impl OutboundPolicy for EdgeAdmission {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_parked_backlog_leaves_room_for_other_devices() {
-        let limits = EdgeLimits {
+    fn limits() -> EdgeLimits {
+        EdgeLimits {
             buffer_bytes: 1_600,
             rate_bytes: 0,
             offline_max: Duration::ZERO,
             high: None,
             local: None,
             low: None,
-        };
+        }
+    }
+
+    #[test]
+    fn a_parked_backlog_leaves_room_for_other_devices() {
         for (parked, is_full) in [(1_600, false), (1_900, true)] {
             let mut heads = OutboxHeads::default();
             heads.extension.parked.bytes = parked;
-            assert_eq!(limits.is_full(&heads), is_full, "{parked}");
+            assert_eq!(limits().is_full(&heads), is_full, "{parked}");
+        }
+    }
+
+    #[test]
+    fn low_messages_wait_only_while_older_ones_are_dropped() {
+        let admission = EdgeAdmission::new(DeviceId::parse("plant").unwrap(), limits());
+        for (case, bytes, droppable_from, has_room) in [
+            ("a few", 10, 0, true),
+            ("many that may have been sent", 400, 4, true),
+            ("many that are being dropped", 400, 0, false),
+        ] {
+            let mut heads = OutboxHeads {
+                droppable_from,
+                ..OutboxHeads::default()
+            };
+            heads.queues[EdgeQueue::Normal as usize].pending.bytes = 2_000;
+            let low = &mut heads.queues[EdgeQueue::Low as usize];
+            (low.end, low.pending.bytes) = (4, bytes);
+            assert_eq!(admission.current().has_room(EdgeQueue::Low, &heads), has_room, "{case}");
         }
     }
 }

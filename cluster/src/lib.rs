@@ -15,6 +15,7 @@ pub mod data_keys;
 mod disk;
 pub mod edge_admission;
 pub mod edge_links;
+mod edge_shares;
 pub mod env;
 mod erasure;
 pub mod fatal;

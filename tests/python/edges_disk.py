@@ -64,15 +64,26 @@ def send(device: Device, body: object, qos: int) -> Any:
     return device.client.publish(f"{device.prefix}telemetry", json.dumps(body), qos)
 
 
-def fill_buffer(site: Site, size: int) -> None:
-    while site.store("bulk", [noise(size) for _ in range(10)]) < 300 or "full" not in str(site.local()["problems"]):
-        pass
+def fill_buffer(site: Site, size: int, count: int = 10) -> None:
+    """Until the edge refuses the messages of the device `bulk`."""
+    path = "/api/v1/devices/bulk/telemetry/batch?timeout_ms=1000"
+    while True:
+        status = site.edge.send("POST", path, [{"body": noise(size)} for _ in range(count)]).status
+        if status == 429 and "buffer is full" in str(site.local()["problems"]):
+            return
+
+
+def overfill_buffer(site: Site) -> None:
+    """The last batch exceeds the share of its device, and leaves no room in a buffer of 64 KiB."""
+    for count in (45, 15):
+        assert site.store("bulk", [noise(1000) for _ in range(count)]) < 300
+    site.await_problem("buffer is full")
 
 
 def full_buffer(cloud: Stamp, edge: Stamp) -> None:
     site, key = prepare(cloud, edge, buffer_bytes="64KiB")
     pump = Device(edge, "pump", key)
-    fill_buffer(site, 1000)
+    overfill_buffer(site)
 
     send(pump, {"t": 90}, 0)
     await_valve(edge, "closed")
@@ -90,10 +101,32 @@ def full_buffer(cloud: Stamp, edge: Stamp) -> None:
     assert [it["valve"] for it in pump.of("twin")] == ["closed", "open", "closed"], "no reading is evaluated twice"
 
 
+def chatty_device(cloud: Stamp, edge: Stamp) -> None:
+    """The pump sends more readings than Paho's window of 20 before the one that matters."""
+    site, key = prepare(cloud, edge, buffer_bytes="256KiB")
+    pump = Device(edge, "pump", key)
+    fill_buffer(site, 1000, count=2)
+    site.await_problem("affects only bulk.")
+    readings = [{"t": t} for t in [*range(50), 90]]
+    sent = [send(pump, reading, 1) for reading in readings]
+    await_valve(edge, "closed")
+
+    # Only `low` messages are acknowledged once the other priorities alone exceed the limit.
+    assert site.store("bulk", [noise(1000) for _ in range(40)], "alarm") < 300
+    dropped = site.local()["dropped"]
+    sent += [pump.client.publish(f"{pump.prefix}telemetry/debug", '{"t": 20}', 1) for _ in range(200)]
+    eventually("every reading is acknowledged", lambda: all(it.is_published() for it in sent))
+    await_valve(edge, "open")
+
+    site.plug()
+    bodies = [it["body"] for it in site.stored("pump")]
+    assert bodies == readings + [{"t": 20}] * (200 - (site.local()["dropped"] - dropped))
+
+
 def used_reserve(cloud: Stamp, edge: Stamp) -> None:
     site, key = prepare(cloud, edge, buffer_bytes="64KiB")
     pump = Device(edge, "pump", key)
-    fill_buffer(site, 1000)
+    overfill_buffer(site)
     for t, valve in [(90, "closed"), (20, "open")] * 50 + [(90, "closed")]:
         send(pump, {"t": t}, 0)
         await_valve(edge, valve)
@@ -248,6 +281,7 @@ if __name__ == "__main__":
     run_scenario(
         [
             full_buffer,
+            chatty_device,
             used_reserve,
             small_card,
             foreign_files,

@@ -74,6 +74,11 @@ fn rules_see_withheld_messages_once() {
 }
 
 #[test]
+fn rules_see_later_readings_when_another_device_fills_the_buffer() {
+    run_disk("chatty_device");
+}
+
+#[test]
 fn rules_act_when_the_reserve_is_used_up() {
     run_disk("used_reserve");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actors::device::Command;
 use actors::edge::{EdgeQueue, WithheldTelemetry};
-use actors::id::{DeviceKey, ShardId};
+use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::ports::{CallError, CallResult};
 use tokio::time::Instant;
 
@@ -36,9 +36,10 @@ impl Cluster {
         }
     }
 
-    /// Whether all `queues` have free space. `None` means messages that are not uploaded. Always `true` on other
-    /// nodes, and on an edge that rejects everything because of `edge.offline_max`.
-    pub fn edge_has_room(&self, queues: &[Option<EdgeQueue>]) -> bool {
+    /// Whether all `queues` have free space for `device`, or without one for every device. The queue `None` means
+    /// messages that are not uploaded. Always `true` on other nodes, and on an edge that rejects everything because of
+    /// `edge.offline_max`.
+    pub fn edge_has_room(&self, device: Option<&DeviceId>, queues: &[Option<EdgeQueue>]) -> bool {
         let Some(edge) = self.running.config.edge.as_ref().filter(|edge| !edge.has_expired()) else {
             return true;
         };
@@ -47,7 +48,9 @@ impl Cluster {
         };
         let heads = *shard.group.shared.published().outbox.borrow();
         let disk = &self.running.replicas.env.disk;
-        queues.iter().all(|queue| edge.shortage(*queue, &heads, disk).is_none())
+        queues
+            .iter()
+            .all(|queue| edge.shortage(device, *queue, &heads, disk).is_none())
     }
 
     /// Runs the rules if `result` means that the edge cannot store the telemetry in `command`. Returns whether it did.

@@ -575,7 +575,11 @@ impl ShardRuntime {
                     let disk = &self.env.disk;
                     let rejection = if let Some(edge) = &self.env.config.edge {
                         let heads = *self.group.shared.published().outbox.borrow();
-                        edge.rejection(&key.device, &command, &heads, disk)
+                        let rejection = edge.rejection(&key.device, &command, &heads, disk);
+                        if rejection.is_none() {
+                            edge.charge(&key.device, &command, &heads);
+                        }
+                        rejection
                     } else {
                         let is_full =
                             !disk.admits(&command) || (is_telemetry && (self.env.needs_low_disk)(self.group.shard));

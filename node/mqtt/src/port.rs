@@ -94,7 +94,7 @@ pub trait DevicePort: Send + Sync + 'static {
     fn edge_queue(&self, _device: &DeviceId, _message: &TelemetryMessage) -> Option<EdgeQueue> {
         None
     }
-    fn edge_has_room(&self, _queue: Option<EdgeQueue>) -> bool {
+    fn edge_has_room(&self, _device: &DeviceId, _queue: Option<EdgeQueue>) -> bool {
         true
     }
     /// Fetches messages from the device's queue for a connection. Must be called on an arbiter.
@@ -171,13 +171,13 @@ impl DevicePort for cluster::Cluster {
         cluster::Cluster::telemetry_rejection_reason(self)
     }
     fn is_edge_short_of_room(&self) -> bool {
-        !cluster::Cluster::edge_has_room(self, &EdgeQueue::ALL.map(Some))
+        !cluster::Cluster::edge_has_room(self, None, &EdgeQueue::ALL.map(Some))
     }
     fn edge_queue(&self, device: &DeviceId, message: &TelemetryMessage) -> Option<EdgeQueue> {
         self.edge_admission()?.queue_of(device, message)
     }
-    fn edge_has_room(&self, queue: Option<EdgeQueue>) -> bool {
-        cluster::Cluster::edge_has_room(self, &[queue])
+    fn edge_has_room(&self, device: &DeviceId, queue: Option<EdgeQueue>) -> bool {
+        cluster::Cluster::edge_has_room(self, Some(device), &[queue])
     }
     fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback) {
         let cluster = self.clone();

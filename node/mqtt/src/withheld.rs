@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use actors::device::{check_telemetry, Command, PublishDelivery, TelemetryMessage};
 use actors::edge::{EdgeQueue, WithheldSender, WithheldTelemetry};
+use actors::id::DeviceId;
 use actors::wire::topic::PublishTopic;
 use rmqtt_codec::types::Publish;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -34,8 +35,9 @@ pub(super) struct WithheldPublishes {
     released: Option<(Option<NonZeroU16>, u64)>,
 }
 
-#[derive(Default)]
 struct WithheldLane {
+    /// The device whose publish was withheld first. On a gateway's connection, the other devices wait for it.
+    device: DeviceId,
     /// Each with its size.
     publishes: VecDeque<(Box<Publish>, usize)>,
     bytes: usize,
@@ -44,6 +46,15 @@ struct WithheldLane {
 }
 
 impl WithheldLane {
+    fn new(device: DeviceId) -> Self {
+        Self {
+            device,
+            publishes: VecDeque::new(),
+            bytes: 0,
+            has_overflowed: false,
+        }
+    }
+
     fn push(&mut self, publish: Box<Publish>, bytes: usize) {
         self.has_overflowed |= self.bytes >= LANE_BYTES_MAX;
         if !self.has_overflowed {
@@ -80,11 +91,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Some(publish);
         }
         let message = telemetry_of(&publish, target);
+        let id = device.as_ref().unwrap_or(&self.key.device).clone();
         let queue = match (&message, target) {
-            (Some(message), _) => {
-                let id = device.as_ref().unwrap_or(&self.key.device);
-                self.shared.devices.edge_queue(id, message)
-            }
+            (Some(message), _) => self.shared.devices.edge_queue(&id, message),
             (None, PublishTopic::TwinReported { .. }) => Some(EdgeQueue::State),
             (None, _) => return Some(publish),
         };
@@ -93,7 +102,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if lane.is_some_and(|lane| lane.has_original_of(&publish)) {
             return None;
         }
-        if (lane.is_none() || may_be_lost) && self.shared.devices.edge_has_room(queue) {
+        if (lane.is_none() || may_be_lost) && self.shared.devices.edge_has_room(&id, queue) {
             return Some(publish);
         }
         self.trace_throttled(&publish, LABEL, may_be_lost);
@@ -106,7 +115,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             metrics::publish_dropped(LABEL);
         } else {
             let lanes = &mut self.withheld.get_or_insert_default().lanes;
-            lanes.entry(queue).or_default().push(publish, bytes);
+            let lane = lanes.entry(queue).or_insert_with(|| WithheldLane::new(id));
+            lane.push(publish, bytes);
         }
         None
     }
@@ -134,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             let (devices, withheld) = (&self.shared.devices, self.withheld.get_or_insert_default());
             withheld.released = None;
             let mut lanes = withheld.lanes.iter_mut();
-            let Some((&queue, lane)) = lanes.find(|(queue, _)| devices.edge_has_room(**queue)) else {
+            let Some((&queue, lane)) = lanes.find(|(queue, lane)| devices.edge_has_room(&lane.device, **queue)) else {
                 self.withheld.take_if(|withheld| withheld.lanes.is_empty());
                 break;
             };

@@ -7,6 +7,7 @@ use std::time::Duration;
 use actors::edge::EdgeQueue;
 use actors::level::Level;
 use cluster::api::{OutboxChange, OutboxHeads};
+use cluster::catalog::DefinitionKind;
 use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
 use tokio::sync::watch;
 use tokio::time::{sleep, Instant};
@@ -74,9 +75,15 @@ impl EdgeUplink {
         if !self.admission.is_expired.swap(is_expired, Relaxed) && is_expired {
             tracing::error!("{OFFLINE_TOO_LONG}. Until then it accepts no connections and no messages");
         }
+        let definitions = self.cluster.definitions().borrow().clone();
+        let has_rules = definitions.all(DefinitionKind::Rule).next().is_some();
+        self.admission.has_rules.store(has_rules, Relaxed);
+        self.admission.reset_shares(heads);
         // A draining buffer is refilled at once, so the flag is cleared only well below the limit.
         let was_full = self.admission.is_full.load(Relaxed);
-        let is_full = limits.is_full(heads) || was_full && limits.used_bytes(heads) > limits.buffer_bytes / 8 * 7;
+        let is_full = limits.is_full(heads)
+            || was_full && limits.is_nearly_full(heads)
+            || !self.admission.devices_without_room(heads).is_empty();
         self.admission.is_full.store(is_full, Relaxed);
         match (was_full, is_full) {
             (false, true) => tracing::error!("{BUFFER_FULL}. Until then it withholds acknowledgements"),

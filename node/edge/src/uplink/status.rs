@@ -7,6 +7,7 @@ use actors::device::DeviceState;
 use actors::edge::{EdgeCommand, EdgeQueue};
 use actors::id::{DeviceId, TenantId};
 use actors::time::Timestamp;
+use cluster::api::OutboxHeads;
 use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
 use cluster::CLOCK_OFFSET_MAX_MS;
 use tokio::time::Instant;
@@ -17,7 +18,10 @@ use crate::modules::specification_problem;
 use crate::protocol::{EdgeError, EdgeReport, OutboxRow, EARLIEST};
 use crate::{lock, millis, Result, DEADLINE};
 
-const RULES_AT_RISK: &str = "Local rules miss the readings of clients that stop sending without acknowledgements";
+const DISK_LOW: &str = "the edge's disk is nearly full, so acknowledgements are withheld; free some space";
+const RULES_AT_RISK: &str = "Local rules miss the later readings of clients that wait for an acknowledgement";
+const LOW_ADVICE: &str = "select their messages with edge.low to acknowledge them, and to drop and count the oldest";
+const NAMED_DEVICES_MAX: usize = 3;
 /// The agent reports every few seconds.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(20);
 const READ_WAIT_ON_FULL_DISK: Duration = Duration::from_millis(500);
@@ -85,22 +89,14 @@ impl EdgeUplink {
         problems.extend(specification_problem(&state));
         problems.extend(self.parking.borrow().problem(&self.admission.name));
         problems.extend(self.buffer_size_problem(heads.pending_bytes()));
-        problems.extend(
-            limits
-                .is_full(&heads)
-                .then(|| format!("{BUFFER_FULL}. {RULES_AT_RISK}")),
-        );
+        problems.extend(self.full_buffer_problem(&heads));
         problems.extend(
             self.admission
                 .is_expired
                 .load(Relaxed)
                 .then(|| OFFLINE_TOO_LONG.to_owned()),
         );
-        problems.extend(
-            self.cluster.is_disk_low().then(|| {
-                "the edge's disk is nearly full, so acknowledgements are withheld; free some space".to_owned()
-            }),
-        );
+        problems.extend(self.low_disk_problem());
         problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
         let diagnostics = lock(&self.diagnostics).clone();
         problems.extend(diagnostics.problems);
@@ -209,6 +205,35 @@ impl EdgeUplink {
                 0
             }
         }
+    }
+
+    fn full_buffer_problem(&self, heads: &OutboxHeads) -> Option<String> {
+        if self.admission.limits().is_full(heads) {
+            return Some(if self.admission.has_rules.load(Relaxed) {
+                format!("{BUFFER_FULL}. {RULES_AT_RISK}; {LOW_ADVICE}")
+            } else {
+                BUFFER_FULL.to_owned()
+            });
+        }
+        let devices = self.admission.devices_without_room(heads);
+        let names: Vec<&str> = devices.iter().take(NAMED_DEVICES_MAX).map(DeviceId::as_str).collect();
+        let others = match devices.len() - names.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        let names = names.join(", ");
+        (!devices.is_empty())
+            .then(|| format!("{BUFFER_FULL}. So far this affects only {names}{others}. {RULES_AT_RISK}; {LOW_ADVICE}"))
+    }
+
+    fn low_disk_problem(&self) -> Option<String> {
+        self.cluster.is_disk_low().then(|| {
+            if self.admission.has_rules.load(Relaxed) {
+                format!("{DISK_LOW}. {RULES_AT_RISK}")
+            } else {
+                DISK_LOW.to_owned()
+            }
+        })
     }
 
     /// Other files on a disk that is large enough become a problem only when the backlog needs their space.
