@@ -123,8 +123,6 @@ pub struct EdgeAdmission {
     pub defers_transitions: AtomicBool,
     /// An edge with an empty data directory is fetching its devices.
     pub is_initializing: AtomicBool,
-    /// See [`OutboundPolicy::records_local_values`].
-    pub records_local_values: AtomicBool,
     /// The devices with rejected messages that have not been reported upstream.
     pub rejecting: Mutex<BTreeSet<DeviceId>>,
     /// Bytes that were deleted from the buffer, and whose space may not have returned yet.
@@ -148,7 +146,6 @@ impl EdgeAdmission {
             is_expired: AtomicBool::default(),
             defers_transitions: AtomicBool::default(),
             is_initializing: AtomicBool::default(),
-            records_local_values: AtomicBool::default(),
             rejecting: Mutex::default(),
             deleted_bytes: AtomicU64::default(),
             evaluated: EvaluatedMessages::default(),
@@ -324,10 +321,6 @@ impl OutboundPolicy for EdgeAdmission {
                 })
         });
         chosen.map_or(Some(EdgeQueue::Normal), |(_, queue)| queue)
-    }
-
-    fn records_local_values(&self) -> bool {
-        self.records_local_values.load(Relaxed)
     }
 
     fn note_rejection(&self, device: &DeviceId) {

@@ -20,9 +20,6 @@ pub trait OutboundPolicy: Send + Sync + std::fmt::Debug {
     /// `false` while the buffer is full. Only the current presence is then reported, after the outage.
     fn records_presence(&self) -> bool;
 
-    /// Whether the edge has reached [`crate::level::Level::UNATTENDED_EDGES`].
-    fn records_local_values(&self) -> bool;
-
     /// The device's list of rejected messages has a new entry.
     fn note_rejection(&self, device: &DeviceId);
 

@@ -85,8 +85,10 @@ pub struct LocalValue {
     pub path: Vec<String>,
     /// The JSON values that it has replaced, oldest first. A restored upstream has one of these.
     pub earlier: Vec<Option<String>>,
-    /// The last [`DeviceMirror::era`] in which it was written or found upstream.
+    /// The last [`DeviceMirror::era`] in which upstream had this value or one that it has replaced.
     pub era: u64,
+    /// The upstream version of the section against which it was last proposed again in the mirror's era.
+    pub proposed_on: Option<u64>,
 }
 
 /// An edge from which a device was removed. It may still upload the telemetry that it had received by then.
@@ -182,7 +184,8 @@ pub struct DeviceMirror {
     pub versions: [u64; 2],
     /// The local version of `desired` whose delivery is still to be reported.
     pub undelivered: Option<u64>,
-    /// The device's version at the last [`super::TwinProposal`] that the twin from upstream does not reflect; else 0.
+    /// The device's version at the last [`super::TwinProposal`] that the twin from upstream does not reflect, or at the
+    /// start of an era in which the proposals are resent; else 0.
     pub last_proposal: u64,
     /// The highest upstream message number that was queued here.
     pub last_message: u64,

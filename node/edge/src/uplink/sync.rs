@@ -11,7 +11,7 @@ use actors::ports::CallError;
 use cluster::api::{digest_of, ScopeEntry};
 use futures::future::join_all;
 use futures::{stream, StreamExt};
-use tokio::time::{timeout_at, Instant};
+use tokio::time::{sleep, timeout_at, Instant};
 
 use super::parking::ReplayMode;
 use super::whole::{awaited_report, ReportWaits};
@@ -32,6 +32,8 @@ struct SyncProgress {
     reports: ReportWaits,
     /// As upstream last sent them.
     definitions: Vec<EdgeDefinition>,
+    /// The last era for which the definitions were fetched before the devices.
+    definitions_era: Option<u64>,
     /// The era in which the mirrors were last compared.
     era: Option<u64>,
     /// A position in the state queue after the twin proposals of all mirrors that were removed.
@@ -51,6 +53,11 @@ impl EdgeUplink {
             era: self.heads().ok().map(|heads| heads.era),
             ..SyncProgress::default()
         };
+        // A parked twin change would count as confirmed before the uploader has read the parked records.
+        let has_parked = || self.heads().is_ok_and(|heads| heads.extension.parked.records > 0);
+        while has_parked() && self.parking.borrow().lanes.is_empty() {
+            sleep(PROPOSAL_INTERVAL).await;
+        }
         let mut failures = 0_u32;
         loop {
             let has_work = work.wait_for(|work| work.is_due() || work.check.is_some());
@@ -199,6 +206,12 @@ impl EdgeUplink {
             });
             let states = states.collect::<Result<Vec<_>, _>>()?;
             let heads = self.heads()?;
+            // The action of a rule that a restore has removed is kept only if it belongs to the previous era.
+            let enters_era = |state: &DeviceState| state.mirror().is_some_and(|mirror| mirror.era != heads.era);
+            if progress.definitions_era != Some(heads.era) && states.iter().any(enters_era) {
+                self.sync_definitions(&mut progress.definitions).await?;
+                progress.definitions_era = Some(heads.era);
+            }
             let parked = self.parking.borrow().with_state();
             let (results, mut children) = self.fetch(heads.era, batch, &states).await?;
             children.retain(|id| known_children.insert(id.clone()));

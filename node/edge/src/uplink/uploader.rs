@@ -2,7 +2,6 @@
 //! parked records take turns with the uploads.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use actors::edge::EdgeQueue;
@@ -67,7 +66,6 @@ impl EdgeUplink {
         let (mut throttled_until, mut prefers_parked) = (Instant::now(), false);
         let mut parking = self.parking.subscribe();
         loop {
-            self.admission.records_local_values.store(self.can_park(), Relaxed);
             if self
                 .track("read the parked records", self.load_parked().await)
                 .is_none()

@@ -10,10 +10,13 @@ use crate::device::twin::apply_write;
 use crate::device::twin_merge::{decide_property, PropertyVerdict};
 use crate::device::{Event, SectionWrite, TwinSection};
 use crate::edge::{DeviceSync, EdgeEvent, LocalValue, StateRecord, TwinProposal};
+use crate::level::Level;
 
 /// Per section; the oldest are forgotten.
 const LOCAL_VALUES_MAX: usize = 64;
 const EARLIER_VALUES_MAX: usize = 8;
+/// Set in the [`TwinProposal::based_on`] of a repeated proposal, which an earlier conflict at that version must not block.
+const REPEATED_PROPOSAL: u64 = 1 << 63;
 const SECTIONS: [TwinSection; 2] = [TwinSection::Tags, TwinSection::Desired];
 
 impl LocalValue {
@@ -41,8 +44,8 @@ impl DecisionContext<'_> {
 
     /// The event that remembers the values of a rule's write.
     pub(in crate::device::decide) fn record_local_values(&self, write: &SectionWrite) -> Option<Event> {
-        let (edge, mirror) = (self.policy.local_edge.as_ref()?, self.state.mirror()?);
-        if write.section == TwinSection::Reported || !edge.outbound.records_local_values() {
+        let mirror = self.policy.local_edge.as_ref().and(self.state.mirror())?;
+        if write.section == TwinSection::Reported || self.policy.active_jobs.level < Level::UNATTENDED_EDGES {
             return None;
         }
         let document = parse_object(self.state.twin.section(write.section).json.as_deref().unwrap_or("{}")).ok()?;
@@ -50,6 +53,8 @@ impl DecisionContext<'_> {
         for (path, _) in leaves(&parse_object(&write.json).ok()?) {
             let old = values.iter().find(|old| old.path == path);
             let mut earlier = old.map(|old| old.earlier.clone()).unwrap_or_default();
+            // Upstream rejects this write too if it still lacks the replaced value.
+            let era = old.map_or(mirror.era, |old| old.era);
             let replaced = text_at(&document, &path);
             if !earlier.contains(&replaced) {
                 earlier.push(replaced);
@@ -60,7 +65,8 @@ impl DecisionContext<'_> {
                 write: write.clone(),
                 path,
                 earlier,
-                era: mirror.era,
+                era,
+                proposed_on: None,
             });
         }
         values.drain(..values.len().saturating_sub(LOCAL_VALUES_MAX));
@@ -69,16 +75,40 @@ impl DecisionContext<'_> {
 }
 
 impl WorkingState<'_> {
-    /// Buffers once more the actions whose values upstream has lost.
-    pub(super) fn propose_local_values(&mut self, sync: &DeviceSync) {
-        let Some(edge) = self.context.policy.local_edge.as_ref() else {
-            return;
-        };
+    /// Forgets what was proposed in the previous era. Returns whether the device has local values.
+    pub(super) fn reset_local_values(&mut self) -> bool {
+        let mut has_values = false;
         for section in SECTIONS {
-            let (based_on, json) = &sync.snapshot.sections[section as usize];
+            let mut values = self.current().local_values(section);
+            has_values |= !values.is_empty();
+            if values.iter().any(|value| value.proposed_on.is_some()) {
+                values.iter_mut().for_each(|value| value.proposed_on = None);
+                self.push(EdgeEvent::LocalValuesChanged(section, values).into());
+            }
+        }
+        has_values
+    }
+
+    /// Buffers the actions whose values upstream has lost, once per upstream version. Returns whether there were any.
+    pub(super) fn propose_local_values(&mut self, sync: &DeviceSync) -> bool {
+        let Some(edge) = self.context.policy.local_edge.as_ref() else {
+            return false;
+        };
+        let mut has_proposed = false;
+        for section in SECTIONS {
+            let (version, json) = &sync.snapshot.sections[section as usize];
             let upstream = parse_object(json).unwrap_or_default();
-            let mut lost = self.current().local_values(section);
-            lost.retain(|value| value.is_rolled_back(&upstream, sync.era));
+            let (mut all, mut lost) = (self.current().local_values(section), Vec::new());
+            for value in &mut all {
+                if value.is_rolled_back(&upstream, sync.era) && value.proposed_on != Some(*version) {
+                    value.proposed_on = Some(*version);
+                    lost.push(value.clone());
+                }
+            }
+            if !lost.is_empty() {
+                has_proposed = true;
+                self.push(EdgeEvent::LocalValuesChanged(section, all).into());
+            }
             for values in lost.chunk_by(|a, b| a.write == b.write) {
                 let write = values[0].write.clone();
                 // No JSON value is empty, so upstream keeps its other values.
@@ -93,10 +123,11 @@ impl WorkingState<'_> {
                 self.push(edge.buffer(StateRecord::TwinProposal(TwinProposal {
                     replaced: leaves(&patch).into_iter().map(replaced_at).collect(),
                     write,
-                    based_on: *based_on,
+                    based_on: *version | REPEATED_PROPOSAL,
                 })));
             }
         }
+        has_proposed
     }
 
     /// Returns the snapshot with the values that upstream still lacks, and forgets those that it has overwritten.

@@ -85,14 +85,17 @@ impl WorkingState<'_> {
             // Upstream may have lost reports that the buffer no longer has.
             self.push(edge.buffer(StateRecord::Reported(replacement(&split_model(json).0))));
         }
-        if known.is_some() && mirror.era != sync.era {
-            self.propose_local_values(sync);
-            mirror.last_proposal = self.state.mirror().map_or(0, |mirror| mirror.last_proposal);
+        if mirror.era != sync.era && self.reset_local_values() {
+            // The edge is resending earlier proposals, so only a snapshot after those shows what upstream has lost.
+            mirror.last_proposal = self.state.version.saturating_add(1);
         }
         // An older twin would undo what a rule has just done.
         if mirror.last_proposal == sync.confirmed_proposal {
-            let sync = self.keep_local_values(sync);
-            self.sync_twin(&sync, &mut mirror);
+            let kept = self.keep_local_values(sync);
+            self.sync_twin(&kept, &mut mirror);
+            if self.propose_local_values(sync) {
+                mirror.last_proposal = self.state.mirror().map_or(0, |mirror| mirror.last_proposal);
+            }
         }
         self.sync_messages(snapshot, &mut mirror)?;
         self.sync_alarms(snapshot, &mut mirror);
