@@ -78,6 +78,8 @@ pub struct OutboxExtension {
     pub discarded: u64,
     /// The unconfirmed records that repairs of the disk have found to be lost.
     pub damaged: u64,
+    /// An upper bound of the confirmed records that upstream has lost, and that the buffer no longer had.
+    pub lost_in_restore: u64,
 }
 
 /// A change is skipped if the state that it was derived from has changed.
@@ -104,6 +106,14 @@ pub enum OutboxChange {
     },
     /// Replaces `Confirm`. Requires [`actors::level::Level::UNATTENDED_EDGES`].
     Settle(Box<UploadSettlement>),
+    /// Replaces `Contact` for a new era, and adds to [`OutboxExtension::lost_in_restore`]. `retained` is
+    /// [`OutboxHeads::retained_spans`] at the time of the count. Requires the same level as `Settle`.
+    Rewind {
+        era: u64,
+        at: Timestamp,
+        retained: Box<[(u64, u64); 4]>,
+        lost: u64,
+    },
 }
 
 /// The result of an upload, of pending or of parked records.
@@ -184,6 +194,11 @@ impl OutboxHeads {
         self.queues.iter().map(|queue| queue.retained.bytes).sum()
     }
 
+    /// The first retained and the first pending number of each queue.
+    pub fn retained_spans(&self) -> [(u64, u64); 4] {
+        self.queues.map(|queue| (queue.start, queue.confirmed))
+    }
+
     /// Returns whether the change was applied.
     pub fn apply(&mut self, change: &OutboxChange) -> bool {
         match change {
@@ -236,6 +251,15 @@ impl OutboxHeads {
                 self.extension.parked = settlement.parked.1;
                 self.extension.erased += settlement.erased;
                 self.extension.discarded += settlement.discarded;
+            }
+            OutboxChange::Rewind {
+                era,
+                at,
+                retained,
+                lost,
+            } if *era != self.era && **retained == self.retained_spans() => {
+                self.extension.lost_in_restore = self.extension.lost_in_restore.saturating_add(*lost);
+                return self.apply(&OutboxChange::Contact { era: *era, at: *at });
             }
             _ => return false,
         }
@@ -298,5 +322,26 @@ mod tests {
         }));
         assert!(!heads.apply(&confirm) && !heads.apply(&OutboxChange::Release(low(0, 4))));
         assert_eq!(heads.queues, ten_pending().queues);
+    }
+
+    #[test]
+    fn a_loss_is_counted_once_and_not_if_more_was_released_meanwhile() {
+        let rewind = |heads: &OutboxHeads, lost| OutboxChange::Rewind {
+            era: 1,
+            at: Timestamp(1),
+            retained: Box::new(heads.retained_spans()),
+            lost,
+        };
+        let mut heads = ten_pending();
+        assert!(heads.apply(&OutboxChange::Confirm {
+            era: 0,
+            spans: vec![low(0, 4)],
+            rejected: 0
+        }));
+        let outdated = rewind(&heads, 0);
+        assert!(heads.apply(&OutboxChange::Release(low(0, 4))) && !heads.apply(&outdated));
+        let current = rewind(&heads, 4);
+        assert!(heads.apply(&current) && !heads.apply(&current));
+        assert_eq!((heads.era, heads.extension.lost_in_restore), (1, 4));
     }
 }

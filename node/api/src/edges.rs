@@ -71,6 +71,10 @@ pub struct EdgeView {
     /// Buffered messages and state changes that were lost to damage on the edge's disk.
     #[serde(default)]
     pub damaged: u64,
+    /// An upper bound of the confirmed records that upstream has lost in a restore or failover, and that the edge no
+    /// longer had.
+    #[serde(default)]
+    pub lost_in_restore: u64,
     /// Records that upstream did not accept when they were first uploaded. They were parked or discarded.
     pub rejected: u64,
     /// Refused records that the edge keeps, and offers again when their device changes.

@@ -2,6 +2,7 @@
 //! version: append variants, and raise [`VERSION`] for any other change.
 
 mod offer;
+mod position;
 mod whole;
 
 use actors::device::Refusal;
@@ -21,6 +22,7 @@ use crate::trust_protocol::{TrustReport, TrustRequest};
 
 pub use cluster::replica::OutboxRow;
 pub use offer::{Offer, OfferResponse, ParkedDevice, RecordLane, RefusalReason, ReplayOutcome};
+pub use position::UploadPosition;
 pub use whole::{RuleHealth, WholeFetch, WholeFetchResponse};
 
 use crate::remote::{EdgeErasure, LogQuery, RequestedSettings, SettingsReport};
@@ -68,6 +70,8 @@ pub enum EdgeRequest {
     FetchWhole { era: u64, devices: Vec<WholeFetch> },
     /// See [`TrustRequest`].
     Trust(TrustRequest),
+    /// [`UploadPosition`], as upstream had it at the start of this era. It fails in another era.
+    Position { era: u64 },
 }
 
 /// What an operator asks a connected edge to do. Sent as JSON, like the response that each variant names, which may
@@ -133,6 +137,9 @@ pub struct EdgeReport {
     pub parked: RecordTotal,
     pub erased: u64,
     pub discarded: u64,
+    pub lost_in_restore: u64,
+    /// Upstream keeps the stored one until the edge knows the current era.
+    pub position: Option<UploadPosition>,
     /// Those with the most parked records.
     pub parked_devices: Vec<ParkedDevice>,
     /// The [`OfferResponse::erasures`] for which the parked records were checked.

@@ -118,6 +118,12 @@ pub fn status(edge: &EdgeView) {
             format!("{} records were lost to disk damage; replace the disk", edge.damaged),
         );
     }
+    if let count @ 1.. = edge.lost_in_restore {
+        field(
+            "lost",
+            format!("up to {count} records in a restore or failover upstream; the edge no longer had them"),
+        );
+    }
     if edge.allow_direct == Some(true) {
         field("allow direct", "its devices may also connect upstream".to_owned());
     }

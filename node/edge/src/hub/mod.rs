@@ -203,6 +203,7 @@ impl EdgeHub {
             }
             EdgeRequest::Upload { era, .. }
             | EdgeRequest::FetchWhole { era, .. }
+            | EdgeRequest::Position { era }
             | EdgeRequest::Offer(Offer { era, .. })
                 if era != state.version >> ERA_SHIFT =>
             {
@@ -225,6 +226,7 @@ impl EdgeHub {
                 codec::encode(&self.ingest((edge, &state), offer).await)
             }
             EdgeRequest::Trust(request) => self.serve_trust((edge, &state), public_key, request).await?,
+            EdgeRequest::Position { .. } => codec::encode(&Ok::<_, EdgeError>(polls::stored_position(&state))),
             EdgeRequest::Scope { digest } => codec::encode(&self.list_scope(edge, digest).await),
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
             EdgeRequest::WholeScope { digest } => codec::encode(&self.list_whole_scope(edge, digest).await),

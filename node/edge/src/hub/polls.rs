@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use actors::device::DeviceState;
 use actors::edge::{instance_of, EdgeCommand, EdgeContact, InstanceRank};
 use actors::id::DeviceKey;
 use cluster::edge_links::LinkSummary;
@@ -11,11 +12,16 @@ use super::copies::instances;
 use super::{EdgeHub, ERA_SHIFT};
 use crate::calls::{call_for_state, read_state};
 use crate::envelope::RequestHeader;
-use crate::protocol::{EdgeError, EdgeReport, Poll, PollResponse, POLL_WAIT_MAX, REPORT_BYTES_MAX};
+use crate::protocol::{EdgeError, EdgeReport, Poll, PollResponse, UploadPosition, POLL_WAIT_MAX, REPORT_BYTES_MAX};
 use crate::Result;
 
 /// How often a held poll checks whether its edge is still refused.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// `state` is that of the device that represents the edge.
+pub(super) fn stored_position(state: &DeviceState) -> UploadPosition {
+    UploadPosition::in_report(state.edge_identity().map_or("", |identity| identity.report.as_str()))
+}
 
 impl EdgeHub {
     pub(super) async fn poll(
@@ -43,7 +49,12 @@ impl EdgeHub {
             .and_then(|json| serde_json::from_str(json).ok());
         let mut report: EdgeReport =
             report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
-        if self.flag_stranded_children(edge, &mut report).await {
+        // A position from another era includes records that this cluster may have lost.
+        let is_other_era = report.position.is_some_and(|it| it.era != state.version >> ERA_SHIFT);
+        if is_other_era {
+            report.position = Some(stored_position(&state));
+        }
+        if self.flag_stranded_children(edge, &mut report).await || is_other_era {
             poll.report = serde_json::json!(report).to_string();
         }
         let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report.clone())).await?;

@@ -2,7 +2,7 @@
 //!
 //! | Task | Responsibility |
 //! | --- | --- |
-//! | `poller` | Reports the status, learns of changes and runs method calls. The other tasks wait until it is connected |
+//! | `poller` | Reports the status, learns of changes and runs method calls, and starts the `rewind` after a restore. The other tasks wait until it is connected |
 //! | `uploader` | Sends the buffer, by priority. `settlement` parks what upstream refuses, and `replay` offers it again |
 //! | `retention` | Keeps the buffer within its limit, and enforces `offline_max` |
 //! | `sync` | Mirrors the devices, with their `definitions` and the `trust` settings |
@@ -23,6 +23,7 @@ mod poller;
 mod replay;
 mod requests;
 mod retention;
+mod rewind;
 mod settings;
 mod settlement;
 pub mod site_trust;

@@ -179,11 +179,7 @@ impl EdgeUplink {
             self.admission.is_initializing.store(true, Relaxed);
         }
         if heads.era != response.era {
-            self.change_outbox(contact).await?;
-            tracing::info!(
-                bytes = heads.retained_bytes(),
-                "upstream was restored or has failed over; resending recent records"
-            );
+            self.rewind(response.era, now).await?;
         } else if heads.contact_at.is_none_or(|at| at.0.abs_diff(now.0) >= interval_ms) {
             // With a full disk, the status must still reach upstream.
             let _ = tokio::time::timeout(super::RETRY_PAUSE, self.change_outbox(contact)).await;

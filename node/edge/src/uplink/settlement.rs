@@ -54,7 +54,7 @@ impl EdgeUplink {
         let mut park = refused_records(rows, response);
         if !self.can_park() {
             if !park.is_empty() {
-                self.finish_upgrade().await;
+                self.finish_upgrade("park refused records").await;
             }
             return self.confirm_without_parking(heads, rows, (&park, response)).await;
         }
@@ -108,12 +108,12 @@ impl EdgeUplink {
         .await
     }
 
-    /// Ends the rollback window early, so that the next upload can park the records that stop a queue.
-    async fn finish_upgrade(&self) {
+    /// Ends the rollback window early. `purpose` needs the feature level, and completes the audit record.
+    pub(super) async fn finish_upgrade(&self, purpose: &str) {
         let by = AuditOrigin {
             who: format!("edge:{}", self.admission.name),
             node: self.cluster.gateway().node,
-            what: "finish the upgrade to park refused records".to_owned(),
+            what: format!("finish the upgrade to {purpose}"),
             ..AuditOrigin::default()
         };
         if let Err(error) = self.cluster.raise_level(by, DEADLINE).await {

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::EdgeUplink;
 use crate::calls::read_state;
 use crate::modules::specification_problem;
-use crate::protocol::{EdgeError, EdgeReport, OutboxRow, EARLIEST};
+use crate::protocol::{EdgeError, EdgeReport, OutboxRow, UploadPosition, EARLIEST};
 use crate::{lock, millis, Result, DEADLINE};
 
 const DISK_LOW: &str = "the edge's disk is nearly full, so acknowledgements are withheld; free some space";
@@ -123,6 +123,8 @@ impl EdgeUplink {
                 erasures: self.parking.borrow().erasures,
                 erased: heads.extension.erased,
                 discarded: heads.extension.discarded,
+                lost_in_restore: heads.extension.lost_in_restore,
+                position: Some(UploadPosition::of(&heads)),
                 parked_devices: self.parking.borrow().devices(),
                 has_agent: lock(&self.agent_contact).is_some_and(|at| at.elapsed() < AGENT_SILENCE_MAX),
                 trust: self.settings.trust.as_ref().map(|it| it.report()).unwrap_or_default(),

@@ -93,6 +93,7 @@ fn of_report(report: EdgeReport) -> EdgeView {
         uploaded: report.uploaded,
         dropped: report.dropped,
         damaged: report.damaged,
+        lost_in_restore: report.lost_in_restore,
         rejected: report.rejected,
         parked: report.parked.records,
         parked_devices: report.parked_devices.into_iter().map(of_parked).collect(),

@@ -24,6 +24,8 @@ struct MissingMessages {
     secret: u64,
     low: u64,
     other: u64,
+    /// Those of all three kinds that were acknowledged before the restore.
+    before_restore: u64,
 }
 
 pub async fn check(
@@ -55,17 +57,28 @@ pub async fn check(
         (report.dropped, "edge: messages were dropped"),
         (report.erased, "edge: an erasure reached the backlog"),
         (report.rejected, "edge: records were parked"),
+        (report.lost_in_restore, "edge: a restore lost confirmed records"),
     ] {
         if count > 0 {
             coverage::count(path);
         }
     }
-    let MissingMessages { secret, low, other } = missing;
+    let MissingMessages {
+        secret,
+        low,
+        other,
+        before_restore,
+    } = missing;
     let unknown: u64 = sent.iter().map(|sent| sent.unknown).sum();
-    let is_counted = other <= report.damaged
-        && other + low <= report.damaged + report.dropped
-        && other + low + secret <= report.damaged + report.dropped + report.erased;
-    if is_counted && (super::is_restored(world) || report.dropped <= secret + low + unknown) {
+    let lost = report.damaged + report.lost_in_restore.min(before_restore);
+    let is_counted = other <= lost
+        && other + low <= lost + report.dropped
+        && other + low + secret <= lost + report.dropped + report.erased;
+    // An intact buffer has room for all confirmed records.
+    let may_lose = super::is_restored(world)
+        && world.has_fault(|kind| matches!(kind, FaultKind::FullDisk | FaultKind::DamagedDisk));
+    let is_plausible = may_lose || report.lost_in_restore == 0;
+    if is_counted && is_plausible && (super::is_restored(world) || report.dropped <= secret + low + unknown) {
         Ok(())
     } else {
         Err(Violation::new(
@@ -106,10 +119,10 @@ async fn check_telemetry(
             return violation("device_order", "upstream has another order than the edge");
         }
     }
-    let has_disk_fault = world.has_fault(|kind| matches!(kind, FaultKind::FullDisk | FaultKind::DamagedDisk));
     for (number, at_ms) in sent.acknowledged.iter().copied() {
         let arrived_at = stored.iter().find(|it| it.0 == number).map(|it| it.1);
         let is_secret = is_secret(device, number);
+        missing.before_restore += u64::from(arrived_at.is_none() && at_ms < erasure.restored_ms);
         match arrived_at {
             Some(at)
                 if is_secret && at_ms < erasure.requested_ms && at > erasure.stored_at.plus_millis(UPLOAD_MS_MAX) =>
@@ -120,8 +133,6 @@ async fn check_telemetry(
                 );
             }
             Some(_) => {}
-            // The restore has lost it, and the edge keeps confirmed messages only while its disk permits.
-            None if at_ms < erasure.restored_ms && has_disk_fault => {}
             None if is_secret => missing.secret += 1,
             None if STREAMS[number % 3] == "low" => missing.low += 1,
             None => {
