@@ -4,6 +4,7 @@
 //! The mirror turns its events into [`EdgeRecord`]s, which the upstream actor validates like commands. The decisions are
 //! in `device::decide::edge`.
 
+mod alarm_summary;
 mod command;
 mod deferred;
 mod directory;
@@ -15,6 +16,7 @@ mod sent;
 mod state;
 mod withheld;
 
+pub use alarm_summary::AlarmSummary;
 pub use command::{
     DeviceExtras, DeviceSnapshot, DeviceSync, EdgeCommand, EdgeDeviceState, RecordOffer, RecordUpload, UpstreamMessage,
     WholeSync,

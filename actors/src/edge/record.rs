@@ -54,7 +54,10 @@ impl RecordBody {
 
     /// Whether only a rule can cause it.
     pub fn is_rule_effect(&self) -> bool {
-        matches!(self, Self::State(StateRecord::Alarm(_) | StateRecord::TwinProposal(_)))
+        matches!(
+            self,
+            Self::State(StateRecord::Alarm(_) | StateRecord::TwinProposal(_) | StateRecord::AlarmSummary(_))
+        )
     }
 
     /// The edge reports the current presence again, so such a record is never needed later.
@@ -86,6 +89,8 @@ pub enum StateRecord {
         count: u64,
         messages: Vec<(Timestamp, RejectedMessage)>,
     },
+    /// Only for a mirror with a [`super::MirrorExtension`], like the following records.
+    AlarmSummary(super::AlarmSummary),
 }
 
 /// A device's connection to the edge.

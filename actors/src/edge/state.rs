@@ -75,6 +75,8 @@ pub struct MirrorExtension {
     pub reported_revision: Option<u64>,
     /// The total of the list of rejected messages when it was last buffered.
     pub sent_rejections: u64,
+    /// Set by a repair of the disk, until an [`super::AlarmSummary`] is buffered.
+    pub is_repaired: bool,
 }
 
 /// A twin value that a rule has written on the edge, and that the mirror still has.

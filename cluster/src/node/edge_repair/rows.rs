@@ -133,6 +133,9 @@ pub fn prepare_to_serve(state: &dyn StateStore, space: KeySpace, repairs: u64, h
                 counts.count(key.tenant, false, key.device.is_device());
                 // Without a mirror, its messages would not be buffered. Its twin waits until the state is uploaded.
                 let edge = device.edge.get_or_insert_default();
+                if let Some(extension) = &mut edge.extension.mirror {
+                    extension.is_repaired = true;
+                }
                 let mirror = edge.mirror.get_or_insert_default();
                 (mirror.digest, mirror.last_proposal) = (0, device.version);
                 // As after a restore upstream, the edge then sends its reports and the values of its rules again.

@@ -12,8 +12,8 @@ use crate::device::{
     SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
 };
 use crate::edge::{
-    EdgeEvent, MessageMarker, ReadingPosition, RecordBody, RecordUpload, StateRecord, TwinConflict, TwinProposal,
-    UploadCursor, CLOCK_TOLERANCE_MS, EDGE_TIME_PROPERTY,
+    AlarmRecord, EdgeEvent, MessageMarker, ReadingPosition, RecordBody, RecordUpload, StateRecord, TwinConflict,
+    TwinProposal, UploadCursor, CLOCK_TOLERANCE_MS, EDGE_TIME_PROPERTY,
 };
 use crate::id::GatewayId;
 use crate::rules::{self, AlarmReporter};
@@ -47,6 +47,7 @@ impl DecisionContext<'_> {
             let has_effects = body.is_device_data()
                 || match body {
                     RecordBody::State(StateRecord::Alarm(alarm)) => alarm.change == rules::AlarmTransition::Raised,
+                    RecordBody::State(StateRecord::AlarmSummary(summary)) => summary.has_open_alarm(),
                     body => matches!(body, RecordBody::State(StateRecord::TwinProposal(_))),
                 };
             if has_effects && sender.disabled_at.is_some_and(|since| at.is_none_or(|at| at >= since)) {
@@ -195,21 +196,33 @@ impl DecisionContext<'_> {
                 let event = Event::Rejections(RejectionEvent::uploaded(*count, messages, self.now));
                 Vec::from_iter(self.policy.has_edge_extensions().then_some(event))
             }
-            StateRecord::Alarm(alarm) => {
-                let reporter = AlarmReporter {
-                    edge,
-                    has_left,
-                    rule: sender
-                        .rules
-                        .iter()
-                        .find(|rule| rule.name == alarm.rule)
-                        .map(|rule| &**rule),
-                };
-                rules::apply_edge_alarm((reporter, alarm, at), (self.key, self.state), self.policy, self.now)?
+            StateRecord::Alarm(alarm) => self.upload_alarm(sender, alarm, at)?,
+            StateRecord::AlarmSummary(summary) => {
+                let mut working = WorkingState::new(self);
+                for (alarm, age_ms) in summary.missing_in(self.state, &sender.rules) {
+                    // A rule that upstream no longer knows must not hide the alarms of the others.
+                    let _ = working.run_decision(|it| it.upload_alarm(sender, &alarm, at.minus_millis(age_ms)));
+                }
+                working.events
             }
             StateRecord::TwinProposal(proposal) => self.merge_proposal(sender, proposal, at)?,
         };
         Ok(self.with_job_effects(&command, events))
+    }
+
+    fn upload_alarm(
+        &self,
+        sender: &UploadSender<'_>,
+        alarm: &AlarmRecord,
+        at: Timestamp,
+    ) -> Result<Vec<Event>, Refusal> {
+        let rule = sender.rules.iter().find(|rule| rule.name == alarm.rule);
+        let reporter = AlarmReporter {
+            edge: sender.edge,
+            has_left: sender.removed_at.is_some(),
+            rule: rule.map(|rule| &**rule),
+        };
+        rules::apply_edge_alarm((reporter, alarm, at), (self.key, self.state), self.policy, self.now)
     }
 
     /// The reports of a former edge must not replace those that the device has made elsewhere.

@@ -1,10 +1,10 @@
 //! Decisions on the edge for the parts of a mirror that change on both sides: the reported properties with the model,
-//! and the list of rejected messages.
+//! the alarms and the list of rejected messages.
 
 use crate::device::decide::working_state::WorkingState;
 use crate::device::decide::DecisionContext;
 use crate::device::{announced_model, Event, Refusal, TwinSection};
-use crate::edge::{DeviceSync, EdgeEvent, MirrorExtension, StateRecord, WholeSync};
+use crate::edge::{AlarmSummary, DeviceSync, EdgeEvent, MirrorExtension, StateRecord, WholeSync};
 
 impl DecisionContext<'_> {
     /// Buffers the rejections that upstream does not have yet.
@@ -23,6 +23,14 @@ impl DecisionContext<'_> {
             .into_iter()
             .chain(sent)
             .collect()
+    }
+
+    fn report_alarms(&self) -> Option<Event> {
+        let (edge, summary) = (
+            self.policy.local_edge.as_ref()?,
+            AlarmSummary::of(self.state, self.now)?,
+        );
+        Some(edge.buffer(StateRecord::AlarmSummary(summary)))
     }
 
     /// The event that follows the clearing of the list.
@@ -49,6 +57,7 @@ impl WorkingState<'_> {
             let version = self.state.twin.section(TwinSection::Reported).version;
             mirror.era == sync.era && whole.confirmed_report == Some(version)
         });
+        let is_new_era = self.state.mirror().is_some_and(|mirror| mirror.era != sync.era);
         let mut sync = sync.clone();
         // Revision 0 is only news to a mirror from before the feature level, which need not wait for it.
         if has_news && !is_current && extras.reported_revision > 0 {
@@ -64,6 +73,10 @@ impl WorkingState<'_> {
             extension.reported_revision = Some(extras.reported_revision);
         }
         self.run_decision(|it| it.assign_model(extras.assigned_model.as_deref()))?;
+        if is_new_era || known.is_none_or(|it| it.is_repaired) {
+            self.run_decision(|it| Ok(Vec::from_iter(it.report_alarms())))?;
+            extension.is_repaired = false;
+        }
         if known != Some(extension) {
             self.push(EdgeEvent::MirrorExtended(extension).into());
         }
