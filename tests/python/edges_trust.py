@@ -247,9 +247,12 @@ def certificates(cloud: Stamp, edge: Stamp) -> None:
     status, second = est(edge, "pump", first)
     assert status == 200
     site.unplug()
-    assert connects(edge, "pump", tls(store, second)) and not connects(edge, "pump", tls(store), key)
+    assert connects(edge, "pump", tls(store, first)) and not connects(edge, "pump", tls(store), key)
+    assert connects(edge, "pump", tls(store, second)) and not connects(edge, "pump", tls(store, first))
     assert est(edge, "pump", second)[0] == 503
     site.plug()
+    site.run("edge", "status", NAME, "--wait", "60s")
+    assert est(cloud, "pump", first)[0] == 401 and not connects(edge, "pump", tls(store, first))
 
     site.run("edge", "create", "other")
     for device, gateway in (("direct", None), ("foreign", "other")):

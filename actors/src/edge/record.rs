@@ -91,6 +91,8 @@ pub enum StateRecord {
     },
     /// Only for a mirror with a [`super::MirrorExtension`], like the following records.
     AlarmSummary(super::AlarmSummary),
+    /// The device has connected with the issued certificate that has this SHA-256, which ends its older credentials.
+    CertificateUsed([u8; 32]),
 }
 
 /// A device's connection to the edge.

@@ -77,6 +77,8 @@ pub struct MirrorExtension {
     pub sent_rejections: u64,
     /// Set by a repair of the disk, until an [`super::AlarmSummary`] is buffered.
     pub is_repaired: bool,
+    /// The last [`StateRecord::CertificateUsed`], while upstream still lists older credentials.
+    pub used_certificate: Option<[u8; 32]>,
 }
 
 /// A twin value that a rule has written on the edge, and that the mirror still has.

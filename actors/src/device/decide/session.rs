@@ -66,20 +66,25 @@ impl DecisionContext<'_> {
             proven,
             connect_id: open.connect_id,
         })));
-        events.extend(superseded);
+        events.extend(superseded.into_iter().flatten());
         events.extend(open.model.as_deref().and_then(|model| self.record_model(model)));
         Ok(events)
     }
 
-    /// The first use of an issued certificate ends the overlap. An edge leaves that to its upstream cluster.
-    fn retire_older_credentials(&self, used: &VerifiedCredential) -> Option<Event> {
+    /// The first use of an issued certificate ends the overlap.
+    fn retire_older_credentials(&self, used: &VerifiedCredential) -> Option<Vec<Event>> {
         let DeviceCredentials::Issued(issued) = self.state.registration.as_ref()?.credentials.as_deref()? else {
             return None;
         };
-        let remaining = issued.after_use_of(used).filter(|_| self.policy.local_edge.is_none())?;
-        Some(Event::CredentialsChanged {
+        let remaining = issued.after_use_of(used)?;
+        let mut events = match &self.policy.local_edge {
+            Some(edge) => self.report_certificate_use(edge, remaining.certificates.first()?.sha256)?,
+            None => Vec::new(),
+        };
+        events.push(Event::CredentialsChanged {
             credentials: Some(Box::new(remaining.into())),
-        })
+        });
+        Some(events)
     }
 
     /// Records the announced model ID, which is retained until the device announces another.

@@ -1,6 +1,7 @@
 //! Decisions for edges: their enrollment and uplink, and the restrictions that they put on other commands. [`upload`]
 //! validates what an edge sends, and [`mirror`] runs on the edge.
 
+mod certificates;
 mod children;
 mod local_values;
 mod mirror;

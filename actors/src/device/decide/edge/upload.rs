@@ -205,6 +205,9 @@ impl DecisionContext<'_> {
                 }
                 working.events
             }
+            // A former edge must not be able to lock the device out.
+            StateRecord::CertificateUsed(_) if has_left => Vec::new(),
+            StateRecord::CertificateUsed(sha256) => self.apply_certificate_use(sha256)?,
             StateRecord::TwinProposal(proposal) => self.merge_proposal(sender, proposal, at)?,
         };
         Ok(self.with_job_effects(&command, events))

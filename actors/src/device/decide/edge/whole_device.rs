@@ -38,7 +38,7 @@ impl DecisionContext<'_> {
         self.change_mirror_extension(|it| it.sent_rejections = 0)
     }
 
-    fn change_mirror_extension(&self, change: impl FnOnce(&mut MirrorExtension)) -> Option<Event> {
+    pub(super) fn change_mirror_extension(&self, change: impl FnOnce(&mut MirrorExtension)) -> Option<Event> {
         let old = *self.state.mirror_extension()?;
         let mut new = old;
         change(&mut new);
@@ -63,6 +63,9 @@ impl WorkingState<'_> {
         if has_news && !is_current && extras.reported_revision > 0 {
             sync.snapshot.digest = 0;
         }
+        extension.used_certificate = extension
+            .used_certificate
+            .filter(|used| self.remove_ended_credentials(&mut sync.snapshot, used));
         self.sync(&sync, extras.gateway.as_ref())?;
         if has_news && is_current {
             self.copy_section(TwinSection::Reported, &sync.snapshot);
