@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::trust_protocol::{TrustReport, TrustRequest};
 
 pub use cluster::replica::OutboxRow;
-pub use offer::{Offer, OfferResponse, ParkedDevice, RecordLane, RefusalReason, ReplayOutcome};
+pub use offer::{ClockError, Offer, OfferResponse, ParkedDevice, RecordLane, RefusalReason, ReplayOutcome};
 pub use position::UploadPosition;
 pub use whole::{RuleHealth, WholeFetch, WholeFetchResponse};
 

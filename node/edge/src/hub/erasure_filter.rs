@@ -11,7 +11,7 @@ use cluster::{ErasureMatcher, CLOCK_OFFSET_MAX_MS};
 
 use super::EdgeHub;
 use crate::calls::read_state;
-use crate::protocol::{EdgeError, EdgeReport};
+use crate::protocol::{ClockError, EdgeError, EdgeReport};
 use crate::{lock, Result};
 
 const RECORDS_PER_PAGE: u32 = 1_000;
@@ -28,38 +28,44 @@ pub(super) type ErasureFilters = Mutex<BTreeMap<TenantId, Arc<ErasureFilter>>>;
 
 /// What upstream knows about the times in an upload.
 #[derive(Clone, Copy)]
-pub(super) struct UploadClock {
+pub(super) struct UploadClock<'a> {
     /// See [`crate::protocol::Offer`].
     pub run: Option<u64>,
     pub offset_ms: i64,
+    pub errors: &'a [ClockError],
     /// The edge has no older records.
     pub earliest: Timestamp,
     pub now: Timestamp,
 }
 
-impl UploadClock {
-    /// The times at which a record may have been stored; empty if nothing is known. An earlier process may have had the
-    /// same error as the clock has now, or none.
+impl UploadClock<'_> {
+    /// The times at which a record may have been stored; empty if its age is unknown. An earlier process may have had
+    /// the same error as the clock has now, one of the reported errors, or none.
     fn possible_times(self, run: u64, at: Timestamp) -> Vec<Timestamp> {
         if self.run == Some(run) {
             return vec![at];
         }
         let range = self.earliest.minus_millis(CLOCK_OFFSET_MAX_MS)..=self.now.plus_millis(CLOCK_OFFSET_MAX_MS);
-        let times = [at, Timestamp(at.0.saturating_add_signed(self.offset_ms))];
-        times.into_iter().filter(|time| range.contains(time)).collect()
+        let errors = self.errors.iter().filter(|error| (error.from..=error.to).contains(&at));
+        let Some(mut offsets) = errors.map(|error| error.offset_ms).collect::<Option<Vec<i64>>>() else {
+            return Vec::new();
+        };
+        offsets.extend([0, self.offset_ms]);
+        let times = offsets.into_iter().map(|ms| Timestamp(at.0.saturating_add_signed(ms)));
+        times.filter(|time| range.contains(time)).collect()
     }
 }
 
 /// The erasures of one device.
-pub(super) struct DeviceErasures {
+pub(super) struct DeviceErasures<'a> {
     device: DeviceId,
     matchers: Vec<Arc<ErasureMatcher>>,
     /// The device was erased as a whole, and the edge may not have known it until this time.
     erased_until: Option<Timestamp>,
-    clock: UploadClock,
+    clock: UploadClock<'a>,
 }
 
-impl DeviceErasures {
+impl DeviceErasures<'_> {
     /// A record of unknown age is erased if it can be older than the erasure.
     pub fn selects(&self, run: u64, at: Timestamp, body: &RecordBody) -> bool {
         let (device, times) = (self.device.as_str(), self.clock.possible_times(run, at));
@@ -123,12 +129,12 @@ impl EdgeHub {
     }
 
     /// `None` if the device has no erasures.
-    pub(super) async fn device_erasures(
+    pub(super) async fn device_erasures<'a>(
         &self,
         filter: &ErasureFilter,
         key: &DeviceKey,
-        clock: UploadClock,
-    ) -> Result<Option<DeviceErasures>> {
+        clock: UploadClock<'a>,
+    ) -> Result<Option<DeviceErasures<'a>>> {
         let ids = [Some(key.device.clone()), key.parent().map(|parent| parent.device)];
         let lists = ids.iter().flatten().filter_map(|id| filter.by_device.get(id));
         let matchers: Vec<_> = lists.flatten().cloned().collect();
@@ -179,7 +185,22 @@ mod tests {
             ("after, 9 days behind", 1, 94, 9, false),
             ("ahead, and corrected since", 1, 110, 0, true),
             ("not set", 1, 0, 0, true),
+            ("before, 2 days ahead, and corrected since", 3, 103, 0, true),
+            ("after, 1 day ahead, and corrected since", 4, 104, 0, false),
+            ("ahead by an unknown amount", 5, 103, 0, true),
+            ("after that error had ended", 5, 104, 0, false),
         ] {
+            let error = |to, days: Option<i64>| ClockError {
+                from: day(0),
+                to: day(to),
+                offset_ms: days.map(|days| days * DAY_MS.cast_signed()),
+            };
+            let errors = match run {
+                3 => vec![error(104, Some(-2))],
+                4 => vec![error(104, Some(-1))],
+                5 => vec![error(103, None)],
+                _ => Vec::new(),
+            };
             let erasures = DeviceErasures {
                 device: device.clone(),
                 matchers: matchers.clone(),
@@ -187,6 +208,7 @@ mod tests {
                 clock: UploadClock {
                     run: Some(2),
                     offset_ms: offset_days * DAY_MS.cast_signed(),
+                    errors: &errors,
                     earliest: day(100),
                     now: day(104),
                 },

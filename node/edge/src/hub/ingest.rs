@@ -19,6 +19,8 @@ use crate::{millis, Result, DEADLINE};
 
 /// The runs of an upload are stored one after the other. The edge sends the remaining ones again.
 const RUNS_PER_UPLOAD: usize = 16;
+/// More than an edge reports.
+const CLOCK_ERRORS_MAX: usize = 32;
 /// Devices per upload with a command in flight.
 const DEVICE_CONCURRENCY: usize = 512;
 /// The size at which a command is closed.
@@ -44,7 +46,7 @@ struct RunContext<'a> {
     rules: &'a [SentRule],
     settled_at: Option<Timestamp>,
     erasures: &'a ErasureFilter,
-    clock: UploadClock,
+    clock: UploadClock<'a>,
 }
 
 #[derive(Default)]
@@ -105,6 +107,7 @@ impl EdgeHub {
         let clock = UploadClock {
             run: offer.run,
             offset_ms: offer.clock_offset_ms,
+            errors: &offer.clock_errors[..offer.clock_errors.len().min(CLOCK_ERRORS_MAX)],
             earliest: earliest_record(state),
             now: self.cluster.clock().now(),
         };

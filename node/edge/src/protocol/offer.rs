@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actors::edge::EdgeQueue;
 use actors::id::DeviceId;
+use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::UploadRow;
@@ -18,9 +19,20 @@ pub struct Offer {
     pub run: Option<u64>,
     /// What must be added to the edge's clock now.
     pub clock_offset_ms: i64,
+    /// They may apply to the records of other runs.
+    pub clock_errors: Vec<ClockError>,
     /// These have earlier records that are parked. Upstream only checks them for erasures.
     pub held: BTreeSet<RecordLane>,
     pub rows: Vec<UploadRow>,
+}
+
+/// An error that the edge's clock may have had when it showed a time in `from..=to`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockError {
+    pub from: Timestamp,
+    pub to: Timestamp,
+    /// What must be added. `None` if the clock was ahead by an unknown amount.
+    pub offset_ms: Option<i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@
 //! | `diagnostics` | Collects the faults of rules and the rejected messages for upstream |
 
 mod backoff;
+mod clock_history;
 mod definitions;
 mod diagnostics;
 mod erasures;
@@ -164,6 +165,7 @@ pub struct EdgeUplink {
     remote: settings::RemoteSettings,
     agent_queries: Mutex<logs::AgentQueries>,
     started: Instant,
+    clock_history: Mutex<clock_history::ClockHistory>,
     transport: Arc<dyn UplinkTransport>,
     link: requests::LinkState,
     forwarding: ForwardingLimits,
@@ -195,6 +197,7 @@ impl EdgeUplink {
             remote: settings::RemoteSettings::load(settings.host.data_dir.as_deref(), site.clone()),
             agent_queries: Mutex::default(),
             started: Instant::now(),
+            clock_history: Mutex::new(clock_history::ClockHistory::load(settings.host.data_dir.as_deref())),
             cluster: cluster.clone(),
             admission: cluster.edge_admission()?,
             settings,
@@ -237,6 +240,7 @@ impl EdgeUplink {
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
+        self.record_clock_start().await;
         futures::join!(
             self.poll_upstream(),
             self.upload_buffer(replica.outbox_heads()),

@@ -100,6 +100,7 @@ impl EdgeUplink {
                     if !self.connection.send_replace(connection).is_up() {
                         tracing::info!("the uplink is connected");
                     }
+                    self.record_clock_offset().await;
                     for (number, call) in notices.calls {
                         tokio::task::spawn_local(self.clone().call_method(number, call));
                     }

@@ -119,7 +119,7 @@ impl SiteTrust {
             (state.current != state.saved).then(|| state.current.clone())
         };
         if let Some(stored) = unsaved {
-            self.write(FILE, codec::seal(&stored)).await?;
+            replace_file(&self.data_dir, FILE, codec::seal(&stored)).await?;
             lock(&self.state).saved = stored;
         }
         Ok(())
@@ -133,7 +133,7 @@ impl SiteTrust {
     }
 
     pub(super) async fn install_certificate(&self, der: &[u8]) -> Result<()> {
-        self.write(RENEWAL_FILE, tls::pem(der).into_bytes()).await?;
+        replace_file(&self.data_dir, RENEWAL_FILE, tls::pem(der).into_bytes()).await?;
         (self.listeners.load_renewal)();
         Ok(())
     }
@@ -160,19 +160,6 @@ impl SiteTrust {
             self.listeners.policy.require_credentials();
         }
     }
-
-    async fn write(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let (dir, file) = (self.data_dir.clone(), self.data_dir.join(name));
-        let write = move || {
-            let temporary = file.with_extension("new");
-            let mut opened = std::fs::File::create(&temporary)?;
-            opened.write_all(&bytes)?;
-            opened.sync_all()?;
-            std::fs::rename(temporary, file)?;
-            std::fs::File::open(dir)?.sync_all()
-        };
-        tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
-    }
 }
 
 impl StoredTrust {
@@ -193,6 +180,20 @@ impl StoredTrust {
         let site_count = (roots.len() - listed_count) as u64;
         (roots, site_count)
     }
+}
+
+/// Atomic and durable.
+pub(super) async fn replace_file(dir: &Path, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+    let (dir, file) = (dir.to_owned(), dir.join(name));
+    let write = move || {
+        let temporary = file.with_extension("new");
+        let mut opened = std::fs::File::create(&temporary)?;
+        opened.write_all(&bytes)?;
+        opened.sync_all()?;
+        std::fs::rename(temporary, file)?;
+        std::fs::File::open(dir)?.sync_all()
+    };
+    tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
 }
 
 pub(super) fn expiry(certificate: &CertificateInfo) -> Timestamp {

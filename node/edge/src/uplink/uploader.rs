@@ -178,7 +178,8 @@ impl EdgeUplink {
             let offer = Offer {
                 era,
                 run: Some(self.run_id()),
-                clock_offset_ms: self.best_time().0.cast_signed() - self.cluster.clock().now().0.cast_signed(),
+                clock_offset_ms: self.clock_offset_ms(),
+                clock_errors: self.clock_errors(),
                 held,
                 rows: rows.to_vec(),
             };
