@@ -129,9 +129,8 @@ def acme_site(cloud: Stamp, edge: Stamp) -> Site:
 
 def replacement(cloud: Stamp, edge: Stamp) -> None:
     site = acme_site(cloud, edge)
-    key, root = site.add("pump"), root_of(edge)
-    assert site.api("GET", f"edges/{NAME}/trust")["ca"] == root
-    assert not list(edge.directory.glob("ca/*key*")) and connects(edge, "pump", tls(root), key)
+    key, root = site.add("pump"), site.api("GET", f"edges/{NAME}/trust")["ca"]
+    assert root_of(edge).startswith(root) and connects(edge, "pump", tls(root), key)
 
     # The edge renews its certificate for new hosts, and keeps it across a restart without the uplink.
     site.run("edge", "trust", NAME, "--host", "plant.test")
@@ -147,11 +146,17 @@ def replacement(cloud: Stamp, edge: Stamp) -> None:
     shutil.rmtree(edge.directory)
     token = site.run("edge", "create", NAME, "--replace")
     site.init(token, "--base-port", str(edge.port), "--host", "127.0.0.2", "--host", "acme.test")
-    assert root_of(edge) == root and site.api("GET", f"edges/{NAME}/trust")["hosts"] == ["127.0.0.2"]
+    assert root_of(edge).startswith(root) and site.api("GET", f"edges/{NAME}/trust")["hosts"] == ["127.0.0.2"]
     certificate = edge.directory / "node-1" / "node-1.pem"
     names = openssl("x509", "-in", certificate, "-noout", "-ext", "subjectAltName")
     assert b"127.0.0.2" in names and b"acme.test" not in names
     openssl("verify", "-x509_strict", "-purpose", "sslserver", "-CAfile", edge.file()["ca"], certificate)
+
+    # The CA on site issues certificates that the same bundle verifies, and its rotation keeps the root from upstream.
+    ca = edge.directory / "ca"
+    for command in ("issue --node 1 --name new.test", "rotate", "issue --node 1 --name new.test", "rotate --finish"):
+        subprocess.run([edge.binary, "cert", *command.split(), "--dir", ca], capture_output=True, check=True)
+        openssl("verify", "-CAfile", ca / "ca.pem", certificate, ca / "node-1.pem")
 
     site.run("edge", "create", "other")
     assert site.api("GET", "edges/other/trust")["ca"] not in (root, root_of(cloud))
@@ -200,18 +205,20 @@ def lasting_root(cloud: Stamp, standby: Stamp) -> None:
 
 def device_cas(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()
-    site = Site(cloud, edge)
     factories = {name: Factory(cloud, name) for name in ("old", "new", "local")}
-    contexts = {name: tls(root_of(edge), factory.issue("pump")) for name, factory in factories.items()}
-    site.add("pump")
-    site.run("device", "keys", "pump", "--ca-signed")
 
-    def configure(node: Stamp, *names: str) -> None:
-        config = node.directory / "node-1" / "node.toml"
+    def configure(*names: str) -> None:
+        config = cloud.directory / "node-1" / "node.toml"
         config.with_name("roots.pem").write_text("".join(factories[name].pem for name in names))
         if "roots.pem" not in (text := config.read_text()):
             config.write_text(text.replace("[tls]\n", '[tls]\ndevice_roots_file = "roots.pem"\n'))
-        node.run("cluster", "reload")
+        cloud.run("cluster", "reload")
+
+    configure("old")
+    site = Site(cloud, edge)
+    contexts = {name: tls(root_of(edge), factory.issue("pump")) for name, factory in factories.items()}
+    site.add("pump")
+    site.run("device", "keys", "pump", "--ca-signed")
 
     def accepted() -> list[str]:
         return [name for name, context in contexts.items() if connects(edge, "pump", context)]
@@ -219,16 +226,18 @@ def device_cas(cloud: Stamp, edge: Stamp) -> None:
     def await_accepted(names: list[str]) -> None:
         eventually(f"the edge trusts {names}", lambda: accepted() == names)
 
-    configure(edge, "local")
+    copy = site.config.with_name("device-ca.pem")
+    copy.write_text(copy.read_text() + factories["local"].pem)
+    edge.run("cluster", "reload")
     for upstream in (["old"], ["old", "new"], ["new"]):
-        configure(cloud, *upstream)
+        configure(*upstream)
         await_accepted([*upstream, "local"])
     eventually("upstream knows", lambda: site.api("GET", f"edges/{NAME}/trust")["site_device_cas"] == 1)
 
     site.unplug()
     edge.down()
     edge.up()
-    configure(cloud, "old")
+    configure("old")
     assert accepted() == ["new", "local"]
     site.plug()
     eventually("the change during the outage", lambda: accepted() == ["old", "local"])

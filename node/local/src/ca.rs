@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use node_auth::tls::ca::{CaError, CertificateSubject, IssuedCertificate, RootCa, Validity};
-use node_auth::tls::{certificates, check_private, CertificateInfo};
+use node_auth::tls::edge_ca::is_from_edge_ca;
+use node_auth::tls::{certificates, check_private, pem, CertificateInfo};
 use node_command::failure::{CliError, Exit};
 use rustls::pki_types::CertificateDer;
 
@@ -52,9 +53,9 @@ impl CaDirectory {
         })
     }
 
-    /// Whether the directory contains a signing key.
-    pub fn can_sign(dir: &Path) -> bool {
-        dir.join(ROOT).exists()
+    /// Puts the root with which upstream signs an edge's certificate first in the bundle. Rotations keep it there.
+    pub fn add_edge_root(&self, der: &[u8]) -> Result<(), CliError> {
+        write(&self.bundle(), &(pem(der) + self.root.certificate_pem()), 0o644)
     }
 
     /// Opens an existing CA.
@@ -137,15 +138,22 @@ impl CaDirectory {
         })
     }
 
-    /// The trusted roots, with the signing root first.
+    /// The trusted roots. The signing root is the first, except for an [edge's root](Self::add_edge_root).
     pub fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, CliError> {
         certificates(&self.bundle())
             .map_err(|reason| CliError::new(Exit::BadInput, reason).advise("restore the bundle of trusted roots"))
     }
 
+    /// The edge's root in PEM, if the bundle has one, and the number of the other roots.
+    fn split_bundle(&self) -> Result<(String, usize), CliError> {
+        let (edge, own): (Vec<_>, Vec<_>) = self.trusted()?.into_iter().partition(|der| is_from_edge_ca(der));
+        Ok((edge.iter().map(|der| pem(der)).collect(), own.len()))
+    }
+
     /// Switches to a new signing root. The old root stays trusted, but its key is deleted.
     pub fn rotate(&mut self, validity: Duration) -> Result<(), CliError> {
-        if self.trusted()?.len() > 1 {
+        let (edge_root, own_roots) = self.split_bundle()?;
+        if own_roots > 1 {
             return Err(CliError::new(Exit::BadInput, "a rotation is already in progress")
                 .because(format!("{} contains more than one root", self.bundle().display()))
                 .advise(
@@ -153,7 +161,7 @@ impl CaDirectory {
                 ));
         }
         let new = RootCa::new(self.root.cluster(), from_now(validity)).map_err(ca_failure)?;
-        let both = format!("{}{}", new.certificate_pem(), self.root.certificate_pem());
+        let both = format!("{edge_root}{}{}", new.certificate_pem(), self.root.certificate_pem());
         write(&self.bundle(), &both, 0o644)?;
         write(&self.root_file(), &new.pem(), 0o600)?;
         self.root = new;
@@ -162,8 +170,8 @@ impl CaDirectory {
 
     /// Stops trusting all roots except the signing root. Returns the number dropped.
     pub fn finish_rotation(&mut self) -> Result<usize, CliError> {
-        let before = self.trusted()?.len();
-        write(&self.bundle(), self.root.certificate_pem(), 0o644)?;
+        let (edge_root, before) = self.split_bundle()?;
+        write(&self.bundle(), &(edge_root + self.root.certificate_pem()), 0o644)?;
         Ok(before.saturating_sub(1))
     }
 }

@@ -15,7 +15,7 @@ use actors::id::is_or_replaces;
 use base64::Engine as _;
 use cluster::storage::identity::{is_volume_metadata, RESTORE_IN_PROGRESS};
 use node_auth::tls::ca::CertificateSubject;
-use node_auth::tls::{certificates, CertificateInfo};
+use node_auth::tls::{certificates, edge_ca, CertificateInfo};
 use node_base::random;
 use node_command::failure::{CliError, Exit};
 
@@ -286,9 +286,7 @@ impl ClusterDirectory {
         }
         for node in &self.file.nodes {
             create_private_dir(&node.dir)?;
-            // Upstream renews the certificate of an edge that has no CA of its own.
-            let is_renewed = node.dir.join("edge.key").exists() && !CaDirectory::can_sign(&self.path.join("ca"));
-            if node.tls.is_some() && !is_renewed && !has_certificate(node) {
+            if node.tls.is_some() && !has_certificate(node) {
                 issue_certificate(&self.authority()?, node)?;
             }
             if !node.config.exists() {
@@ -524,9 +522,12 @@ fn is_a_copy(former: &Option<PreviousLocation>) -> bool {
 /// Whether the node has a certificate that does not expire soon.
 fn has_certificate(node: &NodeEntry) -> bool {
     let file = node.dir.join(format!("{}.pem", stem(node)));
-    let found = certificates(&file).ok();
-    let facts = found.and_then(|found| CertificateInfo::read(found.first()?).ok());
-    facts.is_some_and(|facts| facts.days_left(SystemTime::now()) > RENEW_DAYS)
+    let found = certificates(&file).unwrap_or_default();
+    let is_current = |facts: CertificateInfo| facts.days_left(SystemTime::now()) > RENEW_DAYS;
+    // Upstream renews the certificates that it has issued to an edge.
+    found
+        .first()
+        .is_some_and(|der| edge_ca::is_from_edge_ca(der) || CertificateInfo::read(der).is_ok_and(is_current))
 }
 
 pub fn issue_certificate(authority: &CaDirectory, node: &NodeEntry) -> Result<(), CliError> {

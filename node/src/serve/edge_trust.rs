@@ -12,7 +12,7 @@ use node_config::control::Control;
 use node_config::NodeConfig;
 use node_edge::{ConfiguredRoots, HubTrust, SiteListeners, SiteTrust};
 
-/// The name under which `edge init` copies upstream's device CAs if upstream cannot keep them current.
+/// The name under which `edge init` copies upstream's device CAs.
 const COPIED_ROOTS_FILE: &str = "device-ca.pem";
 const INIT_DURATION_MAX: Duration = Duration::from_secs(120);
 

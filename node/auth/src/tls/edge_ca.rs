@@ -26,6 +26,8 @@ use super::{certificates, CertificateInfo, TlsIdentity};
 pub const LIFETIME_DAYS: u64 = 730;
 /// The renewed certificate in the data directory, because the node may not write to its configuration.
 pub const RENEWAL_FILE: &str = ".edge-certificate.pem";
+/// The common name of a root, without its id.
+const ROOT_NAME: &str = "Holdfast edge CA";
 const HOSTS_MAX: usize = 16;
 /// Of all hosts, so that they fit into the edge's definition.
 const HOSTS_BYTES_MAX: usize = 600;
@@ -40,7 +42,7 @@ impl EdgeCa {
         let key = DerivedKey::new(seed).ok_or(rcgen::Error::RingUnspecified)?;
         let digest = Sha256::digest(key.der_bytes());
         let id: String = digest[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        let mut params = with_subject(CertificateParams::default(), (edge, &format!("Holdfast edge CA {id}")));
+        let mut params = with_subject(CertificateParams::default(), (edge, &format!("{ROOT_NAME} {id}")));
         params.not_after = date_time_ymd(2120, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -71,6 +73,11 @@ impl EdgeCa {
         let signed = params.signed_by(&SubjectPublicKeyInfo::from_der(public_key)?, &issuer)?;
         Ok(signed.der().to_vec())
     }
+}
+
+/// Whether this is the root of an edge's CA, or a certificate that it has signed.
+pub fn is_from_edge_ca(der: &[u8]) -> bool {
+    CertificateInfo::read(der).is_ok_and(|facts| facts.issuer.contains(ROOT_NAME))
 }
 
 /// A new private key in PEM, and its `SubjectPublicKeyInfo` in DER.

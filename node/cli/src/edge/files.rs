@@ -5,7 +5,6 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{chown, symlink, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use cluster::NodeAddress;
 use node_auth::tls::ca::CertificateSubject;
@@ -14,7 +13,7 @@ use node_config::edge::is_loopback;
 use node_edge::protocol::Enrollment;
 use node_edge::trust_protocol::CertifiedEnrollment;
 use node_link::edge::{EdgeAccess, SecretKind, UplinkRoute};
-use node_local::ca::{CaDirectory, ROOT_DAYS};
+use node_local::ca::{CaDirectory, DAY, ROOT_DAYS};
 use node_local::directory::{
     create_private_dir, random_base64, random_hex, write_private, ClusterDirectory, LocalClusterPlan, DEFAULT_BASE_PORT,
 };
@@ -138,18 +137,22 @@ impl<'a> NewEdge<'a> {
             &route.access,
         )?;
         write_private(&edge.node_dir.join("node-1.key"), key.as_bytes())?;
+        CaDirectory::init(&path.join("ca"), &edge.cluster.file.cluster_id, DAY * ROOT_DAYS)?;
         Ok(edge)
     }
 
-    /// Finishes with a certificate from upstream. The running edge mirrors the device CAs, so they are not copied.
-    pub fn finish_certified(self, mut certified: CertifiedEnrollment, mode: OutputMode) -> Result<(), CliError> {
-        let (certificate, ca) = (self.node_dir.join("node-1.pem"), self.cluster.path.join("ca/ca.pem"));
-        create_private_dir(&self.cluster.path.join("ca"))?;
-        for (file, der) in [(&certificate, &certified.certificate), (&ca, &certified.settings.root)] {
-            write_private(file, pem(der).as_bytes())?;
-            fs::set_permissions(file, fs::Permissions::from_mode(0o644))
-                .map_err(|error| CliError::disk(format!("failed to set the mode of {}", file.display()), &error))?;
-        }
+    /// The CA on site, with which `holdfast cert issue` signs.
+    fn authority(&self) -> Result<CaDirectory, CliError> {
+        CaDirectory::open(&self.cluster.path.join("ca"))
+    }
+
+    /// Finishes with a certificate from upstream.
+    pub fn finish_certified(self, certified: &CertifiedEnrollment, mode: OutputMode) -> Result<(), CliError> {
+        let (certificate, authority) = (self.node_dir.join("node-1.pem"), self.authority()?);
+        authority.add_edge_root(&certified.settings.root)?;
+        write_private(&certificate, pem(&certified.certificate).as_bytes())?;
+        fs::set_permissions(&certificate, fs::Permissions::from_mode(0o644))
+            .map_err(|error| CliError::disk(format!("failed to set the mode of {}", certificate.display()), &error))?;
         let name = &self.route.access.edge.device;
         for host in self
             .hosts
@@ -164,10 +167,9 @@ impl<'a> NewEdge<'a> {
             output::warn(&format!(
                 "the previous machine had a certificate from a CA on site, so devices that trust only that CA will reject this one; copy node-1.pem and node-1.key from the previous machine to {}, or make the devices trust the new CA {}, which further replacements keep",
                 self.node_dir.display(),
-                ca.display()
+                authority.bundle().display()
             ));
         }
-        certified.enrollment.device_ca = None;
         self.finish(&certified.enrollment, mode)
     }
 
@@ -183,20 +185,14 @@ impl<'a> NewEdge<'a> {
                 Err(_) => names.push(host.clone()),
             }
         }
-        let day = Duration::from_secs(86_400);
-        let authority = CaDirectory::init(
-            &self.cluster.path.join("ca"),
-            &self.cluster.file.cluster_id,
-            day * ROOT_DAYS,
-        )?;
-        authority
+        self.authority()?
             .issue(
                 CertificateSubject::Node {
                     id: 1,
                     names: &names,
                     addresses: &addresses,
                 },
-                day * (ROOT_DAYS - 1),
+                DAY * (ROOT_DAYS - 1),
                 &self.node_dir,
                 "node-1",
             )

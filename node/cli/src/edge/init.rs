@@ -99,7 +99,7 @@ pub async fn run(args: EdgeInitArgs, mode: OutputMode) -> Result<(), CliError> {
                 public_key: edge.public_key.clone(),
             };
             match send(&route, &EdgeRequest::Trust(request)).await? {
-                Ok(certified) => edge.finish_certified(certified, mode),
+                Ok(certified) => edge.finish_certified(&certified, mode),
                 // Upstream has not been upgraded yet, and the token is unused.
                 Err(EdgeError::Invalid(_)) => {
                     check_clock()?;
