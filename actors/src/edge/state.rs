@@ -257,19 +257,11 @@ pub enum OutboundRecord {
 
 impl EdgeState {
     pub fn encode_row(&self) -> Vec<u8> {
-        let mut row = codec::encode(self);
-        if self.extension != EdgeExtension::default() {
-            codec::encode_into(&mut row, &self.extension);
-        }
-        row
+        codec::encode_extended(self, &self.extension)
     }
 
     pub fn decode_row(row: &[u8]) -> Result<Self, CodecError> {
-        let (mut state, used): (Self, _) = codec::decode_prefix(row)?;
-        if used < row.len() {
-            state.extension = codec::decode(&row[used..])?;
-        }
-        Ok(state)
+        codec::decode_extended(row).map(|(rest, extension)| Self { extension, ..rest })
     }
 
     pub fn cursor(&self, queue: EdgeQueue, run: u64) -> Option<&UploadCursor> {

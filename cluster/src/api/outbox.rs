@@ -162,19 +162,11 @@ impl ParkedRecord {
 
 impl OutboxHeads {
     pub fn encode_row(&self) -> Vec<u8> {
-        let mut row = codec::encode(self);
-        if self.extension != OutboxExtension::default() {
-            codec::encode_into(&mut row, &self.extension);
-        }
-        row
+        codec::encode_extended(self, &self.extension)
     }
 
     pub fn decode_row(row: &[u8]) -> Result<Self, CodecError> {
-        let (mut heads, used): (Self, _) = codec::decode_prefix(row)?;
-        if used < row.len() {
-            heads.extension = codec::decode(&row[used..])?;
-        }
-        Ok(heads)
+        codec::decode_extended(row).map(|(rest, extension)| Self { extension, ..rest })
     }
 
     pub fn queue(&self, queue: EdgeQueue) -> &QueueHead {

@@ -101,6 +101,26 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Co
     read(bytes).map_err(|e| CodecError::Body(e.to_string()))
 }
 
+/// Encodes `value`, followed by `extension` unless that is the default. A row without one keeps its earlier format.
+pub fn encode_extended<T: Serialize, E: Serialize + Default + PartialEq>(value: &T, extension: &E) -> Vec<u8> {
+    let mut row = encode(value);
+    if *extension != E::default() {
+        encode_into(&mut row, extension);
+    }
+    row
+}
+
+/// Decodes the output of [`encode_extended`].
+pub fn decode_extended<T: DeserializeOwned, E: DeserializeOwned + Default>(row: &[u8]) -> Result<(T, E), CodecError> {
+    let (value, used) = decode_prefix(row)?;
+    let extension = if used < row.len() {
+        decode(&row[used..])?
+    } else {
+        E::default()
+    };
+    Ok((value, extension))
+}
+
 /// Decodes plain bincode.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = decode_prefix(bytes)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::edge::EdgeQueue;
 use actors::level::Level;
-use cluster::api::{OutboxChange, OutboxHeads};
+use cluster::api::{OutboxChange, OutboxHeads, QueueSpan};
 use cluster::catalog::DefinitionKind;
 use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
 use tokio::sync::watch;
@@ -139,19 +139,51 @@ impl EdgeUplink {
                 }
                 None => return Ok(false),
             };
-        let (end, is_confirmed) = (numbers.end, numbers.end <= heads.queue(queue).confirmed);
-        let mut span = self
+        let end = numbers.end;
+        let span = self
             .replica()?
             .read_outbox(move |outbox| outbox.scan(queue, numbers, step, drop))
             .await?;
-        // A repair may have lost the last confirmed rows. The gap must not keep the other queues from being trimmed.
-        if is_confirmed && span.total.records == 0 {
-            span.to = end;
-        }
+        let span = past_lost_rows(span, end, &heads);
         let is_deleted = span.to > span.from && self.change_outbox(change(span)).await?;
         if is_deleted {
             self.admission.deleted_bytes.fetch_add(span.total.bytes, Relaxed);
         }
         Ok(is_deleted)
+    }
+}
+
+/// Extends an empty `span` of confirmed records to `end`. A repair may have lost their rows, and the gap must not keep
+/// the other queues from being trimmed.
+fn past_lost_rows(mut span: QueueSpan, end: u64, heads: &OutboxHeads) -> QueueSpan {
+    if span.total.records == 0 && end <= heads.queue(span.queue).confirmed {
+        span.to = end;
+    }
+    span
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::api::RecordTotal;
+
+    use super::*;
+
+    #[test]
+    fn trimming_passes_lost_rows_only_if_they_were_confirmed() {
+        let (mut heads, queue) = (OutboxHeads::default(), EdgeQueue::Low);
+        heads.queues[queue as usize].confirmed = 10;
+        for (records, end, expected) in [(0, 10, 10), (4, 10, 4), (0, 20, 0)] {
+            let total = RecordTotal {
+                records,
+                bytes: records,
+            };
+            let found = QueueSpan {
+                queue,
+                from: 0,
+                to: records,
+                total,
+            };
+            assert_eq!(past_lost_rows(found, end, &heads).to, expected, "{records} {end}");
+        }
     }
 }
