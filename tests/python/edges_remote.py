@@ -109,6 +109,13 @@ def revert(cloud: Stamp, edge: Stamp) -> None:
     configure(site, "--set", "offline_max=30d", "--wait", "1m")
     assert value_of(site.status(), "rate_bytes") == ("1MiB", "upstream")
 
+    # A new disk does not try them again, because it could only revert to the edge's file.
+    edge.down()
+    shutil.rmtree(edge.directory / "node-1" / "data")
+    edge.up()
+    eventually("the device is mirrored", lambda: site.has("pump"))
+    assert value_of(site.local(), "rate_bytes") == ("1MiB", "upstream") and not site.local()["settings"]["on_trial"]
+
 
 def modules(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()

@@ -23,6 +23,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const RECHECK_PAUSE: Duration = Duration::from_secs(300);
 /// How long the devices of an edge wait for its first settings.
 const FIRST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a poll waits for the catalog to store the end of a trial.
+const TRIAL_END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A change of validated settings.
 pub struct SettingsChange {
@@ -65,6 +67,28 @@ impl EdgeHub {
         administer(&self.cluster, Some(by), Box::new(put)).await?;
         self.cluster.freshness().sync(DEADLINE).await;
         Ok(())
+    }
+
+    /// Settings that have worked are sent without a trial from then on. A new disk would revert them to the edge's file.
+    pub(super) async fn record_passed_trial(&self, edge: &DeviceKey, report: &EdgeReport) {
+        let applied = report.settings.as_ref();
+        let Some(applied) = applied.filter(|it| !it.is_on_trial && it.revert_reason.is_none()) else {
+            return;
+        };
+        let stored = self.cluster.definitions().borrow().get(&key_of(edge)).cloned();
+        let tried = self.requested_settings(edge);
+        let tried = tried.filter(|it| it.revision == applied.revision && it.trial_secs > 0);
+        let Some((stored, mut settings)) = stored.zip(tried) else {
+            return;
+        };
+        settings.trial_secs = 0;
+        let put = DefinitionChange::put(
+            key_of(edge),
+            serde_json::json!(settings).to_string(),
+            Some(stored.revision),
+        );
+        // The next poll repeats it.
+        let _ = tokio::time::timeout(TRIAL_END_TIMEOUT, administer(&self.cluster, None, Box::new(put))).await;
     }
 
     pub(super) fn requested_settings(&self, edge: &DeviceKey) -> Option<RequestedSettings> {
