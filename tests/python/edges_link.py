@@ -390,5 +390,36 @@ def released_upstream(cloud: Stamp, spare: Stamp) -> None:
         check(300)
 
 
+def upgrade_in_outage(cloud: Stamp, spare: Stamp) -> None:
+    """An edit does not undo the action of a rule that the previous release has sent."""
+    binary, cloud.binary = cloud.binary, os.environ["HOLDFAST_RELEASED_BIN"]
+    cloud.create()
+    edge, relay, twin = Edge(cloud, "ship", spare.port), relay_to(cloud), "/api/v1/devices/pump/twin"
+
+    def put_rule(**desired: str) -> None:
+        rule = {"run_at": "edge", "raise": "body.t > 80", "then": [{"twin": {"desired": desired}}]}
+        cloud.request("PUT", "/api/v1/rules/hot", rule)
+
+    with running(edge):
+        edge.start([relay.url])
+        put_rule(valve="closed")
+        edge.add("pump")
+        edge.store("pump", [{"t": 20}])
+        edge.settle()
+        relay.is_plugged = False
+        cloud.down()
+        cloud.binary = binary
+        cloud.up()
+        version = cloud.request("GET", "/api/v1/devices/ship")["version"]
+        eventually("the upgrade", lambda: cloud.send("POST", "/api/v1/cluster/level").body.get("level", 0) >= 3)
+        eventually("the rules are recorded", lambda: cloud.request("GET", "/api/v1/devices/ship")["version"] > version)
+        edge.store("pump", [{"t": 90}])
+        eventually("the rule acts", lambda: edge.request("GET", twin)["desired"])
+        put_rule(valve="closed", fan="on")
+        relay.is_plugged = True
+        edge.settle()
+        assert cloud.request("GET", twin)["desired"] == edge.request("GET", twin)["desired"] == {"valve": "closed"}
+
+
 if __name__ == "__main__":
-    run_scenario([metered, cloned_card, idle, fleet, released_edge, released_upstream], sys.argv[1:])
+    run_scenario([metered, cloned_card, idle, fleet, released_edge, released_upstream, upgrade_in_outage], sys.argv[1:])

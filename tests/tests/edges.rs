@@ -155,6 +155,7 @@ fn edges_and_upstream_work_with_the_previous_release() {
     }
     run_link("released_edge");
     run_link("released_upstream");
+    run_link("upgrade_in_outage");
 }
 
 #[test]

@@ -42,12 +42,13 @@ impl EdgeHub {
             self.share_contacts(),
             self.watch_outages(),
             self.watch_artifacts(),
+            self.record_earlier_rules(),
             self.deliver_settings(),
             self.announce_trust()
         );
     }
 
-    fn all_edges(&self) -> Vec<DeviceKey> {
+    pub(super) fn all_edges(&self) -> Vec<DeviceKey> {
         self.cluster
             .policy()
             .get()

@@ -1,5 +1,7 @@
 //! Records the versions of rules and tags before an edge receives them, and when the edge no longer needs the old ones.
 
+use std::time::Duration;
+
 use actors::device::{DeviceState, TwinSection};
 use actors::edge::{EdgeCommand, EdgeQueue, SentVersions};
 use actors::id::{DeviceId, DeviceKey, TenantId};
@@ -17,6 +19,8 @@ const DRAIN_INTERVAL_MS: u64 = 3_600_000;
 /// A busy edge always has some records in flight.
 const DRAINED_BYTES_MAX: u64 = 1 << 20;
 const DRAINED_LAG_MS_MAX: u64 = 10_000;
+const LEVEL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 pub(super) fn sent_to(state: &DeviceState) -> Option<&SentVersions> {
     state.edge.as_ref().map(|edge| &edge.extension.sent)
@@ -84,6 +88,38 @@ impl EdgeHub {
             let rules = definitions.iter().filter(|it| it.kind == DefinitionKind::Rule);
             let rules = rules.map(|it| (it.name.clone(), it.text.clone())).collect();
             call_for_state(&self.cluster, edge, EdgeCommand::SendRules(rules)).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the rules of the edges that received them before upstream kept the list. An edge that is disconnected
+    /// during the upgrade does not ask for them again before they may be edited.
+    pub(super) async fn record_earlier_rules(&self) {
+        while !self.records_sent_versions() || self.sync_catalog().await.is_err() {
+            cluster::aligned_tick::sleep(LEVEL_INTERVAL).await;
+        }
+        let mut edges = self.all_edges();
+        while !edges.is_empty() {
+            for edge in std::mem::take(&mut edges) {
+                let is_paused = self.cluster.policy().get().rules.disabled.contains(&edge.tenant);
+                if is_paused || self.record_missing_rules(&edge).await.is_err() {
+                    edges.push(edge);
+                }
+            }
+            cluster::aligned_tick::sleep(RETRY_PAUSE).await;
+            let existing = self.all_edges();
+            edges.retain(|edge| existing.contains(edge));
+        }
+    }
+
+    async fn record_missing_rules(&self, edge: &DeviceKey) -> crate::Result<()> {
+        if self.definitions_version(edge.tenant) == 0 {
+            return Ok(());
+        }
+        let state = read_state(&self.cluster, edge).await?;
+        let has_connected = state.edge_identity().is_some_and(|it| !it.report.is_empty());
+        if has_connected && sent_to(&state).is_none_or(|sent| sent.rules.is_empty()) {
+            Box::pin(self.definitions(edge, 0)).await?;
         }
         Ok(())
     }
