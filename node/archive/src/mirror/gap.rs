@@ -35,17 +35,17 @@ impl Archive {
     /// Why the standby, or this stamp after a takeover, lacks archived history. `None` if nothing is missing. Without
     /// `asks_standby`, the active stamp reports only on itself.
     pub async fn history_gap(&self, tenant: TenantId, asks_standby: bool) -> Option<HistoryGapView> {
-        let archive = self.tenant(tenant).ok().filter(|_| self.is_enabled())?;
+        let archive = self.tenant(tenant).ok().filter(|_| asks_standby || self.is_enabled())?;
+        if !self.is_enabled() {
+            return self.standby_failure(tenant).await.map(|reason| gap(reason, false));
+        }
         let unknown = |error| Some(gap(format!("failed to check the archived history: {error}"), false));
         archive.history_gap(asks_standby).await.unwrap_or_else(unknown)
     }
 
     /// On the active stamp: why the standby cannot use its archive. `None` also if it does not answer.
     pub async fn standby_failure(&self, tenant: TenantId) -> Option<String> {
-        let archive = self
-            .tenant(tenant)
-            .ok()
-            .filter(|it| self.is_enabled() && it.can_mirror())?;
+        let archive = self.tenant(tenant).ok().filter(|it| it.can_mirror())?;
         let history: StandbyHistory = archive.call_peer(PeerRequest::History).await.ok()?;
         let (reason, _) = history.gap?;
         reason.starts_with(UNUSABLE).then_some(reason)
@@ -85,8 +85,7 @@ impl TenantArchive {
             Err(PeerError::Unavailable(reason)) => return Err(ArchiveError::Unavailable(reason)),
             Err(error) => Some(gap(format!("{INCOMPLETE}: {}", ArchiveError::from(error)), false)),
         };
-        // Without files, the feeds have everything that the standby could lack.
-        Ok(found.filter(|gap| gap.is_closing || !own.files.is_empty()))
+        Ok(found.filter(|gap| is_reported(gap, &own)))
     }
 
     pub(super) async fn standby_history(&self) -> Result<StandbyHistory> {
@@ -115,6 +114,12 @@ impl TenantArchive {
             .filter(|_| self.can_mirror() && self.url().is_some())?;
         query_notice(manifest, &record)
     }
+}
+
+/// While the active stamp has no files, the feeds have everything that the standby could lack. The standby must still be
+/// able to archive them.
+fn is_reported(gap: &HistoryGapView, active: &Manifest) -> bool {
+    gap.is_closing || gap.reason.starts_with(UNUSABLE) || !active.files.is_empty()
 }
 
 pub(super) fn standby_gap(manifest: &Manifest, record: &TenantReplication) -> Option<HistoryGapView> {
