@@ -159,28 +159,55 @@ def history(eu: Stamp, us: Stamp) -> None:
     eventually("the notice ends", lambda: not sql(eu, TOTALS)["notices"])
 
 
-def rolled_back_standby(eu: Stamp, us: Stamp) -> None:
-    """The standby's disks are reset to a snapshot, and its archive is not."""
+@contextmanager
+def rolled_back(stamp: Stamp) -> Iterator[None]:
+    """Resets the disks to their state before the block, but not the archive, and leaves the stamp stopped."""
+    stamp.down()
+    snapshot = stamp.directory.with_name("snapshot")
+    shutil.copytree(stamp.directory, snapshot, ignore=shutil.ignore_patterns("archive"))
+    stamp.up()
+    yield
+    stamp.down()
+    (stamp.directory / "archive").rename(snapshot / "archive")
+    shutil.rmtree(stamp.directory)
+    snapshot.rename(stamp.directory)
+
+
+def await_link(stamp: Stamp) -> None:
+    eventually("the link is up", lambda: stamp.metric("holdfast_stamp_link_up") == 1)
+
+
+def assert_count(count: int, *stamps: Stamp) -> None:
+    for stamp in stamps:
+        result = sql(stamp, "SELECT count(*) FROM telemetry")
+        assert (result["rows"], result["notices"]) == ([[count]], []), (stamp.name, result)
+
+
+def rolled_back_disks(eu: Stamp, us: Stamp) -> None:
     for stamp in (eu, us):
         stamp.create(shards=1)
     eu.link(us)
+
+    # A pause counts before the active stamp has files.
+    foreign = us.directory / "archive/default/foreign.parquet"
+    foreign.parent.mkdir(parents=True, exist_ok=True)
+    foreign.touch()
+    eu.run("tenant", "replicate", "default", "--to", "us")
+    eventually("the check names the pause", lambda: "paused" in eu.run("tenant", "check", "default", code=None))
+    for stamp in (eu, us):
+        assert "paused" in stamp.run("tenant", "check", "default", code=1)
+    foreign.unlink()
+    eventually("the pause ends", lambda: not eu.replication()["history_gap"])
+
     eu.request("PUT", "/api/v1/devices/meter", {})
     send(eu, 5, "meter")
     archive(eu)
     eu.replicate("default", us)
-    us.down()
-    snapshot = us.directory.with_name("snapshot")
-    shutil.copytree(us.directory, snapshot, ignore=shutil.ignore_patterns("archive"))
+    with rolled_back(us):
+        send(eu, 5, "meter")
+        eu.replicate("default", us)
+        us.run("archive", "flush")
     us.up()
-    send(eu, 5, "meter")
-    eu.replicate("default", us)
-    us.run("archive", "flush")
-    us.down()
-    (us.directory / "archive").rename(snapshot / "archive")
-    shutil.rmtree(us.directory)
-    snapshot.rename(us.directory)
-    us.up()
-
     eventually("the pause is reported", lambda: "archive adopt" in str(eu.replication()["history_gap"]))
     report = " ".join(eu.run("tenant", "check", "default", code=1).split())
     assert "--tenant default` on stamp us" in report, report
@@ -188,7 +215,39 @@ def rolled_back_standby(eu: Stamp, us: Stamp) -> None:
     us.run("archive", "adopt")
     eventually("the history is complete", lambda: not eu.replication()["history_gap"])
     eu.replicate("default", us)
-    assert sql(us, "SELECT count(*) FROM telemetry")["rows"] == [[10]]
+    assert_count(10, us)
+
+    # The active stamp's files have messages of its snapshot, and lost ones whose offsets it uses again.
+    send(eu, 2, "meter")
+    eu.replicate("default", us)
+    with rolled_back(eu):
+        eventually("eu serves the tenant", lambda: eu.is_ready("default"))
+        us.down()
+        send(eu, 3, "meter")
+        eu.run("archive", "flush")
+    us.up()
+    eu.up()
+    eventually("eu serves the tenant", lambda: eu.is_ready("default"))
+    send(eu, 4, "meter")
+    eu.run("archive", "adopt")
+    assert_count(19, eu)
+    eu.replicate("default", us)
+    assert_count(19, us)
+
+    # The standby has the lost messages, and takes over.
+    with rolled_back(eu):
+        eventually("eu serves the tenant", lambda: eu.is_ready("default"))
+        send(eu, 5, "meter")
+        eu.run("archive", "flush")
+        eu.replicate("default", us)
+    eu.up()
+    await_link(eu)
+    assert "fail over to it first" in " ".join(eu.run("archive", "adopt", code=None).split())
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    eventually("eu is the standby", lambda: eu.replication()["state"] == "standby")
+    eu.run("archive", "adopt")
+    eu.run("archive", "flush")
+    assert_count(24, eu, us)
 
 
 def restored_stamp(eu: Stamp, us: Stamp) -> None:
@@ -207,23 +266,30 @@ def restored_stamp(eu: Stamp, us: Stamp) -> None:
     us.run("tenant", "failover", "default", "--accept-data-loss")
     eventually("us serves the tenant", lambda: us.is_ready("default"))
     send(us, 5, "meter")
+    archive(us)
 
     lost = eu.directory.rename(root / "lost")
     options = ["--root-key-file", str(lost / "root_key"), "--nodes=1", f"--base-port={eu.port}"]
     eu.run("backup", "restore", "--from", str(root / "backup"), *options)
     eu.up()
     us.link(eu)
-    eventually("the link is up", lambda: eu.metric("holdfast_stamp_link_up") == 1)
+    await_link(eu)
     eu.run("tenant", "replicate", "default", "--stop", "--force")
     eu.run("backup", "resume")
     us.replicate("default", eu)
     us.run("tenant", "switchover", "default", "--to", "eu", "--force")
+    eventually("us is the standby", lambda: us.replication()["state"] == "standby")
+    us.down()
+    assert "--yes" in eu.run("archive", "adopt", code=None)
+    us.up()
+    await_link(eu)
+    eu.replicate("default", us)
     eu.run("archive", "adopt")
+    assert_count(15, eu)
     eu.run("archive", "flush")
     eu.replicate("default", us)
-    for stamp in (eu, us):
-        assert sql(stamp, "SELECT count(*) FROM telemetry")["rows"] == [[15]], stamp.name
+    assert_count(15, eu, us)
 
 
 if __name__ == "__main__":
-    run_scenario([history, rolled_back_standby, restored_stamp], sys.argv[1:])
+    run_scenario([history, rolled_back_disks, restored_stamp], sys.argv[1:])

@@ -43,8 +43,8 @@ fn sql_is_equal_on_both_stamps_after_any_change_of_roles() {
 }
 
 #[test]
-fn a_standby_with_a_paused_archive_is_not_ready() {
-    run_script("HOLDFAST_PYTHON", "stamps_archive.py", "rolled_back_standby");
+fn a_paused_archive_is_reported_and_its_adoption_keeps_each_message_once() {
+    run_script("HOLDFAST_PYTHON", "stamps_archive.py", "rolled_back_disks");
 }
 
 #[test]

@@ -116,7 +116,8 @@ pub struct DiscardFileBody {
 #[serde(deny_unknown_fields)]
 pub struct ArchiveAdoptParams {
     /// Confirms that the archived files are given up if the location is empty, that rows may return whose erasure has
-    /// no record any more, or that the history stays incomplete after a takeover.
+    /// no record any more, that a replicated tenant may get rows twice, or that the history stays incomplete after a
+    /// takeover.
     #[serde(default)]
     pub confirm: bool,
     /// Confirms that this cluster's retention policies expire the adopted files.

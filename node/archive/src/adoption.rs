@@ -27,7 +27,7 @@ impl TenantArchive {
         confirms_expiry: bool,
         repeat_erasures: impl AsyncFnOnce(Timestamp) -> Result<()>,
     ) -> Result<()> {
-        let _maintenance = self.maintenance_lock.lock().await;
+        let maintenance = self.maintenance_lock.lock().await;
         match self.check_ownership().await {
             Err(ArchiveError::Paused(_)) => {}
             Err(error) => return Err(error),
@@ -45,7 +45,7 @@ impl TenantArchive {
         if checkpoint.is_some() {
             self.check_feeds_are_copied()?;
         }
-        let found = self.manifest_to_adopt(checkpoint.as_ref()).await?;
+        let (found, is_exact) = self.manifest_to_adopt(checkpoint.as_ref()).await?;
         self.check_not_of_renamed_tenant(&found).await?;
         let (is_empty, mut held) = (found.files.is_empty(), BTreeSet::new());
         if !confirms_expiry {
@@ -60,6 +60,7 @@ impl TenantArchive {
                 self.url().unwrap_or_default()
             )));
         }
+        let mut continuation = self.continuation_of_adopted((&found, is_exact), is_confirmed).await?;
         if !is_confirmed {
             self.check_expired_erasures(&found, checkpoint.as_ref()).await?;
         }
@@ -69,7 +70,14 @@ impl TenantArchive {
             .update_header(|header| (header.is_loading, header.epoch) = (true, header.epoch + 1))
             .await?;
         let newest = self.checkpoints().await?.pop();
-        let mut adopted = self.manifest_to_adopt(newest.as_ref()).await?;
+        let (mut adopted, is_exact) = self.manifest_to_adopt(newest.as_ref()).await?;
+        if newest != checkpoint {
+            continuation = self.continuation_of_adopted((&adopted, is_exact), is_confirmed).await?;
+        }
+        let mut mirror = adopted.mirror().map(MirrorState::adopted);
+        if let Some(continuation) = &continuation {
+            (adopted.positions, mirror) = (continuation.positions.clone(), Some(continuation.state.clone()));
+        }
         adopted.deletions = self.adopt_deletions(&own, std::mem::take(&mut adopted.deletions));
         let (old, mut changes) = (own.content(), adopted.content());
         for name in old.keys() {
@@ -105,14 +113,19 @@ impl TenantArchive {
                 }),
                 data_version: header.data_version.max(source.data_version) + 1,
                 expired_erasures: ExpiredErasures::union(header.expired_erasures, source.expired_erasures),
-                mirror: source.mirror.as_ref().map(MirrorState::adopted),
+                mirror: mirror.clone(),
                 ..ManifestHeader::default()
             };
             header.hold(&held);
         })
         .await?;
         tracing::info!(tenant = self.name, files = adopted.files.len(), "adopted the archive");
-        self.publish().await.map(drop)
+        self.publish().await?;
+        drop(maintenance);
+        if continuation.is_some() {
+            self.await_merge().await?;
+        }
+        Ok(())
     }
 
     /// The tenant whose folder had this one's name before a rename.
@@ -177,7 +190,8 @@ impl TenantArchive {
         Ok(())
     }
 
-    async fn manifest_to_adopt(&self, checkpoint: Option<&String>) -> Result<Manifest> {
+    /// Also returns whether the files are known to end at the positions.
+    async fn manifest_to_adopt(&self, checkpoint: Option<&String>) -> Result<(Manifest, bool)> {
         let own = Manifest::clone(&*self.manifest().await?);
         let Some(name) = checkpoint else {
             let stored = self.folder().await?.list("").await?;
@@ -185,22 +199,15 @@ impl TenantArchive {
                 !own.files.is_empty() && own.files.keys().all(|path| stored.binary_search(path).is_ok());
             let is_restored = own.header.as_ref().and_then(|header| header.restored_ms) != self.restored_ms()?;
             return match self.has_data_files().await? {
-                false => Ok(Manifest { schema: own.schema, ..Manifest::default() }),
-                true if has_own_files && !is_restored => Ok(own),
+                false => Ok((Manifest { schema: own.schema, ..Manifest::default() }, true)),
+                true if has_own_files && !is_restored => Ok((own, true)),
                 true => Err(ArchiveError::Invalid("the location has Parquet files but no checkpoint; restore its manifest folder, or use an empty location".into())),
             };
         };
         let stored = self.folder().await?.read_checkpoint(name).await?;
-        // A manifest that has survived knows better: after a rollback of the disks, offsets may have been used twice.
-        let lineage = |it: &Manifest| it.header.as_ref().map(|header| header.lineage.clone());
-        let is_replicated = lineage(&own) != lineage(&stored) && self.has_replicated_positions(&stored).await?;
-        let replicated = is_replicated.then(|| stored.positions.clone());
-        let mut adopted = with_valid_positions(stored, name, &own, self.restored_ms()?);
-        if let Some(positions) = replicated {
-            adopted.positions = positions;
-        }
+        let (mut adopted, is_exact) = with_valid_positions(stored, name, &own, self.restored_ms()?);
         self.split_positions(&own, &mut adopted.positions)?;
-        Ok(adopted)
+        Ok((adopted, is_exact))
     }
 
     /// After a restore with more shards, each new shard continues at its ancestor's position, until `own` is adopted.
@@ -226,8 +233,13 @@ impl TenantArchive {
 }
 
 /// Chooses the positions up to which the checkpoint's files contain this cluster's messages. In doubt it chooses earlier
-/// ones, which can repeat messages but loses none.
-fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, restored_ms: Option<u64>) -> Manifest {
+/// ones, which can repeat messages but loses none, and returns `false`.
+fn with_valid_positions(
+    mut stored: Manifest,
+    name: &String,
+    own: &Manifest,
+    restored_ms: Option<u64>,
+) -> (Manifest, bool) {
     let (theirs, ours) = (
         stored.header.get_or_insert_default(),
         own.header.clone().unwrap_or_default(),
@@ -238,7 +250,7 @@ fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, res
     if theirs.lineage != ours.lineage {
         theirs.predecessors.clear();
         theirs.predecessor_versions.clear();
-        return stored;
+        return (stored, false);
     }
     // A standby's positions refer to the replicated feed, so they are valid also after a rollback of its disks.
     let is_replicated = theirs.mirror.as_ref().is_some_and(|it| it.synced_since_ms.is_some());
@@ -246,13 +258,15 @@ fn with_valid_positions(mut stored: Manifest, name: &String, own: &Manifest, res
         && !is_replicated
         && !ours.checkpoints.contains(name)
         && confirmed(own).is_none_or(|own| *name > own.name);
+    let exact = theirs.predecessors.get(&ours.restored_ms.unwrap_or(0));
     let positions = if is_from_copy {
         confirmed(own).map(|own| &own.positions)
     } else {
-        theirs.predecessors.get(&ours.restored_ms.unwrap_or(0))
+        exact
     };
+    let is_exact = exact.is_some() && positions == exact;
     stored.positions = positions.cloned().unwrap_or_default();
-    stored
+    (stored, is_exact)
 }
 
 #[cfg(test)]
@@ -329,7 +343,12 @@ mod tests {
             ),
             ("an unrelated cluster", manifest(("m", "c"), None, 30), "9", None, None),
         ] {
-            let adopted = with_valid_positions(stored, &name.to_owned(), &own, restored_ms);
+            let (adopted, is_exact) = with_valid_positions(stored, &name.to_owned(), &own, restored_ms);
+            assert_eq!(
+                is_exact,
+                !["a copy", "an unrelated cluster"].contains(&writer),
+                "{writer}"
+            );
             assert_eq!(
                 adopted.positions.get(&ShardId(0)).map(|position| position.offset),
                 expected,

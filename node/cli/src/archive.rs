@@ -34,7 +34,7 @@ pub enum ArchiveCommand {
     /// Make this cluster the writer of a paused archive
     #[command(after_help = "Example:\n  holdfast archive adopt --tenant acme")]
     Adopt {
-        /// Accept a loss: an empty location, erased rows that may return, or incomplete history after a takeover
+        /// Accept a loss: an empty location, erased rows that may return, doubled rows, or incomplete history after a takeover
         #[arg(long)]
         yes: bool,
         /// Let this cluster's retention policies expire the adopted files

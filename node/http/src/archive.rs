@@ -49,7 +49,7 @@ pub async fn verify(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
 #[utoipa::path(post, path = "/api/v1/archive/adopt", tag = "archive", operation_id = "adoptArchive",
     params(ArchiveAdoptParams),
     responses((status = 200, description = "This cluster is now the only writer of the tenant's archive, and repeats its erasures there. The policies in `held_expiry` expire nothing until `confirm_expiry=true`. Has no deadline", body = ArchiveStatus),
-        (status = 409, description = "The archive is not configured, or its location is empty or may contain erased rows, and `confirm=true` is missing")))]
+        (status = 409, description = "The archive is not configured, or its location is empty or may contain erased or doubled rows, and `confirm=true` is missing")))]
 pub async fn adopt(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let ArchiveAdoptParams {
         confirm,

@@ -157,7 +157,7 @@ impl TenantArchive {
     }
 
     /// `None` if the active stamp must flush first.
-    async fn continuation(
+    pub(super) async fn continuation(
         &self,
         record: &TenantReplication,
         own: &Manifest,

@@ -247,8 +247,9 @@ impl<'a> HistoryMerge<'a> {
                 continue;
             }
             // A recovered copy can have another event time than its original, and was then not compared with it.
-            if let Some(failover) = self.record.failover {
-                let from_ms = |known: Option<u64>| known.unwrap_or(u64::MAX).min(failover.at.0);
+            let took_over_ms = self.state.took_over_ms.filter(|_| self.record.epoch > 0);
+            if let Some(since_ms) = self.record.failover.map(|it| it.at.0).or(took_over_ms) {
+                let from_ms = |known: Option<u64>| known.unwrap_or(u64::MAX).min(since_ms);
                 archive
                     .change_mirror(|state| state.unchecked_from_ms = Some(from_ms(state.unchecked_from_ms)))
                     .await?;

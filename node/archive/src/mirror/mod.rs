@@ -4,6 +4,7 @@
 //! active stamp takes over the rows that it lacks. Both run on the leader of the manifest's shard, and keep their
 //! progress in the manifest.
 
+mod adoption;
 mod copy;
 mod gap;
 mod identity;
@@ -56,6 +57,8 @@ const MAINTENANCE_GRACE: Duration = Duration::from_secs(3_600);
 /// What a node remembers between the rounds of one phase.
 #[derive(Default)]
 struct MirrorSession {
+    /// The id of this stamp's archive, to which the rest applies.
+    archive_id: String,
     peer: Arc<Manifest>,
     /// The revisions of this stamp's manifest and of the other's that were last found to be equal.
     equal_at: Option<(u64, u64)>,
@@ -201,45 +204,6 @@ impl TenantArchive {
         }
     }
 
-    /// Whether the positions of a checkpoint refer to the feeds that this stamp has from the other one, because one of
-    /// the two archives was copied from the other. This stamp's manifest cannot tell once its copy was deleted.
-    pub(crate) async fn has_replicated_positions(&self, stored: &Manifest) -> Result<bool> {
-        let Some(record) = self.replication() else {
-            return Ok(false);
-        };
-        let epoch = stored.mirror().map_or(0, |state| state.epoch);
-        let has_followed = record.phase.is_follower() || (record.phase.is_source() && record.epoch > epoch);
-        if !has_followed || !self.can_mirror() || self.peer_shards(&record) != Some(self.cluster().shard_count()) {
-            return Ok(false);
-        }
-        let Ok(peer) = self.refresh_peer_manifest(Arc::default()).await else {
-            return Ok(false);
-        };
-        let is_copy = |copy: &MirrorState, of: &MirrorState| copy.source.as_ref().is_some_and(|it| it.0 == of.id);
-        let is_related = match stored.mirror() {
-            Some(state) => peer.mirror().is_some_and(|it| is_copy(it, state) || is_copy(state, it)),
-            // The checkpoint is older than the replication. A copied file keeps its content and its creation time.
-            None => {
-                let own: std::collections::BTreeSet<_> =
-                    stored.files.values().map(|it| (it.created_ms, &it.checksums)).collect();
-                let mut theirs = peer.files.values();
-                theirs.any(|it| own.contains(&(it.created_ms, &it.checksums)))
-            }
-        };
-        let ends = self.feed_ends().await?;
-        let mut positions = stored.positions.iter();
-        Ok(is_related && positions.all(|(shard, it)| ends.get(shard).is_some_and(|end| it.offset <= *end)))
-    }
-
-    /// An adoption cannot relate positions to incomplete feeds, and would archive their rows again.
-    pub(crate) fn check_feeds_are_copied(&self) -> Result<()> {
-        if self.replication().is_none_or(|it| it.phase.has_complete_copy()) {
-            return Ok(());
-        }
-        let reason = "this stamp has no complete copy of the tenant yet; adopt the archive when it is the standby";
-        Err(ArchiveError::Invalid(reason.to_owned()))
-    }
-
     /// Does nothing without a state. The new data version makes the checkpoint follow.
     async fn change_mirror(&self, change: impl Fn(&mut MirrorState)) -> Result<()> {
         if self.cached_manifest().mirror().is_none() && self.manifest().await?.mirror().is_none() {
@@ -316,6 +280,12 @@ impl TenantArchive {
             }
         }
         let own = self.observe_role(record).await?;
+        if let Some(state) = own.mirror().filter(|state| state.id != session.archive_id) {
+            *session = MirrorSession {
+                archive_id: state.id.clone(),
+                ..MirrorSession::default()
+            };
+        }
         if is_standby {
             self.standby_round(record, &own, session).await
         } else if record.phase.accepts_writes() {

@@ -191,6 +191,15 @@ impl TenantArchive {
     /// Has the other stamp archive what its feeds contain now. Returns whether it has done so in time.
     pub(super) async fn flush_peer(&self, manifest: &mut Arc<Manifest>) -> PeerResult<bool> {
         let ends: BTreeMap<ShardId, u64> = self.call_peer(PeerRequest::FeedEnds).await?;
+        self.flush_peer_to(&ends, manifest).await
+    }
+
+    /// The same for the messages before `ends`, which a standby may not have yet.
+    pub(super) async fn flush_peer_to(
+        &self,
+        ends: &BTreeMap<ShardId, u64>,
+        manifest: &mut Arc<Manifest>,
+    ) -> PeerResult<bool> {
         let started = Instant::now();
         while ends.iter().any(|(shard, end)| manifest.is_behind(*shard, *end)) {
             if started.elapsed() > FLUSH_WAIT {

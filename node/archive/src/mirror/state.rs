@@ -28,7 +28,7 @@ pub struct MirrorState {
     pub unchecked_from_ms: Option<u64>,
     /// Whether that is because of a failover, and not only a precaution.
     pub was_fenced: bool,
-    /// When this stamp took over, until it has merged the other one's files.
+    /// When this stamp took over or adopted its files, until it has merged the other one's files.
     pub took_over_ms: Option<u64>,
     pub unshared: UnsharedRollups,
     /// The days whose rollups may lack values, or have some twice.
@@ -144,6 +144,17 @@ impl MirrorState {
         self.is_partial &= !other.has_been_complete;
         self.has_been_complete |= !self.is_partial;
         self.obstacle = None;
+    }
+
+    /// The state of an adopted archive that continues at the other stamp's positions, and lacks rows until the merge.
+    pub(super) fn awaiting_merge(stored: Option<&Self>, record: &TenantReplication, now_ms: u64) -> Self {
+        Self {
+            epoch: record.epoch,
+            is_partial: true,
+            has_been_complete: stored.is_none_or(|state| state.has_been_complete),
+            took_over_ms: record.phase.accepts_writes().then_some(now_ms),
+            ..stored.map(Self::adopted).unwrap_or_default()
+        }
     }
 
     /// The state of an archive with these files after `archive adopt`.

@@ -10,6 +10,7 @@ use cluster::catalog::stamps::{FailoverRecord, TenantReplication};
 use worker_protocol::file::DataFile;
 use worker_protocol::row::MessageRow;
 
+use super::adoption::may_have_recovered_rows;
 use super::copy::Installation;
 use super::gap::query_notice;
 use super::identity::RecoveredRows;
@@ -310,4 +311,33 @@ fn only_the_original_of_a_recovered_message_is_removed() {
     let scope = found.originals();
     assert_eq!(rows.map(|row| (scope.matches)(&row)), [true, false, false]);
     assert_eq!(scope.time.start, 1_800_000_000_000);
+}
+
+#[test]
+fn an_adopted_archive_is_partial_until_it_has_the_rows_of_the_other_stamp() {
+    let stored = MirrorState {
+        has_been_complete: true,
+        ..MirrorState::default()
+    };
+    for (phase, epoch, expected) in [
+        (Standby, 0, false),
+        (Standby, 1, true),
+        (Fenced, 1, true),
+        (Active, 1, false),
+    ] {
+        let record = replication(phase, epoch);
+        assert_eq!(may_have_recovered_rows(Some(&stored), &record), expected, "{phase:?}");
+    }
+    for (phase, took_over_ms) in [(Active, Some(9)), (Standby, None)] {
+        let record = replication(phase, 2);
+        let adopted = MirrorState::awaiting_merge(None, &record, 9);
+        let mut state = MirrorState::observe(Some(&adopted), &record, ArchiveFacts::default());
+        assert_eq!((state.is_partial, state.took_over_ms), (true, took_over_ms));
+        if phase == Active {
+            state.set_merged(&stored);
+        } else {
+            state.set_synced(&record, Some(&stored));
+        }
+        assert!(!state.is_partial);
+    }
 }
