@@ -171,6 +171,21 @@ def await_copies(active: Stamp, standby: Stamp) -> None:
     eventually("the files are copied", lambda: stored(active) == stored(standby) and not findings(active))
 
 
+def restore_as_standby(lost: Stamp, active: Stamp) -> None:
+    """Restores the stamp with a new store, and deletes its outdated copy."""
+    root, files = lost.directory.parent, stored(lost)
+    root_key = lost.scratch("root_key", (lost.directory / "root_key").read_text())
+    lost.directory.rename(root / "lost")
+    lost.environment["HOLDFAST_UPLOADS_URL"] = str(root / "third")
+    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={lost.port}"]
+    lost.run("backup", "restore", "--from", str(root / "backup"), *options)
+    assert stored(lost) == files != {}
+    lost.up()
+    active.link(lost)
+    eventually("the link is up", lambda: lost.metric("holdfast_stamp_link_up") == 1)
+    lost.run("tenant", "replicate", "default", "--stop", "--force")
+
+
 def restored_standby(eu: Stamp, us: Stamp) -> None:
     """The standby misses an erasure, and its restore gives the erased file a later time."""
     root = eu.directory.parent
@@ -190,19 +205,36 @@ def restored_standby(eu: Stamp, us: Stamp) -> None:
     eu.run("erase", "create", "--device", "car", "--wait")
     assert Upload(eu, "car", "of the next owner").put(b"kept") == 201
 
-    root_key = us.scratch("root_key", (us.directory / "root_key").read_text())
-    us.directory.rename(root / "lost")
-    us.environment["HOLDFAST_UPLOADS_URL"] = str(root / "third")
-    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={us.port}"]
-    us.run("backup", "restore", "--from", str(root / "backup"), *options)
-    assert stored(us) == {"car/trip": SECRET}
-    us.up()
-    eu.link(us)
-    eventually("the link is up", lambda: us.metric("holdfast_stamp_link_up") == 1)
-    us.run("tenant", "replicate", "default", "--stop", "--force")
+    restore_as_standby(us, eu)
     eventually("the copy is deleted", lambda: us.replication()["state"] == "unreplicated")
     await_copies(eu, us)
     assert list(stored(us).values()) == [b"kept"]
+    assert list((root / "third").rglob("trip")) == []
+
+
+def restored_active(eu: Stamp, us: Stamp) -> None:
+    """The lost stamp has uploads that were never replicated, one of them from the next owner of an erased id."""
+    root = eu.directory.parent
+    us.environment["HOLDFAST_UPLOADS_URL"] = str(root / "second")
+    start(eu)
+    us.create(shards=1)
+    eu.link(us)
+    for device in ("car", "cam"):
+        assert Upload(eu, device).put(SECRET) == 201
+    await_copies(eu, us)
+    eu.run("backup", "create", "--to", str(root / "backup"))
+    eu.run("erase", "create", "--device", "car", "--wait")
+    us.down()
+    for device in ("car", "cam"):
+        assert Upload(eu, device).put(b"later") == 201
+    eu.down()
+    us.up()
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+
+    restore_as_standby(eu, us)
+    us.replicate("default", eu)
+    eventually("both files are reported", lambda: "2 uploaded files of stamp eu may be" in str(findings(us)))
+    assert stored(eu) == {"car/log.bin": b"later", "cam/log.bin": b"later"}
 
 
 def two_stamps(eu: Stamp, us: Stamp) -> None:
@@ -305,4 +337,4 @@ def two_stamps(eu: Stamp, us: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([slow_devices, erasure, unmounted_store, restored_standby, two_stamps], sys.argv[1:])
+    run_scenario([slow_devices, erasure, unmounted_store, restored_standby, restored_active, two_stamps], sys.argv[1:])

@@ -39,6 +39,11 @@ fn a_restored_standby_deletes_the_files_of_an_erased_device_whose_id_is_reused()
 }
 
 #[test]
+fn a_restored_stamp_keeps_and_reports_its_unreplicated_files() {
+    run_script("HOLDFAST_PYTHON", "uploads.py", "restored_active");
+}
+
+#[test]
 fn uploaded_files_follow_their_tenant_and_deleted_ones_do_not_return() {
     run_script("HOLDFAST_PYTHON", "uploads.py", "two_stamps");
 }

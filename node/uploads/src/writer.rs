@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
+use node_backup::restore::upload_queue_entry;
 use node_objectstore::{BlobStore, PART_BYTES};
 
 use crate::budget::UploadReservation;
@@ -185,7 +186,7 @@ impl UploadWriter<'_> {
         let (size, mut finished) = (upload.bytes, upload.finish().await);
         let mut written = vec![name.to_owned()];
         if finished.is_ok() && name == self.grant.object && self.uploads.is_replicated(self.grant.device.tenant) {
-            let entry = mirror::queue_entry(self.grant.tenant_name(), self.grant.blob_name());
+            let entry = upload_queue_entry(self.grant.tenant_name(), self.grant.blob_name());
             finished = mirror::put_entry(store, &BlobStore::stored_name(&entry), Bytes::new()).await;
             written.push(entry);
         }

@@ -7,6 +7,7 @@ mod group;
 mod images;
 mod shard_reader;
 mod source;
+mod upload_origin;
 mod uploads;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use cluster::storage::reserve::disk_free;
 use futures::{StreamExt as _, TryStreamExt as _};
 
 pub use shard_reader::{AccessReport, ShardReader};
+pub use upload_origin::{upload_queue_entry, UploadOrigin, UPLOAD_RECORDS};
 pub use uploads::RestoredUploads;
 
 use crate::erasure::Erasures;

@@ -9,7 +9,7 @@ use cluster::services::backup::StateRestore;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 use node_objectstore::{BlobStore, BlobStoreError, BlobUpload, BlobVersion, PART_BYTES};
 
-use super::{BackupRestoreRequest, RestoreError};
+use super::{upload_queue_entry, BackupRestoreRequest, RestoreError, UploadOrigin};
 use crate::erasure::Erasures;
 use crate::manifest::Manifest;
 
@@ -79,14 +79,11 @@ impl RestoredUploads {
         for (tenant, erased) in &self.tenants {
             let mut after = Some(String::new());
             while let Some(from) = after {
-                let mut page = source.list_page(tenant, &from, PAGE_FILES).await?;
+                let page = source.list_page(tenant, &from, PAGE_FILES).await?;
                 after = page.get(PAGE_FILES - 1).map(|last| last.name.clone());
-                page.retain(|file| {
-                    let until = file.name.split_once('/').and_then(|(device, _)| erased.get(device));
-                    until.is_none_or(|until| file.modified > *until)
-                });
                 let copies = stream::iter(page).map(|file| async move {
-                    match copy_file(source, target, &format!("{tenant}/{}", file.name)).await {
+                    let until = file.name.split_once('/').and_then(|(device, _)| erased.get(device));
+                    match copy_file((source, target), (tenant, &file.name), until.copied()).await {
                         Err(error @ (BlobStoreError::Unreachable(_) | BlobStoreError::Credentials(_))) => Err(error),
                         result => Ok(result),
                     }
@@ -102,20 +99,44 @@ impl RestoredUploads {
     }
 }
 
-/// Returns `false` if the target has the file, or it has been deleted.
-async fn copy_file(source: &BlobStore, target: &BlobStore, name: &str) -> Result<bool, BlobStoreError> {
-    if target.version_stored(name).await?.is_some() {
+/// Returns `false` if the target has the file, or it has been deleted or erased.
+async fn copy_file(
+    (source, target): (&BlobStore, &BlobStore),
+    (tenant, name): (&str, &str),
+    erased_until: Option<Timestamp>,
+) -> Result<bool, BlobStoreError> {
+    let path = &format!("{tenant}/{name}");
+    if target.version_stored(path).await?.is_some() {
         return Ok(false);
     }
-    let Some(version) = source.version_stored(name).await? else {
+    let Some(version) = source.version_stored(path).await? else {
         return Ok(false);
     };
-    let mut upload = target.upload_stored(name)?;
-    if let Err(error) = write(source, (name, &version), &mut upload).await {
-        upload.abort().await;
-        return source.version_stored(name).await?.map_or(Ok(false), |_| Err(error));
+    let (modified, was_queued) = match UploadOrigin::read(source, (tenant, name), &version).await? {
+        Some(earlier) => (earlier.modified, earlier.was_queued),
+        None => {
+            let entry = source.version_stored(&upload_queue_entry(tenant, name)).await?;
+            (version.modified, entry.is_some())
+        }
+    };
+    if Some(modified) <= erased_until {
+        return Ok(false);
     }
-    upload.finish().await.map(|()| true)
+    let mut upload = target.upload_stored(path)?;
+    if let Err(error) = write(source, (path, &version), &mut upload).await {
+        upload.abort().await;
+        return source.version_stored(path).await?.map_or(Ok(false), |_| Err(error));
+    }
+    upload.finish().await?;
+    if let Some(copy) = target.version_stored(path).await? {
+        let origin = UploadOrigin {
+            copy,
+            modified,
+            was_queued,
+        };
+        origin.write(target, (tenant, name)).await?;
+    }
+    Ok(true)
 }
 
 async fn write(
@@ -133,4 +154,39 @@ async fn write(
             .await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    async fn origin(store: &BlobStore) -> Option<(Timestamp, bool)> {
+        let version = store.version_stored("t/car/trip").await.unwrap().unwrap();
+        let origin = UploadOrigin::read(store, ("t", "car/trip"), &version).await.unwrap();
+        origin.map(|it| (it.modified, it.was_queued))
+    }
+
+    #[tokio::test]
+    async fn a_file_keeps_its_original_time_through_restores_until_it_is_overwritten() {
+        let [first, second, third] = ["1", "2", "3"].map(|it| BlobStore::from_store(Arc::new(InMemory::new()), it));
+        let (file, modified) = (("t", "car/trip"), Timestamp(5));
+        first.put("t/car/trip", vec!["old".into()]).await.unwrap();
+        let copy = first.version_stored("t/car/trip").await.unwrap().unwrap();
+        let restored = UploadOrigin {
+            copy,
+            modified,
+            was_queued: true,
+        };
+        restored.write(&first, file).await.unwrap();
+
+        assert_eq!(copy_file((&first, &second), file, Some(Timestamp(4))).await, Ok(true));
+        assert_eq!(origin(&second).await, Some((modified, true)));
+        assert_eq!(copy_file((&second, &third), file, Some(modified)).await, Ok(false));
+        second.put("t/car/trip", vec!["new".into()]).await.unwrap();
+        assert_eq!(origin(&second).await, None);
+    }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 
 use node_backup::configured::blob_store_settings;
-use node_backup::restore::{RestoredBackupState, RestoredUploads};
+use node_backup::restore::{RestoredBackupState, RestoredUploads, UPLOAD_RECORDS};
 use node_command::progress::{self, ProgressLine};
 use node_config::NodeConfig;
 use node_objectstore::{BlobStore, BlobStoreError, BlobStoreSettings, StoreDirectory};
@@ -57,6 +57,7 @@ pub fn assign(restored: &RestoredBackupState, config: &NodeConfig, owner: FileOw
         for tenant in restored.restoration.tenants()?.all() {
             owner.assign_all(&dir.join(&tenant.name))?;
         }
+        owner.assign_all(&dir.join(UPLOAD_RECORDS))?;
         owner.assign_if_private(&dir)
     };
     let error = assign().err()?;

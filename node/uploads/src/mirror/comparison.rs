@@ -8,9 +8,9 @@ use actors::time::Timestamp;
 use cluster::catalog::stamps::ReplicationPhase;
 use node_base::clock::now;
 
-use super::decisions::{decide_difference, Difference};
+use super::decisions::{decide_difference, decide_ownership, Difference, FileOwnership, SurplusFile};
 use super::folder::{FinishedComparison, MirrorState, RunningComparison};
-use super::protocol::{ComparisonBasis, ListingPage, MirrorRequest};
+use super::protocol::{ComparisonBasis, ListedFile, ListingPage, MirrorRequest};
 use super::transfer::TenantCopy;
 use super::Result;
 
@@ -74,6 +74,7 @@ impl TenantCopy<'_> {
         for name in names {
             let [standby, active] = [&own, &theirs].map(|page| page.files.get(name).copied().unwrap_or_default());
             match decide_difference(standby, active, joined) {
+                Difference::Request if self.is_lost_upload(name, standby, active).await? => running.withheld += 1,
                 Difference::Request => {
                     // The receipt would prevent the download.
                     if standby.received.is_some() && !standby.is_copy() {
@@ -104,8 +105,17 @@ impl TenantCopy<'_> {
                 .call::<()>(self.tenant, MirrorRequest::Enqueue(wanted))
                 .await?;
         }
-        running.withheld += self.resolve_surplus(&surplus, joined).await?;
+        running.withheld += self.resolve_surplus(&surplus, joined, state.has_lost_writes).await?;
         Ok(end.cloned())
+    }
+
+    /// Whether a restore has copied a later version of the active stamp's file, which was never replicated.
+    async fn is_lost_upload(&self, name: &str, standby: ListedFile, active: ListedFile) -> Result<bool> {
+        let Some((_, (_, theirs))) = standby.file.zip(active.file) else {
+            return Ok(false);
+        };
+        let origin = self.folder.origin(name).await?;
+        Ok(origin.is_some_and(|it| it.was_queued && it.modified > theirs))
     }
 
     /// Handles the files that only the standby has, and returns how many are withheld. An erasure has missed those that
@@ -114,6 +124,7 @@ impl TenantCopy<'_> {
         &self,
         files: &[(&String, Timestamp, Difference)],
         joined: Option<Timestamp>,
+        has_lost_writes: bool,
     ) -> Result<u64> {
         if files.is_empty() {
             return Ok(0);
@@ -123,17 +134,20 @@ impl TenantCopy<'_> {
         let restore = self.mirror.cluster.definitions().borrow().restore();
         let mut withheld = 0;
         for (&(name, modified, difference), erased_until) in files.iter().zip(erasures) {
-            let is_undated = difference == Difference::Withhold && Some(modified) <= joined;
-            // A restore gives its files a new time, so the restore point is used instead.
-            let restored_to = restore
-                .restored_to
-                .filter(|_| is_undated && Some(modified) <= restore.started_at);
-            let is_erased = match erased_until {
-                Some(until) if modified <= until || restored_to.is_some_and(|at| at <= until) => true,
-                // It may belong to a later device with the same id.
-                Some(_) if is_undated => self.is_erased(name, modified).await?,
-                _ => false,
-            };
+            let mut is_erased = false;
+            if let Some(until) = erased_until {
+                let file = SurplusFile {
+                    modified,
+                    original: self.folder.origin(name).await?.map(|it| it.modified),
+                    predates_replication: difference == Difference::Withhold && Some(modified) <= joined,
+                    has_lost_writes: has_lost_writes || restore.restored_to.is_some(),
+                };
+                is_erased = match decide_ownership(file, until) {
+                    FileOwnership::Erased => true,
+                    FileOwnership::ByRegistration => self.is_erased(name, modified).await?,
+                    FileOwnership::Unknown => false,
+                };
+            }
             if is_erased {
                 let current = self.folder.version(name).await?;
                 if current.is_some_and(|it| it.modified <= modified) {

@@ -102,6 +102,37 @@ pub fn decide_difference(standby: ListedFile, active: ListedFile, joined: Option
     }
 }
 
+/// A file that only the standby has, of a device that was erased.
+#[derive(Clone, Copy, Debug)]
+pub struct SurplusFile {
+    pub modified: Timestamp,
+    /// Its time before a restore copied it.
+    pub original: Option<Timestamp>,
+    pub predates_replication: bool,
+    /// Whether this stamp may have accepted a registration that neither stamp has any more.
+    pub has_lost_writes: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileOwnership {
+    Erased,
+    /// It is the erased device's, unless the id was registered again before the file was written.
+    ByRegistration,
+    /// It may belong to a later device with the same id, so it is kept.
+    Unknown,
+}
+
+/// A copy can make a file's time later, but never earlier, so a time up to `erased_until` is proof.
+pub fn decide_ownership(file: SurplusFile, erased_until: Timestamp) -> FileOwnership {
+    if file.original.unwrap_or(file.modified) <= erased_until {
+        FileOwnership::Erased
+    } else if file.predates_replication && file.original.is_none() && !file.has_lost_writes {
+        FileOwnership::ByRegistration
+    } else {
+        FileOwnership::Unknown
+    }
+}
+
 /// A stamp's name, and its store if it has one.
 pub type StampStore<'a> = (&'a str, Option<&'a StoreStatus>);
 
@@ -299,6 +330,29 @@ mod tests {
                 expected,
                 "{case}"
             );
+        }
+    }
+
+    #[test]
+    fn a_file_is_erased_only_if_it_cannot_belong_to_the_next_owner() {
+        use FileOwnership::{ByRegistration, Erased, Unknown};
+        // The device was erased at 5.
+        for (case, (modified, original), (predates_replication, has_lost_writes), expected) in [
+            ("uploaded before", (5, None), (true, true), Erased),
+            ("uploaded before, and restored", (9, Some(4)), (true, true), Erased),
+            ("uploaded after, and restored", (9, Some(6)), (true, true), Unknown),
+            ("restored for a rebuilt stamp", (9, Some(6)), (true, false), Unknown),
+            ("its registration may be lost", (6, None), (true, true), Unknown),
+            ("copied to a former standby", (9, None), (true, false), ByRegistration),
+            ("added during the replication", (9, None), (false, false), Unknown),
+        ] {
+            let file = SurplusFile {
+                modified: Timestamp(modified),
+                original: original.map(Timestamp),
+                predates_replication,
+                has_lost_writes,
+            };
+            assert_eq!(decide_ownership(file, Timestamp(5)), expected, "{case}");
         }
     }
 

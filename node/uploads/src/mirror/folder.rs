@@ -4,12 +4,14 @@
 //! TENANT/DEVICE/NAME
 //! _replication/TENANT/queue/DEVICE/NAME            empty; the other stamp has not confirmed the file
 //! _replication/TENANT/received/STORE/DEVICE/NAME   a receipt: the version that came from the store with this id
+//! _replication/TENANT/restored/DEVICE/NAME         the time of a file before a restore copied it
 //! _replication/TENANT/STAMP.json                   the id of this store, and the progress of the comparison
 //! _replication/TENANT/STAMP.compared.json          the other stamp's last complete comparison with this store
 //! ```
 
 use actors::time::Timestamp;
 use bytes::Bytes;
+use node_backup::restore::{upload_queue_entry, UploadOrigin, UPLOAD_RECORDS};
 use node_base::clock::now;
 use node_objectstore::{BlobStore, BlobStoreError, BlobVersion};
 use serde::{Deserialize, Serialize};
@@ -18,22 +20,15 @@ use super::protocol::{ComparisonBasis, ListingPage, StoreId, CHUNK_BYTES, LISTIN
 
 type Result<T> = std::result::Result<T, BlobStoreError>;
 
-/// No tenant has this name.
-const RECORDS: &str = "_replication";
 const ENTRY_ATTEMPTS_MAX: usize = 3;
-
-/// `name` may be a stored name or not, and the result is of the same kind.
-pub fn queue_entry(tenant: &str, name: &str) -> String {
-    format!("{RECORDS}/{tenant}/queue/{name}")
-}
 
 /// The folders that contain a folder for each of the tenant's devices.
 pub async fn device_folders(store: &BlobStore, tenant: &str) -> Result<Vec<String>> {
-    let (records, mut folders) = (format!("{RECORDS}/{tenant}"), vec![tenant.to_owned()]);
+    let (records, mut folders) = (format!("{UPLOAD_RECORDS}/{tenant}"), vec![tenant.to_owned()]);
     if store.has_objects(&records).await? {
         let stores = store.folders(&format!("{records}/received")).await?;
         folders.extend(stores.iter().map(|id| format!("{records}/received/{id}")));
-        folders.push(format!("{records}/queue"));
+        folders.extend([format!("{records}/queue"), UploadOrigin::folder(tenant)]);
     }
     Ok(folders)
 }
@@ -61,6 +56,12 @@ pub struct MirrorState {
     /// When this stamp became a new standby, and the other stamp's store at that time. Earlier files and receipts come
     /// from a restore or an earlier replication, so they may be outdated.
     pub joined: Option<(Timestamp, StoreId)>,
+    /// Whether this stamp accepted writes when it last had contact with the other one.
+    #[serde(default)]
+    pub is_active: bool,
+    /// Whether it was active before it `joined`, so that its last registrations were never recovered.
+    #[serde(default)]
+    pub has_lost_writes: bool,
     pub compared: Option<FinishedComparison>,
     pub comparing: Option<RunningComparison>,
     pub failure: Option<String>,
@@ -98,25 +99,43 @@ impl TenantFolder {
         self.store.version_stored(&self.file(name)).await
     }
 
+    /// `None` unless a restore has copied the current version of the file.
+    pub async fn origin(&self, name: &str) -> Result<Option<UploadOrigin>> {
+        let Some(version) = self.version(name).await? else {
+            return Ok(None);
+        };
+        UploadOrigin::read(&self.store, (&self.tenant, name), &version).await
+    }
+
+    pub async fn delete_origin(&self, name: &str) -> Result<()> {
+        let name = format!("{}/{name}", UploadOrigin::folder(&self.tenant));
+        self.store.delete_one_stored(&name).await
+    }
+
     pub fn queue(&self) -> String {
-        format!("{RECORDS}/{}/queue", self.tenant)
+        format!("{UPLOAD_RECORDS}/{}/queue", self.tenant)
     }
 
     pub async fn is_queued(&self, name: &str) -> Result<bool> {
-        let entry = self.store.version_stored(&queue_entry(&self.tenant, name)).await?;
+        let entry = self
+            .store
+            .version_stored(&upload_queue_entry(&self.tenant, name))
+            .await?;
         Ok(entry.is_some())
     }
 
     pub async fn enqueue(&self, name: &str) -> Result<()> {
-        put_entry(&self.store, &queue_entry(&self.tenant, name), Bytes::new()).await
+        put_entry(&self.store, &upload_queue_entry(&self.tenant, name), Bytes::new()).await
     }
 
     pub async fn dequeue(&self, name: &str) -> Result<()> {
-        self.store.delete_one_stored(&queue_entry(&self.tenant, name)).await
+        self.store
+            .delete_one_stored(&upload_queue_entry(&self.tenant, name))
+            .await
     }
 
     fn receipts(&self, peer: &str) -> String {
-        format!("{RECORDS}/{}/received/{peer}", self.tenant)
+        format!("{UPLOAD_RECORDS}/{}/received/{peer}", self.tenant)
     }
 
     /// The version that was received, and when. `None` also if the receipt is corrupt.
@@ -144,7 +163,7 @@ impl TenantFolder {
     pub async fn delete_stale_receipts(&self, peer: &str) -> Result<bool> {
         let stores = self
             .store
-            .folders(&format!("{RECORDS}/{}/received", self.tenant))
+            .folders(&format!("{UPLOAD_RECORDS}/{}/received", self.tenant))
             .await?;
         for stale in stores.iter().filter(|id| *id != peer) {
             let page = self.store.list_page(&self.receipts(stale), "", LISTING_PAGE).await?;
@@ -186,7 +205,7 @@ impl TenantFolder {
     }
 
     fn record_name(&self, stamp: &str, extension: &str) -> String {
-        format!("{RECORDS}/{}/{stamp}.{extension}", self.tenant)
+        format!("{UPLOAD_RECORDS}/{}/{stamp}.{extension}", self.tenant)
     }
 
     fn state_name(&self) -> String {

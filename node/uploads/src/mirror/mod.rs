@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 
 use self::erased::ErasedDevices;
 use self::folder::TenantFolder;
-pub(crate) use self::folder::{device_folders, put_entry, queue_entry};
+pub(crate) use self::folder::{device_folders, put_entry};
 use self::protocol::MirrorRequest;
 use crate::UploadStore;
 

@@ -101,6 +101,7 @@ impl UploadMirror {
             self.join((tenant, record), (folder, &basis.store), &mut state).await?;
         }
         let before = state.clone();
+        state.is_active = phase.accepts_writes();
         let copy = TenantCopy {
             mirror: self,
             tenant,
@@ -169,6 +170,7 @@ impl UploadMirror {
                 )));
             }
             state.joined = Some((now(), peer.clone()));
+            state.has_lost_writes |= state.is_active;
         }
         state.timeline = record.timeline;
         Ok(folder.save(state).await?)
@@ -273,6 +275,7 @@ impl TenantCopy<'_> {
     pub async fn delete_copy(&self, name: &str) -> Result<()> {
         self.folder.store.delete_one_stored(&self.folder.file(name)).await?;
         self.count("deleted");
+        self.folder.delete_origin(name).await?;
         Ok(self.folder.delete_receipt(&self.peer, name).await?)
     }
 
