@@ -30,9 +30,11 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     """Each device's rule, tags or assignment change while the edge acts on what it knew."""
     cloud.create()
     site = Site(cloud, edge)
-    names = ("edited", "deleted", "retagged", "moved")
+    names = ("edited", "deleted", "retagged", "moved", "rewired")
+    site.add("box")
     for name in names:
-        site.api("PUT", f"rules/{name}", valve_rule(f"tags.kind = '{name}'", valve="closed", by=name))
+        where = f"tags.kind = '{name}' AND gateway = '{NAME}'"
+        site.api("PUT", f"rules/{name}", valve_rule(where, valve="closed", by=name))
     keys = {name: site.add(name, desired={"valve": "open"}, tags={"kind": name}) for name in names}
     await_synchronized(site)
     devices = [Device(edge, name, key) for name, key in keys.items()]
@@ -43,6 +45,7 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     for number in range(20):
         site.api("PATCH", "devices/retagged/twin", {"tags": {"kind": number}})
     site.api("PATCH", "devices/moved", {"gateway": None})
+    site.api("PATCH", "devices/rewired", {"gateway": "box"})
     for device in devices:
         device.publish("telemetry", {"t": 95})
         device.publish("twin/reported/1", {"valve": "closed"})

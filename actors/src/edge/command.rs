@@ -49,7 +49,7 @@ pub enum EdgeCommand {
     Offer(RecordOffer),
     /// The edge is about to receive these rules, as names and texts. Returns the complete state, as do the next two.
     SendRules(Vec<(String, String)>),
-    /// The edge is about to receive the device's current tags.
+    /// The edge is about to receive the device's current tags and gateway.
     SendTags {
         edge: DeviceId,
         is_mirrored: bool,

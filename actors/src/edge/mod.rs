@@ -30,7 +30,7 @@ pub use order::{Excursion, MessageMarker, OrderedReading, OrderedReplay, Reading
 pub(crate) use outbound::{affects_mirror, check_local_change, outbound_event, reported_event};
 pub use outbound::{LocalEdge, OutboundPolicy};
 pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, StateRecord, TwinProposal};
-pub use sent::{SentRule, SentTags, SentVersions};
+pub use sent::{RuleSelectors, SentRule, SentTags, SentVersions};
 pub use state::{
     AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, Inheritance, LocalValue,
     MirrorExtension, OutboundRecord, TwinConflict, UploadCursor,

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::device::{DeviceState, TwinSection};
 use crate::id::DeviceId;
 use crate::time::Timestamp;
 
@@ -35,7 +36,25 @@ pub struct SentTags {
     pub edge: DeviceId,
     /// `None` means the unknown versions that the edge received before upstream kept this list.
     pub json: Option<String>,
+    pub gateway: Option<DeviceId>,
     pub replaced_at: Option<Timestamp>,
+}
+
+/// The fields of a device that decide which rules its edge receives: the tags as JSON, and the gateway.
+pub type RuleSelectors<'a> = (&'a str, Option<&'a DeviceId>);
+
+impl DeviceState {
+    pub fn rule_selectors(&self) -> RuleSelectors<'_> {
+        let tags = self.twin.section(TwinSection::Tags).json.as_deref();
+        let gateway = self.registration.as_ref().and_then(|it| it.gateway.as_ref());
+        (tags.unwrap_or("{}"), gateway)
+    }
+}
+
+impl SentTags {
+    fn selectors(&self) -> Option<RuleSelectors<'_>> {
+        Some((self.json.as_deref()?, self.gateway.as_ref()))
+    }
 }
 
 impl SentVersions {
@@ -54,20 +73,26 @@ impl SentVersions {
         }));
     }
 
-    /// Whether these are the tags that `edge` was sent last.
-    pub fn has_sent_tags(&self, edge: &DeviceId, json: &str) -> bool {
+    /// Whether `edge` was sent these last.
+    pub fn has_sent_tags(&self, edge: &DeviceId, selectors: RuleSelectors<'_>) -> bool {
         let last = self.tags.iter().rfind(|sent| sent.edge == *edge);
-        last.is_some_and(|sent| sent.json.as_deref() == Some(json))
+        last.is_some_and(|sent| sent.selectors() == Some(selectors))
     }
 
     /// `is_mirrored` says that the edge already has some version of the device.
-    pub fn send_tags(&mut self, (edge, is_mirrored): (&DeviceId, bool), json: &str, now: Timestamp) {
-        if self.has_sent_tags(edge, json) {
+    pub fn send_tags(
+        &mut self,
+        (edge, is_mirrored): (&DeviceId, bool),
+        (json, gateway): RuleSelectors<'_>,
+        now: Timestamp,
+    ) {
+        if self.has_sent_tags(edge, (json, gateway)) {
             return;
         }
         let version = |json| SentTags {
             edge: edge.clone(),
             json,
+            gateway: gateway.cloned(),
             replaced_at: None,
         };
         if is_mirrored && self.tags.iter().all(|sent| sent.edge != *edge) {
@@ -80,12 +105,12 @@ impl SentVersions {
         self.tags.drain(..self.tags.len().saturating_sub(TAG_VERSIONS_MAX));
     }
 
-    /// The tags that `edge` may have used for a record that is still to come. `None` if they are not all known.
-    pub fn possible_tags(&self, edge: &DeviceId, settled_at: Option<Timestamp>) -> Option<Vec<&str>> {
+    /// The versions that `edge` may have used for a record that is still to come. `None` if they are not all known.
+    pub fn possible_tags(&self, edge: &DeviceId, settled_at: Option<Timestamp>) -> Option<Vec<RuleSelectors<'_>>> {
         let mut sent = self.tags.iter().filter(|sent| sent.edge == *edge).peekable();
         sent.peek()?;
         sent.filter(|sent| sent.replaced_at.is_none_or(|at| Some(at) > settled_at))
-            .map(|sent| sent.json.as_deref())
+            .map(SentTags::selectors)
             .collect()
     }
 
@@ -121,11 +146,12 @@ mod tests {
     #[test]
     fn tags_from_before_the_list_are_unknown_until_they_are_settled() {
         let (mut sent, edge) = (SentVersions::default(), DeviceId::parse("plant").unwrap());
+        let (a, b) = (("a", None), ("b", Some(&edge)));
         assert_eq!(sent.possible_tags(&edge, None), None);
-        sent.send_tags((&edge, true), "a", Timestamp(1));
-        sent.send_tags((&edge, true), "b", Timestamp(3));
+        sent.send_tags((&edge, true), a, Timestamp(1));
+        sent.send_tags((&edge, true), b, Timestamp(3));
         assert_eq!(sent.possible_tags(&edge, None), None);
-        assert_eq!(sent.possible_tags(&edge, Some(Timestamp(2))), Some(vec!["a", "b"]));
-        assert_eq!(sent.possible_tags(&edge, Some(Timestamp(4))), Some(vec!["b"]));
+        assert_eq!(sent.possible_tags(&edge, Some(Timestamp(2))), Some(vec![a, b]));
+        assert_eq!(sent.possible_tags(&edge, Some(Timestamp(4))), Some(vec![b]));
     }
 }

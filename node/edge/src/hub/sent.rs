@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actors::device::{DeviceState, TwinSection};
+use actors::device::DeviceState;
 use actors::edge::{EdgeCommand, EdgeQueue, SentVersions};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
@@ -74,8 +74,7 @@ impl EdgeHub {
         is_mirrored: bool,
     ) -> Result<DeviceState, CallError> {
         let state = read_state(&self.cluster, key).await?;
-        let tags = state.twin.section(TwinSection::Tags).json.as_deref().unwrap_or("{}");
-        let is_recorded = sent_to(&state).is_some_and(|sent| sent.has_sent_tags(edge, tags));
+        let is_recorded = sent_to(&state).is_some_and(|sent| sent.has_sent_tags(edge, state.rule_selectors()));
         if is_recorded || !self.records_sent_versions() || !state.is_in_scope(&key.device, edge) {
             return Ok(state);
         }

@@ -14,7 +14,7 @@ use super::working_state::WorkingState;
 use super::DecisionContext;
 use crate::device::{
     CloseCause, DeviceCredentials, DeviceSession, Event, Precondition, Refusal, RegistrationStatus, SessionOpened,
-    TwinSection, VerifiedCredential, EXPIRY_NEVER_SECS,
+    VerifiedCredential, EXPIRY_NEVER_SECS,
 };
 use crate::edge::{AlarmRequest, EdgeCommand, EdgeEvent, EdgeIdentity, EdgeInstances, Presence, StateRecord};
 use crate::id::{DeviceId, GatewayId};
@@ -47,8 +47,8 @@ impl DecisionContext<'_> {
             EdgeCommand::Offer(offer) => self.upload(&offer.upload, &self.sender(&offer.upload, Some(offer))?),
             EdgeCommand::SendRules(rules) => self.change_sent(|sent| sent.send_rules(rules, self.now)),
             EdgeCommand::SendTags { edge, is_mirrored } => {
-                let tags = self.state.twin.section(TwinSection::Tags).json.as_deref();
-                self.change_sent(|sent| sent.send_tags((edge, *is_mirrored), tags.unwrap_or("{}"), self.now))
+                let selectors = self.state.rule_selectors();
+                self.change_sent(|sent| sent.send_tags((edge, *is_mirrored), selectors, self.now))
             }
             EdgeCommand::Drain => self.change_sent(|sent| sent.drain(self.now)),
             EdgeCommand::Sync(sync) => {

@@ -83,7 +83,10 @@ impl DecisionContext<'_> {
             let Some(tags) = sent.and_then(|sent| sent.possible_tags(edge, offer.settled_at)) else {
                 return rules.all;
             };
-            versions.extend(tags.into_iter().map(|json| {
+            versions.extend(tags.into_iter().map(|(json, gateway)| {
+                if let Some(registration) = known.registration.as_mut() {
+                    registration.gateway = gateway.cloned();
+                }
                 known.twin.section_mut(TwinSection::Tags).json = Some(json.into());
                 known.clone()
             }));
