@@ -9,6 +9,8 @@ from typing import Any
 
 from edge_site import NAME, Site
 from edges import Device
+from edges_remote import value_of
+from edges_trust import connects, root_of, tls
 from polling import eventually
 from stamp_cluster import Stamp, run_scenario
 
@@ -99,19 +101,23 @@ def parking(cloud: Stamp, edge: Stamp) -> None:
 
 
 def restore(cloud: Stamp, edge: Stamp) -> None:
-    """The restore loses an assignment, a rule, an erasure and messages."""
+    """The restore loses an assignment, a rule, an erasure, a setting, a host and messages."""
     backups = str(cloud.directory.parent / "backups")
     cloud.environment["HOLDFAST_BACKUP_URL"] = backups
     cloud.environment["HOLDFAST_BACKUP_INTERVAL"] = "1s"
     cloud.create()
     site = Site(cloud, edge)
     key = site.add("pump", desired={"valve": "open"})
-    site.add("truck")
+    truck_key = site.add("truck")
     site.api("PUT", "devices/late", {})
     cloud.run("backup", "create")
     shutil.copytree(backups, backups + "-early")
     site.add("late")
     site.api("PUT", "rules/hot", valve_rule("id = 'pump'", valve="closed"))
+    site.run("edge", "configure", NAME, "--set", "offline_max=30d", "--wait", "1m")
+    site.run("edge", "trust", NAME, "--host", "plant.test")
+    context = tls(root_of(edge))
+    eventually("the new certificate", lambda: connects(edge, "pump", context, key, "plant.test"))
     await_synchronized(site)
     pump = Device(edge, "pump", key)
     pump.publish("telemetry", {"t": 95})
@@ -137,6 +143,10 @@ def restore(cloud: Stamp, edge: Stamp) -> None:
     eventually("the backlog is parked", lambda: site.local()["parked"] == 50)
     site.await_problem("the restored cluster does not assign it")
     assert site.store("late", [50]) < 300, "the edge serves the device until the resume"
+    site.await_problem("may lack hosts of the edge")
+    assert connects(edge, "truck", context, truck_key, "plant.test")
+    assert value_of(site.local(), "offline_max") == ("30d", "upstream")
+    site.run("edge", "trust", NAME, "--host", "plant.test")
     site.api("PATCH", "devices/late", {"gateway": NAME})
     cloud.run("backup", "resume")
     await_synchronized(site)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from edge_site import Site
+from edge_site import NAME, Site
 from edges import Device
 from polling import eventually, poll
 from stamp_cluster import Stamp, run_scenario
@@ -277,6 +277,41 @@ def repair_offline(cloud: Stamp, edge: Stamp) -> None:
     assert site.local()["damaged"] == 0 and site.alarms() == [("hot", "pump")]
 
 
+def lost_state(cloud: Stamp, edge: Stamp) -> None:
+    """Damage takes the records of a raise, a clear and their actions, and leaves the devices."""
+    site, key = prepare(cloud, edge)
+    assert site.store("bulk", [{"t": 90}]) < 300
+    site.plug()
+    site.unplug()
+    pump, markers = Device(edge, "pump", key), [noise(100) for _ in range(2)]
+
+    def report(texts: list[str]) -> None:
+        for text in texts:
+            pump.publish("twin/reported/1", {"text": text})
+
+    report([*(noise(3000) for _ in range(20)), markers[0]])
+    assert site.store("bulk", [{"t": 20}]) < 300 and site.store("pump", [{"t": 90}]) < 300
+    await_valve(edge, "closed")
+    report([markers[1], *(noise(3000) for _ in range(20))])
+    edge.down()
+    edge.up()
+    edge.down()
+    for table in (data(edge) / "state").glob("*.sst"):
+        content = table.read_bytes()
+        for part in (marker[start : start + 10] for marker in markers for start in range(0, 100, 10)):
+            content = content.replace(part.encode(), bytes(10))
+        table.write_bytes(content)
+    overwrite(largest(data(edge) / "log", "*"), 0, 10 * MIB)
+    edge.up()
+    site.plug()
+    eventually("upstream has the current alarms", lambda: site.alarms() == [("hot", "pump")])
+    site.run("edge", "status", NAME, "--wait", "60s")
+    assert site.local()["damaged"] >= 4
+    for device, valve in (("pump", "closed"), ("bulk", "open")):
+        for node in (cloud, edge):
+            assert node.request("GET", f"/api/v1/devices/{device}/twin")["desired"] == {"valve": valve}
+
+
 if __name__ == "__main__":
     run_scenario(
         [
@@ -288,6 +323,7 @@ if __name__ == "__main__":
             damaged_tables,
             damaged_log_and_metadata,
             repair_offline,
+            lost_state,
         ],
         sys.argv[1:],
     )

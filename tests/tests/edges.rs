@@ -108,6 +108,11 @@ fn a_repaired_edge_serves_without_its_uplink() {
     run_disk("repair_offline");
 }
 
+#[test]
+fn alarms_and_actions_reach_upstream_although_their_records_are_lost() {
+    run_disk("lost_state");
+}
+
 fn run_link(scenario: &str) {
     run_script("HOLDFAST_PYTHON", "edges_link.py", scenario);
 }
