@@ -246,7 +246,8 @@ def apply_conflicts(active: Stamp, standby: Stamp) -> None:
 def failback(eu: Stamp, us: Stamp) -> None:
     start_linked(eu, us)
     populate(eu)
-    eu.request("PUT", "/api/v1/devices/retired", {})
+    for device in ("retired", "replaced"):
+        eu.request("PUT", f"/api/v1/devices/{device}", {})
     consume(eu, 3 * len(DEVICES))
     job = eu.result("job", "run", eu.scratch("job.toml", 'devices = ["pump-3"]\ndo = { desired = { x = 1 } }\n'))["id"]
     revoked = eu.result("token", "create", "--name", "leaked", "--role", "viewer", "--tenant", "default")
@@ -255,6 +256,8 @@ def failback(eu: Stamp, us: Stamp) -> None:
     unreplicated = publish(eu, range(3, 5))
     eu.run("token", "revoke", revoked["id"])
     eu.request("DELETE", "/api/v1/devices/retired")
+    for device in ("added", "added%2Fmodules%2Fm", "replaced%2Fmodules%2Fm"):
+        eu.request("PUT", f"/api/v1/devices/{device}", {})
     for device in ("pump-1", "pump-2"):
         eu.request("PATCH", f"/api/v1/devices/{device}/twin/desired", {"by": "eu"})
     tag(eu, "old")
@@ -267,6 +270,9 @@ def failback(eu: Stamp, us: Stamp) -> None:
     assert {us.request("GET", f"/api/v1/receipts/{it}")["state"] for it in unreplicated} == {"unreplicated"}
     publish(us, range(5, 6))
     us.request("PATCH", "/api/v1/devices/pump-2/twin/desired", {"by": "us"})
+    us.request("DELETE", "/api/v1/devices/replaced")
+    for device in ("replaced", "retired%2Fmodules%2Fm"):
+        us.request("PUT", f"/api/v1/devices/{device}", {})
     tag(us, "new")
     cursors = us.result("group", "list")["items"][0]["cursors"]
     assert sum(cursor["behind"] for cursor in cursors) == len(DEVICES), cursors
@@ -280,6 +286,10 @@ def failback(eu: Stamp, us: Stamp) -> None:
     assert all([it["v"] for it in eu.telemetry(device)] == [0, 1, 2, 5, 3, 4] for device in DEVICES)
     assert eu.send("GET", "/api/v1/devices", token=revoked["token"]).status == 401
     assert eu.send("GET", "/api/v1/devices/retired").status == 404
+    modules = [eu.send("GET", f"/api/v1/devices/{it}%2Fmodules%2Fm").status for it in ("added", "replaced", "retired")]
+    assert modules == [200, 404, 404], "a module follows its device"
+    listed = eu.result("tenant", "conflicts", "default", "--device", "replaced", "--clear")["items"]
+    assert [(it["device"], it["object"]) for it in listed] == [("replaced/modules/m", "registration")]
     desired = [eu.request("GET", f"/api/v1/devices/{device}/twin")["desired"]["by"] for device in ("pump-1", "pump-2")]
     assert desired == ["eu", "us"]
     apply_conflicts(eu, us)

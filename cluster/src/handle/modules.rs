@@ -1,7 +1,9 @@
 //! Keeps module identities consistent with their device: they are created only for an existing device, disconnected
 //! when it is disabled, and deleted with it.
 
-use actors::device::{CloseCause, Command, CommandResponse, Precondition, Refusal, RegistrationStatus};
+use actors::device::{
+    CloseCause, Command, CommandResponse, CredentialsKind, Precondition, Refusal, RegistrationStatus,
+};
 use actors::id::{DeviceKey, MODULES_PER_DEVICE_MAX};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult};
@@ -91,7 +93,8 @@ impl Cluster {
         result
     }
 
-    /// Deletes or disconnects the modules of a device that a job or an edge's uplink may have deleted or disabled.
+    /// Deletes or disconnects the modules of a device that a job, an edge's uplink or a failback may have deleted,
+    /// disabled or revoked.
     pub async fn reconcile_modules(&self, device: &DeviceKey, end: Instant) -> Result<(), CallError> {
         if self.modules(device, end).await?.registered.is_empty() {
             return Ok(());
@@ -104,7 +107,11 @@ impl Cluster {
             Err(CallError::Refused(Refusal::NotRegistered)) => Some(Command::DeleteDevice {
                 condition: Precondition::None,
             }),
-            Ok(CommandResponse::Device(view)) if view.status == RegistrationStatus::Disabled => None,
+            Ok(CommandResponse::Device(view))
+                if view.status == RegistrationStatus::Disabled || view.credentials == CredentialsKind::Issued(None) =>
+            {
+                None
+            }
             other => return other.map(drop),
         };
         self.end_modules(device, delete, end).await

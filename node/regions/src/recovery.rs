@@ -6,6 +6,7 @@
 
 mod catalog;
 mod device;
+mod modules;
 #[cfg(test)]
 mod tests;
 mod unapplied;
@@ -30,7 +31,6 @@ use cluster::audit::{AuditEvent, AuditRecordKind};
 use cluster::catalog::stamps::ReplicationPhase;
 use cluster::replica::{batch_items, LocalShard, ReplicationCommand, ReplicationRecord, ShardBatchItem, ShardCommand};
 use cluster::ErasureMatcher;
-use futures::{stream, StreamExt as _, TryStreamExt as _};
 
 use crate::protocol::FinalState;
 use crate::source::DEVICES_MAX;
@@ -40,7 +40,6 @@ use crate::{Conflict, Result, StampService};
 const RECOVERED_PROPERTY: &str = "hf-recovered";
 /// The start of the batch key under which a page's telemetry is stored.
 const RECOVERED_KEY: &str = "recovered/";
-const DEVICE_CONCURRENCY: usize = 256;
 const DEVICE_DEADLINE: Duration = Duration::from_secs(10);
 const CHANGED_ON_BOTH: &str = "it was also changed after the failover";
 
@@ -288,12 +287,16 @@ impl PageContents {
                 .any(|it| it.matches_event(key.device.as_str(), at, event))
         };
         count_usage(&item.events, &mut self.usage);
-        let tail = self.devices.entry(key.device.clone()).or_default();
-        if item
+        let is_creation = item
             .events
             .iter()
-            .any(|it| matches!(it, Event::DeviceRegistered { .. }))
-        {
+            .any(|it| matches!(it, Event::DeviceRegistered { .. }));
+        if let Some(owner) = key.parent().filter(|_| is_creation) {
+            // The recovery must find out whether the module's device was replaced here.
+            self.devices.entry(owner.device).or_default();
+        }
+        let tail = self.devices.entry(key.device.clone()).or_default();
+        if is_creation {
             tail.created_over = Some(item.prev_version);
         }
         let mut is_recovered = false;
@@ -433,13 +436,7 @@ impl StampService {
             self.recover_documents(tenant, &peer, state.epoch).await?;
         }
         let batch_key = &format!("{RECOVERED_KEY}{:x}/{}", page.start.timeline, page.start.offset);
-        let recoveries = devices
-            .into_iter()
-            .map(|(device, tail)| self.recover_device(replica, DeviceKey::new(tenant, device), tail, batch_key));
-        let mut found: Vec<Conflict> = stream::iter(recoveries)
-            .buffer_unordered(DEVICE_CONCURRENCY)
-            .try_concat()
-            .await?;
+        let mut found = self.recover_with_modules(replica, tenant, devices, batch_key).await?;
         // This stamp has nothing of a log with another timeline. An empty one is that of a former standby.
         let expected = match (page.start.timeline == from.timeline, page.records.is_empty()) {
             (true, _) => from.offset,

@@ -24,6 +24,7 @@ impl StampService {
             if let Err(refusal) = self.reapply(key, RecoveryCommand::Changes(changes.clone())).await? {
                 found.push(Conflict::new(Some(&key.device), "changes", &refusal.to_string(), None));
             }
+            self.withdraw_modules(key, changes).await?;
         }
         let mut edge = None;
         // The final comparison lists what the following commands leave out or reject.
