@@ -277,6 +277,13 @@ impl CheckInput<'_> {
         if !standby.nodes.is_empty() && standby.nodes.values().all(|node| !node.is_ready) {
             add(NotReady, format!("no node of stamp {name} is ready for devices"));
         }
+        if standby.is_paused {
+            let detail = format!(
+                "stamp {name} is paused after a restore, so it would run no jobs, routes, notifications or rule \
+                 actions; run `holdfast backup resume` there"
+            );
+            add(NotReady, detail);
+        }
         if !standby.silent.is_empty() {
             add(
                 Unknown,

@@ -87,6 +87,8 @@ pub(crate) struct StampFacts {
     /// The distinct sets of voters of the shards.
     pub voters: BTreeSet<Vec<NodeId>>,
     pub unavailable_shards: u16,
+    /// It was restored, and its background work has not been resumed.
+    pub is_paused: bool,
     /// Those that the definitions of each shared tenant name.
     pub used_destinations: BTreeMap<TenantId, Vec<String>>,
     /// Whether each linked stamp answers.
@@ -122,6 +124,7 @@ impl StampFacts {
             silent: Vec::new(),
             voters: BTreeSet::new(),
             unavailable_shards: 0,
+            is_paused: false,
             used_destinations: BTreeMap::new(),
             links: BTreeMap::new(),
             implicit_tenant: TenantId::DEFAULT,
@@ -231,6 +234,7 @@ impl StampService {
             silent,
             voters: catalog.shards.iter().map(|it| it.voters.clone()).collect(),
             unavailable_shards: survey.of(TenantId::DEFAULT).iter().filter(|it| it.is_none()).count() as u16,
+            is_paused: definitions.restore().is_paused(),
             used_destinations: stamps.shared_with(peer).filter_map(|(id, _)| used(id)).collect(),
             links: stamps.peers.keys().map(|name| (name.clone(), is_up(name))).collect(),
         }

@@ -147,6 +147,7 @@ fn every_node_of_the_standby_needs_what_the_active_stamp_has() {
     type Case = (&'static str, fn(&mut StampFacts), Expected);
     #[rustfmt::skip]
     let cases: &[Case] = &[
+        ("paused after a restore", |it| it.is_paused = true, &[(Area::Health, NotReady)]),
         ("larger limit", |it| key(it, "bytes").amount = 11, &[]),
         ("smaller limit", |it| key(it, "bytes").amount = 9, &[(Area::Settings, DataLoss)]),
         ("shorter timeout", |it| key(it, "timeout").amount = 9, &[(Area::Settings, Warning)]),
