@@ -262,11 +262,13 @@ impl StateStore for RocksState {
     }
 
     fn delete_files(&self, range: &KeyRange) -> io::Result<()> {
-        if !(self.has_space)() {
+        // RocksDB includes the end of the range, which may be the key of a live row.
+        let last = key_before(&range.to);
+        if !(self.has_space)() || last <= range.from {
             return Ok(());
         }
         self.db
-            .delete_file_in_range(&range.from, &range.to)
+            .delete_file_in_range(&range.from, &last)
             .map_err(|e| io_error(&e))
     }
 
@@ -398,6 +400,15 @@ pub(super) fn corrupt_row(key: &[u8], reason: &io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
+/// A key just below `key`, unless that is empty.
+fn key_before(key: &[u8]) -> Vec<u8> {
+    let mut before = key.to_vec();
+    if let Some(byte @ 1..) = before.pop() {
+        before.extend([byte - 1, u8::MAX]);
+    }
+    before
+}
+
 fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
     let mut rocks = base_options(options, dir);
     rocks.set_env(&rocksdb_encryption::environment(options.cipher.clone()));
@@ -409,4 +420,25 @@ fn rocks_options(options: &StateOptions, dir: &Path) -> Options {
     rocks.set_level_zero_slowdown_writes_trigger(40);
     rocks.set_level_zero_stop_writes_trigger(80);
     rocks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StateOp;
+
+    #[test]
+    fn deleting_files_keeps_the_row_at_the_end_of_the_range() {
+        for end in [vec![200, 1, 0], vec![200, 1, 5]] {
+            let dir = tempfile::tempdir().unwrap();
+            let state = RocksState::open(dir.path(), StateOptions::new(BlockCache::new(1 << 20))).unwrap();
+            let ops = [vec![200, 0], end.clone()].map(|key| StateOp::Put { key, value: vec![1] });
+            state.write(StateBatch { ops: ops.into() }).unwrap();
+            state.compact(&[200], &[201]).unwrap();
+            for (to, expected) in [(end.clone(), Some(end)), (vec![201], None)] {
+                state.delete_files(&KeyRange { from: vec![200], to }).unwrap();
+                assert_eq!(state.last_key().unwrap(), expected);
+            }
+        }
+    }
 }
