@@ -32,7 +32,7 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     """Each device's rule, tags or assignment change while the edge acts on what it knew."""
     cloud.create()
     site = Site(cloud, edge)
-    names = ("edited", "deleted", "retagged", "moved", "rewired")
+    names = ("edited", "deleted", "off", "upstream", "narrowed", "retagged", "moved", "rewired")
     site.add("box")
     for name in names:
         where = f"tags.kind = '{name}' AND gateway = '{NAME}'"
@@ -44,6 +44,10 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     site.unplug()
     site.api("PUT", "rules/edited", valve_rule("tags.kind = 'edited'", valve="closed", fan="on"))
     site.api("DELETE", "rules/deleted")
+    site.api("PUT", "rules/off", {**valve_rule("tags.kind = 'off'", valve="closed"), "mode": "off"})
+    reopen = [{"twin": {"desired": {"valve": "open"}}}]
+    site.api("PUT", "rules/upstream", {"raise": "body.t > 200", "then": reopen, "after": reopen})
+    site.api("PUT", "rules/narrowed", valve_rule("tags.kind = 'other'", valve="closed"))
     for number in range(20):
         site.api("PATCH", "devices/retagged/twin", {"tags": {"kind": number}})
     site.api("PATCH", "devices/moved", {"gateway": None})
@@ -62,6 +66,8 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
         assert {patch.get("valve", "closed") for patch in device.of("twin")} == {"closed"}, device.received
     alarms = site.api("GET", "alarms")["items"] + site.api("GET", "alarms?state=cleared")["items"]
     assert {alarm["rule"] for alarm in alarms} >= set(names), alarms
+    ended = {"deleted", "off", "upstream", "narrowed"}
+    eventually("these have ended", lambda: ended.isdisjoint(it["rule"] for it in site.api("GET", "alarms")["items"]))
     assert site.status()["conflicts"] == 0 and site.local()["rejected"] == 0
 
 

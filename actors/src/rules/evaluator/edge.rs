@@ -26,7 +26,7 @@ pub struct AlarmReporter<'a> {
 }
 
 /// The events that repeat upstream what happened to an alarm on an edge at time `at`. The severity and the actions come
-/// from the current rule. The alarm of a deleted rule only enters the history.
+/// from the current rule. The alarm of a rule that no longer runs at the edge only enters the history.
 ///
 /// # Errors
 /// If the alarm cannot be raised.
@@ -54,7 +54,17 @@ pub fn apply_edge_alarm(
         }
         (None, Some(rule)) if is_raise => {
             evaluator.repeat_transition(rule, record, &by, at);
-            evaluator.end_alarm(&rule.name, "", "the rule was deleted");
+            evaluator.end_alarm(&rule.name, "", "the rule was deleted or turned off");
+        }
+        // Upstream evaluates the backlog itself, so the open alarm is its own, and the actions would run twice.
+        (Some(rule), Some(sent)) if is_raise && !rule.runs_at_edge => {
+            let alarm = Alarm {
+                raised_at: Some(at),
+                ended_at: Some(now),
+                values: valid_values(record).unwrap_or_default(),
+                ..evaluator.new_alarm(sent, at.minus_millis(record.held_ms), None)
+            };
+            evaluator.record_past_alarm(rule, alarm, (&by, "the rule has moved upstream"));
         }
         _ if is_raise => return Err(Refusal::edge("the edge does not run this rule for the device")),
         _ => {}
@@ -104,9 +114,8 @@ impl<'a> RuleEvaluator<'a> {
             AlarmTransition::Refused => {}
             _ => return,
         }
-        let is_object = || serde_json::from_str::<serde_json::Map<_, _>>(&record.values).is_ok();
-        if record.values.len() <= VALUES_BYTES_MAX && is_object() {
-            alarm.values.clone_from(&record.values);
+        if let Some(values) = valid_values(record) {
+            alarm.values = values;
         }
         self.change(&rule.name, alarm, (record.change, by, &record.note));
     }
@@ -167,6 +176,11 @@ impl<'a> RuleEvaluator<'a> {
             .as_ref()
             .is_some_and(|edge| edge.alarms.iter().any(|(known, _)| known == rule))
     }
+}
+
+fn valid_values(record: &AlarmRecord) -> Option<String> {
+    let is_object = || serde_json::from_str::<serde_json::Map<_, _>>(&record.values).is_ok();
+    (record.values.len() <= VALUES_BYTES_MAX && is_object()).then(|| record.values.clone())
 }
 
 /// Whether the input is telemetry that has waited in the buffer of an edge.

@@ -297,6 +297,11 @@ impl RuleEvaluator<'_> {
             values: excursion.values,
             ..self.new_alarm(rule, excursion.since, None)
         };
+        self.record_past_alarm(rule, alarm, ("", REPLAY_NOTE));
+    }
+
+    /// Adds an alarm that has ended to the history, without notifications, actions or a change to the open alarm.
+    pub(super) fn record_past_alarm(&mut self, rule: &Rule, alarm: Alarm, (by, note): (&str, &str)) {
         self.push(Event::AlarmChanged(Box::new(AlarmChanged {
             rule: rule.name.as_str().into(),
             revision: rule.revision,
@@ -304,8 +309,8 @@ impl RuleEvaluator<'_> {
             alarm: alarm.with_entry(AlarmHistoryEntry {
                 at: self.now,
                 change: AlarmTransition::Cleared,
-                by: String::new(),
-                note: REPLAY_NOTE.to_owned(),
+                by: by.to_owned(),
+                note: note.to_owned(),
             }),
             notifications: Vec::new(),
             is_retained: true,

@@ -219,7 +219,8 @@ impl DecisionContext<'_> {
         alarm: &AlarmRecord,
         at: Timestamp,
     ) -> Result<Vec<Event>, Refusal> {
-        let rule = sender.rules.iter().find(|rule| rule.name == alarm.rule);
+        // The version that was sent last has the severity of a rule that has left the edge.
+        let rule = sender.rules.iter().rfind(|rule| rule.name == alarm.rule);
         let reporter = AlarmReporter {
             edge: sender.edge,
             has_left: sender.removed_at.is_some(),
