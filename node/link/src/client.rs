@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 
 use crate::connection::{Connection, Dialer};
 use crate::tls::{self, LinkKey};
-use crate::tunnel::{ProxyChoice, TunnelError, TunnelOptions};
+use crate::tunnel::{ProxyChoice, TrafficMeter, TunnelError, TunnelOptions};
 use crate::PING_INTERVAL;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -82,6 +82,7 @@ impl LinkClient {
                 proxy: ProxyChoice::Direct,
                 ping_interval: PING_INTERVAL,
                 silence_max,
+                meter: TrafficMeter::default(),
             },
         };
         let connection = Connection::open((call.urls.clone(), *opened), dialer, &self.runtime);

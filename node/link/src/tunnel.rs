@@ -1,5 +1,6 @@
 //! The client's side of the WebSocket, as a byte stream.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::WebSocketStream;
+use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::{HttpProxy, CHUNK_BYTES, PATH, PING_INTERVAL};
 
@@ -37,6 +39,34 @@ impl From<String> for TunnelError {
 
 const UNKNOWN_EDGE: &str = "the cluster has no such edge: it was deleted, or the token is from another cluster";
 
+/// IPv4 and TCP with timestamps.
+const HEADER_BYTES: usize = 52;
+const SEGMENT_BYTES: usize = 1400;
+/// A request to an HTTP proxy, and its response.
+const PROXY_BYTES: usize = 400;
+
+/// Estimates what a carrier charges for connections.
+#[derive(Clone, Default)]
+pub struct TrafficMeter(Arc<AtomicU64>);
+
+impl TrafficMeter {
+    /// The bytes since the previous call.
+    pub fn take(&self) -> u64 {
+        self.0.swap(0, Relaxed)
+    }
+
+    fn add(&self, payload_bytes: usize, packets: usize) {
+        self.0
+            .fetch_add((payload_bytes + packets * HEADER_BYTES) as u64, Relaxed);
+    }
+
+    /// Counts one acknowledgement per segment.
+    fn observer(&self) -> impl FnMut(&[u8]) + Send + Unpin + 'static {
+        let meter = self.clone();
+        move |bytes: &[u8]| meter.add(bytes.len(), 2 * bytes.len().div_ceil(SEGMENT_BYTES))
+    }
+}
+
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
@@ -59,10 +89,13 @@ pub struct TunnelOptions {
     pub ping_interval: Duration,
     /// The connection fails if the server sends nothing for this long.
     pub silence_max: Duration,
+    pub meter: TrafficMeter,
 }
 
 pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, Pump), TunnelError> {
-    let TunnelOptions { query, url_key, .. } = options;
+    let TunnelOptions {
+        query, url_key, meter, ..
+    } = options;
     let url = format!("{}{PATH}?{query}", base.trim_end_matches('/').replacen("http", "ws", 1));
     let url: http::Uri = url.parse().map_err(|_| "invalid URL".to_owned())?;
     let (host, is_tls) = (
@@ -75,8 +108,11 @@ pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, 
         ProxyChoice::Environment => HttpProxy::from_environment(host, is_tls)?,
         ProxyChoice::Fixed(proxy) => Some(proxy.clone()),
     };
+    // The TCP handshake, or the attempts at one.
+    meter.add(0, 3);
     let socket = match proxy {
         Some(proxy) => {
+            meter.add(PROXY_BYTES, 8);
             proxy
                 .connect(&format!("{}:{port}", url.host().unwrap_or_default()))
                 .await?
@@ -86,6 +122,9 @@ pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, 
             .map_err(|error| error.to_string())?,
     };
     socket.set_nodelay(true).map_err(|error| error.to_string())?;
+    // The packets that close the connection.
+    meter.add(0, 4);
+    let socket = InspectWriter::new(InspectReader::new(socket, meter.observer()), meter.observer());
     let socket: Box<dyn ByteStream> = if is_tls {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
         let connected = TlsConnector::from(options.https.clone()).connect(name, socket).await;

@@ -21,7 +21,7 @@ use crate::{metrics, Result, DEADLINE};
 const TICK: Duration = Duration::from_secs(1);
 /// How long an edge may take to reach another node before it counts as offline.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
-/// The same after this node has started, which covers the longest pause between an edge's attempts.
+/// The same after this node has started, which covers the pause of an edge whose dials were not answered.
 const STARTUP_GRACE: Duration = Duration::from_secs(30);
 /// Interval at which the state of an offline edge is read again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);

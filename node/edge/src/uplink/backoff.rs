@@ -13,6 +13,11 @@ const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(200);
 const SHORT_OUTAGE_PAUSE: Duration = Duration::from_secs(3);
 /// Upstream waits longer than this after its start before it reports an edge as offline.
 const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(25);
+/// What failed dials may cost in the long run. With the jitter, it is 2 MB a day.
+const DIAL_BYTES_PER_SEC: u64 = 20;
+/// For how long they may cost more, so that a restart of upstream behind a load balancer is noticed soon.
+const COSTLY_DIAL_GRACE: Duration = Duration::from_secs(60);
+const COSTLY_DIAL_PAUSE_MAX: Duration = Duration::from_secs(1_800);
 /// After upstream has rejected the key, or does not know the edge. A new key ends the pause.
 const REJECTED_PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(5), Duration::from_secs(900)];
 
@@ -20,6 +25,27 @@ const REJECTED_PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_s
 pub(super) fn after_outage(failures: u32, outage: Duration) -> Duration {
     let doubled = REDIAL_PAUSE_MIN * 2_u32.pow(failures.clamp(1, 8) - 1);
     doubled.min((outage / 8).clamp(SHORT_OUTAGE_PAUSE, REDIAL_PAUSE_MAX))
+}
+
+/// Limits the traffic of an outage in which something answers the dials, such as a load balancer or a proxy.
+#[derive(Default)]
+pub(super) struct DialBudget {
+    /// The pauses after costly dials. Others do not count, because a node that starts after a long outage also answers
+    /// before it is ready.
+    waited: Duration,
+}
+
+impl DialBudget {
+    /// Extends the `pause` after a failed dial that has cost `bytes`.
+    pub fn extend(&mut self, pause: Duration, bytes: u64) -> Duration {
+        let affordable = Duration::from_secs(bytes / DIAL_BYTES_PER_SEC).min(COSTLY_DIAL_PAUSE_MAX);
+        if affordable <= REDIAL_PAUSE_MAX {
+            return pause;
+        }
+        let pause = pause.max(affordable.min(self.waited.saturating_sub(COSTLY_DIAL_GRACE)));
+        self.waited = self.waited.saturating_add(pause);
+        pause
+    }
 }
 
 pub(super) fn after_rejection(failures: u32) -> Duration {
@@ -64,6 +90,26 @@ mod tests {
         ] {
             let pause = after_outage(failures, Duration::from_secs(outage_secs));
             assert_eq!(pause, Duration::from_millis(pause_ms));
+        }
+    }
+
+    #[test]
+    fn a_day_of_failed_dials_costs_at_most_3_mb() {
+        // Refused; accepted and closed; an error over HTTPS; the same at three URLs.
+        for (bytes, pause_secs_max) in [(156, 25), (1_000, 50), (5_000, 250), (20_000, 1_000)] {
+            let (mut budget, mut outage, mut failures) = (DialBudget::default(), Duration::ZERO, 0);
+            while outage.as_secs() < 86_400 {
+                failures += 1;
+                let pause = budget.extend(after_outage(failures, outage), bytes);
+                let secs_max = if outage.as_secs() < 55 { 7 } else { pause_secs_max };
+                assert!(pause.as_secs() <= secs_max, "{bytes} bytes: {pause:?} after {outage:?}");
+                // The mean of the jitter.
+                outage += pause * 7 / 8;
+            }
+            assert!(
+                u64::from(failures) * bytes <= 3_000_000,
+                "{failures} dials of {bytes} bytes"
+            );
         }
     }
 

@@ -84,6 +84,11 @@ pub trait UplinkTransport: Send + Sync + 'static {
         false
     }
 
+    /// The traffic of the requests without `is_bulk` since the previous call, including attempts to connect.
+    fn take_traffic_bytes(&self) -> u64 {
+        0
+    }
+
     /// How long a call may stay unanswered before the transport suspects a failure.
     fn poll_wait_max(&self) -> Duration {
         POLL_WAIT_MAX

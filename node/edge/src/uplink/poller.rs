@@ -56,6 +56,7 @@ struct Outage {
     failures: u32,
     /// Those after which upstream has closed the connection, because it does not know the edge or its key.
     rejections: u32,
+    budget: backoff::DialBudget,
 }
 
 impl EdgeUplink {
@@ -111,6 +112,7 @@ impl EdgeUplink {
                         since: Instant::now(),
                         failures: 0,
                         rejections: 0,
+                        budget: backoff::DialBudget::default(),
                     });
                     chain.previous = None;
                     self.pause_after(error, chain.header.was_refused, outage).await;
@@ -127,8 +129,10 @@ impl EdgeUplink {
         let is_rejected =
             matches!(error, EdgeError::Denied(_) | EdgeError::NotFound(_)) && !self.link.is_bare.load(Relaxed);
         self.connection.send_modify(|connection| connection.error = Some(error));
+        let traffic_bytes = self.transport.take_traffic_bytes();
         if is_held {
             (outage.since, outage.failures, outage.rejections) = (Instant::now(), 0, 0);
+            outage.budget = backoff::DialBudget::default();
             return sleep(RETRY_PAUSE).await;
         }
         self.transport.reconnect(false);
@@ -138,7 +142,8 @@ impl EdgeUplink {
             outage.since = Instant::now();
             backoff::after_rejection(outage.rejections)
         } else {
-            backoff::after_outage(outage.failures, outage.since.elapsed())
+            let pause = backoff::after_outage(outage.failures, outage.since.elapsed());
+            outage.budget.extend(pause, traffic_bytes)
         };
         let interrupted = async { while !self.next_sample().await.1 && !self.transport.has_new_key() {} };
         if timeout(self.jittered(pause, outage.failures), interrupted)

@@ -14,7 +14,7 @@ use super::identity::key_hint;
 use super::{EdgeAccess, PING_INTERVAL, SILENCE_MAX};
 use crate::connection::{Connection, Dialer};
 use crate::tls::{self, LinkKey};
-use crate::tunnel::{ProxyChoice, TunnelError, TunnelOptions};
+use crate::tunnel::{ProxyChoice, TrafficMeter, TunnelError, TunnelOptions};
 use crate::HttpProxy;
 
 const BULK_CONNECTIONS_MAX: usize = 3;
@@ -42,6 +42,7 @@ struct UplinkPool {
     failures: usize,
     /// Of the newest connection.
     access: Option<EdgeAccess>,
+    meter: TrafficMeter,
 }
 
 pub struct UplinkClient {
@@ -102,6 +103,7 @@ impl UplinkClient {
                 proxy: proxy.map_or(ProxyChoice::Environment, ProxyChoice::Fixed),
                 ping_interval: PING_INTERVAL,
                 silence_max: SILENCE_MAX,
+                meter: pool.meter.clone(),
             },
         };
         let connection = Connection::open((urls, pool.failures), dialer, &tokio::runtime::Handle::current());
@@ -124,6 +126,10 @@ impl UplinkTransport for UplinkClient {
 
     fn has_new_key(&self) -> bool {
         (self.route)().is_ok_and(|route| self.pool(false).access != Some(route.access))
+    }
+
+    fn take_traffic_bytes(&self) -> u64 {
+        self.pool(false).meter.take()
     }
 
     fn reconnect(&self, is_bulk: bool) {
