@@ -28,6 +28,13 @@ def configure(site: Site, *options: str, code: int = 0) -> str:
     return site.run("edge", "configure", NAME, *options, code=code)
 
 
+def replace_disk(site: Site, edge: Stamp) -> None:
+    edge.down()
+    shutil.rmtree(edge.directory / "node-1" / "data")
+    edge.up()
+    eventually("the device is mirrored", lambda: site.has("pump"))
+
+
 def settings(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()
     site = Site(cloud, edge)
@@ -75,10 +82,7 @@ def settings(cloud: Stamp, edge: Stamp) -> None:
     eventually("both are audited", lambda: all(it in json.dumps(site.api("GET", "audit?limit=1000")) for it in records))
 
     # An empty disk gets the settings before the devices.
-    edge.down()
-    shutil.rmtree(edge.directory / "node-1" / "data")
-    edge.up()
-    eventually("the device is mirrored", lambda: site.has("pump"))
+    replace_disk(site, edge)
     assert value_of(site.local(), "local") == ("stream = 'raw'", "upstream")
 
 
@@ -97,8 +101,10 @@ def revert(cloud: Stamp, edge: Stamp) -> None:
     eventually("the trial ends", lambda: site.store("pump", [1]) and not site.local()["settings"]["on_trial"])
     assert site.local()["settings"]["state"] == "applied"
 
-    before = site.api("GET", "devices/pump")["telemetry"]["last_seq"] + site.local()["backlog"]["messages"]
+    site.plug()
+    before = site.api("GET", "devices/pump")["telemetry"]["last_seq"]
     configure(site, "--set", "rate_bytes=1KiB", "--trial", "5s", "--wait", "1m")
+    replace_disk(site, edge)
     for _ in range(3):
         assert site.store("pump", ["x" * 1000] * 100) == 200
     eventually("the rate is reverted", lambda: site.status()["settings"]["state"] == "reverted")
@@ -106,14 +112,15 @@ def revert(cloud: Stamp, edge: Stamp) -> None:
     assert "rate_bytes = 1KiB is too low" in status["settings"]["reason"] and status["problems"], status
     site.plug()
     assert site.api("GET", "devices/pump")["telemetry"]["last_seq"] >= before + 299
+    assert value_of(site.local(), "rate_bytes") == ("1MiB", "upstream")
+    replace_disk(site, edge)
+    status = site.local()
+    assert (status["settings"]["state"], value_of(status, "rate_bytes")) == ("reverted", ("1MiB", "upstream"))
     configure(site, "--set", "offline_max=30d", "--wait", "1m")
     assert value_of(site.status(), "rate_bytes") == ("1MiB", "upstream")
 
-    # A new disk does not try them again, because it could only revert to the edge's file.
-    edge.down()
-    shutil.rmtree(edge.directory / "node-1" / "data")
-    edge.up()
-    eventually("the device is mirrored", lambda: site.has("pump"))
+    # A new disk does not try proven settings again.
+    replace_disk(site, edge)
     assert value_of(site.local(), "rate_bytes") == ("1MiB", "upstream") and not site.local()["settings"]["on_trial"]
 
 

@@ -19,6 +19,11 @@ pub struct RequestedSettings {
     pub values: EdgeSettingValues,
     /// For how long the edge watches a lower rate or a smaller buffer. With 0 it never reverts them.
     pub trial_secs: u64,
+    /// The last values that have worked, to which an edge reverts if its disk is older than `proven_revision`.
+    pub proven: EdgeSettingValues,
+    pub proven_revision: u64,
+    /// Set once the edge has reverted `values`, so that a new disk does not try them again.
+    pub revert_reason: Option<String>,
 }
 
 impl DefinitionType for RequestedSettings {
@@ -39,6 +44,9 @@ pub struct SettingsReport {
     pub revert_reason: Option<String>,
     /// The values in effect that are from upstream.
     pub upstream: EdgeSettingValues,
+    /// During a trial, the values from upstream to which the edge would revert.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub fallback: EdgeSettingValues,
     /// The other values in effect. Long ones are cut.
     pub site: EdgeSettingValues,
 }

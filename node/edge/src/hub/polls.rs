@@ -57,7 +57,7 @@ impl EdgeHub {
         if self.flag_stranded_children(edge, &mut report).await || is_other_era {
             poll.report = serde_json::json!(report).to_string();
         }
-        self.record_passed_trial(edge, &report).await;
+        self.record_trial(edge, &report).await;
         let state = call_for_state(&self.cluster, edge, EdgeCommand::Report(poll.report.clone())).await?;
         self.record_drain(edge, &state, (&poll, &report)).await;
         let now = self.cluster.clock().now();

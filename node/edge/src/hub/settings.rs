@@ -9,6 +9,7 @@ use actors::level::Level;
 use actors::time::Timestamp;
 use cluster::catalog::{DefinitionChange, DefinitionKey, DefinitionType as _};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use node_config::edge_settings::{EdgeSetting, EdgeSettingValues, KEYS};
 use tokio::time::Instant;
 
 use super::EdgeHub;
@@ -23,8 +24,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const RECHECK_PAUSE: Duration = Duration::from_secs(300);
 /// How long the devices of an edge wait for its first settings.
 const FIRST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a poll waits for the catalog to store the end of a trial.
-const TRIAL_END_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a poll waits for the catalog to store the state of a trial.
+const TRIAL_STORE_TIMEOUT: Duration = Duration::from_secs(2);
+const REASON_CHARS_MAX: usize = 300;
 
 /// A change of validated settings.
 pub struct SettingsChange {
@@ -49,10 +51,12 @@ impl EdgeHub {
         let stored = self.cluster.definitions().borrow().get(&key_of(edge)).cloned();
         let mut settings = self.requested_settings(edge).unwrap_or_default();
         let report = self.last_report(edge).await?.and_then(|report| report.settings);
-        // Values that were reverted would make every later change fail too.
-        if let Some(kept) = report.filter(|it| it.revision == settings.revision && it.revert_reason.is_some()) {
-            settings.values.retain(|key, _| kept.upstream.contains_key(key));
-            settings.values.extend(valid_values(kept));
+        track_trial(&mut settings, report.as_ref());
+        if settings.revert_reason.take().is_some() {
+            // Values that were reverted would make every later change fail too.
+            settings.values.clone_from(&settings.proven);
+        } else if is_proven(&settings) {
+            (settings.proven, settings.proven_revision) = (settings.values.clone(), settings.revision);
         }
         for (key, value) in change.values {
             match value {
@@ -69,26 +73,22 @@ impl EdgeHub {
         Ok(())
     }
 
-    /// Settings that have worked are sent without a trial from then on. A new disk would revert them to the edge's file.
-    pub(super) async fn record_passed_trial(&self, edge: &DeviceKey, report: &EdgeReport) {
-        let applied = report.settings.as_ref();
-        let Some(applied) = applied.filter(|it| !it.is_on_trial && it.revert_reason.is_none()) else {
-            return;
-        };
+    /// Stores the fallback and the outcome of a trial, so that a new disk continues with the same settings.
+    pub(super) async fn record_trial(&self, edge: &DeviceKey, report: &EdgeReport) {
         let stored = self.cluster.definitions().borrow().get(&key_of(edge)).cloned();
-        let tried = self.requested_settings(edge);
-        let tried = tried.filter(|it| it.revision == applied.revision && it.trial_secs > 0);
-        let Some((stored, mut settings)) = stored.zip(tried) else {
+        let Some((stored, mut settings)) = stored.zip(self.requested_settings(edge)) else {
             return;
         };
-        settings.trial_secs = 0;
+        if !track_trial(&mut settings, report.settings.as_ref()) {
+            return;
+        }
         let put = DefinitionChange::put(
             key_of(edge),
             serde_json::json!(settings).to_string(),
             Some(stored.revision),
         );
         // The next poll repeats it.
-        let _ = tokio::time::timeout(TRIAL_END_TIMEOUT, administer(&self.cluster, None, Box::new(put))).await;
+        let _ = tokio::time::timeout(TRIAL_STORE_TIMEOUT, administer(&self.cluster, None, Box::new(put))).await;
     }
 
     pub(super) fn requested_settings(&self, edge: &DeviceKey) -> Option<RequestedSettings> {
@@ -188,9 +188,33 @@ fn key_of(edge: &DeviceKey) -> DefinitionKey {
     RequestedSettings::key(edge.tenant, edge.device.as_str())
 }
 
+/// Adds the state of their trial to `settings`, and returns whether that has changed them. Each state is added once.
+fn track_trial(settings: &mut RequestedSettings, report: Option<&SettingsReport>) -> bool {
+    let report = report.filter(|it| it.revision == settings.revision && settings.revert_reason.is_none());
+    let Some(report) = report else { return false };
+    let proven = match &report.revert_reason {
+        Some(reason) => {
+            settings.revert_reason = Some(reason.chars().take(REASON_CHARS_MAX).collect());
+            &report.upstream
+        }
+        None if !report.is_on_trial => return std::mem::take(&mut settings.trial_secs) > 0,
+        // The previous trial may have ended just before the change, without a report.
+        None if settings.proven_revision != settings.revision => &report.fallback,
+        None => return false,
+    };
+    (settings.proven, settings.proven_revision) = (valid_values(proven), settings.revision);
+    true
+}
+
+/// Whether the values have passed their trial, or need none. The edge may not have reported the latter yet.
+fn is_proven(settings: &RequestedSettings) -> bool {
+    let is_unchanged = |key: &str| settings.values.get(key) == settings.proven.get(key);
+    settings.trial_secs == 0 || is_unchanged("rate_bytes") && is_unchanged("buffer_bytes")
+}
+
 /// The report of an edge is not trusted.
-fn valid_values(report: SettingsReport) -> impl Iterator<Item = (String, String)> {
-    use node_config::edge_settings::{EdgeSetting, KEYS};
-    let values = report.upstream.into_iter();
-    values.filter(|(key, value)| KEYS.contains(&key.as_str()) && EdgeSetting::parse(key, value).is_ok())
+fn valid_values(reported: &EdgeSettingValues) -> EdgeSettingValues {
+    let mut values = reported.clone();
+    values.retain(|key, value| KEYS.contains(&key.as_str()) && EdgeSetting::parse(key, value).is_ok());
+    values
 }

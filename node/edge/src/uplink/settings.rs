@@ -67,7 +67,17 @@ impl StoredSettings {
             .iter()
             .filter_map(|(key, value)| EdgeSetting::parse(key, value).err());
         let error = errors.next();
+        if self.revision < requested.proven_revision {
+            self.fallback = None;
+            self.current = SettingOverrides {
+                values: requested.proven,
+                replaced: values_of(site),
+            };
+        }
         self.revision = requested.revision;
+        if let Some(reason) = &requested.revert_reason {
+            return self.revert(reason);
+        }
         if let Some(error) = error {
             return self.revert(&format!("this version of the edge rejects them: {error}"));
         }
@@ -135,6 +145,7 @@ impl RemoteSettings {
         SettingsReport {
             revision: stored.revision,
             is_on_trial: stored.fallback.is_some(),
+            fallback: stored.fallback.map(|it| it.resolve(&site).1).unwrap_or_default(),
             revert_reason: stored.revert_reason,
             site: others
                 .map(|(key, value)| (key, value.chars().take(SITE_VALUE_CHARS_MAX).collect()))
@@ -290,6 +301,7 @@ mod tests {
             revision,
             values: [(key.to_owned(), value.to_owned())].into(),
             trial_secs: 60,
+            ..RequestedSettings::default()
         }
     }
 
@@ -306,6 +318,23 @@ mod tests {
         let rejected = proven.clone().accept(request(4, "upstream", "https://other"), &site);
         assert!(rejected.revert_reason.unwrap().contains("only on site"));
         assert_eq!((rejected.revision, rejected.current), (4, proven.current));
+    }
+
+    #[test]
+    fn a_new_disk_reverts_to_the_settings_that_worked_on_the_old_one() {
+        let (site, proven) = (limits(1 << 30, 0), request(1, "local", "stream = 'raw'").values);
+        let mut requested = RequestedSettings {
+            proven: proven.clone(),
+            proven_revision: 1,
+            ..request(2, "rate_bytes", "2KiB")
+        };
+        let on_trial = StoredSettings::default().accept(requested.clone(), &site);
+        assert_eq!(on_trial.revert("too slow").current.values, proven);
+
+        requested.revert_reason = Some("too slow".to_owned());
+        let reverted = StoredSettings::default().accept(requested, &site);
+        assert!(reverted.revert_reason.is_some());
+        assert_eq!((reverted.current.values, reverted.fallback), (proven, None));
     }
 
     #[test]
