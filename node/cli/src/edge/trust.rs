@@ -31,12 +31,30 @@ pub async fn run(args: EdgeTrustArgs, mode: OutputMode) -> Result<(), CliError> 
         provisions_certificates: args.provision_certificates,
     };
     let response = if body.hosts.is_some() || body.provisions_certificates.is_some() {
-        client.update_edge_trust(name, &body).await?
+        // A token may be allowed to change the hosts, but not to read them.
+        let before = client.edge_trust(name).await.ok().map(|it| it.body.hosts);
+        let response = client.update_edge_trust(name, &body).await?;
+        if body.hosts.is_some() {
+            warn_of_removed_hosts(before, &response.body.hosts);
+        }
+        response
     } else {
         client.edge_trust(name).await?
     };
     print(response, mode, if args.pem { root } else { summary });
     Ok(())
+}
+
+fn warn_of_removed_hosts(before: Option<Vec<String>>, hosts: &[String]) {
+    let mut removed = before.unwrap_or_else(|| vec!["any other hosts".to_owned()]);
+    removed.retain(|host| !hosts.contains(host));
+    if !removed.is_empty() {
+        output::warn(&format!(
+            "warning: removed {} from the edge's certificate, so devices can no longer connect there; to keep a host, \
+             repeat the command with --host for each one",
+            removed.join(", ")
+        ));
+    }
 }
 
 fn root(trust: &EdgeTrustView) {
