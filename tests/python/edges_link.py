@@ -355,6 +355,14 @@ def released_edge(cloud: Stamp, spare: Stamp) -> None:
         assert status["rejected"] == 0 and "cloned" not in str(status["problems"])
         assert Device(edge, "pump", key).is_accepted
 
+        # A rollback and a second upgrade are not a copy.
+        for binary in (os.environ["HOLDFAST_RELEASED_BIN"], cloud.binary):
+            edge.down()
+            edge.binary = binary
+            edge.up()
+            edge.settle()
+        assert "cloned" not in str(edge.upstream()["problems"])
+
         # A refused record does not stop its queue while the upgrade is unfinished.
         edge.add("retired")
         relay.is_plugged = False

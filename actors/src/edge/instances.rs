@@ -35,7 +35,7 @@ struct EdgeInstance {
 pub struct InstanceClaim {
     /// See [`instance_of`].
     pub poll: u64,
-    /// The last earlier process on the same disk that has reached upstream. Older edges do not send it.
+    /// The last earlier process on the same disk that has reached upstream. For older edges, the active one.
     pub predecessor: Option<u32>,
     /// Whether the active process has shown a sign of life.
     pub is_active_alive: bool,
@@ -169,6 +169,7 @@ mod tests {
     fn one_machine_is_never_a_copy() {
         check("restarts", &[(3, 2, false), (4, 3, false)], 4, false);
         check("reverted twice", &[(3, 1, false), (4, 1, false)], 4, false);
+        check("a rollback", &[(3, 2, false), (4, 3, false), (5, 2, false)], 5, false);
         check("an empty disk", &[(3, 0, false), (4, 3, false)], 4, false);
         check("upstream has lost starts", &[(9, 8, false)], 9, false);
         check("a delayed poll", &[(1, 0, true)], 2, false);
@@ -185,7 +186,7 @@ mod tests {
         check("it restarts", &[refused, served, (3, 2, true), (3, 2, true)], 3, true);
         check("they alternate", &[served, (3, 2, false), (3, 2, false)], 3, true);
         check("the copy restarts", &[refused, (8, 7, true), (8, 7, true)], 2, true);
-        check("old edges", &[(7, 0, true), (3, 0, false), (7, 0, true)], 3, true);
+        check("old edges", &[(7, 2, true), (3, 2, false), (7, 3, true)], 3, true);
     }
 
     #[test]

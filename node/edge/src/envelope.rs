@@ -32,6 +32,9 @@ pub struct RequestHeader {
     pub was_refused: bool,
     /// Of a poll: see [`actors::edge::InstanceClaim::predecessor`].
     pub predecessor: Option<u32>,
+    /// Set by upstream for a request without an envelope.
+    #[serde(skip)]
+    pub is_bare: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

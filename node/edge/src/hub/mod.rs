@@ -145,7 +145,11 @@ impl EdgeHub {
             // A node that has just started may not know the feature level yet, and dispatching fails for now.
             let has_envelopes = self.cluster.level() >= Level::UNATTENDED_EDGES || !self.cluster.caught_up();
             if !has_envelopes || !envelope::is_enveloped(request) {
-                let request = (RequestHeader::default(), PackedMessage::bare(request));
+                let header = RequestHeader {
+                    is_bare: true,
+                    ..RequestHeader::default()
+                };
+                let request = (header, PackedMessage::bare(request));
                 return encoded(self.dispatch(edge, public_key, request).await).into();
             }
             let (is_shared, response) = match envelope::open::<RequestHeader>(request) {

@@ -35,7 +35,11 @@ impl EdgeHub {
             let _ = timeout(wait, self.refusal_ended((edge, public_key), poll.id)).await;
         }
         let state = self.authorize(edge, public_key).await?;
-        self.admit_instance(edge, &state, (poll.id, header.predecessor)).await?;
+        // An older edge neither names its predecessor nor records its own start. If it were taken for another disk, the
+        // next upgrade after a rollback would look like the return of the first one.
+        let assumed = instances(&state).active().filter(|_| header.is_bare);
+        self.admit_instance(edge, &state, (poll.id, header.predecessor.or(assumed)))
+            .await?;
         if header.was_refused {
             return Err(EdgeError::Invalid(
                 "the refusal has ended; poll again with the status".to_owned(),
