@@ -1,6 +1,6 @@
 /** The settings and the logs of an edge. */
 
-import { useState } from 'react';
+import { useLayoutEffect, useRef, useState } from 'react';
 
 import { encodeSegment, request } from '../api/client';
 import type { Edge, EdgeLog } from '../api/types';
@@ -59,6 +59,10 @@ export function EdgeSettings({ edge, canChange, refresh }: { edge: Edge; canChan
 export function EdgeLogs({ edge }: { edge: Edge }) {
   const [source, setSource] = useState('');
   const [lines, setLines] = useState<string[]>();
+  const output = useRef<HTMLPreElement>(null);
+  useLayoutEffect(() => {
+    output.current?.scrollTo({ top: output.current.scrollHeight });
+  }, [lines]);
   const sources: [query: string, label: string][] = [
     ['', 'Node'],
     ['previous=true', 'Node, before its last start'],
@@ -76,7 +80,7 @@ export function EdgeLogs({ edge }: { edge: Edge }) {
   return (
     <Panel title={`Logs of ${edge.name}`} headerActions={<Select label="Log" value={source} options={sources} set={choose} />}>
       <Action action={read}>Read the last lines</Action>
-      {lines && <pre tabIndex={0}>{lines.join('\n') || 'The log is empty.'}</pre>}
+      {lines && <pre ref={output} tabIndex={0}>{lines.join('\n') || 'The log is empty.'}</pre>}
     </Panel>
   );
 }

@@ -5,7 +5,7 @@ import { useState } from 'react';
 import { encodeSegment, request } from '../api/client';
 import { useQuery } from '../api/hooks';
 import type { Edge, EdgeConflicts, EdgeRevocation, Edges as EdgeList, EdgeToken } from '../api/types';
-import { bytes } from '../format';
+import { bytes, plural } from '../format';
 import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
 import { Action, Badge, Copy, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, View } from '../ui/basics';
@@ -40,7 +40,6 @@ export function Edges() {
     backlog ? `${backlog.messages} (${bytes(backlog.bytes)} of ${bytes(backlog.limit_bytes)})${isUpstream && !connected ? ' at last contact' : ''}` : '–';
   return (
     <View title="Edges" apiRequest={{ path: PATH }} command="holdfast edge list" problem={edges.problem}>
-      <Topology />
       <Panel title={edges.body?.is_edge ? 'This edge' : 'Edges of the tenant'} headerActions={canManage && (<button type="button" onClick={() => setCreating(true)}>New edge</button>)}>
         {created && (
           <p role="status">
@@ -52,28 +51,31 @@ export function Edges() {
             {revoked.name} is revoked. Devices whose keys to rotate: {revoked.keys_to_rotate.length} <Copy text={revoked.keys_to_rotate.join('\n')} />
           </p>
         )}
-        <Table
-          label="Edges"
-          rows={items}
-          id={({ name }) => name}
-          empty={emptyText(edges, 'The tenant has no edges.')}
-          columns={[
-            { title: 'Edge', cell: ({ name }) => (<button type="button" aria-pressed={name === shown?.name} onClick={() => select(name)}>{name}</button>) },
-            { title: 'State', cell: ({ state }) => <State state={state} /> },
-            { title: 'Last contact', cell: ({ last_contact }) => time(last_contact) },
-            { title: 'Devices', cell: ({ devices }) => devices },
-            { title: 'Backlog', cell: backlog },
-            { title: 'Oldest unsent', cell: ({ backlog }) => time(backlog?.oldest_unsent_at) },
-            { title: 'Dropped', cell: ({ dropped }) => dropped },
-            { title: 'Damaged', cell: ({ damaged }) => damaged },
-            { title: 'Rejected', cell: ({ rejected }) => rejected },
-            { title: 'Parked', cell: ({ parked }) => parked },
-            { title: 'Modules', cell: ({ modules }) => (modules.length ? `${modules.filter(({ healthy }) => healthy).length} of ${modules.length} healthy` : '–') },
-            { title: 'Problem', cell: ({ problems }) => problems.join('; ') || '–' },
-            { title: 'Actions', cell: ({ name, state }) => canManage && state !== 'revoked' && (<Action action={() => revoke(name)} confirmText={`${name} will be disconnected, and can upload its backlog only after it enrolls again.`}>Revoke</Action>) },
-          ]}
-        />
+        <div className="edge-list">
+          <Table
+            label="Edges"
+            rows={items}
+            id={({ name }) => name}
+            empty={emptyText(edges, 'The tenant has no edges.')}
+            columns={[
+              { title: 'Edge', cell: ({ name }) => (<button type="button" aria-pressed={name === shown?.name} onClick={() => select(name)}>{name}</button>) },
+              { title: 'State', cell: ({ state }) => <State state={state} /> },
+              { title: 'Problems', cell: ({ name, problems }) => (problems.length ? (<button type="button" className="quiet" title={problems.join('\n')} onClick={() => select(name)}><Badge tone="bad">{plural(problems.length, 'problem')}</Badge></button>) : '–') },
+              { title: 'Last contact', cell: ({ last_contact }) => time(last_contact) },
+              { title: 'Devices', cell: ({ devices }) => devices },
+              { title: 'Backlog', cell: backlog },
+              { title: 'Oldest unsent', cell: ({ backlog }) => time(backlog?.oldest_unsent_at) },
+              { title: 'Dropped', cell: ({ dropped }) => dropped },
+              { title: 'Damaged', cell: ({ damaged }) => damaged },
+              { title: 'Rejected', cell: ({ rejected }) => rejected },
+              { title: 'Parked', cell: ({ parked }) => parked },
+              { title: 'Modules', cell: ({ modules }) => (modules.length ? `${modules.filter(({ healthy }) => healthy).length} of ${modules.length} healthy` : '–') },
+              { title: 'Actions', cell: ({ name, state }) => canManage && state !== 'revoked' && (<Action action={() => revoke(name)} confirmText={`${name} will be disconnected, and can upload its backlog only after it enrolls again.`}>Revoke</Action>) },
+            ]}
+          />
+        </div>
       </Panel>
+      {shown && shown.problems.length > 0 && <Problems edge={shown} />}
       {shown && Boolean(shown.parked) && <Parked edge={shown} refresh={edges.refresh} />}
       {shown && <Modules edge={shown} />}
       {shown && <RuleFaults edge={shown} />}
@@ -81,6 +83,7 @@ export function Edges() {
       {shown && can('credentials:manage') && <EdgeLogs key={`logs ${shown.name}`} edge={shown} />}
       {shown && isUpstream && <Trust key={`trust ${shown.name}`} name={shown.name} canManage={canManage} />}
       {shown && isUpstream && <Conflicts key={shown.name} name={shown.name} />}
+      <Topology />
       {isCreating && (
         <FormDialog title="New edge" submitLabel="Create" close={() => setCreating(false)}
           action={async (data) => {
@@ -94,6 +97,18 @@ export function Edges() {
         </FormDialog>
       )}
     </View>
+  );
+}
+
+function Problems({ edge }: { edge: Edge }) {
+  return (
+    <Panel title={`Problems of ${edge.name}`}>
+      <ul>
+        {edge.problems.map((problem) => (
+          <li key={problem}>{problem}</li>
+        ))}
+      </ul>
+    </Panel>
   );
 }
 
@@ -121,7 +136,7 @@ function Parked({ edge, refresh }: { edge: Edge; refresh: () => void }) {
 function Modules({ edge }: { edge: Edge }) {
   return (
     <Panel title={`Modules of ${edge.name}`}>
-      <Table label="Modules" rows={edge.modules} id={({ name }) => name} empty="The edge has no modules."
+      <Table label="Modules" rows={edge.modules} id={({ name }) => name} empty="The edge has no modules." isProse
         columns={[
           { title: 'Module', cell: ({ name }) => name },
           { title: 'State', cell: ({ state }) => <State state={state} /> },
@@ -137,7 +152,7 @@ function Modules({ edge }: { edge: Edge }) {
 function RuleFaults({ edge }: { edge: Edge }) {
   return (
     <Panel title={`Rule faults on ${edge.name}`}>
-      <Table label="Rule faults" rows={edge.rules ?? []} id={({ name }) => name} empty="The edge reports no faults of its rules."
+      <Table label="Rule faults" rows={edge.rules ?? []} id={({ name }) => name} empty="The edge reports no faults of its rules." isProse
         columns={[
           { title: 'Rule', cell: ({ name, disabled }) => (disabled ? `${name} (disabled)` : name) },
           { title: 'Not evaluated', cell: ({ unevaluated }) => unevaluated.map(({ count, device, detail }) => `${count}, such as ${device}: ${detail}`).join('; ') || '–' },
