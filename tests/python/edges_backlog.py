@@ -166,5 +166,37 @@ def restore(cloud: Stamp, edge: Stamp) -> None:
     eventually("an operator's value wins", lambda: desired(edge, "pump") == {"valve": "half"})
 
 
+def restore_before_enrollment(cloud: Stamp, edge: Stamp) -> None:
+    """The restored cluster has never known the edge, which enrolls again with its data."""
+    backup = str(cloud.directory.parent / "backup")
+    cloud.create()
+    cloud.request("PUT", "/api/v1/devices/pump", {})
+    cloud.request("PUT", "/api/v1/rules/hot", valve_rule("id = 'pump'", valve="closed"))
+    cloud.run("backup", "create", "--to", backup)
+    site = Site(cloud, edge)
+    site.add("pump")
+    await_synchronized(site)
+    site.store("pump", [{"t": 95}])
+    await_synchronized(site)
+    site.unplug()
+    site.store("pump", [{"t": 96}])
+
+    cloud.down()
+    root_key = cloud.scratch("root_key", (cloud.directory / "root_key").read_text())
+    shutil.rmtree(cloud.directory)
+    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={cloud.port}"]
+    cloud.run("backup", "restore", "--from", backup, *options)
+    cloud.up()
+    token = site.run("edge", "create", NAME)
+    site.api("PATCH", "devices/pump", {"gateway": NAME})
+    cloud.run("backup", "resume")
+    site.proxy.is_plugged = True
+    site.init(token)
+    await_synchronized(site)
+    assert cloud.telemetry("pump") == [{"t": 95}, {"t": 96}]
+    assert desired(edge, "pump") == desired(cloud, "pump") == {"valve": "closed"}
+    assert ("hot", "pump") in site.alarms() and site.local()["lost_in_restore"] == 0
+
+
 if __name__ == "__main__":
-    run_scenario([known_versions, parking, restore], sys.argv[1:])
+    run_scenario([known_versions, parking, restore, restore_before_enrollment], sys.argv[1:])

@@ -37,6 +37,11 @@ fn a_restore_loses_no_backlog_and_undoes_neither_actions_nor_erasures() {
 }
 
 #[test]
+fn an_edge_that_a_restore_has_lost_resends_after_enrolling_again() {
+    run_script("HOLDFAST_PYTHON", "edges_backlog.py", "restore_before_enrollment");
+}
+
+#[test]
 fn jobs_and_cached_firmware_reach_devices() {
     run("jobs");
 }

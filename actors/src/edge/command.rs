@@ -67,6 +67,8 @@ pub enum EdgeCommand {
     ReportRejections,
     /// On the edge: runs the rules on messages without storing them.
     Evaluate(super::WithheldTelemetry),
+    /// The edge has data from before its first report. Returns the complete state.
+    Adopt,
 }
 
 impl EdgeCommand {

@@ -59,6 +59,8 @@ pub struct EdgeExtension {
     pub mirror: Option<MirrorExtension>,
     /// On the edge: the records of rules that wait for room in the buffer, oldest first.
     pub deferred: Vec<super::DeferredRecord>,
+    /// Set if the edge has served before this device represented it, as when a restore has lost its enrollment.
+    pub adopted_at: Option<Timestamp>,
 }
 
 /// How a child belongs to an edge through its gateway device, or a module identity through its device.
@@ -238,6 +240,8 @@ pub enum EdgeEvent {
     RuleOrdersChanged(Vec<RuleOrder>),
     /// Replaces [`EdgeExtension::deferred`].
     Deferred(Vec<super::DeferredRecord>),
+    /// See [`EdgeExtension::adopted_at`].
+    Adopted(Timestamp),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -310,6 +314,7 @@ impl EdgeEvent {
             Self::InheritanceChanged(inheritance) => edge.extension.inheritance = inheritance.clone(),
             Self::ReportedElsewhere(revision) => edge.extension.reported_revision = *revision,
             Self::MirrorExtended(mirror) => edge.extension.mirror = Some(*mirror),
+            Self::Adopted(at) => edge.extension.adopted_at = Some(*at),
             Self::ReadingPlaced(_) => {}
             Self::RuleOrdersChanged(orders) => edge.extension.rule_orders.clone_from(orders),
             Self::Uploaded(cursor) => edge.advance(*cursor),
@@ -374,6 +379,11 @@ impl DeviceState {
     /// Set if the device represents an edge.
     pub fn edge_identity(&self) -> Option<&EdgeIdentity> {
         self.edge.as_ref()?.identity.as_ref()
+    }
+
+    /// See [`EdgeExtension::adopted_at`].
+    pub fn edge_adopted_at(&self) -> Option<Timestamp> {
+        self.edge.as_ref()?.extension.adopted_at
     }
 
     pub fn mirror(&self) -> Option<&DeviceMirror> {

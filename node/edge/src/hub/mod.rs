@@ -209,7 +209,7 @@ impl EdgeHub {
             | EdgeRequest::FetchWhole { era, .. }
             | EdgeRequest::Position { era }
             | EdgeRequest::Offer(Offer { era, .. })
-                if era != state.version >> ERA_SHIFT =>
+                if era != era_of(&state) =>
             {
                 return Err(EdgeError::Unavailable(
                     "upstream was restored or has failed over".to_owned(),
@@ -273,6 +273,12 @@ impl EdgeHub {
     fn tenant_name(&self, edge: &DeviceKey) -> String {
         self.cluster.tenant_name(edge.tenant).unwrap_or_default()
     }
+}
+
+/// Changes whenever this cluster may lack records that the edge has seen confirmed. `state` is that of the device that
+/// represents the edge. Its version alone does not show a restore that preceded its creation.
+fn era_of(state: &DeviceState) -> u64 {
+    (state.version >> ERA_SHIFT).wrapping_add(state.edge_adopted_at().map_or(0, |at| at.0))
 }
 
 fn encoded(response: Result<Vec<u8>>) -> Vec<u8> {

@@ -9,7 +9,7 @@ use cluster::edge_links::LinkSummary;
 use tokio::time::{sleep, timeout};
 
 use super::copies::instances;
-use super::{EdgeHub, ERA_SHIFT};
+use super::{era_of, EdgeHub};
 use crate::calls::{call_for_state, read_state};
 use crate::envelope::RequestHeader;
 use crate::protocol::{EdgeError, EdgeReport, Poll, PollResponse, UploadPosition, POLL_WAIT_MAX, REPORT_BYTES_MAX};
@@ -34,7 +34,7 @@ impl EdgeHub {
         if header.was_refused {
             let _ = timeout(wait, self.refusal_ended((edge, public_key), poll.id)).await;
         }
-        let state = self.authorize(edge, public_key).await?;
+        let mut state = self.authorize(edge, public_key).await?;
         // An older edge neither names its predecessor nor records its own start. If it were taken for another disk, the
         // next upgrade after a rollback would look like the return of the first one.
         let assumed = instances(&state).active().filter(|_| header.is_bare);
@@ -53,8 +53,13 @@ impl EdgeHub {
             .and_then(|json| serde_json::from_str(json).ok());
         let mut report: EdgeReport =
             report.ok_or_else(|| EdgeError::Invalid("the status report is invalid".to_owned()))?;
+        let is_first = state.edge_identity().is_some_and(|identity| identity.report.is_empty());
+        let has_data = report.devices > 0 || report.uploaded > 0 || report.backlog().records > 0;
+        if is_first && has_data && self.records_sent_versions() {
+            state = call_for_state(&self.cluster, edge, EdgeCommand::Adopt).await?;
+        }
         // A position from another era includes records that this cluster may have lost.
-        let is_other_era = report.position.is_some_and(|it| it.era != state.version >> ERA_SHIFT);
+        let is_other_era = report.position.is_some_and(|it| it.era != era_of(&state));
         if is_other_era {
             report.position = Some(stored_position(&state));
         }
@@ -94,7 +99,7 @@ impl EdgeHub {
         notices.needs_resync |= has_new_erasure;
         Ok(PollResponse {
             now: self.cluster.clock().now(),
-            era: state.version >> ERA_SHIFT,
+            era: era_of(&state),
             definitions: self.definitions_version(edge.tenant),
             notices,
         })

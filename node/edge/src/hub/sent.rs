@@ -31,7 +31,7 @@ pub(super) fn earliest_record(state: &DeviceState) -> Timestamp {
     let created_at = state.registration.as_ref().map(|it| it.created_at);
     sent_to(state)
         .and_then(|sent| sent.settled_at)
-        .or(created_at)
+        .or(created_at.filter(|_| state.edge_adopted_at().is_none()))
         .unwrap_or(EARLIEST)
 }
 

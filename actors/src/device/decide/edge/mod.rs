@@ -38,6 +38,10 @@ impl DecisionContext<'_> {
                 self.change_identity(|it| (it.token, it.revoked_at) = (None, it.revoked_at.or(Some(self.now))))
             }
             EdgeCommand::Report(report) => self.report(report),
+            EdgeCommand::Adopt => {
+                let is_new = self.identity()?.report.is_empty() && self.state.edge_adopted_at().is_none();
+                Ok(Vec::from_iter(is_new.then(|| EdgeEvent::Adopted(self.now).into())))
+            }
             EdgeCommand::Claim(claim) => {
                 self.identity()?;
                 Ok(Vec::from_iter(self.change_instances(|it| it.claim(*claim, self.now))))
