@@ -46,7 +46,7 @@ pub async fn run(world: &World) -> Result<(), Violation> {
         // A call that has timed out may still commit.
         sleep_ms(2_000).await;
         operator::admit_all(world).await?;
-        audit::check(world, &sent, erased_at?, &caught_up(world).await?).await
+        audit::check(world, &sent, erased_at?, &caught_up(world, is_restored(world)).await?).await
     };
     tokio::select! {
         biased;
@@ -104,13 +104,16 @@ async fn set_up(world: &World) -> Result<(), Violation> {
     if is_restored(world) {
         sleep_ms(3 * world.schedule.cluster.flush_interval_ms).await;
     }
-    caught_up(world).await.map(drop)
+    caught_up(world, false).await.map(drop)
 }
 
-async fn caught_up(world: &World) -> Result<EdgeReport, Violation> {
-    let check = async |_, control: Rc<NodeControl>| {
+/// With `after_restore`, the edge must also have noticed the restore, which a silent link delays.
+async fn caught_up(world: &World, after_restore: bool) -> Result<EdgeReport, Violation> {
+    let check = async move |_, control: Rc<NodeControl>| {
         let status = control.uplink.get().ok_or(CallError::Unknown)?.status().await?;
+        let has_new_era = status.report.position.is_some_and(|position| position.era > 0);
         if status.is_connected
+            && (has_new_era || !after_restore)
             && status.report.is_synchronized
             && status.report.backlog().records + status.report.parked.records == 0
         {
