@@ -151,7 +151,9 @@ impl SettingsSnapshot {
             };
             return vec![(
                 format!("the retention of stamp {stamp} is unknown, so {outcome}"),
-                "compare the retention settings of both stamps, and finish the upgrade of that stamp".to_owned(),
+                "compare the retention settings of both stamps; run `holdfast backup resume` on that stamp if it is \
+                 paused after a restore, or else finish its upgrade"
+                    .to_owned(),
             )];
         }
         let describe = |(key, limit): (&KeyDeclaration, u64)| {
