@@ -105,6 +105,7 @@ pub fn write(value: &Value, is_text_column: bool) -> Option<Value> {
                 && !text.contains(char::is_control)
                 && check_not_rounded(text).is_ok()
                 && !is_formula_error(text)
+                && !number::is_formatted(text)
                 && json(text).is_none()
                 && scalar(text, &notation) == Ok(None);
             Some(if is_plain {

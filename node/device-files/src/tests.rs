@@ -129,7 +129,7 @@ fn a_guess_is_reported() {
 fn a_csv_export_imports_unchanged() {
     let values = json!([
         "text", "7", "1.10", "TRUE", "", " padded ", "two\nlines", "=1+1", "'-7", "[1]", "\"q\"", "a,b;c", "1,200",
-        "8.9445E+18", "#N/A", "WAHR", "-5", 7, -1.5, 1.0, 1.234, 1e-7, true, [1, "a"], {}, {"nested key": 1}
+        "8.9445E+18", "#N/A", "WAHR", "-5", "80%", 7, -1.5, 1.0, 1.234, 1e-7, true, [1, "a"], {}, {"nested key": 1}
     ]);
     let values = values.as_array().unwrap();
     for first in values {
@@ -138,7 +138,10 @@ fn a_csv_export_imports_unchanged() {
             let devices = vec![device("-a", first), device("007", second)];
             let (lines, mut csv) = (format!("{}\n{}\n", devices[0], devices[1]), Vec::new());
             csv_output::write(Cursor::new(lines), &mut csv).unwrap();
-            assert_eq!(read(&csv), Ok(devices), "{}", String::from_utf8_lossy(&csv));
+            let csv = String::from_utf8(csv).unwrap();
+            assert_eq!(read(&csv), Ok(devices), "{csv}");
+            let warnings = open(&csv, &DeviceFileOptions::default()).unwrap().warnings;
+            assert!(warnings.is_empty(), "{csv}: {warnings:?}");
         }
     }
 }
@@ -180,12 +183,7 @@ fn a_version_stays_text_or_its_conversion_is_reported() {
             json!([1.9, 1.1, 1.2]),
             "\"1.10\" in line 3 is converted to the number 1.1, and 1 more",
         ),
-        (
-            "desired.v",
-            "1.9 2.0",
-            json!([1.9, 2.0]),
-            "\"2.0\" in line 3 is converted",
-        ),
+        ("desired.v", "1.9 2.0", json!([1.9, 2.0]), ""),
         (
             "tags.v",
             "1,10 2,5",
