@@ -46,6 +46,8 @@ pub struct EdgeFigures {
     pub damaged: u64,
     #[serde(skip)]
     pub parked: u64,
+    #[serde(skip)]
+    pub lost_in_restore: u64,
 }
 
 /// Part of the edge protocol, like [`EdgeNotices`].

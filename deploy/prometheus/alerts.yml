@@ -575,6 +575,18 @@ groups:
           summary: "Edge {{ $labels.edge }} has lost messages to a damaged disk"
           runbook: docs/operations.md#holdfastedgediskdamaged
 
+      # The first sample from a restored cluster may already include the loss, which increase() would miss.
+      - alert: HoldfastEdgeLostInRestore
+        expr: |
+          max by (job, tenant, edge) (holdfast_edge_restore_lost_records_total) > 0
+          unless max by (job, tenant, edge) (holdfast_edge_restore_lost_records_total)
+            == max by (job, tenant, edge) (last_over_time(holdfast_edge_restore_lost_records_total[1d] offset 1h))
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Edge {{ $labels.edge }} cannot resend records that upstream has lost"
+          runbook: docs/operations.md#holdfastedgelostinrestore
+
       - alert: HoldfastEdgeCloned
         expr: max by (job, tenant, edge) (increase(holdfast_edge_copy_polls_total[15m])) > 0
         for: 0s

@@ -654,6 +654,8 @@ tests:
         values: '0x4 1x15'
       - series: 'holdfast_edge_damaged_messages_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
         values: '0x4 1x15'
+      - series: 'holdfast_edge_restore_lost_records_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
+        values: '_x4 9x15'
       - series: 'holdfast_edge_copy_polls_total{job="eu", instance="a", tenant="acme", edge="plant-7"}'
         values: '0x4 1x15'
       - series: 'holdfast_edge_problems{job="eu", instance="a", tenant="acme", edge="plant-7"}'
@@ -709,6 +711,16 @@ tests:
             exp_annotations:
               summary: Edge plant-7 has lost messages to a damaged disk
               runbook: docs/operations.md#holdfastedgediskdamaged
+      - eval_time: 2m
+        alertname: HoldfastEdgeLostInRestore
+        exp_alerts: []
+      - eval_time: 12m
+        alertname: HoldfastEdgeLostInRestore
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, edge: plant-7 }
+            exp_annotations:
+              summary: Edge plant-7 cannot resend records that upstream has lost
+              runbook: docs/operations.md#holdfastedgelostinrestore
       - eval_time: 2m
         alertname: HoldfastEdgeCloned
         exp_alerts: []

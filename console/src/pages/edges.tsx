@@ -67,6 +67,7 @@ export function Edges() {
               { title: 'Oldest unsent', cell: ({ backlog }) => time(backlog?.oldest_unsent_at) },
               { title: 'Dropped', cell: ({ dropped }) => dropped },
               { title: 'Damaged', cell: ({ damaged }) => damaged },
+              { title: 'Lost in restore', cell: ({ lost_in_restore }) => lost_in_restore },
               { title: 'Rejected', cell: ({ rejected }) => rejected },
               { title: 'Parked', cell: ({ parked }) => parked },
               { title: 'Modules', cell: ({ modules }) => (modules.length ? `${modules.filter(({ healthy }) => healthy).length} of ${modules.length} healthy` : '–') },

@@ -13,6 +13,7 @@ pub(crate) fn figures(report: &EdgeReport, oldest_unsent_ms: u64, edge: &DeviceS
         oldest_unsent_ms,
         dropped: report.dropped,
         damaged: report.damaged,
+        lost_in_restore: report.lost_in_restore,
         parked: report.parked.records,
         rejected: report.rejected,
         unhealthy_modules: modules.filter(|module| !module.is_healthy()).count() as u64,
@@ -49,6 +50,7 @@ pub(crate) fn export((tenant, edge): (&str, &str), is_connected: Option<bool>, f
     if let Some(figures) = figures {
         metrics::counter!("holdfast_edge_dropped_messages_total", &labels).absolute(figures.dropped);
         metrics::counter!("holdfast_edge_damaged_messages_total", &labels).absolute(figures.damaged);
+        metrics::counter!("holdfast_edge_restore_lost_records_total", &labels).absolute(figures.lost_in_restore);
         metrics::counter!("holdfast_edge_rejected_messages_total", &labels).absolute(figures.rejected);
     }
 }

@@ -251,6 +251,8 @@ metrics_table! {
         "Records that upstream has refused, and that an edge keeps. Aggregate nodes with max.";
     EDGE_DAMAGED Counter "holdfast_edge_damaged_messages_total" ["tenant", "edge"] "messages"
         "Buffered messages and state changes that an edge has lost to damage on its disk.";
+    EDGE_LOST_IN_RESTORE Counter "holdfast_edge_restore_lost_records_total" ["tenant", "edge"] "records"
+        "Upper bound of the records that upstream has lost in a restore or failover, and that an edge cannot resend.";
     EDGE_REJECTED Counter "holdfast_edge_rejected_messages_total" ["tenant", "edge"] "messages"
         "Messages and reports from an edge that upstream did not accept.";
     REPLICATION_LAG Gauge "holdfast_replication_lag_seconds" ["tenant"] "seconds"
