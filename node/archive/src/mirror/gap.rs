@@ -23,6 +23,8 @@ pub(super) struct StandbyHistory {
     /// The reason, and whether the gap closes by itself.
     gap: Option<(String, bool)>,
     column_edits: u64,
+    /// The id of the archive that it last copied.
+    source: Option<String>,
     /// Whether changes of the active stamp do not reach it.
     is_blocked: bool,
 }
@@ -76,6 +78,11 @@ impl TenantArchive {
         };
         let found = match answer {
             Ok(StandbyHistory { gap: Some(found), .. }) => Some(gap(found.0, found.1)),
+            // The standby may not have noticed an adoption yet.
+            Ok(history) if history.source.is_some() && history.source.as_ref() != own.mirror().map(|it| &it.id) => {
+                let reason = format!("{INCOMPLETE}: it has not copied the adopted files");
+                Some(gap(reason, !history.is_blocked))
+            }
             Ok(history) => (history.column_edits != column_edits(&own.schema)).then(|| {
                 gap(
                     "the standby's archive does not have the changed columns yet".to_owned(),
@@ -103,6 +110,7 @@ impl TenantArchive {
         Ok(StandbyHistory {
             gap: found.map(|gap| (gap.reason, gap.is_closing)),
             column_edits: column_edits(&manifest.schema),
+            source: manifest.mirror().and_then(|it| it.source.clone()).map(|(id, _)| id),
             is_blocked: self.is_paused() || manifest.mirror().is_some_and(|state| state.obstacle.is_some()),
         })
     }

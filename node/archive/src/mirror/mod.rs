@@ -348,8 +348,7 @@ impl TenantArchive {
             Err(error) => return Err(error.into()),
         }
         let active = session.peer.clone();
-        if !active.files.is_empty() && own.mirror().is_some_and(MirrorState::is_alone) {
-            // The node that answered earlier had no archive, but its stamp has one.
+        if !active.files.is_empty() && own.mirror().is_some_and(|it| it.is_synced_with_other(active.mirror())) {
             let is_incomplete = |state: &mut MirrorState| (state.synced_since_ms, state.is_partial) = (None, true);
             return self.change_mirror(is_incomplete).await.map(|()| false);
         }

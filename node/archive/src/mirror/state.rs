@@ -132,9 +132,11 @@ impl MirrorState {
         }
     }
 
-    /// Whether a standby counts as complete only because of [`Self::set_alone`].
-    pub(super) fn is_alone(&self) -> bool {
-        self.synced_since_ms.is_some() && self.source.is_none()
+    /// Whether a standby counts as complete without having copied `active`: that archive was adopted since, or a node
+    /// without an archive has answered for it ([`Self::set_alone`]).
+    pub(super) fn is_synced_with_other(&self, active: Option<&Self>) -> bool {
+        let copied = self.source.as_ref().zip(active);
+        self.synced_since_ms.is_some() && copied.is_none_or(|((id, _), active)| *id != active.id)
     }
 
     /// Records that the active stamp has everything that `other` has.

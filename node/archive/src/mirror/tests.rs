@@ -341,3 +341,19 @@ fn an_adopted_archive_is_partial_until_it_has_the_rows_of_the_other_stamp() {
         assert!(!state.is_partial);
     }
 }
+
+#[test]
+fn a_standby_is_incomplete_after_the_active_stamp_has_adopted_files() {
+    let active = MirrorState {
+        id: "a".into(),
+        ..MirrorState::default()
+    };
+    let standby = MirrorState {
+        synced_since_ms: Some(1),
+        source: Some((active.id.clone(), 0)),
+        ..MirrorState::default()
+    };
+    assert!(!standby.is_synced_with_other(Some(&active)));
+    assert!(standby.is_synced_with_other(Some(&active.adopted())));
+    assert!(standby.is_synced_with_other(None));
+}
