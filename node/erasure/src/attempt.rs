@@ -68,7 +68,8 @@ impl<'a> ErasureAttempt<'a> {
             self.update(&[Rows], Ok(role)).await?;
             return Ok(false);
         }
-        let status = self.erase_shards().await;
+        let resent = self.service.erase_resent(&self.targets, &mut self.progress).await;
+        let status = self.erase_shards().await.and(resent);
         self.update(&[Feeds], status).await?;
         if !self.progress.are_done(&[Backups]) {
             let recorded = self.service.record_in_backups(&self.targets).await;

@@ -136,7 +136,7 @@ impl ErasureService {
                 id: None,
                 state: ErasureState::DryRun,
                 tiers: self.search_views(found, &targets),
-                ..self.view(&new_record(targets, edges, &by)?)
+                ..self.view(&new_record(targets, edges, &by.who)?)
             });
         }
         if !request.force {
@@ -155,10 +155,10 @@ impl ErasureService {
             // A backlog may have arrived during the checks. Uploads are filtered once the erasure is stored.
             self.set_cutoff(&mut targets).await?;
         }
-        Ok(self.view(&self.insert(new_record(targets, edges, &by)?, by).await?))
+        Ok(self.view(&self.insert(new_record(targets, edges, &by.who)?, by).await?))
     }
 
-    fn has_edges(&self, tenant: TenantId) -> bool {
+    pub(crate) fn has_edges(&self, tenant: TenantId) -> bool {
         let directory = self.cluster.policy().get().edges;
         directory.is_some_and(|it| it.edges.keys().any(|edge| edge.tenant == tenant))
     }
@@ -186,7 +186,7 @@ impl ErasureService {
         };
         self.cover_deletions(&mut targets).await?;
         let recorded = self.record_in_backups(&targets).await;
-        let mut record = new_record(targets, edges, &by)?;
+        let mut record = new_record(targets, edges, &by.who)?;
         if recorded.is_ok() {
             let mut progress = ErasureProgress::of(&record);
             progress.tier(StorageTier::Backups).status = TierStatus::Done;
@@ -277,7 +277,7 @@ impl ErasureService {
     }
 
     /// Gives all devices a time that separates stored from future data in each of their shards.
-    async fn set_cutoff(&self, targets: &mut ErasureTargets) -> Result<Timestamp> {
+    pub(crate) async fn set_cutoff(&self, targets: &mut ErasureTargets) -> Result<Timestamp> {
         let parts = by_shard(&self.cluster, targets);
         let mut pending: Vec<DeviceKey> = parts.values().filter_map(|part| keys(part).next()).collect();
         let mut latest = None;
@@ -390,13 +390,17 @@ fn upgrade_needed(what: &str) -> ErasureError {
     ))
 }
 
-fn new_record(mut targets: ErasureTargets, edges: Option<EdgeCopies>, by: &AuditOrigin) -> Result<ErasureRecord> {
+pub(crate) fn new_record(
+    mut targets: ErasureTargets,
+    edges: Option<EdgeCopies>,
+    created_by: &str,
+) -> Result<ErasureRecord> {
     let id = ErasureRecord::id_of(&targets);
     let subject = targets.subjects().next();
     let subject = subject.ok_or_else(|| ErasureError::Invalid("an erasure needs a device".to_owned()))?;
     targets.devices.pop_first();
     let progress = ErasureProgress {
-        created_by: by.who.clone(),
+        created_by: created_by.to_owned(),
         other_devices: targets.devices,
         edges,
         ..ErasureProgress::default()

@@ -14,6 +14,7 @@ mod replicas;
 mod replication;
 mod report;
 mod request;
+mod resent;
 mod search;
 mod service;
 mod uploads;

@@ -119,6 +119,9 @@ pub(crate) struct ErasureProgress {
     /// `None` if the erasure does not reach edges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub edges: Option<EdgeCopies>,
+    /// See [`crate::ErasureService::erase_resent`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resent_erasure: Option<u64>,
 }
 
 /// Nodes of feature level 2 ignore an unknown field, but cannot parse an unknown tier.
