@@ -29,7 +29,7 @@ impl DeviceState {
         self.restored(mark.at, mark.count);
         self.edge
             .iter_mut()
-            .flat_map(|edge| &mut edge.cursors)
+            .flat_map(|edge| edge.cursors.iter_mut().chain(&mut edge.extension.retired_cursors))
             .for_each(|cursor| cursor.resumed_at = None);
     }
 }

@@ -88,6 +88,8 @@ pub struct RecordOffer {
     /// Empty unless a record is the effect of a rule.
     pub rules: Vec<SentRule>,
     pub settled_at: Option<Timestamp>,
+    /// The edge has released the records of the queue below this number.
+    pub retained_from: u64,
 }
 
 /// Records of one device from one queue, in order.

@@ -33,7 +33,7 @@ pub use record::{AlarmRecord, EdgeQueue, EdgeRecord, Presence, RecordBody, State
 pub use sent::{RuleSelectors, SentRule, SentTags, SentVersions};
 pub use state::{
     AlarmRequest, DeviceMirror, EdgeEvent, EdgeExtension, EdgeIdentity, EdgeState, FormerEdge, Inheritance, LocalValue,
-    MirrorExtension, OutboundRecord, TwinConflict, UploadCursor,
+    MirrorExtension, OutboundRecord, TwinConflict, UploadCursor, RETIRED_RUNS_MAX,
 };
 pub use withheld::{EvaluatedMessages, WithheldSender, WithheldTelemetry};
 

@@ -9,8 +9,10 @@ use crate::rules::RuleRequest;
 use crate::time::Timestamp;
 use crate::wire::codec::{self, CodecError};
 
-/// Cursors retained per queue. A resend may span this many starts of the edge.
+/// The most recent cursors of a queue, which stay even if the edge has released their records.
 const RUNS_MAX: usize = 16;
+/// Further cursors per queue. A resend is stored exactly once if it spans at most this many starts of the edge.
+pub const RETIRED_RUNS_MAX: usize = 1_024;
 const FORMER_EDGES_MAX: usize = 8;
 const CONFLICTS_MAX: usize = 16;
 /// Also the limit of [`EdgeState::alarms`].
@@ -61,6 +63,8 @@ pub struct EdgeExtension {
     pub deferred: Vec<super::DeferredRecord>,
     /// Set if the edge has served before this device represented it, as when a restore has lost its enrollment.
     pub adopted_at: Option<Timestamp>,
+    /// The cursors that have left [`EdgeState::cursors`], while the edge may still resend their records.
+    pub retired_cursors: Vec<UploadCursor>,
 }
 
 /// How a child belongs to an edge through its gateway device, or a module identity through its device.
@@ -242,6 +246,10 @@ pub enum EdgeEvent {
     Deferred(Vec<super::DeferredRecord>),
     /// See [`EdgeExtension::adopted_at`].
     Adopted(Timestamp),
+    /// Adds to [`EdgeExtension::retired_cursors`].
+    CursorRetired(UploadCursor),
+    /// Removes the retired cursors of a queue that are below this number.
+    CursorsReleased(EdgeQueue, u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -269,12 +277,33 @@ impl EdgeState {
     }
 
     pub fn cursor(&self, queue: EdgeQueue, run: u64) -> Option<&UploadCursor> {
-        self.cursors.iter().find(|it| (it.queue, it.run) == (queue, run))
+        let mut all = self.cursors.iter().chain(&self.extension.retired_cursors);
+        all.find(|it| (it.queue, it.run) == (queue, run))
+    }
+
+    /// The event that keeps the cursor which `next` is about to displace. A full list takes no more, because dropping
+    /// its oldest cursor would make a resend displace each of the others just before it is needed.
+    pub(crate) fn retire_for(&self, next: &UploadCursor) -> Option<EdgeEvent> {
+        let is_other = |it: &&UploadCursor| it.queue == next.queue && it.run != next.run;
+        let mut recent = self.cursors.iter().filter(is_other);
+        let oldest = recent.next()?;
+        let has_room = || self.extension.retired_cursors.iter().filter(is_other).count() < RETIRED_RUNS_MAX;
+        (recent.count() + 1 >= RUNS_MAX && has_room()).then_some(EdgeEvent::CursorRetired(*oldest))
+    }
+
+    /// The event that drops the retired cursors of records that the edge no longer has.
+    pub(crate) fn release_below(&self, queue: EdgeQueue, number: u64) -> Option<EdgeEvent> {
+        let mut retired = self.extension.retired_cursors.iter();
+        let has_obsolete = retired.any(|it| it.queue == queue && it.number < number);
+        has_obsolete.then_some(EdgeEvent::CursorsReleased(queue, number))
     }
 
     fn advance(&mut self, cursor: UploadCursor) {
         let is_of_queue = |known: &UploadCursor| known.queue == cursor.queue;
         self.cursors
+            .retain(|known| !is_of_queue(known) || known.run != cursor.run);
+        self.extension
+            .retired_cursors
             .retain(|known| !is_of_queue(known) || known.run != cursor.run);
         let is_full = self.cursors.iter().filter(|known| is_of_queue(known)).count() >= RUNS_MAX;
         if let Some(oldest) = self.cursors.iter().position(is_of_queue).filter(|_| is_full) {
@@ -315,6 +344,11 @@ impl EdgeEvent {
             Self::ReportedElsewhere(revision) => edge.extension.reported_revision = *revision,
             Self::MirrorExtended(mirror) => edge.extension.mirror = Some(*mirror),
             Self::Adopted(at) => edge.extension.adopted_at = Some(*at),
+            Self::CursorRetired(cursor) => edge.extension.retired_cursors.push(*cursor),
+            Self::CursorsReleased(queue, number) => {
+                let retired = &mut edge.extension.retired_cursors;
+                retired.retain(|it| it.queue != *queue || it.number >= *number);
+            }
             Self::ReadingPlaced(_) => {}
             Self::RuleOrdersChanged(orders) => edge.extension.rule_orders.clone_from(orders),
             Self::Uploaded(cursor) => edge.advance(*cursor),
@@ -438,4 +472,48 @@ fn push_bounded<T>(list: &mut Vec<T>, item: T, max: usize) {
         list.remove(0);
     }
     list.push(item);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Uploads one record per run, and returns how many were stored.
+    fn upload(state: &mut DeviceState, runs: usize) -> usize {
+        let mut stored = 0;
+        for run in 0..runs as u64 {
+            let edge = state.edge.get_or_insert_default();
+            if edge.cursor(EdgeQueue::Normal, run).is_some() {
+                continue;
+            }
+            let cursor = UploadCursor {
+                queue: EdgeQueue::Normal,
+                run,
+                first: run,
+                number: run,
+                resumed_at: None,
+                rejected: 0,
+            };
+            let retired = edge.retire_for(&cursor);
+            for event in retired.into_iter().chain([EdgeEvent::Uploaded(cursor)]) {
+                event.apply(state, 1);
+            }
+            stored += 1;
+        }
+        stored
+    }
+
+    #[test]
+    fn a_resend_across_many_starts_is_stored_once_with_bounded_state() {
+        let limit = RUNS_MAX + RETIRED_RUNS_MAX;
+        for (runs, duplicates) in [(18, 0), (limit, 0), (limit + 1, RUNS_MAX + 1)] {
+            let mut state = DeviceState::default();
+            assert_eq!((upload(&mut state, runs), upload(&mut state, runs)), (runs, duplicates));
+            let edge = state.edge.clone().unwrap();
+            assert!(edge.cursors.len() + edge.extension.retired_cursors.len() <= limit);
+            let released = edge.release_below(EdgeQueue::Normal, runs as u64);
+            released.unwrap().apply(&mut state, 1);
+            assert_eq!(state.edge.unwrap().extension, EdgeExtension::default());
+        }
+    }
 }

@@ -45,6 +45,7 @@ struct RunContext<'a> {
     run: u64,
     rules: &'a [SentRule],
     settled_at: Option<Timestamp>,
+    retained_from: u64,
     erasures: &'a ErasureFilter,
     clock: UploadClock<'a>,
 }
@@ -120,6 +121,7 @@ impl EdgeHub {
                 run: rows[0].row.run,
                 rules: sent_to(state).map_or(&[][..], |sent| &sent.rules),
                 settled_at,
+                retained_from: offer.retained_from[queue as usize],
                 erasures: &erasures,
                 clock,
             };
@@ -221,6 +223,7 @@ impl EdgeHub {
                     Vec::new()
                 },
                 settled_at: context.settled_at,
+                retained_from: context.retained_from,
             })
         } else {
             EdgeCommand::Upload(upload)

@@ -24,6 +24,8 @@ pub struct Offer {
     /// These have earlier records that are parked. Upstream only checks them for erasures.
     pub held: BTreeSet<RecordLane>,
     pub rows: Vec<UploadRow>,
+    /// For each queue, the number below which the edge has released its records.
+    pub retained_from: [u64; 4],
 }
 
 /// An error that the edge's clock may have had when it showed a time in `from..=to`.

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use actors::edge::EdgeQueue;
+use actors::edge::{EdgeQueue, RETIRED_RUNS_MAX};
 use actors::time::Timestamp;
 use cluster::api::{OutboxChange, OutboxHeads};
 use cluster::replica::OutboxReader;
@@ -29,9 +29,9 @@ impl EdgeUplink {
         let replica = self.replica()?;
         let read = replica.read_outbox(move |outbox| {
             let lost = position.map(|position| count_lost(outbox, position)).transpose()?;
-            Ok((outbox.heads, lost.unwrap_or(0)))
+            Ok((outbox.heads, lost.unwrap_or(0), spans_too_many_runs(outbox)?))
         });
-        let (heads, lost) = read.await?;
+        let (heads, lost, may_duplicate) = read.await?;
         if lost > 0 && !self.can_park() {
             self.finish_upgrade("count lost records").await;
         }
@@ -59,6 +59,12 @@ impl EdgeUplink {
             bytes = heads.retained_bytes(),
             "upstream was restored or has failed over; resending recent records"
         );
+        if may_duplicate {
+            tracing::error!(
+                starts_max = RETIRED_RUNS_MAX,
+                "the resent records span too many starts of the edge, so upstream may store some twice"
+            );
+        }
         if lost > 0 {
             tracing::error!(
                 records_max = lost,
@@ -81,6 +87,20 @@ impl EdgeUplink {
             result => result.map(Some),
         }
     }
+}
+
+/// Whether upstream may lack the cursors of some retained records. Blocks.
+fn spans_too_many_runs(outbox: &OutboxReader) -> io::Result<bool> {
+    for queue in EdgeQueue::ALL {
+        let (head, mut last, mut runs) = (outbox.heads.queue(queue), None, 0);
+        outbox.scan(queue, head.start..head.confirmed, u64::MAX, |row| {
+            runs += usize::from(last.replace(row.run) != Some(row.run));
+        })?;
+        if runs > RETIRED_RUNS_MAX {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Blocks.

@@ -181,6 +181,7 @@ impl EdgeUplink {
                 clock_offset_ms: self.clock_offset_ms(),
                 clock_errors: self.clock_errors(),
                 held,
+                retained_from: heads.queues.map(|queue| queue.start),
                 rows: rows.to_vec(),
             };
             match self.request(EdgeRequest::Offer(offer)).await {

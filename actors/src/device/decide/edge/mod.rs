@@ -48,7 +48,15 @@ impl DecisionContext<'_> {
             }
             EdgeCommand::LinkLost { last_contact } => Ok(self.lose_link(*last_contact)),
             EdgeCommand::Upload(upload) => self.upload(upload, &self.sender(upload, None)?),
-            EdgeCommand::Offer(offer) => self.upload(&offer.upload, &self.sender(&offer.upload, Some(offer))?),
+            EdgeCommand::Offer(offer) => {
+                let mut events = self.upload(&offer.upload, &self.sender(&offer.upload, Some(offer))?)?;
+                // The numbers of a former edge say nothing about those of the current one.
+                let is_current = self.state.is_in_scope(&self.key.device, &offer.upload.edge);
+                let edge = self.state.edge.as_ref().filter(|_| is_current && !events.is_empty());
+                let released = edge.and_then(|it| it.release_below(offer.upload.queue, offer.retained_from));
+                events.extend(released.map(Event::from));
+                Ok(events)
+            }
             EdgeCommand::SendRules(rules) => self.change_sent(|sent| sent.send_rules(rules, self.now)),
             EdgeCommand::SendTags { edge, is_mirrored } => {
                 let selectors = self.state.rule_selectors();

@@ -61,17 +61,14 @@ impl DecisionContext<'_> {
             rejected += u64::from(result.is_err());
         }
         if let Some((first, number)) = first.zip(last).filter(|(first, last)| first <= last) {
-            working.push(
-                EdgeEvent::Uploaded(UploadCursor {
-                    queue: upload.queue,
-                    run: upload.run,
-                    first,
-                    number,
-                    resumed_at: stored.and_then(|cursor| cursor.resumed_at).or(Some(first)),
-                    rejected,
-                })
-                .into(),
-            );
+            working.advance_cursor(UploadCursor {
+                queue: upload.queue,
+                run: upload.run,
+                first,
+                number,
+                resumed_at: stored.and_then(|cursor| cursor.resumed_at).or(Some(first)),
+                rejected,
+            });
         }
         Ok(working.events)
     }
@@ -97,13 +94,10 @@ impl DecisionContext<'_> {
                     continue;
                 }
                 if own.is_none_or(|own| own.resumed_at.is_none() && own.number < upload.number) {
-                    working.push(
-                        EdgeEvent::Uploaded(UploadCursor {
-                            resumed_at: None,
-                            ..*upload
-                        })
-                        .into(),
-                    );
+                    working.advance_cursor(UploadCursor {
+                        resumed_at: None,
+                        ..*upload
+                    });
                 }
             }
             missing.push(message.clone());
@@ -307,6 +301,17 @@ impl DecisionContext<'_> {
             working.write(&WriteOrigin::Operator, &write_of(&accepted))?;
         }
         Ok(working.events)
+    }
+}
+
+impl WorkingState<'_> {
+    fn advance_cursor(&mut self, cursor: UploadCursor) {
+        let edge = self.state.edge.as_ref();
+        let retired = edge.and_then(|edge| edge.retire_for(&cursor));
+        if let Some(event) = retired.filter(|_| self.context.policy.has_edge_extensions()) {
+            self.push(event.into());
+        }
+        self.push(EdgeEvent::Uploaded(cursor).into());
     }
 }
 
