@@ -334,6 +334,7 @@ fn edge_response(after: &DeviceState, command: &EdgeCommand) -> CommandResponse 
         | EdgeCommand::AnnouncePresence
         | EdgeCommand::Inherit { .. }
         | EdgeCommand::ReportRejections
+        | EdgeCommand::ReportOpenAlarms
         | EdgeCommand::Evaluate(_)
         | EdgeCommand::Remove
         | EdgeCommand::ReplaceReported(_) => CommandResponse::Done,

@@ -1,5 +1,6 @@
 //! The current alarms of a device on the edge. The edge sends them when transitions may be lost: after a repair of its
-//! disk, and after a restore or failover upstream. Upstream derives the transitions that it lacks.
+//! disk, and after a restore or failover upstream. Upstream derives the transitions that it lacks. The edge also sends
+//! open alarms after each start, because its disk may be an older copy, and upstream clears those that have ended.
 
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use crate::time::Timestamp;
 
 /// As many as a device can have.
 const OPEN_ALARMS_MAX: usize = 32;
+const ENDED_NOTE: &str = "the alarm has already ended upstream";
 const NOTE: &str = "the edge's first report of this change was lost";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,13 +63,27 @@ impl AlarmSummary {
         !self.open.is_empty()
     }
 
+    /// The open alarms that have ended in the upstream `state`: their numbers, and the requests that clear them.
+    pub(crate) fn ended_in<'a>(&'a self, state: &'a DeviceState) -> impl Iterator<Item = (u64, RuleRequest)> + 'a {
+        let raises = self.open.iter().take(OPEN_ALARMS_MAX).map(|open| &open.raise);
+        let ended = raises.filter(move |raise| has_ended(state, raise) && !is_cleared_by_operator(state, raise));
+        ended.map(|raise| {
+            let request = RuleRequest::Clear {
+                rule: raise.rule.clone(),
+                by: "upstream".to_owned(),
+                note: ENDED_NOTE.to_owned(),
+            };
+            (raise.number, request)
+        })
+    }
+
     /// The transitions that the upstream `state` lacks, each with its age in milliseconds.
     pub(crate) fn missing_in(&self, state: &DeviceState, rules: &[Arc<Rule>]) -> Vec<(AlarmRecord, u64)> {
         let links = state.edge.as_ref().map_or(&[][..], |edge| &edge.alarms);
         let mut missing = Vec::new();
         for (rule, number) in links {
-            let has_ended = *number <= self.newest && self.open.iter().all(|it| it.raise.rule != *rule);
-            if let Some(alarm) = open_alarm(state, rule).filter(|_| has_ended) {
+            let is_over = *number <= self.newest && self.open.iter().all(|it| it.raise.rule != *rule);
+            if let Some(alarm) = open_alarm(state, rule).filter(|_| is_over) {
                 let cleared = AlarmRecord {
                     notified: notified_by_edge(alarm, rules.iter().find(|it| it.name == *rule)),
                     ..transition(rule, *number, AlarmTransition::Cleared)
@@ -77,7 +93,7 @@ impl AlarmSummary {
         }
         for open in self.open.iter().take(OPEN_ALARMS_MAX) {
             let (rule, number) = (&open.raise.rule, open.raise.number);
-            if is_cleared_by_operator(state, &open.raise) {
+            if is_cleared_by_operator(state, &open.raise) || has_ended(state, &open.raise) {
                 continue;
             }
             let is_linked = links.iter().any(|link| link.0 == *rule && link.1 == number);
@@ -113,6 +129,13 @@ fn transition(rule: &str, number: u64, change: AlarmTransition) -> AlarmRecord {
 
 fn open_alarm<'a>(state: &'a DeviceState, rule: &str) -> Option<&'a Alarm> {
     state.rules.as_ref()?.get(rule)?.alarm.as_deref()
+}
+
+/// Whether upstream has seen the end of this alarm or a later one. A summary follows the raise in the queue, so the
+/// alarm cannot be a new one.
+fn has_ended(state: &DeviceState, raise: &AlarmRecord) -> bool {
+    let mut links = state.edge.iter().flat_map(|edge| &edge.alarms);
+    open_alarm(state, &raise.rule).is_none() && links.any(|link| link.0 == raise.rule && link.1 >= raise.number)
 }
 
 /// Whether an operator has cleared the alarm upstream. The edge is about to do the same.
@@ -183,6 +206,23 @@ mod tests {
     }
 
     #[test]
+    fn an_older_copy_of_the_disk_is_told_to_clear_the_alarms_that_have_ended() {
+        for (on_edge, upstream, expected) in [
+            ("+1", "+1 -1", Some(1)),
+            ("+1", "+1 -1 +2 -2", Some(1)),
+            ("+1", "+1", None),
+            ("+1", "+1 !1", None),
+            ("+1", "", None),
+            ("+1 -1 +2", "+1 -1", None),
+        ] {
+            let summary = AlarmSummary::of(&state_after(on_edge), Timestamp(2)).unwrap();
+            let state = state_after(upstream);
+            let ended = summary.ended_in(&state).next().map(|(number, _)| number);
+            assert_eq!(ended, expected, "{on_edge} / {upstream}");
+        }
+    }
+
+    #[test]
     fn upstream_derives_exactly_the_transitions_that_it_lacks() {
         for (on_edge, upstream, expected) in [
             ("+1", "", "raised"),
@@ -195,6 +235,7 @@ mod tests {
             ("+1 -1 +2", "+1", "raised"),
             ("+1 -1 +2 -2", "+1", "cleared"),
             ("+1", "+1 !1", ""),
+            ("+1", "+1 -1", ""),
             // The edge has lost its own state, so the alarm may still be true.
             ("", "+1", ""),
             ("+1 -1", "+1 -1 +2", ""),

@@ -69,6 +69,8 @@ pub enum EdgeCommand {
     Evaluate(super::WithheldTelemetry),
     /// The edge has data from before its first report. Returns the complete state.
     Adopt,
+    /// On the edge: buffers a summary if the device has open alarms.
+    ReportOpenAlarms,
 }
 
 impl EdgeCommand {

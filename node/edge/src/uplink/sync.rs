@@ -38,6 +38,8 @@ struct SyncProgress {
     era: Option<u64>,
     /// A position in the state queue after the twin proposals of all mirrors that were removed.
     removed_until: u64,
+    /// Whether this process has sent the alarms that were open on its disk.
+    has_reported_alarms: bool,
 }
 
 impl SyncProgress {
@@ -145,6 +147,22 @@ impl EdgeUplink {
         )
         .await?;
         progress.era = compared_era;
+        if !progress.has_reported_alarms && self.mirrors_whole_devices() {
+            self.report_open_alarms().await?;
+            progress.has_reported_alarms = true;
+        }
+        Ok(())
+    }
+
+    /// The disk may be a copy from before an alarm ended, and the rule would not act again while the alarm is open.
+    async fn report_open_alarms(&self) -> Result<()> {
+        if !self.work.borrow().has_rules {
+            return Ok(());
+        }
+        let mut calls = stream::iter(self.mirrors().await?)
+            .map(|device| async move { self.apply(&device.entry.device, EdgeCommand::ReportOpenAlarms).await })
+            .buffer_unordered(FETCH_DEVICES_MAX);
+        while calls.next().await.transpose()?.is_some() {}
         Ok(())
     }
 

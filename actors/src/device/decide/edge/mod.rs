@@ -75,6 +75,7 @@ impl DecisionContext<'_> {
             }
             EdgeCommand::Inherit { parent, edge } => self.inherit(parent, edge.as_ref()),
             EdgeCommand::ReportRejections => Ok(self.report_rejections()),
+            EdgeCommand::ReportOpenAlarms => self.enabled().map(|()| Vec::from_iter(self.report_open_alarms())),
             EdgeCommand::AnnouncePresence => {
                 self.registered()?;
                 Ok(Vec::from_iter(

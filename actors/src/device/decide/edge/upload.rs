@@ -12,8 +12,8 @@ use crate::device::{
     SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
 };
 use crate::edge::{
-    AlarmRecord, EdgeEvent, MessageMarker, ReadingPosition, RecordBody, RecordUpload, StateRecord, TwinConflict,
-    TwinProposal, UploadCursor, CLOCK_TOLERANCE_MS, EDGE_TIME_PROPERTY,
+    AlarmRecord, AlarmRequest, EdgeEvent, MessageMarker, ReadingPosition, RecordBody, RecordUpload, StateRecord,
+    TwinConflict, TwinProposal, UploadCursor, CLOCK_TOLERANCE_MS, EDGE_TIME_PROPERTY,
 };
 use crate::id::GatewayId;
 use crate::rules::{self, AlarmReporter};
@@ -193,6 +193,10 @@ impl DecisionContext<'_> {
             StateRecord::Alarm(alarm) => self.upload_alarm(sender, alarm, at)?,
             StateRecord::AlarmSummary(summary) => {
                 let mut working = WorkingState::new(self);
+                for (alarm, request) in summary.ended_in(self.state).filter(|_| !has_left) {
+                    let number = working.state.version;
+                    working.push(EdgeEvent::AlarmRequested(AlarmRequest { number, alarm, request }).into());
+                }
                 for (alarm, age_ms) in summary.missing_in(self.state, &sender.rules) {
                     // A rule that upstream no longer knows must not hide the alarms of the others.
                     let _ = working.run_decision(|it| it.upload_alarm(sender, &alarm, at.minus_millis(age_ms)));

@@ -33,6 +33,12 @@ impl DecisionContext<'_> {
         Some(edge.buffer(StateRecord::AlarmSummary(summary)))
     }
 
+    pub(super) fn report_open_alarms(&self) -> Option<Event> {
+        self.state.mirror_extension()?;
+        AlarmSummary::of(self.state, self.now).filter(AlarmSummary::has_open_alarm)?;
+        self.report_alarms()
+    }
+
     /// The event that follows the clearing of the list.
     pub(in crate::device::decide) fn forget_sent_rejections(&self) -> Option<Event> {
         self.change_mirror_extension(|it| it.sent_rejections = 0)
