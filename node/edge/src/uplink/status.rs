@@ -21,6 +21,8 @@ use crate::{lock, millis, Result, DEADLINE};
 const DISK_LOW: &str = "the edge's disk is nearly full, so acknowledgements are withheld; free some space";
 const RULES_AT_RISK: &str = "Local rules miss the later readings of clients that wait for an acknowledgement";
 const LOW_ADVICE: &str = "select their messages with edge.low to acknowledge them, and to drop and count the oldest";
+const MAY_LACK_RULES: &str =
+    "the edge's disk is new or was repaired, so it may lack devices and local rules until it reaches upstream";
 const NAMED_DEVICES_MAX: usize = 3;
 /// The agent reports every few seconds.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -85,6 +87,8 @@ impl EdgeUplink {
         problems.extend(
             reverted.map(|_| "the settings from upstream were reverted; see `holdfast edge settings`".to_owned()),
         );
+        let is_incomplete = state.registration.is_none() || state.mirror_extension().is_some_and(|it| it.is_repaired);
+        problems.extend((is_incomplete && connection.error.is_some()).then(|| MAY_LACK_RULES.to_owned()));
         problems.extend(self.certificate_problem());
         problems.extend(specification_problem(&state));
         problems.extend(self.parking.borrow().problem(&self.admission.name));

@@ -9,6 +9,7 @@ use actors::edge::{DeviceExtras, DeviceSnapshot, DeviceSync, EdgeCommand, EdgeQu
 use actors::id::{DeviceId, ImageId};
 use actors::ports::CallError;
 use cluster::api::{digest_of, ScopeEntry};
+use cluster::requests::edges::ScopedDevice;
 use futures::future::join_all;
 use futures::{stream, StreamExt};
 use tokio::time::{sleep, timeout_at, Instant};
@@ -108,10 +109,14 @@ impl EdgeUplink {
         if needs_devices {
             let era = self.heads()?.era;
             let is_new_era = progress.era.is_some_and(|known| known != era);
-            let revoked = self.compare_scopes(&mut work.changed, is_new_era).await?;
+            let mirrors = self.mirrors().await?;
+            let mirrored = BTreeSet::from_iter(mirrors.iter().map(|device| device.entry.device.clone()));
+            let revoked = self.compare_scopes(mirrors, &mut work.changed, is_new_era).await?;
             self.parking.send_if_modified(|index| {
                 index.needs_probe = !index.lanes.is_empty();
-                index.request(ReplayMode::UntilRefused, |id| is_new_era || revoked.contains(id));
+                // Upstream announces no changes of a device that has left the edge.
+                let may_have_changed = |id: &DeviceId| is_new_era || revoked.contains(id) || !mirrored.contains(id);
+                index.request(ReplayMode::UntilRefused, may_have_changed);
                 index.needs_probe
             });
             self.fetch_all(revoked, false, progress).await?;
@@ -168,9 +173,12 @@ impl EdgeUplink {
 
     /// Adds the outdated devices to `changed`; in a new era, all. Returns those that upstream no longer lists, or whose
     /// status or credentials differ.
-    async fn compare_scopes(&self, changed: &mut BTreeSet<DeviceId>, is_new_era: bool) -> Result<Vec<DeviceId>> {
-        let devices = self.mirrors().await?;
-
+    async fn compare_scopes(
+        &self,
+        devices: Vec<ScopedDevice>,
+        changed: &mut BTreeSet<DeviceId>,
+        is_new_era: bool,
+    ) -> Result<Vec<DeviceId>> {
         let local: Vec<ScopeEntry> = devices.into_iter().map(|device| device.entry).collect();
         changed.extend(local.iter().filter(|_| is_new_era).map(|entry| entry.device.clone()));
         let request = match digest_of(&local) {

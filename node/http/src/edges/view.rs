@@ -74,10 +74,12 @@ pub fn of_conflict((device, conflict): (&DeviceId, &TwinConflict)) -> EdgeConfli
 
 fn of_report(report: EdgeReport) -> EdgeView {
     let queues = EdgeQueue::ALL.into_iter().zip(report.queues);
+    // As on the edge, parked records count towards the limit beyond a quarter of it.
+    let parked_bytes = report.parked.bytes.saturating_sub(report.buffer_bytes / 4);
     EdgeView {
         backlog: Some(EdgeBacklogView {
             messages: report.backlog().records,
-            bytes: report.backlog().bytes,
+            bytes: report.backlog().bytes.saturating_add(parked_bytes),
             limit_bytes: report.buffer_bytes,
             configured_limit_bytes: report.configured_buffer_bytes.max(report.buffer_bytes),
             oldest_unsent_at: report
