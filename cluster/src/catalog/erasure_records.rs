@@ -59,12 +59,15 @@ pub(crate) fn version(shared: &GroupShared, tenant: TenantId) -> io::Result<u64>
     Ok(digest_of(&ids))
 }
 
-/// The rows of a new, unfinished record, for a catalog that is not open.
-pub(crate) fn new_rows(space: KeySpace, record: &ErasureRecord) -> [StateOp; 2] {
-    [RowKind::Erasure, RowKind::UnfinishedErasure].map(|kind| StateOp::Put {
+/// The rows of a new record, for a catalog that is not open.
+pub(crate) fn new_rows(space: KeySpace, record: &ErasureRecord) -> Vec<StateOp> {
+    let unfinished = record.finished_at.is_none().then_some(RowKind::UnfinishedErasure);
+    let kinds = [RowKind::Erasure].into_iter().chain(unfinished);
+    let put = |kind| StateOp::Put {
         key: space.key_with(kind, &[&name(record.subject.device.tenant, record.id)]),
         value: codec::encode(record),
-    })
+    };
+    kinds.map(put).collect()
 }
 
 /// The records of all tenants.

@@ -122,6 +122,9 @@ pub(crate) struct ErasureProgress {
     /// See [`crate::ErasureService::erase_resent`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resent_erasure: Option<u64>,
+    /// A restore has applied the erasure, and listed it only to filter the uploads of edges. It never runs here.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_filter_only: bool,
 }
 
 /// Nodes of feature level 2 ignore an unknown field, but cannot parse an unknown tier.

@@ -39,11 +39,16 @@ impl ErasureService {
         let devices = Vec::from_iter(record.targets().devices.keys().map(ToString::to_string));
         let selection = subject.messages.clone().unwrap_or_default();
         let skipped_uploads = record.finished_at.is_some() && !progress.are_done(&[StorageTier::Uploads]);
-        let skipped = (skipped_uploads && subject.messages.is_none())
-            .then(|| "An earlier version ran this erasure and kept the uploaded files; repeat it.".to_owned());
+        let is_filter_only = progress.is_filter_only;
+        let skipped = if is_filter_only {
+            Some("A restore applied this erasure to the restored data only, and not to the archive.".to_owned())
+        } else {
+            (skipped_uploads && subject.messages.is_none())
+                .then(|| "An earlier version ran this erasure and kept the uploaded files; repeat it.".to_owned())
+        };
         let tiers = StorageTier::ALL
             .into_iter()
-            .filter(|tier| !skipped_uploads || *tier != StorageTier::Uploads);
+            .filter(|tier| !is_filter_only && (!skipped_uploads || *tier != StorageTier::Uploads));
         let tiers = tiers.map(|tier| {
             let current = progress.tier(tier).clone();
             let state = match current.status {

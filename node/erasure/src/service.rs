@@ -142,7 +142,7 @@ impl ErasureService {
         selects: impl Fn(&ErasureRecord) -> bool,
     ) -> Result<()> {
         for mut record in self.read(newest(tenant, u32::MAX)).await? {
-            if !selects(&record) {
+            if !selects(&record) || ErasureProgress::of(&record).is_filter_only {
                 continue;
             }
             let mut progress = ErasureProgress::of(&record);
