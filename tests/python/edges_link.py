@@ -158,6 +158,20 @@ def metered(cloud: Stamp, spare: Stamp) -> None:
         assert history(cloud, "pump") == readings
         assert relay.bytes_since(plugged_at) < len(json.dumps(readings)) / 4
 
+        # Each comparison offers the parked records of a former device, but only the first.
+        edge.add("retired")
+        relay.is_plugged = False
+        eventually("the edge notices", lambda: not edge.local()["connected"])
+        edge.store("retired", [os.urandom(300).hex() for _ in range(1000)])
+        cloud.request("DELETE", "/api/v1/devices/retired")
+        relay.is_plugged = True
+        eventually("the records are parked", lambda: edge.local()["parked"] == 1000)
+        cloud.run("edge", "replay", "plant")
+        offered_at = time.monotonic()
+        cloud.run("edge", "replay", "plant")
+        assert relay.bytes_since(offered_at) < 20_000
+        cloud.run("edge", "replay", "plant", "--discard")
+
         # A refused edge waits on its connection, and returns without an operator on site.
         cloud.request("PATCH", "/api/v1/devices/plant", {"status": "disabled"})
         eventually("the edge is denied", lambda: edge.local()["state"] == "denied")

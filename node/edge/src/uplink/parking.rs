@@ -30,6 +30,13 @@ pub(super) struct Replay {
     pub is_held: bool,
 }
 
+impl Replay {
+    /// Whether to offer a single record. The lane is probably still refused, and the link may be metered.
+    pub fn is_probing(self) -> bool {
+        self.mode == ReplayMode::UntilRefused && self.next == 0
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct ParkedLane {
     pub total: RecordTotal,

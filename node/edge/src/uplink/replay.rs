@@ -142,7 +142,7 @@ impl EdgeUplink {
                     }
                     bytes += record.total().bytes;
                     records.push(record);
-                    bytes < end
+                    bytes < end && !replay.is_probing()
                 })?;
                 ended.extend((!has_more).then_some((from.device, queue)));
             }
