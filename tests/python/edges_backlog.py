@@ -70,6 +70,20 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     eventually("these have ended", lambda: ended.isdisjoint(it["rule"] for it in site.api("GET", "alarms")["items"]))
     assert site.status()["conflicts"] == 0 and site.local()["rejected"] == 0
 
+    # The edge never learns that the rule was gone, so its alarm must return upstream.
+    rule = {**valve_rule("id = 'box'", valve="closed"), "after": reopen}
+    site.api("PUT", "rules/paused", rule)
+    eventually("the edge has the rule", lambda: edge.send("GET", "/api/v1/rules/paused").status == 200)
+    site.store("box", [{"t": 95}])
+    eventually("the alarm arrives", lambda: ("paused", "box") in site.alarms())
+    site.unplug()
+    site.api("PUT", "rules/paused", {**rule, "mode": "off"})
+    eventually("the alarm ends upstream", lambda: ("paused", "box") not in site.alarms())
+    site.api("PUT", "rules/paused", rule)
+    await_synchronized(site)
+    eventually("the alarm returns", lambda: ("paused", "box") in site.alarms())
+    assert desired(edge, "box") == {"valve": "closed"}
+
 
 def parking(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()

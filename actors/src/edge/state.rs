@@ -27,7 +27,7 @@ pub struct EdgeState {
     pub former_edges: Vec<FormerEdge>,
     /// Oldest first.
     pub conflicts: Vec<TwinConflict>,
-    /// For each rule, the number that its latest alarm has on the edge.
+    /// For each rule, the number that its latest alarm has on the edge, or [`Self::DETACHED_ALARM`].
     pub alarms: Vec<(String, u64)>,
     /// The latest requests of operators for those alarms.
     pub alarm_requests: Vec<AlarmRequest>,
@@ -268,6 +268,14 @@ pub enum OutboundRecord {
 }
 
 impl EdgeState {
+    /// Upstream has ended the alarm together with its rule, and the edge may still have both. No alarm has this number.
+    pub(crate) const DETACHED_ALARM: u64 = 0;
+
+    pub(crate) fn has_detached_alarm(&self, rule: &str) -> bool {
+        let mut links = self.alarms.iter();
+        links.any(|(known, number)| known == rule && *number == Self::DETACHED_ALARM)
+    }
+
     pub fn encode_row(&self) -> Vec<u8> {
         codec::encode_extended(self, &self.extension)
     }

@@ -478,6 +478,7 @@ impl<'a> RuleEvaluator<'a> {
                 None => AlarmTransition::Passed,
             };
             self.change(name, alarm, (change, "", reason));
+            self.detach_edge_alarm(name);
         }
         self.push(Event::RuleStateChanged(Box::new(RuleStateUpdate {
             rule: name.into(),

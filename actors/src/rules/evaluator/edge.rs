@@ -5,7 +5,7 @@ use serde_json::json;
 use super::super::telemetry_input::InputOrigin;
 use super::RuleEvaluator;
 use crate::device::{CloseCause, DeviceState, Event, Policy, Refusal};
-use crate::edge::{AlarmRecord, EdgeEvent, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
+use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
 use crate::rules::context::RuleInput;
 use crate::rules::{Alarm, AlarmTransition, Rule, RuleEvalCache, RuleTrigger, TenantRules};
@@ -55,6 +55,7 @@ pub fn apply_edge_alarm(
         (None, Some(rule)) if is_raise => {
             evaluator.repeat_transition(rule, record, &by, at);
             evaluator.end_alarm(&rule.name, "", "the rule was deleted or turned off");
+            evaluator.detach_edge_alarm(&rule.name);
         }
         // Upstream evaluates the backlog itself, so the open alarm is its own, and the actions would run twice.
         (Some(rule), Some(sent)) if is_raise && !rule.runs_at_edge => {
@@ -167,6 +168,15 @@ impl<'a> RuleEvaluator<'a> {
         let has_no_gateway = || self.state.registration.as_ref().is_some_and(|it| it.gateway.is_none());
         self.state.edge_identity().is_some()
             || self.state.mirror().is_some() && self.key.device.is_device() && has_no_gateway()
+    }
+
+    /// Records that the edge has not ended the rule's alarm. If the rule returns before the edge has learned of its
+    /// removal, the edge's next summary raises the alarm again.
+    pub(super) fn detach_edge_alarm(&mut self, rule: &str) {
+        if self.state.registration.is_some() && self.is_raised_by_edge(rule) {
+            let (rule, number) = (rule.to_owned(), EdgeState::DETACHED_ALARM);
+            self.push(EdgeEvent::AlarmLinked { rule, number }.into());
+        }
     }
 
     /// Whether the edge that has the device now has raised the rule's latest alarm.

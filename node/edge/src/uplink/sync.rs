@@ -39,7 +39,7 @@ struct SyncProgress {
     era: Option<u64>,
     /// A position in the state queue after the twin proposals of all mirrors that were removed.
     removed_until: u64,
-    /// Whether this process has sent the alarms that were open on its disk.
+    /// Whether this process has sent its open alarms since the definitions last changed upstream.
     has_reported_alarms: bool,
 }
 
@@ -99,6 +99,8 @@ impl EdgeUplink {
     }
 
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
+        // A rule that was removed and restored meanwhile has lost its alarms only upstream.
+        progress.has_reported_alarms &= !work.needs_definitions;
         let mut compared_era = progress.era;
         let check = work.check;
         let is_due = |part| work.needs_resync || check == Some(part);

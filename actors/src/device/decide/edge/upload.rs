@@ -197,7 +197,9 @@ impl DecisionContext<'_> {
                     let number = working.state.version;
                     working.push(EdgeEvent::AlarmRequested(AlarmRequest { number, alarm, request }).into());
                 }
-                for (alarm, age_ms) in summary.missing_in(self.state, &sender.rules) {
+                let mut missing = summary.missing_in(self.state, &sender.rules);
+                missing.retain(|(alarm, _)| !self.has_ended_with_rule(&alarm.rule));
+                for (alarm, age_ms) in missing {
                     // A rule that upstream no longer knows must not hide the alarms of the others.
                     let _ = working.run_decision(|it| it.upload_alarm(sender, &alarm, at.minus_millis(age_ms)));
                 }
@@ -209,6 +211,13 @@ impl DecisionContext<'_> {
             StateRecord::TwinProposal(proposal) => self.merge_proposal(sender, proposal, at)?,
         };
         Ok(self.with_job_effects(&command, events))
+    }
+
+    /// Whether the rule's alarm is in the history already, and the edge is about to end it too.
+    fn has_ended_with_rule(&self, rule: &str) -> bool {
+        let rules = self.policy.rules.for_tenant(self.key.tenant);
+        let runs_at_edge = rules.and_then(|it| it.get(rule)).is_some_and(|it| it.runs_at_edge);
+        !runs_at_edge && self.state.edge.as_ref().is_some_and(|it| it.has_detached_alarm(rule))
     }
 
     fn upload_alarm(
