@@ -278,20 +278,24 @@ def enrollment(cloud: Stamp, edge: Stamp) -> None:
 
 
 def lost_state(cloud: Stamp, edge: Stamp) -> None:
-    """Upstream loses confirmed messages in a failover, and the edge's disk is reverted to a snapshot."""
+    """Upstream loses messages and an erasure in a failover, and the edge's disk is reverted to a snapshot."""
     standby = Stamp(cloud.binary, cloud.directory.with_name("standby"), cloud.port + 10)
     try:
         cloud.create()
         standby.create()
         cloud.link(standby)
         site = Site(cloud, edge, others=(standby,))
+        site.api("PUT", "rules/hot", {"run_at": "edge", "raise": "body.t > 80"})
         site.add("pump")
+        site.add("truck")
         site.store("pump", [1])
         site.plug()
         cloud.replicate("default", standby)
         standby.down()
         site.store("pump", [2])
+        site.store("truck", [{"t": 1}, {"t": 2}])
         site.plug()
+        erasure = cloud.result("erase", "create", "--device", "truck", "--where", "body.t = 1")["id"]
         cloud.signal(signal.SIGKILL)
         standby.up()
         eventually(
@@ -306,6 +310,7 @@ def lost_state(cloud: Stamp, edge: Stamp) -> None:
 
         site.unplug()
         site.store("pump", [3])
+        site.store("truck", [{"t": 90}])
         data, snapshot = edge.directory / "node-1" / "data", edge.directory.with_name("snapshot")
         edge.down()
         shutil.copytree(data, snapshot, ignore=shutil.ignore_patterns("*reserve*"))
@@ -315,11 +320,17 @@ def lost_state(cloud: Stamp, edge: Stamp) -> None:
             edge.up()
             site.store("pump", [number])
             site.plug()
+            if number == 4:
+                site.store("truck", [{"t": 3}])
+                site.plug()
+            eventually("the alarm has ended on this disk", lambda: not edge.request("GET", "/api/v1/alarms")["items"])
             edge.down()
         assert standby.telemetry("pump") == [1, 2, 3, 4, 5]
         cloud.up()
         eventually("the failback", lambda: cloud.replication()["state"] == "standby")
         assert standby.telemetry("pump") == [1, 2, 3, 4, 5]
+        cloud.run("erase", "show", erasure, "--wait")
+        assert standby.telemetry("truck") == [{"t": 2}, {"t": 90}, {"t": 3}]
     finally:
         standby.down()
 

@@ -120,6 +120,20 @@ def parking(cloud: Stamp, edge: Stamp) -> None:
     assert cloud.telemetry("erased") == []
 
 
+def restore_early_copy(cloud: Stamp, backups: str) -> None:
+    """Restores the copy of the backup store, with the erasure records that were written since."""
+    cloud.down()
+    for folder, _, _ in os.walk(backups):
+        if os.path.basename(folder) == "erased":
+            shutil.copytree(folder, folder.replace(backups, backups + "-early"), dirs_exist_ok=True)
+    root_key = cloud.scratch("root_key", (cloud.directory / "root_key").read_text())
+    shutil.rmtree(cloud.directory)
+    del cloud.environment["HOLDFAST_BACKUP_URL"]
+    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={cloud.port}"]
+    cloud.run("backup", "restore", "--from", backups + "-early", *options)
+    cloud.up()
+
+
 def restore(cloud: Stamp, edge: Stamp) -> None:
     """The restore loses an assignment, a rule, an erasure, a setting, a host and messages."""
     backups = str(cloud.directory.parent / "backups")
@@ -149,16 +163,7 @@ def restore(cloud: Stamp, edge: Stamp) -> None:
     site.store("late", list(range(50)))
     site.run("erase", "create", "--device", "truck", "--where", "body.driver = 'a'", "--wait")
 
-    cloud.down()
-    for folder, _, _ in os.walk(backups):
-        if os.path.basename(folder) == "erased":
-            shutil.copytree(folder, folder.replace(backups, backups + "-early"), dirs_exist_ok=True)
-    root_key = cloud.scratch("root_key", (cloud.directory / "root_key").read_text())
-    shutil.rmtree(cloud.directory)
-    del cloud.environment["HOLDFAST_BACKUP_URL"]
-    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={cloud.port}"]
-    cloud.run("backup", "restore", "--from", backups + "-early", *options)
-    cloud.up()
+    restore_early_copy(cloud, backups)
     site.plug()
     eventually("the backlog is parked", lambda: site.local()["parked"] == 50)
     site.await_problem("the restored cluster does not assign it")
@@ -182,25 +187,24 @@ def restore(cloud: Stamp, edge: Stamp) -> None:
 
 def restore_before_enrollment(cloud: Stamp, edge: Stamp) -> None:
     """The restored cluster has never known the edge, which enrolls again with its data."""
-    backup = str(cloud.directory.parent / "backup")
+    backups = str(cloud.directory.parent / "backups")
+    cloud.environment["HOLDFAST_BACKUP_URL"] = backups
+    cloud.environment["HOLDFAST_BACKUP_INTERVAL"] = "1s"
     cloud.create()
     cloud.request("PUT", "/api/v1/devices/pump", {})
     cloud.request("PUT", "/api/v1/rules/hot", valve_rule("id = 'pump'", valve="closed"))
-    cloud.run("backup", "create", "--to", backup)
+    cloud.run("backup", "create")
+    shutil.copytree(backups, backups + "-early")
     site = Site(cloud, edge)
     site.add("pump")
     await_synchronized(site)
-    site.store("pump", [{"t": 95}])
+    site.store("pump", [{"t": 95}, {"t": 97}])
     await_synchronized(site)
     site.unplug()
     site.store("pump", [{"t": 96}])
+    site.run("erase", "create", "--device", "pump", "--where", "body.t = 97", "--wait")
 
-    cloud.down()
-    root_key = cloud.scratch("root_key", (cloud.directory / "root_key").read_text())
-    shutil.rmtree(cloud.directory)
-    options = ["--root-key-file", root_key, "--nodes=1", f"--base-port={cloud.port}"]
-    cloud.run("backup", "restore", "--from", backup, *options)
-    cloud.up()
+    restore_early_copy(cloud, backups)
     token = site.run("edge", "create", NAME)
     site.api("PATCH", "devices/pump", {"gateway": NAME})
     cloud.run("backup", "resume")
