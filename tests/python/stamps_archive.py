@@ -200,9 +200,23 @@ def rolled_back_disks(eu: Stamp, us: Stamp) -> None:
     eventually("the pause ends", lambda: not eu.replication()["history_gap"])
 
     eu.request("PUT", "/api/v1/devices/meter", {})
-    send(eu, 5, "meter")
+    send(eu, 3, "meter")
     archive(eu)
     eu.replicate("default", us)
+
+    # The store of a complete standby fails.
+    folder = foreign.parent
+    aside = folder.rename(us.directory / "aside")
+    folder.symlink_to(folder)
+    send(eu, 2, "meter")
+    archive(eu)
+    eventually("the failure is reported", lambda: "on the standby" in str(eu.replication()["history_gap"]))
+    eu.run("tenant", "check", "default", code=1)
+    folder.unlink()
+    aside.rename(folder)
+    eventually("the failure ends", lambda: not eu.replication()["history_gap"])
+    eu.replicate("default", us)
+
     with rolled_back(us):
         send(eu, 5, "meter")
         eu.replicate("default", us)

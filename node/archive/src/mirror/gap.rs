@@ -101,8 +101,9 @@ impl TenantArchive {
             self.manifest().await?,
         );
         let mut found = standby_gap(&manifest, &record);
-        // After a rollback of its disks, a standby still records a complete history, but copies nothing.
-        if found.is_some() || self.is_paused() {
+        let is_blocked = self.is_paused() || manifest.mirror().is_some_and(|state| state.obstacle.is_some());
+        // After a rollback of its disks or a failure of its store, a standby still records a complete history.
+        if found.is_some() || is_blocked {
             if let Err(error @ (ArchiveError::Paused(_) | ArchiveError::Store(_))) = self.check_ownership().await {
                 found = Some(gap(format!("{UNUSABLE}, {error}"), false));
             }
@@ -111,7 +112,7 @@ impl TenantArchive {
             gap: found.map(|gap| (gap.reason, gap.is_closing)),
             column_edits: column_edits(&manifest.schema),
             source: manifest.mirror().and_then(|it| it.source.clone()).map(|(id, _)| id),
-            is_blocked: self.is_paused() || manifest.mirror().is_some_and(|state| state.obstacle.is_some()),
+            is_blocked,
         })
     }
 
