@@ -236,7 +236,7 @@ impl AsyncWrite for WebSocketAdapter {
         // The first write is the response to CONNECT. After it, the library's own limits are sufficient.
         this.frames.get_mut().pending_max = usize::MAX;
         if this.sending == 0 {
-            // `poll_ready` ignores unsent pongs, which can leave no room for the frame.
+            // `poll_ready` ignores unsent pongs, which may fill the write buffer.
             ready!(Pin::new(&mut this.frames).poll_flush(cx)).map_err(io::Error::other)?;
             let count = bytes.len().min(FRAME_BYTES_OUT);
             let frame = Message::Binary(Bytes::copy_from_slice(&bytes[..count]));
