@@ -75,7 +75,7 @@ impl ColumnContent {
         if ends_with_zero && fraction.len() > 1 && cell.contains('.') {
             self.padded.add(line, cell);
         }
-        if !cell.parse::<Number>().is_ok_and(|number| number.to_string() == cell) {
+        if ends_with_zero || !cell.parse::<Number>().is_ok_and(|number| number.to_string() == cell) {
             self.converted.add(line, cell);
         }
     }

@@ -141,7 +141,8 @@ fn a_csv_export_imports_unchanged() {
             let csv = String::from_utf8(csv).unwrap();
             assert_eq!(read(&csv), Ok(devices), "{csv}");
             let warnings = open(&csv, &DeviceFileOptions::default()).unwrap().warnings;
-            assert!(warnings.is_empty(), "{csv}: {warnings:?}");
+            // This number could also be a version.
+            assert!(warnings.iter().all(|it| it.contains("\"1.0\"")), "{csv}: {warnings:?}");
         }
     }
 }
@@ -183,7 +184,12 @@ fn a_version_stays_text_or_its_conversion_is_reported() {
             json!([1.9, 1.1, 1.2]),
             "\"1.10\" in line 3 is converted to the number 1.1, and 1 more",
         ),
-        ("desired.v", "1.9 2.0", json!([1.9, 2.0]), ""),
+        (
+            "desired.v",
+            "1.9 2.0",
+            json!([1.9, 2.0]),
+            "\"2.0\" in line 3 is converted",
+        ),
         (
             "tags.v",
             "1,10 2,5",
