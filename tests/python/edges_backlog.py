@@ -84,6 +84,21 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     eventually("the alarm returns", lambda: ("paused", "box") in site.alarms())
     assert desired(edge, "box") == {"valve": "closed"}
 
+    # An acknowledgement ends a latched alarm upstream, but its condition has returned on the edge.
+    def states() -> list[str]:
+        return [alarm["state"] for alarm in site.api("GET", "alarms")["items"] if alarm["rule"] == "paused"]
+
+    site.api("PUT", "rules/paused", {**rule, "latch": True})
+    eventually("the edge latches", lambda: '"latch": true' in json.dumps(edge.request("GET", "/api/v1/rules/paused")))
+    site.store("box", [{"t": 20}])
+    eventually("the alarm is latched", lambda: states() == ["latched"])
+    site.unplug()
+    site.store("box", [{"t": 95}])
+    site.api("POST", "alarms/paused:box/acknowledge", {})
+    await_synchronized(site)
+    eventually("the alarm is open again", lambda: states() == ["acknowledged"])
+    assert desired(edge, "box") == {"valve": "closed"}
+
 
 def parking(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()

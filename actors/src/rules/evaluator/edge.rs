@@ -8,7 +8,7 @@ use crate::device::{CloseCause, DeviceState, Event, Policy, Refusal};
 use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
 use crate::rules::context::RuleInput;
-use crate::rules::{Alarm, AlarmTransition, Rule, RuleEvalCache, RuleTrigger, TenantRules};
+use crate::rules::{Alarm, AlarmTransition, Rule, RuleEvalCache, RuleRequest, RuleTrigger, TenantRules};
 use crate::time::Timestamp;
 
 /// Older telemetry from an edge is not added to windows that use the time of arrival.
@@ -47,7 +47,18 @@ pub fn apply_edge_alarm(
     );
     let open = evaluator.alarm(&record.rule);
     let is_foreign = reporter.has_left && open.is_some_and(|alarm| alarm.steps.iter().all(|step| step.by != by));
+    let returns_unseen = record.change == AlarmTransition::Returned && evaluator.has_ended_by_acknowledgement(record);
     match (rules.get(&record.rule), reporter.rule) {
+        // The edge has received the acknowledgement too late to end the alarm, so it is still open there.
+        (Some(rule), Some(_)) if rule.runs_at_edge && returns_unseen && !reporter.has_left => {
+            let raised = AlarmRecord {
+                change: AlarmTransition::Raised,
+                held_ms: 0,
+                note: "the condition returned before the edge received the acknowledgement".to_owned(),
+                ..record.clone()
+            };
+            evaluator.repeat_transition(rule, &raised, &by, at);
+        }
         // An open alarm may still end after the device has left the rule.
         (Some(rule), sent) if rule.runs_at_edge && !is_foreign && (sent.is_some() || !is_raise) => {
             evaluator.repeat_transition(rule, record, &by, at)
@@ -119,6 +130,15 @@ impl<'a> RuleEvaluator<'a> {
             alarm.values = values;
         }
         self.change(&rule.name, alarm, (record.change, by, &record.note));
+    }
+
+    /// Whether the alarm is no longer open upstream, and an acknowledgement was the last request for it.
+    fn has_ended_by_acknowledgement(&self, record: &AlarmRecord) -> bool {
+        let requests = self.state.edge.as_ref().map_or(&[][..], |edge| &edge.alarm_requests);
+        let rule = record.rule.as_str();
+        let last = requests.iter().rfind(|it| it.request.alarm_rule() == Some(rule));
+        self.alarm(rule).is_none()
+            && last.is_some_and(|it| it.alarm == record.number && matches!(it.request, RuleRequest::Acknowledge { .. }))
     }
 
     /// For a rule that runs at the edge: whether upstream sends the notification to `address`. The edge calls methods,
