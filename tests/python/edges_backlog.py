@@ -84,6 +84,14 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     eventually("the alarm returns", lambda: ("paused", "box") in site.alarms())
     assert desired(edge, "box") == {"valve": "closed"}
 
+    # The same applies to a device that was assigned elsewhere and back.
+    site.unplug()
+    for gateway in (None, NAME):
+        site.api("PATCH", "devices/box", {"gateway": gateway})
+    await_synchronized(site)
+    eventually("the alarm is open upstream", lambda: ("paused", "box") in site.alarms())
+    assert desired(edge, "box") == {"valve": "closed"}
+
     # An acknowledgement ends a latched alarm upstream, but its condition has returned on the edge.
     def states() -> list[str]:
         return [alarm["state"] for alarm in site.api("GET", "alarms")["items"] if alarm["rule"] == "paused"]

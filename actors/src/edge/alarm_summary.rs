@@ -1,7 +1,8 @@
 //! The current alarms of a device on the edge. The edge sends them when transitions may be lost: after a repair of its
 //! disk, and after a restore or failover upstream. Upstream derives the transitions that it lacks. The edge also sends
 //! open alarms after each start, because its disk may be an older copy, and upstream clears those that have ended.
-//! It sends them after a change of the rules too, because upstream ends the alarms of a rule that is briefly removed.
+//! It sends them after an outage or a change of the rules too, because upstream ends the alarms of a device or a rule
+//! that is briefly removed.
 
 use std::sync::Arc;
 

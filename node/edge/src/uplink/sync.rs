@@ -99,8 +99,8 @@ impl EdgeUplink {
     }
 
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
-        // A rule that was removed and restored meanwhile has lost its alarms only upstream.
-        progress.has_reported_alarms &= !work.needs_definitions;
+        // A rule or a device that was removed and restored meanwhile has lost its alarms only upstream.
+        progress.has_reported_alarms &= !work.needs_definitions && !work.needs_resync;
         let mut compared_era = progress.era;
         let check = work.check;
         let is_due = |part| work.needs_resync || check == Some(part);
