@@ -10,7 +10,7 @@ use node_config::standby::ComparableValue;
 use node_regions::{CheckSeverity, ConfiguredValue, NodeConfiguration};
 
 /// The values in effect: a change that waits for a restart does not count.
-pub fn node_configuration(control: &Control, catalog: &Catalog) -> NodeConfiguration {
+pub fn node_configuration(control: &Control, catalog: &Catalog, has_worker: bool) -> NodeConfiguration {
     let (current, settings) = (control.current(), control.settings());
     let entry = |key: &KeyDeclaration| {
         let severity = match key.on_standby {
@@ -34,10 +34,11 @@ pub fn node_configuration(control: &Control, catalog: &Catalog) -> NodeConfigura
         };
         Some((key.name.to_owned(), value))
     };
+    let worker = ("holdfast-worker".to_owned(), worker_value(has_worker));
     let names = current.tls.identity.iter().flat_map(|it| &it.facts.names);
     let names = names.filter_map(|name| name.strip_prefix("DNS:"));
     NodeConfiguration {
-        values: keys::all().filter_map(entry).collect(),
+        values: keys::all().filter_map(entry).chain([worker]).collect(),
         certificate_names: names.map(str::to_ascii_lowercase).collect(),
         device_roots: node_config::standby::device_roots(&current),
         recipients: current
@@ -45,6 +46,18 @@ pub fn node_configuration(control: &Control, catalog: &Catalog) -> NodeConfigura
             .iter()
             .map(|(name, it)| (name.clone(), recipient_hash(it)))
             .collect(),
+    }
+}
+
+/// A standby copies everything without the worker, but then answers no query.
+fn worker_value(is_installed: bool) -> ConfiguredValue {
+    ConfiguredValue {
+        shown: if is_installed { "installed" } else { "missing" }.to_owned(),
+        amount: u64::from(is_installed),
+        items: BTreeSet::new(),
+        severity: CheckSeverity::NotReady,
+        moves: false,
+        is_for_default_tenant: false,
     }
 }
 

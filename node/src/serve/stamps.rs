@@ -8,6 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use actix_rt::Arbiter;
 use actors::device::RootId;
 use cluster::{Cluster, NodeAddress};
+use node_archive::WorkerProgram;
 use node_auth::identity::SecurityMode;
 use node_auth::keys::Keyring;
 use node_config::control::Control;
@@ -55,6 +56,8 @@ pub fn start(
     };
 
     let (configured, node) = (control.clone(), cluster.clone());
+    let worker = WorkerProgram::new(config.worker_path.clone());
+    let configuration = move || node_settings::node_configuration(&configured, &node.catalog(), worker.path().is_ok());
     let (section, secret) = (&config.stamp, &config.cluster.secret);
     let settings = StampSettings {
         name: section.name.clone(),
@@ -72,7 +75,7 @@ pub fn start(
                 .filter(|_| config.security.mode == SecurityMode::Development && config.security.kms.is_none()),
         }),
         destinations: Arc::new(destinations_of),
-        configuration: Arc::new(move || node_settings::node_configuration(&configured, &node.catalog())),
+        configuration: Arc::new(configuration),
         rate_bytes: section.rate_bytes,
         digest_interval: section.digest_interval,
         failover_after: section.failover_after,
