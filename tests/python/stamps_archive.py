@@ -208,6 +208,9 @@ def rolled_back_disks(eu: Stamp, us: Stamp) -> None:
     folder = foreign.parent
     aside = folder.rename(us.directory / "aside")
     folder.symlink_to(folder)
+    for stamp in (eu, us):
+        assert "on the standby" in " ".join(stamp.run("tenant", "check", "default", code=1).split())
+    assert "on the standby" in eu.run("tenant", "switchover", "default", "--to", "us", code=65)
     send(eu, 2, "meter")
     archive(eu)
     eventually("the failure is reported", lambda: "on the standby" in str(eu.replication()["history_gap"]))
@@ -215,6 +218,16 @@ def rolled_back_disks(eu: Stamp, us: Stamp) -> None:
     folder.unlink()
     aside.rename(folder)
     eventually("the failure ends", lambda: not eu.replication()["history_gap"])
+    eu.replicate("default", us)
+
+    # A standby copies the files without the worker, but could not query them.
+    us.down()
+    us.environment = {**us.environment, "HOLDFAST_WORKER_PATH": "/nonexistent"}
+    us.up()
+    eventually("the check names it", lambda: "worker is missing" in eu.run("tenant", "check", "default", code=None))
+    us.down()
+    del us.environment["HOLDFAST_WORKER_PATH"]
+    us.up()
     eu.replicate("default", us)
 
     with rolled_back(us):

@@ -16,6 +16,8 @@ pub(crate) struct ArchiveUpkeep {
     pub published: Option<(u64, u64)>,
     /// When this standby was last found to have the files of the active stamp.
     pub copied_at: Option<Instant>,
+    /// Whether this standby could not use its store at the last attempt of a check.
+    pub has_failed_probe: bool,
     /// Where the check of the checkpoint's segments continues.
     pub last_read_segment: String,
     /// The shared Iceberg manifests that the current snapshots do not use, and since when this node knows that.

@@ -14,6 +14,8 @@ use crate::{lock, Result, StampError, StampService, TICK};
 
 /// A status must not wait for an unavailable shard or store.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A probe crosses the link, and lists a folder of the store.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause after all tenants have been checked.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -25,7 +27,7 @@ pub trait ArchivedHistory: Send + Sync + 'static {
     /// Without `asks_standby`, the active stamp reports only on itself.
     fn gap(&self, tenant: TenantId, asks_standby: bool) -> BoxFuture<'static, Option<HistoryGap>>;
 
-    /// On the active stamp: why the standby cannot use its archive.
+    /// Makes the standby read its store now, and returns why it cannot use it.
     fn standby_failure(&self, tenant: TenantId) -> BoxFuture<'static, Option<String>>;
 }
 
@@ -46,6 +48,11 @@ impl StampService {
     /// `None` if the standby has the archived history, and this stamp too. Works on any node of both stamps. A standby
     /// that is unreachable or has no complete copy is not asked, because the tenant's report already says so.
     pub async fn history_gap(&self, tenant: TenantId) -> Option<HistoryGap> {
+        self.update_history_gap(tenant, false).await
+    }
+
+    /// With `probes_store`, it also finds a failed store that the standby has not needed yet.
+    pub(crate) async fn update_history_gap(&self, tenant: TenantId, probes_store: bool) -> Option<HistoryGap> {
         let record = self.stamps().tenants.get(&tenant)?.clone();
         let is_down = lock(&self.report)
             .links
@@ -53,7 +60,15 @@ impl StampService {
             .is_none_or(|it| it.error.is_some());
         let has_standby = record.phase.is_source()
             && self.tenant_report(tenant, record.epoch).peer == Some((record.epoch, ReplicationPhase::Standby));
-        let gap = self.check_history(tenant, has_standby && !is_down).await;
+        let asks_standby = has_standby && !is_down;
+        let mut gap = self.check_history(tenant, asks_standby).await;
+        if gap.is_none() && probes_store && (asks_standby || record.phase == ReplicationPhase::Standby) {
+            let is_closing = false;
+            gap = self
+                .archive_failure(tenant)
+                .await
+                .map(|reason| HistoryGap { reason, is_closing });
+        }
         let mut known = lock(&self.history_gaps);
         match gap.clone() {
             Some(gap) => known.insert(tenant, gap),
@@ -91,7 +106,8 @@ impl StampService {
     /// Set if the standby would archive nothing after a switchover, and might fail queries.
     pub(crate) async fn archive_failure(&self, tenant: TenantId) -> Option<String> {
         let failure = self.history.get()?.standby_failure(tenant);
-        tokio::time::timeout(CHECK_TIMEOUT, failure).await.ok().flatten()
+        let late = |_| Some("the standby's archive store did not answer in time".to_owned());
+        tokio::time::timeout(PROBE_TIMEOUT, failure).await.unwrap_or_else(late)
     }
 
     /// Fails if a switchover would end the replication while the standby lacks archived history or an erasure.

@@ -358,7 +358,8 @@ impl StampService {
             let mut reasons = losses?;
             reasons.extend(inability.filter(|_| reasons.is_empty()));
             reasons.extend(archive);
-            reasons.extend(report.blocker.or(late).or(images));
+            let blocker = report.blocker.or_else(|| self.unmet_requirement(tenant));
+            reasons.extend(blocker.or(late).or(images));
             if !reasons.is_empty() {
                 return conflict(format!("{}; --force switches over anyway", reasons.join("; ")));
             }

@@ -39,28 +39,35 @@ impl Archive {
     pub async fn history_gap(&self, tenant: TenantId, asks_standby: bool) -> Option<HistoryGapView> {
         let archive = self.tenant(tenant).ok().filter(|_| asks_standby || self.is_enabled())?;
         if !self.is_enabled() {
-            return self.standby_failure(tenant).await.map(|reason| gap(reason, false));
+            return archive.standby_failure(false).await.map(|reason| gap(reason, false));
         }
         let unknown = |error| Some(gap(format!("failed to check the archived history: {error}"), false));
         archive.history_gap(asks_standby).await.unwrap_or_else(unknown)
     }
 
-    /// On the active stamp: why the standby cannot use its archive. `None` also if it does not answer.
+    /// Makes the standby read its store now, and returns why it cannot use it. `None` also if it does not answer.
     pub async fn standby_failure(&self, tenant: TenantId) -> Option<String> {
-        let archive = self.tenant(tenant).ok().filter(|it| it.can_mirror())?;
-        let history: StandbyHistory = archive.call_peer(PeerRequest::History).await.ok()?;
-        let (reason, _) = history.gap?;
-        reason.starts_with(UNUSABLE).then_some(reason)
+        self.tenant(tenant).ok()?.standby_failure(true).await
     }
 }
 
 impl TenantArchive {
+    async fn standby_failure(&self, probes_store: bool) -> Option<String> {
+        let history = match self.replication().filter(|_| self.can_mirror())?.phase {
+            ReplicationPhase::Standby => self.standby_history(probes_store).await.ok()?,
+            phase if phase.is_source() => self.call_peer(PeerRequest::History { probes_store }).await.ok()?,
+            _ => return None,
+        };
+        let (reason, _) = history.gap?;
+        reason.starts_with(UNUSABLE).then_some(reason)
+    }
+
     async fn history_gap(&self, asks_standby: bool) -> Result<Option<HistoryGapView>> {
         let Some(record) = self.replication() else {
             return Ok(None);
         };
         if record.phase == ReplicationPhase::Standby && self.can_mirror() {
-            let history = self.standby_history().await?;
+            let history = self.standby_history(false).await?;
             return Ok(history.gap.map(|(reason, is_closing)| gap(reason, is_closing)));
         }
         if !record.phase.accepts_writes() {
@@ -72,7 +79,8 @@ impl TenantArchive {
             return Ok(found);
         }
         let answer = if self.can_mirror() {
-            self.call_peer::<StandbyHistory>(PeerRequest::History).await
+            self.call_peer::<StandbyHistory>(PeerRequest::History { probes_store: false })
+                .await
         } else {
             Err(PeerError::Unsupported)
         };
@@ -95,7 +103,8 @@ impl TenantArchive {
         Ok(found.filter(|gap| is_reported(gap, &own)))
     }
 
-    pub(super) async fn standby_history(&self) -> Result<StandbyHistory> {
+    /// The periodic check sets no `probes_store`, because stores charge for each listing.
+    pub(super) async fn standby_history(&self, probes_store: bool) -> Result<StandbyHistory> {
         let (record, manifest) = (
             self.replication().ok_or(ArchiveError::Conflict)?,
             self.manifest().await?,
@@ -103,10 +112,14 @@ impl TenantArchive {
         let mut found = standby_gap(&manifest, &record);
         let is_blocked = self.is_paused() || manifest.mirror().is_some_and(|state| state.obstacle.is_some());
         // After a rollback of its disks or a failure of its store, a standby still records a complete history.
-        if found.is_some() || is_blocked {
-            if let Err(error @ (ArchiveError::Paused(_) | ArchiveError::Store(_))) = self.check_ownership().await {
-                found = Some(gap(format!("{UNUSABLE}, {error}"), false));
-            }
+        let has_failed = self.upkeep().has_failed_probe;
+        if found.is_some() || is_blocked || probes_store || has_failed {
+            let failure = self.check_ownership().await.err();
+            let failure = failure.filter(|error| matches!(error, ArchiveError::Paused(_) | ArchiveError::Store(_)));
+            self.upkeep().has_failed_probe = failure.is_some();
+            found = failure
+                .map(|error| gap(format!("{UNUSABLE}, {error}"), false))
+                .or(found);
         }
         Ok(StandbyHistory {
             gap: found.map(|gap| (gap.reason, gap.is_closing)),

@@ -60,7 +60,7 @@ pub(super) enum PeerRequest {
     /// Starts a flush, and returns `()`.
     Flush,
     /// To a standby. Returns a `StandbyHistory`.
-    History,
+    History { probes_store: bool },
     /// Returns the end of each shard's telemetry feed, as a `BTreeMap<ShardId, u64>`.
     FeedEnds,
     /// Returns the same as an `Option`, which is `None` unless the stamp is the standby in this epoch.
@@ -130,7 +130,7 @@ impl TenantArchive {
                     is_current && self.is_standby() && self.replication().is_some_and(|it| it.epoch == epoch);
                 Ok(respond(is_standby.then_some(ends)))
             }
-            PeerRequest::History => Ok(respond(self.standby_history().await?)),
+            PeerRequest::History { probes_store } => Ok(respond(self.standby_history(probes_store).await?)),
         }
     }
 
@@ -167,9 +167,10 @@ impl TenantArchive {
     pub(super) async fn call_peer<T: DeserializeOwned>(&self, request: PeerRequest) -> PeerResult<T> {
         let is_bulk = match &request {
             PeerRequest::Read { .. } | PeerRequest::Manifest(_) => true,
-            PeerRequest::Flush | PeerRequest::History | PeerRequest::FeedEnds | PeerRequest::ReplicatedEnds { .. } => {
-                false
-            }
+            PeerRequest::Flush
+            | PeerRequest::History { .. }
+            | PeerRequest::FeedEnds
+            | PeerRequest::ReplicatedEnds { .. } => false,
         };
         let link = self.context.link.get();
         let link = link.ok_or_else(|| PeerError::Unavailable("the node is starting".to_owned()))?;

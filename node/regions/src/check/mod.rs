@@ -96,7 +96,7 @@ impl StampService {
         if let Some(record) = self.stamps().tenants.get(&tenant).filter(|it| has_standby(it)) {
             self.compare_with(&record.peer).await;
             self.current_report().await;
-            self.history_gap(tenant).await;
+            self.update_history_gap(tenant, true).await;
             self.await_uploads(tenant).await;
         }
     }
@@ -133,6 +133,14 @@ impl StampService {
         let findings = self.standby_check(tenant).findings.into_iter();
         let losses = findings.filter(|it| it.severity == CheckSeverity::DataLoss);
         Ok(losses.map(|it| it.detail).collect())
+    }
+
+    /// A root key or destination that a node of the standby lacked at the last comparison.
+    pub(crate) fn unmet_requirement(&self, tenant: TenantId) -> Option<String> {
+        let mut findings = self.standby_check(tenant).findings.into_iter();
+        let is_required = |it: &CheckFinding| matches!(it.area, CheckArea::Keys | CheckArea::Destinations);
+        let unmet = findings.find(|it| it.severity == CheckSeverity::NotReady && is_required(it));
+        unmet.map(|it| it.detail)
     }
 
     /// Runs on every node.
