@@ -7,7 +7,9 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import sys
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -269,7 +271,11 @@ def repair_offline(cloud: Stamp, edge: Stamp) -> None:
     assert site.store("bulk", ["kept"]) < 300
     edge.down()
     (data(edge) / "state" / "CURRENT").unlink()
-    edge.up()
+    with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        edge.environment["NOTIFY_SOCKET"] = f"{directory}/notify"
+        systemd.bind(edge.environment["NOTIFY_SOCKET"])
+        edge.up()
+        assert systemd.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC="), "systemd waits for a long repair"
     Device(edge, "pump", key).publish("telemetry", {"t": 90})
     await_valve(edge, "closed")
     site.plug()

@@ -3,6 +3,11 @@
 use sd_notify::NotifyState;
 use tracing::debug;
 
+/// Allows the start to take a day instead of `TimeoutStartSec`. The typed state holds only 71 minutes.
+pub fn extend_start() {
+    send(&[NotifyState::Custom("EXTEND_TIMEOUT_USEC=86400000000")]);
+}
+
 /// Reports that the listeners are open.
 pub fn ready() {
     send(&[NotifyState::Ready, NotifyState::Status("serving")]);

@@ -122,6 +122,10 @@ async fn serve(
         let identity = join::resolve_identity(&config).await?;
         let peers = tls::peers(control, identity.id)?;
         let settings = config.cluster_config(identity, peers);
+        if config.edge.is_some() {
+            // A repair rewrites the whole backlog, and never ends if every attempt is stopped early.
+            notify::extend_start();
+        }
         Ok::<_, ServeError>(Cluster::start(settings, Arc::new(SystemEnv), clock, registry.clone()).await?)
     };
     let cluster = tokio::select! {
