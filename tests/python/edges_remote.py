@@ -81,8 +81,17 @@ def settings(cloud: Stamp, edge: Stamp) -> None:
     records = (f"log of edge {NAME}", "16GiB")
     eventually("both are audited", lambda: all(it in json.dumps(site.api("GET", "audit?limit=1000")) for it in records))
 
-    # An empty disk gets the settings before the devices.
-    replace_disk(site, edge)
+    # An empty disk gets the settings before the devices, however long that takes.
+    site.unplug()
+    edge.down()
+    shutil.rmtree(data := edge.directory / "node-1" / "data")
+    edge.up()
+    (data / "edge-settings.tmp").mkdir()
+    site.plug()
+    site.await_problem("before it gets devices")
+    assert not site.has("pump")
+    (data / "edge-settings.tmp").rmdir()
+    eventually("the device is mirrored", lambda: site.has("pump"))
     assert value_of(site.local(), "local") == ("stream = 'raw'", "upstream")
 
 

@@ -82,7 +82,7 @@ impl EdgeHub {
     }
 
     pub(super) async fn list_whole_scope(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<ScopeEntry>>> {
-        self.deliver_first_settings(edge).await;
+        self.deliver_first_settings(edge).await?;
         let _permit = self.scans.acquire().await;
         let devices = self.whole_scope(edge, true).await?.devices.into_iter();
         let entries = devices.map(|device| ScopeEntry {

@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// The pause after a failed delivery, and after a successful one. A check sends nothing to an edge that is current.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 const RECHECK_PAUSE: Duration = Duration::from_secs(300);
-/// How long the devices of an edge wait for its first settings.
+/// How long a request for the devices of an edge waits for its first settings.
 const FIRST_DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a poll waits for the catalog to store the state of a trial.
 const TRIAL_STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -145,16 +145,25 @@ impl EdgeHub {
     }
 
     /// An edge with an empty disk gets its settings before its devices, because it would upload their `local` messages.
-    pub(super) async fn deliver_first_settings(&self, edge: &DeviceKey) {
-        let known = self.last_report(edge).await.ok().flatten().and_then(|it| it.settings);
-        if known.is_some_and(|it| it.revision == 0) {
-            let delivered = async {
-                while self.deliver(edge).await.is_err() {
-                    tokio::time::sleep(TICK).await;
-                }
-            };
-            let _ = tokio::time::timeout(FIRST_DELIVERY_TIMEOUT, delivered).await;
+    ///
+    /// # Errors
+    /// Only for an edge without devices. The others must still learn of revocations.
+    pub(super) async fn deliver_first_settings(&self, edge: &DeviceKey) -> Result<()> {
+        let report = self.last_report(edge).await?.unwrap_or_default();
+        if report.settings.is_none_or(|it| it.revision != 0) {
+            return Ok(());
         }
+        let delivered = async {
+            while self.deliver(edge).await.is_err() {
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        if tokio::time::timeout(FIRST_DELIVERY_TIMEOUT, delivered).await.is_err() && report.devices == 0 {
+            return Err(EdgeError::Unavailable(
+                "the edge must store its settings from upstream before it gets devices".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     async fn deliver(&self, edge: &DeviceKey) -> Result<()> {

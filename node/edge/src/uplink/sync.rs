@@ -84,7 +84,14 @@ impl EdgeUplink {
             } else {
                 failures = 0;
             }
-            self.admission.is_initializing.store(false, Relaxed);
+            // An edge that is still empty would tell every device that it is not authorized.
+            let has_devices = || {
+                self.replica()
+                    .is_ok_and(|it| it.device_counts().values().any(|count| *count > 0))
+            };
+            if failures == 0 || has_devices() {
+                self.admission.is_initializing.store(false, Relaxed);
+            }
             let failure = progress
                 .failed
                 .iter()
