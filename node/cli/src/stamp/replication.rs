@@ -118,9 +118,12 @@ pub async fn run(command: ReplicationCommand, output: OutputMode) -> Result<(), 
     let status = match command {
         ReplicationCommand::Replicate(args) => {
             let (one, has_waited) = (args.one.clone(), args.wait);
-            let status = warn_about_retention(replicate(args).await?);
+            let mut status = warn_about_retention(replicate(args).await?);
             if has_waited {
-                check::warn(&check::findings(&cluster_client(&one.target)?, &one.name).await);
+                let client = cluster_client(&one.target)?;
+                check::warn(&check::findings(&client, &one.name).await);
+                // The status has the result of the last comparison, which the check has just renewed.
+                status = client.replication(&one.name).await.unwrap_or(status);
             }
             status
         }

@@ -214,6 +214,8 @@ pub async fn view_with_history(service: &StampService, tenant: &TenantRecord) ->
         .chain(uploads);
     let gap = gaps.min_by_key(|(_, is_closing)| !is_closing);
     replication.history_gap = gap.map(|(reason, is_closing)| HistoryGapView { reason, is_closing });
+    // Last, because it includes the gaps.
+    replication.check = service.roles_of(tenant.id).map(|_| super::check::view(service, tenant));
     replication
 }
 
@@ -265,7 +267,6 @@ fn view(service: &StampService, tenant: &TenantRecord) -> ReplicationView {
             recovered: failover.is_recovered,
         }),
         problem: service.problem(tenant.id, record),
-        check: service.roles_of(tenant.id).map(|_| super::check::view(service, tenant)),
         ..local
     }
 }
