@@ -183,6 +183,12 @@ def assert_count(count: int, *stamps: Stamp) -> None:
         assert (result["rows"], result["notices"]) == ([[count]], []), (stamp.name, result)
 
 
+def findings(stamp: Stamp) -> str:
+    """Those that keep the standby from being ready."""
+    found = stamp.request("GET", "/api/v1/tenants/default/replication/check")["findings"]
+    return "; ".join(it["detail"] for it in found if it["severity"] != "warning")
+
+
 def rolled_back_disks(eu: Stamp, us: Stamp) -> None:
     for stamp in (eu, us):
         stamp.create(shards=1)
@@ -220,14 +226,17 @@ def rolled_back_disks(eu: Stamp, us: Stamp) -> None:
     eventually("the failure ends", lambda: not eu.replication()["history_gap"])
     eu.replicate("default", us)
 
-    # A standby copies the files without the worker, but could not query them.
+    # A standby needs neither the worker nor a store for uploads until it takes over.
     us.down()
-    us.environment = {**us.environment, "HOLDFAST_WORKER_PATH": "/nonexistent"}
+    working, unmounted = us.environment, us.directory.with_name("unmounted") / "uploads"
+    us.environment = {**working, "HOLDFAST_WORKER_PATH": "/bin/false", "HOLDFAST_UPLOADS_URL": str(unmounted)}
     us.up()
-    eventually("the check names it", lambda: "worker is missing" in eu.run("tenant", "check", "default", code=None))
+    eventually("the check names the worker", lambda: "worker is missing or unusable" in findings(eu))
+    eventually("the check names the store", lambda: "uploads would fail" in findings(eu))
     us.down()
-    del us.environment["HOLDFAST_WORKER_PATH"]
+    us.environment = working
     us.up()
+    eventually("the standby is ready", lambda: findings(eu) == "")
     eu.replicate("default", us)
 
     with rolled_back(us):

@@ -413,6 +413,7 @@ def production(eu: Stamp, us: Stamp) -> None:
         links = json.loads(succeed(us, "stamp", "status", "--output", "json"))["links"]
         assert links[0]["urls"] == [f"https://127.0.0.1:{eu.port + 5}"]
         succeed(eu, "tenant", "replicate", "default", "--to", "us", "--wait")
+        assert "from another CA" in run(eu, "tenant", "check", "default", "--output", "json").stdout
         succeed(eu, "tenant", "switchover", "default", "--to", "us")
 
         context = ssl.create_default_context(cafile=eu.directory / "ca/ca.pem")

@@ -11,7 +11,7 @@ use super::{NodeRequest, RequestService};
 
 /// Implemented by the layers above, which own the probes.
 pub trait DependencyReporter: Send + Sync {
-    /// See [`GetDependencyReport::probe_timeout`].
+    /// See [`GetDependencyReport::probe_timeout`]. Without one, the future is ready at once.
     fn report(&self, probe_timeout: Option<Duration>) -> BoxFuture<'_, DependencyReport>;
 }
 

@@ -14,6 +14,8 @@ use crate::error::{ArchiveError, Result};
 const NAME: &str = "holdfast-worker";
 /// An idle worker holds memory, which may contain telemetry.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+const PROBE_MEMORY_BYTES: u64 = 1 << 30;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The location of the worker. It is searched at each start, so that it can be installed while the node runs.
 #[derive(Clone, Debug)]
@@ -90,6 +92,17 @@ impl WorkerProgram {
             let expected = self.candidates.first().cloned().unwrap_or_else(|| NAME.into());
             ArchiveError::WorkerMissing(format!("{} does not exist", expected.display()))
         })
+    }
+
+    /// Whether a worker starts and accepts this node's protocol. It gets no task, and so exits at once.
+    pub async fn probe(&self) -> bool {
+        let mode = TaskPriority::Normal.worker_mode();
+        let Ok(WorkerProcess { socket, mut child }) = self.spawn(mode, PROBE_MEMORY_BYTES) else {
+            return false;
+        };
+        drop(socket);
+        let exit = tokio::time::timeout(PROBE_TIMEOUT, child.wait()).await;
+        matches!(exit, Ok(Ok(status)) if status.success())
     }
 
     /// `mode` is `files`, `flush` or `sql`.

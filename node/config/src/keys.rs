@@ -172,7 +172,7 @@ node_keys! {
         "artifacts": url;
     }
     Restart, Ignored, Rejects {
-        "listen": amqp amqps https kafka kafkas mqtts postgres postgres_tls ws ws_origins wss;
+        "listen": amqp amqps http https kafka kafkas mqtt mqtts postgres postgres_tls ws ws_origins wss;
     }
     Restart, Ignored, Differs {
         "storage": encryption;
@@ -206,7 +206,7 @@ node_keys! {
         "limits": active_devices_max buffer_bytes_max connect_rate_min connect_timeout event_subscribers_max
             gateway_grace http_connections_max http_response_bytes_max packet_ids_max passivate_after receive_maximum
             shard_queue_max slow_reader_timeout tls_handshake_timeout;
-        "listen": http mqtt peer remote;
+        "listen": peer remote;
         "log": format;
         "node": data_dir id stop_deadline workers zone;
         "raft": batching_delay_ms election_max_ms election_min_ms heartbeat_ms;

@@ -2,9 +2,12 @@
 //! that the standby must reach, or items that it must have too. The result contains no secret, path or store address.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::SystemTime;
 
 use cluster::data_keys::EncryptionMode;
-use node_auth::tls::encode_root;
+use node_auth::identity::SecurityMode;
+use node_auth::tls::{encode_root, CertificateInfo};
 
 use crate::keys::{DisagreementRule, KeyDeclaration, KeyScope};
 use crate::shared::ValueType;
@@ -22,6 +25,18 @@ pub fn device_roots(config: &NodeConfig) -> BTreeSet<String> {
     config.tls.device_roots.iter().map(|der| encode_root(der)).collect()
 }
 
+/// The CA at which the chain of the certificate for clients ends. Every development cluster has its own, so it has none
+/// to compare.
+pub fn certificate_issuer(config: &NodeConfig) -> Option<String> {
+    let last = CertificateInfo::read(config.tls.identity.as_ref()?.key.cert.last()?).ok()?;
+    (config.security.mode == SecurityMode::Production).then_some(last.issuer)
+}
+
+pub fn has_expired_certificate(config: &NodeConfig) -> bool {
+    let identity = config.tls.identity.as_ref();
+    identity.is_some_and(|it| it.facts.is_expired(SystemTime::now()))
+}
+
 impl ComparableValue {
     /// `settings` are the values in effect on the node with this `config`.
     pub fn of(key: &KeyDeclaration, config: &NodeConfig, settings: &[ConfigSetting]) -> Self {
@@ -31,6 +46,10 @@ impl ComparableValue {
             name if name.starts_with("oidc.") && config.oidc.is_none() => Self::all_of([]),
             "azure.hub_hosts" => Self::all_of(config.azure.hub_hosts.clone()),
             "listen.ws_origins" => Self::all_of(config.listen.ws_origins.clone()),
+            name if name.starts_with("listen.") => {
+                let mut listeners = config.listen.plain().into_iter().chain(config.listen.encrypted());
+                Self::listener(listeners.find(|it| it.0 == key.parts().1).map(|it| it.1))
+            }
             "azure.id_scope" | "oidc.issuer" | "security.mode" => {
                 Self::all_of(text.map(|it| it.trim_matches(['"', '\'']).to_owned()))
             }
@@ -75,6 +94,19 @@ impl ComparableValue {
         }
     }
 
+    fn listener(address: Option<SocketAddr>) -> Self {
+        let (shown, amount) = match address {
+            None => ("not set", 0),
+            Some(address) if address.ip().is_loopback() => ("a loopback address", 1),
+            Some(_) => ("a network address", 2),
+        };
+        Self {
+            shown: shown.to_owned(),
+            amount,
+            ..Self::default()
+        }
+    }
+
     fn present(is_set: bool) -> Self {
         Self::all_of(is_set.then(|| "set".to_owned()))
     }
@@ -102,6 +134,18 @@ mod tests {
             let covers = offered.amount >= needed.amount && offered.items.is_superset(&needed.items);
             assert_eq!(covers, is_covered, "{key}: {active} and {standby}");
         }
+    }
+
+    #[test]
+    fn a_listener_on_loopback_replaces_none_on_the_network() {
+        let addresses = [
+            None,
+            Some("127.0.0.1:1883"),
+            Some("0.0.0.0:1883"),
+            Some("10.0.0.1:1884"),
+        ];
+        let amounts = addresses.map(|it| ComparableValue::listener(it.map(|text| text.parse().unwrap())).amount);
+        assert_eq!(amounts, [0, 1, 2, 2]);
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cluster::catalog::Catalog;
+use cluster::Cluster;
+use node_api::dependencies::{DependencyKind, DependencyState, DependencyView};
 use node_config::control::Control;
 use node_config::destinations::{Destination, DestinationTarget, WebhookFormat};
 use node_config::keys::{self, KeyDeclaration, OnStandby};
@@ -10,8 +11,8 @@ use node_config::standby::ComparableValue;
 use node_regions::{CheckSeverity, ConfiguredValue, NodeConfiguration};
 
 /// The values in effect: a change that waits for a restart does not count.
-pub fn node_configuration(control: &Control, catalog: &Catalog, has_worker: bool) -> NodeConfiguration {
-    let (current, settings) = (control.current(), control.settings());
+pub fn node_configuration(control: &Control, cluster: &Cluster, has_worker: bool) -> NodeConfiguration {
+    let (current, settings, catalog) = (control.current(), control.settings(), cluster.catalog());
     let entry = |key: &KeyDeclaration| {
         let severity = match key.on_standby {
             OnStandby::Local => return None,
@@ -37,7 +38,16 @@ pub fn node_configuration(control: &Control, catalog: &Catalog, has_worker: bool
     let worker = ("holdfast-worker".to_owned(), worker_value(has_worker));
     let names = current.tls.identity.iter().flat_map(|it| &it.facts.names);
     let names = names.filter_map(|name| name.strip_prefix("DNS:"));
+    let probes: Vec<DependencyView> = serde_json::from_str(&cluster.dependency_report().0).unwrap_or_default();
+    let failed = probes.iter().filter(|it| it.state == DependencyState::Failed);
+    let mut faults: BTreeSet<_> = failed.map(|it| dependency_fault(it.dependency)).collect();
+    if node_config::standby::has_expired_certificate(&current) {
+        let detail = "the certificate in tls.cert_file has expired, so clients cannot connect";
+        faults.insert((CheckSeverity::NotReady, detail.to_owned()));
+    }
     NodeConfiguration {
+        faults,
+        certificate_issuer: node_config::standby::certificate_issuer(&current),
         values: keys::all().filter_map(entry).chain([worker]).collect(),
         certificate_names: names.map(str::to_ascii_lowercase).collect(),
         device_roots: node_config::standby::device_roots(&current),
@@ -49,10 +59,29 @@ pub fn node_configuration(control: &Control, catalog: &Catalog, has_worker: bool
     }
 }
 
+/// Omits the probe's error, which can name the store.
+fn dependency_fault(kind: DependencyKind) -> (CheckSeverity, String) {
+    let (severity, outcome) = match kind {
+        DependencyKind::Archive => (CheckSeverity::NotReady, "nothing would be archived"),
+        DependencyKind::Uploads => (CheckSeverity::NotReady, "uploads would fail"),
+        DependencyKind::Backup => (CheckSeverity::Warning, "backups would fail"),
+        DependencyKind::Kms => (CheckSeverity::Warning, "a node could not restart"),
+        DependencyKind::Oidc => (CheckSeverity::Warning, "sign-ins would fail"),
+    };
+    let title = kind.title();
+    let detail = format!("the probe of {title} failed, so {outcome}; run `holdfast cluster dependencies` there");
+    (severity, detail)
+}
+
 /// A standby copies everything without the worker, but then answers no query.
 fn worker_value(is_installed: bool) -> ConfiguredValue {
+    let shown = if is_installed {
+        "installed"
+    } else {
+        "missing or unusable"
+    };
     ConfiguredValue {
-        shown: if is_installed { "installed" } else { "missing" }.to_owned(),
+        shown: shown.to_owned(),
         amount: u64::from(is_installed),
         items: BTreeSet::new(),
         severity: CheckSeverity::NotReady,

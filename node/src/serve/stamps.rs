@@ -2,8 +2,11 @@
 
 use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use actix_rt::Arbiter;
 use actors::device::RootId;
@@ -15,6 +18,8 @@ use node_config::control::Control;
 use node_config::NodeConfig;
 use node_link::{LinkClient, LinkServer};
 use node_regions::{RootKeyStore, StampService, StampSettings};
+
+const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the links to other stamps and to edges.
 pub struct LinkThread {
@@ -57,7 +62,15 @@ pub fn start(
 
     let (configured, node) = (control.clone(), cluster.clone());
     let worker = WorkerProgram::new(config.worker_path.clone());
-    let configuration = move || node_settings::node_configuration(&configured, &node.catalog(), worker.path().is_ok());
+    let is_unusable = Arc::new(AtomicBool::new(false));
+    let (watcher, program, result) = (cluster.clone(), worker.clone(), is_unusable.clone());
+    cluster.supervise(&arbiter, "the check of the worker", move || {
+        watch_worker(watcher.clone(), program.clone(), result.clone())
+    });
+    let configuration = move || {
+        let has_worker = worker.path().is_ok() && !is_unusable.load(Ordering::Relaxed);
+        node_settings::node_configuration(&configured, &node, has_worker)
+    };
     let (section, secret) = (&config.stamp, &config.cluster.secret);
     let settings = StampSettings {
         name: section.name.clone(),
@@ -83,6 +96,22 @@ pub fn start(
     let client = Arc::new(LinkClient::new(secret.clone(), runtime.clone()));
     let service = StampService::start(cluster, settings, client, arbiter);
     (service.clone(), LinkServer::new(secret.clone(), service, runtime))
+}
+
+/// A standby has no task for the worker, so a linked stamp starts it once for each version of its file.
+async fn watch_worker(cluster: Cluster, worker: WorkerProgram, is_unusable: Arc<AtomicBool>) {
+    let (mut tenants, mut working) = (cluster.tenants(), None);
+    loop {
+        let _closed = tenants.wait_for(|it| !it.stamps().peers.is_empty()).await.map(drop);
+        let file = worker.path().ok().and_then(|path| path.metadata().ok());
+        let version = file.map(|it| (it.ino(), it.ctime(), it.ctime_nsec()));
+        if version != working {
+            let is_usable = worker.probe().await;
+            is_unusable.store(!is_usable, Ordering::Relaxed);
+            working = version.filter(|_| is_usable);
+        }
+        tokio::time::sleep(WORKER_CHECK_INTERVAL).await;
+    }
 }
 
 struct NodeRootKeys {

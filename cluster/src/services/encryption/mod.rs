@@ -8,11 +8,12 @@ use std::io;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, Instant};
 
 use crate::data_keys::DataKeyStatus;
-use crate::requests::dependencies::DependencyReporter;
+use crate::requests::dependencies::{DependencyReport, DependencyReporter};
 use crate::requests::security::ReencryptionState;
 use crate::Cluster;
 
@@ -31,6 +32,14 @@ impl Cluster {
     /// Only the first call has an effect.
     pub fn set_dependency_reporter(&self, reporter: Arc<dyn DependencyReporter>) {
         self.running.service.security.dependencies.get_or_init(|| reporter);
+    }
+
+    /// The latest results of this node's probes.
+    pub fn dependency_report(&self) -> DependencyReport {
+        let reporter = self.running.service.security.dependencies.get();
+        reporter
+            .and_then(|it| it.report(None).now_or_never())
+            .unwrap_or_default()
     }
 
     /// Sets the document that this node returns with its security report.

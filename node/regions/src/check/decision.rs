@@ -65,6 +65,8 @@ pub(super) fn decide(input: &CheckInput<'_>) -> StandbyCheck {
         input.check_tokens(facts.active, &mut check);
         input.check_former_roots(facts, &mut check);
         input.check_keys(facts, &mut check);
+        input.check_issuer(facts, &mut check);
+        input.check_faults(facts.standby, &mut check);
         input.check_destinations(facts, &mut check);
         input.check_disks(facts.standby, &mut check);
         input.check_health(facts.standby, &mut check);
@@ -233,6 +235,31 @@ impl CheckInput<'_> {
             let detail =
                 format!("the certificate in tls.cert_file on {place} is not valid for the tenant's host {host}");
             check.add(CheckArea::Settings, NotReady, detail);
+        }
+    }
+
+    /// Only a warning, because the CAs that clients trust are unknown.
+    fn check_issuer(&self, facts: ComparedFacts<'_>, check: &mut StandbyCheck) {
+        let issuer = |node: &NodeFacts| node.configuration.certificate_issuer.clone();
+        let trusted: BTreeSet<String> = facts.active.nodes.values().filter_map(issuer).collect();
+        let other = |node: &NodeFacts| issuer(node).filter(|it| !trusted.is_empty() && !trusted.contains(it));
+        if let Some((place, issuer)) = self.find_gap(facts.standby, other) {
+            let detail = format!(
+                "the certificate in tls.cert_file on {place} is from another CA ({issuer}) than on stamp {}, so \
+                 devices and applications can connect there only if they trust both CAs",
+                self.active
+            );
+            check.add(CheckArea::Settings, Warning, detail);
+        }
+    }
+
+    fn check_faults(&self, standby: &StampFacts, check: &mut StandbyCheck) {
+        let faults = standby.nodes.values().flat_map(|it| &it.configuration.faults);
+        for fault in faults.collect::<BTreeSet<_>>() {
+            let has_fault = |node: &NodeFacts| node.configuration.faults.contains(fault).then_some(());
+            if let Some((place, ())) = self.find_gap(standby, has_fault) {
+                check.add(CheckArea::Health, fault.0, format!("{place}: {}", fault.1));
+            }
         }
     }
 

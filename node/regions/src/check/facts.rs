@@ -31,6 +31,10 @@ pub struct NodeConfiguration {
     pub values: BTreeMap<String, ConfiguredValue>,
     /// The DNS names in the certificate for clients, in lowercase.
     pub certificate_names: Vec<String>,
+    /// The root CA of that certificate, in production mode.
+    pub certificate_issuer: Option<String>,
+    /// What is configured but does not work, each with its consequence.
+    pub faults: BTreeSet<(CheckSeverity, String)>,
     /// The CAs in `tls.device_roots_file`, each in base64.
     pub device_roots: BTreeSet<String>,
     /// By destination, a hash of who receives its data.
