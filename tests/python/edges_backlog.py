@@ -66,7 +66,7 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
         assert {patch.get("valve", "closed") for patch in device.of("twin")} == {"closed"}, device.received
     alarms = site.api("GET", "alarms")["items"] + site.api("GET", "alarms?state=cleared")["items"]
     assert {alarm["rule"] for alarm in alarms} >= set(names), alarms
-    ended = {"deleted", "off", "upstream", "narrowed"}
+    ended = {"deleted", "off", "upstream", "narrowed", "moved"}
     eventually("these have ended", lambda: ended.isdisjoint(it["rule"] for it in site.api("GET", "alarms")["items"]))
     assert site.status()["conflicts"] == 0 and site.local()["rejected"] == 0
 

@@ -1,8 +1,11 @@
 //! The current alarms of a device on the edge. The edge sends them when transitions may be lost: after a repair of its
 //! disk, and after a restore or failover upstream. Upstream derives the transitions that it lacks. The edge also sends
 //! open alarms after each start, because its disk may be an older copy, and upstream clears those that have ended.
-//! It sends them after an outage or a change of the rules too, because upstream ends the alarms of a device or a rule
-//! that is briefly removed.
+//! It sends them after an outage and after a change of the rules or the device too, because upstream ends the alarms of
+//! a device or a rule that is briefly removed.
+//!
+//! The edge's state prevails. Upstream makes the edge clear an alarm only if an operator has ended it, or if the edge
+//! itself has reported its end; every other end upstream leaves a [`super::EdgeState::DETACHED_ALARM`].
 
 use std::sync::Arc;
 
@@ -67,9 +70,10 @@ impl AlarmSummary {
 
     /// The open alarms that have ended in the upstream `state`: their numbers, and the requests that clear them.
     pub(crate) fn ended_in<'a>(&'a self, state: &'a DeviceState) -> impl Iterator<Item = (u64, RuleRequest)> + 'a {
-        let raises = self.open.iter().take(OPEN_ALARMS_MAX).map(|open| &open.raise);
-        let ended = raises.filter(move |raise| has_ended(state, raise) && !is_cleared_by_operator(state, raise));
-        ended.map(|raise| {
+        let open = self.open.iter().take(OPEN_ALARMS_MAX);
+        let ended = open.filter(move |open| has_ended(state, &open.raise) && !is_cleared_by_operator(state, open));
+        ended.map(|open| {
+            let raise = &open.raise;
             let request = RuleRequest::Clear {
                 rule: raise.rule.clone(),
                 by: "upstream".to_owned(),
@@ -95,12 +99,13 @@ impl AlarmSummary {
         }
         for open in self.open.iter().take(OPEN_ALARMS_MAX) {
             let (rule, number) = (&open.raise.rule, open.raise.number);
-            if is_cleared_by_operator(state, &open.raise) || has_ended(state, &open.raise) {
+            if is_cleared_by_operator(state, open) || has_ended(state, &open.raise) {
                 continue;
             }
             let is_linked = links.iter().any(|link| link.0 == *rule && link.1 == number);
             let known = open_alarm(state, rule).filter(|_| is_linked);
-            if known.is_none_or(|it| it.shadow && !open.is_shadow) {
+            let is_live = !open.is_shadow && rules.iter().find(|it| it.name == *rule).is_none_or(|it| !it.shadow);
+            if known.is_none_or(|it| it.shadow && is_live) {
                 missing.push((open.raise.clone(), open.age_ms));
             }
             let was_latched = known.is_some_and(|it| it.over_at.is_some());
@@ -141,10 +146,15 @@ fn has_ended(state: &DeviceState, raise: &AlarmRecord) -> bool {
 }
 
 /// Whether an operator has cleared the alarm upstream. The edge is about to do the same.
-fn is_cleared_by_operator(state: &DeviceState, raise: &AlarmRecord) -> bool {
+fn is_cleared_by_operator(state: &DeviceState, open: &OpenAlarm) -> bool {
     let mut requests = state.edge.iter().flat_map(|edge| &edge.alarm_requests);
     requests.any(|it| {
-        it.alarm == raise.number && matches!(&it.request, RuleRequest::Clear { rule, .. } if *rule == raise.rule)
+        let ends = match it.request {
+            RuleRequest::Clear { .. } => true,
+            RuleRequest::Acknowledge { .. } => open.is_latched,
+            _ => false,
+        };
+        ends && it.alarm == open.raise.number && it.request.alarm_rule() == Some(open.raise.rule.as_str())
     })
 }
 

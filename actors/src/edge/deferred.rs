@@ -51,14 +51,21 @@ pub(crate) fn defer_rule_records(
 }
 
 /// The commit that buffers the oldest deferred record before `command`, with its time. A sync does not wait for room,
-/// because the twin from upstream would undo the actions that upstream does not know.
+/// because the twin from upstream would undo the actions that upstream does not know. A summary must not overtake the
+/// records, and a removal must not lose them.
 pub(crate) fn release_deferred_record(
     edge: &LocalEdge,
     state: &DeviceState,
     command: &Command,
 ) -> Option<(Vec<Event>, Timestamp)> {
     let (oldest, rest) = deferred_of(state).split_first()?;
-    let is_sync = matches!(command, Command::Edge(command) if matches!(**command, EdgeCommand::Sync(_) | EdgeCommand::SyncWhole(_)));
+    let is_sync = match command {
+        Command::Edge(command) => matches!(
+            **command,
+            EdgeCommand::Sync(_) | EdgeCommand::SyncWhole(_) | EdgeCommand::ReportOpenAlarms | EdgeCommand::Remove
+        ),
+        _ => false,
+    };
     let has_room = edge.outbound.records_transitions() && !command.without_audit().is_read_only();
     (is_sync || has_room).then(|| {
         let remaining = EdgeEvent::Deferred(rest.to_vec());

@@ -93,6 +93,8 @@ pub enum StateRecord {
     AlarmSummary(super::AlarmSummary),
     /// The device has connected with the issued certificate that has this SHA-256, which ends its older credentials.
     CertificateUsed([u8; 32]),
+    /// The edge has removed the device, and with it the alarms that were open.
+    AlarmsRemoved,
 }
 
 /// A device's connection to the edge.

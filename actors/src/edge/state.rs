@@ -268,13 +268,8 @@ pub enum OutboundRecord {
 }
 
 impl EdgeState {
-    /// Upstream has ended the alarm together with its rule, and the edge may still have both. No alarm has this number.
+    /// The rule's alarm upstream no longer follows one on the edge, which may still be open. No alarm has this number.
     pub(crate) const DETACHED_ALARM: u64 = 0;
-
-    pub(crate) fn has_detached_alarm(&self, rule: &str) -> bool {
-        let mut links = self.alarms.iter();
-        links.any(|(known, number)| known == rule && *number == Self::DETACHED_ALARM)
-    }
 
     pub fn encode_row(&self) -> Vec<u8> {
         codec::encode_extended(self, &self.extension)

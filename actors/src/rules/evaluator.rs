@@ -33,7 +33,7 @@ use crate::expr::Expr;
 use crate::id::DeviceKey;
 use crate::time::{ClockSteps, Timestamp};
 
-pub use edge::{apply_edge_alarm, AlarmReporter};
+pub use edge::{apply_edge_alarm, end_edge_alarms, AlarmReporter};
 pub use recovery::recover_alarm;
 
 /// The longest time that devices get to reconnect after their tenant was enabled.
@@ -478,7 +478,6 @@ impl<'a> RuleEvaluator<'a> {
                 None => AlarmTransition::Passed,
             };
             self.change(name, alarm, (change, "", reason));
-            self.detach_edge_alarm(name);
         }
         self.push(Event::RuleStateChanged(Box::new(RuleStateUpdate {
             rule: name.into(),
@@ -572,6 +571,13 @@ impl<'a> RuleEvaluator<'a> {
             alarm,
             notifications,
         })));
+        let starts_or_ends = matches!(
+            change,
+            AlarmTransition::Began | AlarmTransition::Raised | AlarmTransition::Cleared
+        );
+        if starts_or_ends && self.notified_by_edge.is_none() {
+            self.detach_edge_alarm(rule);
+        }
         if let Some((rule, head)) = definition.zip(self.track(rule).map(|track| track.head)) {
             self.update_track(rule, head, None);
         }

@@ -40,7 +40,8 @@ pub use device_action::{device_actions, rejection_event, DeviceAction};
 pub use edge_scope::EdgeRuleScope;
 pub use erasure::discard_rule_state;
 pub use evaluator::{
-    apply_edge_alarm, evaluate_rules, evaluate_rules_after_outages, recover_alarm, AlarmReporter, RECONNECT_GRACE_MS,
+    apply_edge_alarm, end_edge_alarms, evaluate_rules, evaluate_rules_after_outages, recover_alarm, AlarmReporter,
+    RECONNECT_GRACE_MS,
 };
 pub use group::{group_filter, id_of as group_id, is_group, merged, GroupVerdict, GroupWindow};
 pub use outage::{Outage, RecentOutages};

@@ -3,12 +3,15 @@
 use serde_json::json;
 
 use super::super::telemetry_input::InputOrigin;
+use super::edits::LIVE_NOTE;
 use super::RuleEvaluator;
 use crate::device::{CloseCause, DeviceState, Event, Policy, Refusal};
 use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
 use crate::rules::context::RuleInput;
-use crate::rules::{Alarm, AlarmTransition, Rule, RuleEvalCache, RuleRequest, RuleTrigger, TenantRules};
+use crate::rules::{
+    Alarm, AlarmChanged, AlarmHistoryEntry, AlarmTransition, Rule, RuleEvalCache, RuleRequest, RuleTrigger, TenantRules,
+};
 use crate::time::Timestamp;
 
 /// Older telemetry from an edge is not added to windows that use the time of arrival.
@@ -47,10 +50,14 @@ pub fn apply_edge_alarm(
     );
     let open = evaluator.alarm(&record.rule);
     let is_foreign = reporter.has_left && open.is_some_and(|alarm| alarm.steps.iter().all(|step| step.by != by));
-    let returns_unseen = record.change == AlarmTransition::Returned && evaluator.has_ended_by_acknowledgement(record);
+    let is_clear = record.change == AlarmTransition::Cleared;
+    let request = evaluator.ending_request(record).filter(|_| !reporter.has_left);
+    let confirms_request = is_clear && request.is_some();
+    let returns_unseen =
+        record.change == AlarmTransition::Returned && matches!(request, Some(RuleRequest::Acknowledge { .. }));
     match (rules.get(&record.rule), reporter.rule) {
         // The edge has received the acknowledgement too late to end the alarm, so it is still open there.
-        (Some(rule), Some(_)) if rule.runs_at_edge && returns_unseen && !reporter.has_left => {
+        (Some(rule), Some(_)) if rule.runs_at_edge && returns_unseen => {
             let raised = AlarmRecord {
                 change: AlarmTransition::Raised,
                 held_ms: 0,
@@ -59,6 +66,7 @@ pub fn apply_edge_alarm(
             };
             evaluator.repeat_transition(rule, &raised, &by, at);
         }
+        (Some(rule), _) if rule.runs_at_edge && confirms_request => evaluator.confirm_end(rule, record, &by, at),
         // An open alarm may still end after the device has left the rule.
         (Some(rule), sent) if rule.runs_at_edge && !is_foreign && (sent.is_some() || !is_raise) => {
             evaluator.repeat_transition(rule, record, &by, at)
@@ -79,9 +87,32 @@ pub fn apply_edge_alarm(
             evaluator.record_past_alarm(rule, alarm, (&by, "the rule has moved upstream"));
         }
         _ if is_raise => return Err(Refusal::edge("the edge does not run this rule for the device")),
+        // Upstream has taken over the alarm with the rule, and ends it if the rule returns to the edge.
+        (Some(rule), _) if is_clear && !rule.runs_at_edge => evaluator.detach_edge_alarm(&rule.name),
         _ => {}
     }
     Ok(evaluator.events)
+}
+
+/// The events that end the alarms that `edge` has raised, after it has removed the device.
+pub fn end_edge_alarms(
+    edge: &DeviceId,
+    (key, state): (&DeviceKey, &DeviceState),
+    policy: &Policy,
+    now: Timestamp,
+) -> Vec<Event> {
+    let Some(rules) = policy.rules.for_tenant(key.tenant) else {
+        return Vec::new();
+    };
+    let (mut state, mut cache, by) = (state.clone(), RuleEvalCache::default(), format!("edge:{edge}"));
+    let mut evaluator = RuleEvaluator::new(&mut cache, (key, &mut state), (rules, &policy.clock_steps), now);
+    for rule in rules.all.iter().filter(|rule| rule.runs_at_edge) {
+        let open = evaluator.alarm(&rule.name);
+        if open.is_some_and(|alarm| alarm.steps.iter().any(|step| step.by == by)) {
+            evaluator.detach_rule(&rule.name, "the device was removed from the edge");
+        }
+    }
+    evaluator.events
 }
 
 impl<'a> RuleEvaluator<'a> {
@@ -89,14 +120,12 @@ impl<'a> RuleEvaluator<'a> {
         let is_raised = self
             .alarm(&rule.name)
             .is_some_and(|alarm| alarm.raised_at.is_some() && !alarm.shadow);
-        if is_raised && record.change == AlarmTransition::Raised && self.is_raised_by_edge(&rule.name) {
-            let cleared = AlarmRecord {
-                change: AlarmTransition::Cleared,
-                values: String::new(),
-                note: "the edge has lost the state of this alarm".to_owned(),
-                ..record.clone()
-            };
-            self.repeat_transition(rule, &cleared, by, at);
+        let is_new = record.change == AlarmTransition::Raised && record.note != LIVE_NOTE;
+        if is_raised && is_new && self.is_raised_by_edge(&rule.name) {
+            // The condition has not ended, so the `after` actions must not run.
+            let notified = self.notified_by_edge.take();
+            self.end_alarm(&rule.name, by, "the edge has lost the state of this alarm");
+            self.notified_by_edge = notified;
         }
         let open = self.alarm(&rule.name).cloned();
         let is_raise = record.change == AlarmTransition::Raised && self.has_capacity(&rule.name);
@@ -115,7 +144,8 @@ impl<'a> RuleEvaluator<'a> {
         };
         match record.change {
             AlarmTransition::Raised if alarm.raised_at.is_none() || alarm.shadow => {
-                (alarm.raised_at, alarm.shadow) = (Some(at), rule.shadow)
+                (alarm.raised_at, alarm.shadow) = (Some(at), rule.shadow);
+                (alarm.acknowledged, alarm.snoozed_until) = (None, None);
             }
             AlarmTransition::Latched => alarm.over_at = Some(at),
             AlarmTransition::Returned => alarm.over_at = None,
@@ -132,13 +162,57 @@ impl<'a> RuleEvaluator<'a> {
         self.change(&rule.name, alarm, (record.change, by, &record.note));
     }
 
-    /// Whether the alarm is no longer open upstream, and an acknowledgement was the last request for it.
-    fn has_ended_by_acknowledgement(&self, record: &AlarmRecord) -> bool {
+    /// The operator's last request for an alarm that has ended upstream, until the edge has reported the end too.
+    fn ending_request(&self, record: &AlarmRecord) -> Option<&RuleRequest> {
         let requests = self.state.edge.as_ref().map_or(&[][..], |edge| &edge.alarm_requests);
         let rule = record.rule.as_str();
         let last = requests.iter().rfind(|it| it.request.alarm_rule() == Some(rule));
-        self.alarm(rule).is_none()
-            && last.is_some_and(|it| it.alarm == record.number && matches!(it.request, RuleRequest::Acknowledge { .. }))
+        let has_ended = self.alarm(rule).is_none() && !self.is_raised_by_edge(rule);
+        last.filter(|it| has_ended && it.alarm == record.number)
+            .map(|it| &it.request)
+    }
+
+    /// Runs the `after` actions of an alarm that an operator has ended upstream. Only the edge's record tells that the
+    /// alarm has ended there too, and which destinations the edge notifies.
+    fn confirm_end(&mut self, rule: &Rule, record: &AlarmRecord, by: &str, at: Timestamp) {
+        let (name, number) = (rule.name.clone(), record.number);
+        self.push(EdgeEvent::AlarmLinked { rule: name, number }.into());
+        let ended = self.state.rules.as_deref().map_or(&[][..], |tracks| &tracks.ended);
+        let Some(number) = ended.iter().rfind(|it| *it.0 == *rule.name).map(|it| it.1) else {
+            return;
+        };
+        let since = at.minus_millis(record.held_ms);
+        let alarm = Alarm {
+            number,
+            raised_at: Some(since),
+            ended_at: Some(at),
+            values: valid_values(record).unwrap_or_default(),
+            ..self.new_alarm(rule, since, None)
+        };
+        // The destinations of the raise were notified of the end already.
+        let is_notified = |to: &str| {
+            let mut all = rule.notifications();
+            all.any(|(index, notice)| index < rule.then.len() && notice.target.address() == to)
+        };
+        let mut notifications = self.notifications_for(&rule.name, &alarm, AlarmTransition::Cleared);
+        notifications.retain(|it| it.is_job() || !is_notified(&it.to));
+        if notifications.is_empty() {
+            return;
+        }
+        let step = AlarmHistoryEntry {
+            at: self.now,
+            change: AlarmTransition::Edited,
+            by: by.to_owned(),
+            note: "the alarm has ended on the edge".to_owned(),
+        };
+        self.push(Event::AlarmChanged(Box::new(AlarmChanged {
+            rule: rule.name.as_str().into(),
+            revision: rule.revision,
+            change: AlarmTransition::Edited,
+            alarm: alarm.with_entry(step),
+            notifications,
+            is_retained: false,
+        })));
     }
 
     /// For a rule that runs at the edge: whether upstream sends the notification to `address`. The edge calls methods,
@@ -190,8 +264,8 @@ impl<'a> RuleEvaluator<'a> {
             || self.state.mirror().is_some() && self.key.device.is_device() && has_no_gateway()
     }
 
-    /// Records that the edge has not ended the rule's alarm. If the rule returns before the edge has learned of its
-    /// removal, the edge's next summary raises the alarm again.
+    /// Records that the rule's alarm no longer follows the edge's. If that is still open, the edge's next summary
+    /// raises it again.
     pub(super) fn detach_edge_alarm(&mut self, rule: &str) {
         if self.state.registration.is_some() && self.is_raised_by_edge(rule) {
             let (rule, number) = (rule.to_owned(), EdgeState::DETACHED_ALARM);
@@ -201,10 +275,8 @@ impl<'a> RuleEvaluator<'a> {
 
     /// Whether the edge that has the device now has raised the rule's latest alarm.
     pub(super) fn is_raised_by_edge(&self, rule: &str) -> bool {
-        self.state
-            .edge
-            .as_ref()
-            .is_some_and(|edge| edge.alarms.iter().any(|(known, _)| known == rule))
+        let mut links = self.state.edge.iter().flat_map(|edge| &edge.alarms);
+        links.any(|(known, number)| known == rule && *number != EdgeState::DETACHED_ALARM)
     }
 }
 

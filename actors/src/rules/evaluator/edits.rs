@@ -13,6 +13,8 @@ use crate::time::Timestamp;
 
 /// Maximum number of destinations that an alarm records across edits of its rule; the oldest are dropped.
 const NOTIFIED_MAX: usize = 16;
+/// Marks the second raise of a shadow alarm, also in the records of an edge.
+pub(super) const LIVE_NOTE: &str = "the rule is live now";
 
 impl<'a> RuleEvaluator<'a> {
     /// The rules that have state for this device.
@@ -135,7 +137,7 @@ impl<'a> RuleEvaluator<'a> {
                     snoozed_until: None,
                     ..updated(alarm)
                 };
-                self.change(&rule.name, alarm, (AlarmTransition::Raised, "", "the rule is live now"));
+                self.change(&rule.name, alarm, (AlarmTransition::Raised, "", LIVE_NOTE));
             }
             AlarmState::Active if rule.remind_ms.is_some() => {
                 // `remind` may be new or shorter.

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use actors::audit::AuditOrigin;
-use actors::edge::{EdgeQueue, EdgeRecord};
+use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord};
 use actors::id::DeviceId;
 use actors::level::Level;
 use actors::wire::codec;
 use cluster::api::{OutboxChange, OutboxHeads, ParkedKey, ParkedRecord, QueueSpan, RecordTotal, UploadSettlement};
 
 use super::EdgeUplink;
-use crate::protocol::{EdgeError, OfferResponse, RecordLane, UploadRow};
+use crate::protocol::{EdgeError, OfferResponse, RecordLane, RefusalReason, UploadRow};
 use crate::{Result, DEADLINE};
 
 /// Refused low-priority records are dropped once the parked records use this fraction of the buffer.
@@ -167,7 +167,7 @@ fn spans(heads: &OutboxHeads, rows: &[UploadRow]) -> Vec<QueueSpan> {
 
 /// The records to park, in the order of `rows`.
 fn refused_records(rows: &[UploadRow], response: &OfferResponse) -> Vec<ParkedRecord> {
-    let mut refused = Vec::new();
+    let mut refused: Vec<ParkedRecord> = Vec::new();
     for UploadRow { queue, row, .. } in rows.iter().filter(|_| !response.refused.is_empty()) {
         for (number, bytes) in (row.first..).zip(actors::feed::split(&row.records)) {
             let Ok(EdgeRecord { device, at, body }) = codec::decode(bytes) else {
@@ -175,7 +175,16 @@ fn refused_records(rows: &[UploadRow], response: &OfferResponse) -> Vec<ParkedRe
             };
             let lane = (device, *queue);
             let is_refused = response.refused.get(&lane).is_some_and(|(first, _)| number >= *first);
-            if is_refused && !body.is_presence() && !response.erased.contains(&(*queue, number)) {
+            // Upstream has ended the alarms of a deleted device, so their removal only matters after a parked raise.
+            let is_needed = if matches!(body, RecordBody::State(StateRecord::AlarmsRemoved)) {
+                matches!(response.refused.get(&lane), Some((_, RefusalReason::Held)))
+                    || refused
+                        .iter()
+                        .any(|it| it.key.queue == lane.1 && it.key.device == lane.0)
+            } else {
+                !body.is_presence()
+            };
+            if is_refused && is_needed && !response.erased.contains(&(*queue, number)) {
                 refused.push(ParkedRecord {
                     key: ParkedKey {
                         device: lane.0,

@@ -86,7 +86,10 @@ impl DecisionContext<'_> {
                 ))
             }
             EdgeCommand::Evaluate(_) => self.enabled().map(|()| Vec::new()),
-            EdgeCommand::Remove => self.delete_device(Precondition::None),
+            EdgeCommand::Remove => {
+                let deletion = self.delete_device(Precondition::None)?;
+                Ok(self.report_removed_alarms().into_iter().chain(deletion).collect())
+            }
             EdgeCommand::ReplaceReported(json) => self.replace_reported(json),
         }
     }

@@ -198,13 +198,14 @@ impl DecisionContext<'_> {
                     working.push(EdgeEvent::AlarmRequested(AlarmRequest { number, alarm, request }).into());
                 }
                 let mut missing = summary.missing_in(self.state, &sender.rules);
-                missing.retain(|(alarm, _)| !self.has_ended_with_rule(&alarm.rule));
+                missing.retain(|(alarm, _)| self.runs_at_edge(&alarm.rule));
                 for (alarm, age_ms) in missing {
-                    // A rule that upstream no longer knows must not hide the alarms of the others.
+                    // A rule that the edge was not sent must not hide the alarms of the others.
                     let _ = working.run_decision(|it| it.upload_alarm(sender, &alarm, at.minus_millis(age_ms)));
                 }
                 working.events
             }
+            StateRecord::AlarmsRemoved => rules::end_edge_alarms(edge, (self.key, self.state), self.policy, self.now),
             // A former edge must not be able to lock the device out.
             StateRecord::CertificateUsed(_) if has_left => Vec::new(),
             StateRecord::CertificateUsed(sha256) => self.apply_certificate_use(sha256)?,
@@ -213,11 +214,10 @@ impl DecisionContext<'_> {
         Ok(self.with_job_effects(&command, events))
     }
 
-    /// Whether the rule's alarm is in the history already, and the edge is about to end it too.
-    fn has_ended_with_rule(&self, rule: &str) -> bool {
+    /// Otherwise the rule's alarm is in the history already, and the edge is about to end it too.
+    fn runs_at_edge(&self, rule: &str) -> bool {
         let rules = self.policy.rules.for_tenant(self.key.tenant);
-        let runs_at_edge = rules.and_then(|it| it.get(rule)).is_some_and(|it| it.runs_at_edge);
-        !runs_at_edge && self.state.edge.as_ref().is_some_and(|it| it.has_detached_alarm(rule))
+        rules.and_then(|it| it.get(rule)).is_some_and(|it| it.runs_at_edge)
     }
 
     fn upload_alarm(

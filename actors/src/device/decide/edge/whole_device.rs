@@ -39,6 +39,12 @@ impl DecisionContext<'_> {
         self.report_alarms()
     }
 
+    /// Precedes the removal of the mirror, after which nothing is buffered.
+    pub(super) fn report_removed_alarms(&self) -> Option<Event> {
+        self.report_open_alarms()?;
+        Some(self.policy.local_edge.as_ref()?.buffer(StateRecord::AlarmsRemoved))
+    }
+
     /// The event that follows the clearing of the list.
     pub(in crate::device::decide) fn forget_sent_rejections(&self) -> Option<Event> {
         self.change_mirror_extension(|it| it.sent_rejections = 0)
@@ -85,6 +91,9 @@ impl WorkingState<'_> {
         if is_new_era || known.is_none_or(|it| it.is_repaired) {
             self.run_decision(|it| Ok(Vec::from_iter(it.report_alarms())))?;
             extension.is_repaired = false;
+        } else if self.current().enabled().is_ok() {
+            // The device may have left the edge and returned since the last snapshot.
+            self.run_decision(|it| Ok(Vec::from_iter(it.report_open_alarms())))?;
         }
         if known != Some(extension) {
             self.push(EdgeEvent::MirrorExtended(extension).into());
