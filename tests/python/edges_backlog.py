@@ -8,7 +8,7 @@ import sys
 from typing import Any
 
 from edge_site import NAME, Site
-from edges import Device
+from edges import Device, webhook
 from edges_remote import value_of
 from edges_trust import connects, root_of, tls
 from polling import eventually
@@ -106,6 +106,67 @@ def known_versions(cloud: Stamp, edge: Stamp) -> None:
     await_synchronized(site)
     eventually("the alarm is open again", lambda: states() == ["acknowledged"])
     assert desired(edge, "box") == {"valve": "closed"}
+
+
+def alarms_converge(cloud: Stamp, edge: Stamp) -> None:
+    """Each device has its own rule. Only the acknowledged alarm may run the `after` action upstream."""
+    cloud.create()
+    site = Site(cloud, edge)
+    resolved = webhook(cloud, "resolved")
+    names = ("adopted", "raised", "bounced", "latched", "shadow", "recreated", "parked", "deleted")
+
+    def put(name: str, **changes: object) -> None:
+        after = [] if name in ("adopted", "raised") else [{"webhook": "resolved"}]
+        site.api("PUT", f"rules/{name}", {**valve_rule(f"id = '{name}'", valve="closed"), "after": after, **changes})
+
+    def states(node: Stamp) -> dict[str, str]:
+        return {it["rule"]: it["state"] for it in node.request("GET", "/api/v1/alarms")["items"] if it["rule"] in names}
+
+    def await_states(**expected: str) -> None:
+        eventually(f"both sides have {expected}", lambda: states(cloud) == states(edge) == expected)
+
+    for name in names:
+        put(name, latch=name == "latched", mode="shadow" if name == "shadow" else "live")
+        site.add(name)
+    await_synchronized(site)
+    for name in ("adopted", "raised", "bounced", "latched", "deleted"):
+        site.store(name, [{"t": 95}, {"t": 20}] if name in ("raised", "latched") else [{"t": 95}])
+    await_states(adopted="active", bounced="active", latched="latched", deleted="active")
+
+    for name in ("adopted", "raised"):
+        put(name, run_at="upstream")
+    eventually("the edge ends the alarm", lambda: "adopted" not in states(edge))
+    await_synchronized(site)
+    site.store("raised", [{"t": 95}])
+    eventually("upstream raises its own", lambda: "raised" in states(cloud))
+    for name in ("adopted", "raised"):
+        put(name)
+    for gateway in (None, NAME):
+        site.api("PATCH", "devices/bounced", {"gateway": gateway})
+    site.api("DELETE", "devices/deleted")
+    site.api("POST", "alarms/latched:latched/acknowledge", {})
+    await_synchronized(site)
+    # The edge may have seen the device leave.
+    eventually("the device is on the edge", lambda: site.store("bounced", [{"t": 95}]) < 300)
+    await_states(bounced="active")
+    assert site.local()["parked"] == 0
+
+    site.unplug()
+    for name in ("shadow", "recreated", "parked"):
+        site.store(name, [{"t": 95}])
+    put("shadow")
+    for name in ("recreated", "parked"):
+        site.api("DELETE", f"devices/{name}")
+    site.api("PUT", "devices/recreated", {"gateway": NAME})
+    site.plug()
+    eventually("the edge removes the device", lambda: not site.has("parked"))
+    site.add("parked")
+    await_synchronized(site)
+    await_states(bounced="active", shadow="active")
+    cleared = {it["rule"] for it in site.api("GET", "alarms?state=cleared")["items"]}
+    assert cleared >= {"recreated", "parked"} and "shadow" not in cleared, cleared
+    eventually("the `after` action runs", lambda: resolved)
+    assert [b"latched" in body for body in resolved] == [True], resolved
 
 
 def parking(cloud: Stamp, edge: Stamp) -> None:
@@ -240,4 +301,4 @@ def restore_before_enrollment(cloud: Stamp, edge: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([known_versions, parking, restore, restore_before_enrollment], sys.argv[1:])
+    run_scenario([known_versions, alarms_converge, parking, restore, restore_before_enrollment], sys.argv[1:])

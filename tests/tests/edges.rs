@@ -27,6 +27,11 @@ fn a_record_is_judged_by_what_the_edge_knew() {
 }
 
 #[test]
+fn alarms_agree_on_both_sides_after_rules_and_devices_move() {
+    run_script("HOLDFAST_PYTHON", "edges_backlog.py", "alarms_converge");
+}
+
+#[test]
 fn refused_records_are_parked_until_they_are_accepted_erased_or_discarded() {
     run_script("HOLDFAST_PYTHON", "edges_backlog.py", "parking");
 }

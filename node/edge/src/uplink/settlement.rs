@@ -175,8 +175,12 @@ fn refused_records(rows: &[UploadRow], response: &OfferResponse) -> Vec<ParkedRe
             };
             let lane = (device, *queue);
             let is_refused = response.refused.get(&lane).is_some_and(|(first, _)| number >= *first);
-            // Upstream has ended the alarms of a deleted device, so their removal only matters after a parked raise.
-            let is_needed = if matches!(body, RecordBody::State(StateRecord::AlarmsRemoved)) {
+            // Upstream has ended the alarms of a deleted device, and the edge reports those of any other again once it
+            // changes. These records therefore only matter after a parked one.
+            let is_needed = if matches!(
+                body,
+                RecordBody::State(StateRecord::AlarmsRemoved | StateRecord::AlarmSummary(_))
+            ) {
                 matches!(response.refused.get(&lane), Some((_, RefusalReason::Held)))
                     || refused
                         .iter()
