@@ -110,6 +110,26 @@ impl StampService {
         Ok(true)
     }
 
+    /// Empty if the stamp runs a released version, which rejects the request.
+    pub(crate) async fn unfinished_erasures_of(&self, peer: &str, tenant: TenantId) -> Result<Vec<ErasureRecord>> {
+        let (mut records, mut id_max) = (Vec::new(), Some(u64::MAX));
+        while let Some(id) = id_max {
+            let query = ErasureQuery {
+                tenant,
+                id_max: id,
+                only_unfinished: true,
+                limit: RECORDS_PER_PAGE,
+            };
+            let page: Vec<ErasureRecord> = match self.call_peer(peer, LinkRequest::Erasures(query)).await {
+                Err(StampError::Conflict(_)) => break,
+                page => page?,
+            };
+            id_max = page.last().and_then(|last| last.id.min(id).checked_sub(1));
+            records.extend(page);
+        }
+        Ok(records)
+    }
+
     pub(crate) async fn accept_erasure(&self, record: ErasureRecord) -> Result<bool> {
         let query = ErasureQuery {
             tenant: record.subject.device.tenant,

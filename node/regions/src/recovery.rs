@@ -26,7 +26,7 @@ use actors::ports::CallError;
 use actors::rules::{Alarm, AlarmTransition};
 use actors::time::Timestamp;
 use actors::wire::codec;
-use cluster::api::{ConflictChanges, ConflictKey, ReplicationPage, UsageCounts, UsageEvent};
+use cluster::api::{ConflictChanges, ConflictKey, ErasureRecord, ReplicationPage, UsageCounts, UsageEvent};
 use cluster::audit::{AuditEvent, AuditRecordKind};
 use cluster::catalog::stamps::ReplicationPhase;
 use cluster::replica::{batch_items, LocalShard, ReplicationCommand, ReplicationRecord, ShardBatchItem, ShardCommand};
@@ -381,9 +381,10 @@ impl StampService {
         if self.conflict_limit_problem(tenant).is_some() {
             return Ok(false);
         }
-        let (page, peer_level) = futures::try_join!(
+        let (page, peer_level, pending) = futures::try_join!(
             self.fetch_unreplicated(&peer, (tenant, shard), (from, lineage.known.clone())),
-            self.level_of_fenced(&peer)
+            self.level_of_fenced(&peer),
+            self.unfinished_erasures_of(&peer, tenant)
         )?;
         let level = self.cluster.level();
         let advance = |to, through| replica.replicate(tenant, ReplicationCommand::Recovered { from, to, through });
@@ -402,7 +403,7 @@ impl StampService {
             mut usage,
             conflicts: listed,
             through,
-        } = self.read_page(replica, tenant, &page)?;
+        } = self.read_page(replica, tenant, &page, pending)?;
         if shard != replica.id() {
             // Each descendant of the other stamp's shard reads the same records.
             usage.method_calls = 0;
@@ -472,10 +473,18 @@ impl StampService {
         Ok(is_accepted)
     }
 
-    /// Leaves out what has been erased here since the failover.
-    fn read_page(&self, replica: &LocalShard<'_>, tenant: TenantId, page: &ReplicationPage) -> Result<PageContents> {
+    /// Leaves out what has been erased on either stamp. `pending` are the other stamp's unfinished erasures, which would
+    /// miss a recovered message, because it is stored after their creation.
+    fn read_page(
+        &self,
+        replica: &LocalShard<'_>,
+        tenant: TenantId,
+        page: &ReplicationPage,
+        pending: Vec<ErasureRecord>,
+    ) -> Result<PageContents> {
         let erasures = self.cluster.local_catalog()?.erasures()?.into_iter();
         let erasures = erasures
+            .chain(pending.into_iter().filter(|record| record.subject.messages.is_some()))
             .filter(|record| record.subject.device.tenant == tenant)
             .flat_map(|record| ErasureMatcher::new(record.targets()));
         let erasures: Vec<_> = erasures.collect();
