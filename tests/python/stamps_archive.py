@@ -159,6 +159,37 @@ def history(eu: Stamp, us: Stamp) -> None:
     eventually("the notice ends", lambda: not sql(eu, TOTALS)["notices"])
 
 
+def deletions(eu: Stamp, us: Stamp) -> None:
+    """A failback returns nothing that either stamp has deleted while the other was down."""
+    for stamp in (eu, us):
+        stamp.create(shards=1)
+    eu.link(us)
+    for device in ("meter", "car", "fan"):
+        eu.request("PUT", f"/api/v1/devices/{device}", {})
+    send(eu, 2, "meter", "car", "fan")
+    archive(eu)
+    eu.replicate("default", us)
+
+    us.down()
+    send(eu, 3, "meter", "car")
+    erasure = eu.result("erase", "create", "--device", "car", "--where", "body.kwh = 1")["id"]
+    eu.down()
+    us.up()
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    eventually("us serves the tenant", lambda: us.is_ready("default"))
+    policy = us.scratch("policy.toml", 'where = "device = \'fan\'"\nkeep = "1s"\n')
+    us.run("retention", "put", "fan", policy, "--archived", "--yes")
+    archive(us)
+
+    eu.up()
+    eu.run("erase", "show", erasure, "--wait")
+    us.replicate("default", eu)
+    for stamp in (eu, us):
+        rows = sql(stamp, "SELECT device, count(*) FROM telemetry GROUP BY 1")["rows"]
+        assert rows == [["meter", 5]], (stamp.name, rows)
+        assert stamp.telemetry("car") == []
+
+
 @contextmanager
 def rolled_back(stamp: Stamp) -> Iterator[None]:
     """Resets the disks to their state before the block, but not the archive, and leaves the stamp stopped."""
@@ -328,4 +359,4 @@ def restored_stamp(eu: Stamp, us: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([history, rolled_back_disks, restored_stamp], sys.argv[1:])
+    run_scenario([history, deletions, rolled_back_disks, restored_stamp], sys.argv[1:])

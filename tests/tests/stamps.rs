@@ -43,6 +43,11 @@ fn sql_is_equal_on_both_stamps_after_any_change_of_roles() {
 }
 
 #[test]
+fn a_failback_returns_no_erased_or_expired_messages() {
+    run_script("HOLDFAST_PYTHON", "stamps_archive.py", "deletions");
+}
+
+#[test]
 fn a_paused_archive_is_reported_and_its_adoption_keeps_each_message_once() {
     run_script("HOLDFAST_PYTHON", "stamps_archive.py", "rolled_back_disks");
 }

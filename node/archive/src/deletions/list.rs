@@ -103,6 +103,7 @@ impl TenantArchive {
 
     /// Replaces an earlier change to the same policy.
     pub(crate) async fn add_policy_change(&self, change: PolicyChange) -> Result<()> {
+        self.note_policy_change(&change).await?;
         let prefix = format!("policy/{}/", change.policy);
         let id = format!("{prefix}{}", self.now_ms());
         let new = Deletion::new(Selection::PolicyChange(change), Ready, self.now_ms());

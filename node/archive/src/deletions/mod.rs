@@ -26,7 +26,7 @@ pub(crate) use list::DeletionList;
 pub(crate) use readers::{PendingDeletions, ReaderLease};
 pub(crate) use repetition::missing_erasures_from;
 pub use selector::ErasureScope;
-pub(crate) use selector::{PolicyChange, Selector};
+pub(crate) use selector::{Fate, PolicyChange, Selector};
 pub(crate) use unfinished::UnfinishedRewrites;
 
 /// A record of the manifest.

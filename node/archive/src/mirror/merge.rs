@@ -16,7 +16,7 @@ use super::copy::unchanged_state;
 use super::identity::{first_arrival_ms, first_stored, row_identity};
 use super::plan::{merge_groups, MergeGroup};
 use super::{awaits_deletions, MirrorSession, MirrorState, CLOCK_SKEW_MS_MAX};
-use crate::deletions::Selector;
+use crate::deletions::{Fate, PolicyChange, Selector};
 use crate::error::{describe_call_error, ArchiveError, Result};
 use crate::manifest::{FileCommit, Manifest};
 use crate::planner::INPUTS_MAX;
@@ -48,6 +48,8 @@ pub(super) struct HistoryMerge<'a> {
     state: MirrorState,
     /// All erasures of the tenant, because the other stamp may have missed some.
     erasures: Vec<Selector>,
+    /// The policy changes since the takeover.
+    changes: Vec<Selector>,
     /// Uploads that no commit refers to.
     temporary: Vec<String>,
 }
@@ -105,6 +107,16 @@ impl TenantArchive {
         self.change_mirror(|state| state.set_merged(theirs)).await
     }
 
+    /// Keeps a later merge from adding the rows again that the change deletes.
+    pub(crate) async fn note_policy_change(&self, change: &PolicyChange) -> Result<()> {
+        self.change_mirror(|state| {
+            if state.took_over_ms.is_some() {
+                state.policy_changes.insert(change.policy.clone(), change.clone());
+            }
+        })
+        .await
+    }
+
     async fn all_erasures(&self) -> Result<Vec<Selector>> {
         let (policies, mut selectors) = (self.policies()?, Vec::new());
         let mut id_max = Some(u64::MAX);
@@ -135,14 +147,23 @@ impl<'a> HistoryMerge<'a> {
         source: MergeSource<'a>,
     ) -> Result<Self> {
         let erasures = archive.all_erasures().await?;
+        let (state, policies) = (
+            own.mirror().cloned().ok_or(ArchiveError::Conflict)?,
+            archive.policies()?,
+        );
+        let mut changes = Vec::new();
+        for change in state.policy_changes.values().filter(|it| policies.confirms(it)) {
+            changes.push(Selector::of_change(change, own, &policies, archive.now_ms())?);
+        }
         // Otherwise messages that are still in the feeds would count as missing.
         archive.flush_all().await?;
         Ok(Self {
             archive,
             record,
             source,
-            state: own.mirror().cloned().ok_or(ArchiveError::Conflict)?,
+            state,
             erasures,
+            changes,
             temporary: Vec::new(),
         })
     }
@@ -190,6 +211,15 @@ impl<'a> HistoryMerge<'a> {
         }
     }
 
+    /// Whether a policy change since the takeover has deleted the row here, or has left only its rollups.
+    fn has_expired(&self, policy: &str, row: &MessageRow) -> bool {
+        self.changes.iter().any(|change| match change.fate(policy, row) {
+            Some(Fate::Deleted) => true,
+            Some(Fate::Moved { has_expired, .. }) => has_expired && !self.state.is_partial,
+            None => false,
+        })
+    }
+
     /// A raw file with only the selected rows. It is `file` itself if that has no others.
     async fn select(&self, file: &DataFile, selects: impl Fn(&MessageRow) -> bool) -> Result<Vec<DataFile>> {
         let (archive, all) = (self.archive, DeviceRange::all_devices(i64::MIN..i64::MAX));
@@ -226,7 +256,7 @@ impl<'a> HistoryMerge<'a> {
             };
             done += archive.scan_some_rows(file, done, &mut collect).await?;
             batch.retain(|row| self.erasures.iter().all(|it| it.fate(&file.policy, row).is_none()));
-            batch.retain(|row| !self.is_recovered(row));
+            batch.retain(|row| !self.is_recovered(row) && !self.has_expired(&file.policy, row));
             let manifest = archive.claim().await?;
             let mut sinks = [rolled_up_ms.to_vec(), Vec::new()].map(|rolled_up_ms| {
                 RowSink::new(DataFile {

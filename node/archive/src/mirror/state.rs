@@ -1,9 +1,12 @@
 //! What a manifest records about the other stamp's archive, and how that follows the tenant's role.
 
+use std::collections::BTreeMap;
+
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication};
 use serde::{Deserialize, Serialize};
 
 use super::rollups::{DaySpan, UnsharedRollups};
+use crate::deletions::PolicyChange;
 
 /// A part of the manifest's header. The other stamp reads it too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +33,8 @@ pub struct MirrorState {
     pub was_fenced: bool,
     /// When this stamp took over or adopted its files, until it has merged the other one's files.
     pub took_over_ms: Option<u64>,
+    /// The policy changes since then, by policy. The other stamp's files still have the rows that they deleted.
+    pub policy_changes: BTreeMap<String, PolicyChange>,
     pub unshared: UnsharedRollups,
     /// The days whose rollups may lack values, or have some twice.
     pub inexact_days: Option<DaySpan>,
@@ -142,6 +147,7 @@ impl MirrorState {
     /// Records that the active stamp has everything that `other` has.
     pub(super) fn set_merged(&mut self, other: &Self) {
         (self.merged, self.took_over_ms) = (Some(other.id.clone()), None);
+        self.policy_changes.clear();
         self.inexact_days = DaySpan::union(self.inexact_days, other.inexact_days);
         self.is_partial &= !other.has_been_complete;
         self.has_been_complete |= !self.is_partial;
