@@ -8,6 +8,7 @@ import json
 import os
 import signal
 import socket
+import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
@@ -158,12 +159,16 @@ def small_card(cloud: Stamp, edge: Stamp) -> None:
     assert [it["body"] for it in site.stored("pump")][:2] == ["fire", "normal"]
 
 
+def fill_disk(filler: Path) -> None:
+    with contextlib.suppress(OSError), filler.open("ab", buffering=0) as file:
+        while True:
+            file.write(bytes(MIB))
+
+
 def foreign_files(cloud: Stamp, edge: Stamp) -> None:
     filler = move_to_card(edge) / "filler"
     site, key = prepare(cloud, edge)
-    with contextlib.suppress(OSError), filler.open("wb", buffering=0) as file:
-        while True:
-            file.write(bytes(MIB))
+    fill_disk(filler)
     site.await_problem("disk is nearly full")
     pump = Device(edge, "pump", key)
     withheld = send(pump, {"t": 90}, 1)
@@ -176,6 +181,22 @@ def foreign_files(cloud: Stamp, edge: Stamp) -> None:
     site.plug()
     assert [it["body"] for it in site.stored("pump")] == ["fire", {"t": 90}]
     assert site.alarms() == [("hot", "pump")]
+
+    # A start on a full disk uses the reserve, or waits. `cluster up` could not write its own file.
+    eventually("the reserve is allocated again", (data(edge) / "reserve").exists)
+    edge.down()
+    for has_reserve in (True, False):
+        eventually("the edge is disconnected", lambda: not site.status()["connected"])
+        fill_disk(filler)
+        command = [edge.binary, "node", "--config", str(site.config)]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
+            try:
+                if not has_reserve:
+                    assert node.stderr and any("the start continues when" in line for line in node.stderr)
+                    filler.unlink()
+                eventually("the edge is connected", lambda: site.status()["connected"])
+            finally:
+                node.kill()
 
 
 def overwrite(file: Path, share: float, size: int = 512) -> None:

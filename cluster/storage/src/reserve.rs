@@ -36,6 +36,9 @@ impl DiskSpace for FileSystemSpace {
     }
 }
 
+/// Enough for the files that a start writes before the stores can wait for space. The reserve leaves this much free.
+pub const START_BYTES_MIN: u64 = 1 << 20;
+
 /// Bytes available to an unprivileged process on the disk of `dir`.
 ///
 /// # Errors
@@ -145,7 +148,7 @@ impl DiskReserve {
     /// Allocates the file, or resizes the one from an earlier run.
     ///
     /// # Errors
-    /// There is not enough free space; no file is left behind.
+    /// Less than [`START_BYTES_MIN`] would remain free; no file is left behind.
     pub fn allocate(&self) -> io::Result<()> {
         if self.bytes == 0 {
             return self.release();
@@ -156,7 +159,7 @@ impl DiskReserve {
         let allocate = || {
             // Check first, because an allocation that fails partway briefly fills the disk.
             let allocated = file.metadata()?.blocks().saturating_mul(512);
-            if disk_free(self.dir())? < self.bytes.saturating_sub(allocated) {
+            if disk_free(self.dir())? < self.bytes.saturating_sub(allocated) + START_BYTES_MIN {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             file.set_len(self.bytes)?;

@@ -7,6 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cluster::storage::reserve::{disk_free, DiskReserve, START_BYTES_MIN};
 use nix::fcntl::{fcntl, FcntlArg};
 use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use node_base::lock::{self, DataLock, LockError};
@@ -20,6 +21,25 @@ const LOCK_POLL: Duration = Duration::from_millis(50);
 
 /// Takes 512 KiB of kernel memory.
 const PREALLOCATED_FILES_MAX: u64 = 65_536;
+
+const SPACE_POLL: Duration = Duration::from_secs(1);
+
+/// On a full disk, releases the reserve, and blocks if that is not enough. systemd does not restart a node after a disk
+/// error, so an edge that exited would stay down even when the space has returned.
+pub fn wait_for_space(data_dir: &Path) {
+    let is_full = || disk_free(data_dir).is_ok_and(|free| free < START_BYTES_MIN);
+    if !is_full() {
+        return;
+    }
+    let has_released = DiskReserve::new(data_dir, 0).release().is_ok();
+    if has_released && !is_full() {
+        return;
+    }
+    tracing::error!(dir = %data_dir.display(), "the disk is full; the start continues when space is freed");
+    while is_full() {
+        std::thread::sleep(SPACE_POLL);
+    }
+}
 
 /// Creates the directory if needed, but not its parents, and locks it.
 ///

@@ -81,6 +81,11 @@ pub fn run(config: NodeConfig, events: LifecycleHooks) -> Result<(), ServeError>
 fn run_logged(config: NodeConfig, log: logs::LogHandle, events: LifecycleHooks) -> Result<(), ServeError> {
     let metrics =
         MetricsExporter::install().map_err(|error| ServeError::internal("failed to initialize metrics", error))?;
+    if config.edge.is_some() {
+        // A repair rewrites the whole backlog, and never ends if every attempt is stopped early.
+        notify::extend_start();
+        machine::wait_for_space(&config.node.data_dir);
+    }
     // Hold the lock until the process exits: the stores have their own locks, which are released only with the last
     // thread.
     std::mem::forget(machine::claim(&config.node.data_dir)?);
@@ -122,10 +127,6 @@ async fn serve(
         let identity = join::resolve_identity(&config).await?;
         let peers = tls::peers(control, identity.id)?;
         let settings = config.cluster_config(identity, peers);
-        if config.edge.is_some() {
-            // A repair rewrites the whole backlog, and never ends if every attempt is stopped early.
-            notify::extend_start();
-        }
         Ok::<_, ServeError>(Cluster::start(settings, Arc::new(SystemEnv), clock, registry.clone()).await?)
     };
     let cluster = tokio::select! {
