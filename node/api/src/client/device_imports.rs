@@ -26,13 +26,14 @@ impl ApiClient {
         self.send_checked(Method::POST, request).await?.parse()
     }
 
-    /// Reads one page, which can be empty although more devices follow.
+    /// Reads one page, which can be empty although more devices follow. Also returns whether it is complete: a node of
+    /// an earlier version exports neither modules nor issued certificates.
     pub async fn export_devices(
         &self,
         condition: Option<String>,
         credentials: bool,
         cursor: Option<String>,
-    ) -> Result<ApiResponse<DeviceExportPage>, ClientError> {
+    ) -> Result<(ApiResponse<DeviceExportPage>, bool), ClientError> {
         let path = |is_complete: bool| {
             let params = query(&[
                 ("where", condition.clone()),
@@ -46,10 +47,9 @@ impl ApiClient {
         };
         match self.get(&path(true)).await {
             // A node of an earlier version rejects the parameter.
-            Err(error) if error.status() == Some(400) => self.get(&path(false)).await,
-            response => response,
-        }?
-        .parse_exact()
+            Err(error) if error.status() == Some(400) => Ok((self.get(&path(false)).await?.parse_exact()?, false)),
+            response => Ok((response?.parse_exact()?, true)),
+        }
     }
 
     fn node_timeout(&self) -> (&'static str, Option<String>) {

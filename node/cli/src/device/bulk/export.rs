@@ -90,7 +90,10 @@ impl DeviceExportArgs {
         loop {
             let page = client.export_devices(self.condition.clone(), self.credentials, cursor.clone());
             let page = match page.await {
-                Ok(response) => response.body,
+                Ok((response, is_complete)) => {
+                    summary.is_from_earlier_version |= !is_complete;
+                    response.body
+                }
                 Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error, cursor.is_some()) => {
                     pause_after(attempt).await;
                     attempt += 1;
@@ -122,6 +125,7 @@ struct ExportSummary {
     records: u64,
     modules: u64,
     has_certificates: bool,
+    is_from_earlier_version: bool,
     omitted: ExportOmissions,
 }
 
@@ -152,6 +156,12 @@ impl ExportSummary {
                     "warning: omitted the {what} of {count} of {records} records; {advice}"
                 ));
             }
+        }
+        if self.is_from_earlier_version {
+            output::warn(
+                "warning: omitted any modules and issued certificates, because a node runs an earlier version; upgrade \
+                 the cluster, and export again",
+            );
         }
         if self.has_certificates {
             output::warn("note: the tenant's CA is not exported; devices need a CA in their new tenant to renew");
