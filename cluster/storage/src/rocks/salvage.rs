@@ -16,11 +16,13 @@ use rocksdb_encryption::{apply_keystream, TableKey, HEADER_BYTES};
 
 use super::table_blocks::{find_blocks, read_block, TableChange, TableEntry};
 use super::{on_disk, table_keys, RocksState, StateAccess, StateOptions};
+use crate::disk_space::{is_full, DiskFullWait};
 use crate::encryption::ValueCipher;
 use crate::file::{read_intact_pages, sync_dir};
 use crate::{StateBatch, StateOp, StateStore, StorageOpenError};
 
-const BATCH_BYTES: usize = 1 << 20;
+/// Each batch is flushed. A write that RocksDB has stalled behind a full disk does not resume when there is space.
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Replaces the store in `dir`, which need not exist.
 pub fn rebuild(dir: &Path, options: &StateOptions) -> io::Result<()> {
@@ -44,20 +46,30 @@ pub fn rebuild(dir: &Path, options: &StateOptions) -> io::Result<()> {
         if batch_bytes >= BATCH_BYTES {
             target.write(std::mem::take(&mut batch))?;
             batch_bytes = 0;
-            if !merge.finished.is_empty() {
-                target.flush()?;
-                merge.finished.drain(..).try_for_each(fs::remove_file)?;
-            }
+            flush(&target)?;
+            merge.finished.drain(..).try_for_each(fs::remove_file)?;
         }
     }
     target.write(batch)?;
-    target.flush()?;
+    flush(&target)?;
     drop(target);
     if dir.exists() {
         fs::remove_dir_all(dir)?;
     }
     fs::rename(target_dir, dir)?;
     sync_dir(dir.parent().unwrap_or(dir))
+}
+
+/// Waits while the disk is full.
+fn flush(target: &RocksState) -> io::Result<()> {
+    let mut waiting = DiskFullWait::new("state");
+    loop {
+        match target.flush() {
+            // About a second, because RocksDB logs each attempt.
+            Err(error) if is_full(&error) => (0..100).for_each(|_| waiting.pause()),
+            outcome => return outcome,
+        }
+    }
 }
 
 fn open_target(dir: &Path, options: &StateOptions) -> io::Result<RocksState> {
