@@ -165,6 +165,11 @@ def alarms_converge(cloud: Stamp, edge: Stamp) -> None:
     await_states(bounced="active", shadow="active")
     cleared = {it["rule"] for it in site.api("GET", "alarms?state=cleared")["items"]}
     assert cleared >= {"recreated", "parked"} and "shadow" not in cleared, cleared
+
+    # The edge loses the rule, but the condition has not ended.
+    put("shadow", where="id = 'other'")
+    eventually("the alarm ends with the rule", lambda: "shadow" not in states(cloud))
+    await_synchronized(site)
     eventually("the `after` action runs", lambda: resolved)
     assert [b"latched" in body for body in resolved] == [True], resolved
 

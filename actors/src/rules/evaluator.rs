@@ -38,6 +38,8 @@ pub use recovery::recover_alarm;
 
 /// The longest time that devices get to reconnect after their tenant was enabled.
 pub const RECONNECT_GRACE_MS: u64 = 300_000;
+/// Marks an alarm that has ended with its rule, also in the records of an edge.
+const RULE_REMOVED_NOTE: &str = "the rule was deleted or turned off";
 
 /// Evaluates the rules for events that are already applied to the device state. Returns the resulting events, which are
 /// applied too. The flag next to the events forces a check of which rules apply to the device.
@@ -335,7 +337,7 @@ impl<'a> RuleEvaluator<'a> {
                     let _guard = QuarantineOnPanic(rule);
                     self.process_rule_timers(rule);
                 }
-                None => self.detach_rule(&name, "the rule was deleted or turned off"),
+                None => self.detach_rule(&name, RULE_REMOVED_NOTE),
             }
         }
     }
@@ -434,7 +436,7 @@ impl<'a> RuleEvaluator<'a> {
                 (None, Some(index)) if is_group(&self.key.device) && rules.all[index].per.is_some() => continue,
                 (None, None) if rules.slo_alarms.iter().any(|rule| *rule.name == *name) => continue,
                 (None, _) if !is_group(&self.key.device) => "the device was deleted",
-                (None, _) | (_, None) => "the rule was deleted or turned off",
+                (None, _) | (_, None) => RULE_REMOVED_NOTE,
                 (_, Some(index)) if rules.all[index].runs_at_edge => {
                     if self.is_raised_by_edge(&name) {
                         continue;

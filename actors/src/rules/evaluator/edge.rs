@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::super::telemetry_input::InputOrigin;
 use super::edits::LIVE_NOTE;
-use super::RuleEvaluator;
+use super::{RuleEvaluator, RULE_REMOVED_NOTE};
 use crate::device::{CloseCause, DeviceState, Event, Policy, Refusal};
 use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
@@ -52,7 +52,7 @@ pub fn apply_edge_alarm(
     let is_foreign = reporter.has_left && open.is_some_and(|alarm| alarm.steps.iter().all(|step| step.by != by));
     let is_clear = record.change == AlarmTransition::Cleared;
     let request = evaluator.ending_request(record).filter(|_| !reporter.has_left);
-    let confirms_request = is_clear && request.is_some();
+    let confirms_request = is_clear && request.is_some() && record.note != RULE_REMOVED_NOTE;
     let returns_unseen =
         record.change == AlarmTransition::Returned && matches!(request, Some(RuleRequest::Acknowledge { .. }));
     match (rules.get(&record.rule), reporter.rule) {
@@ -73,7 +73,7 @@ pub fn apply_edge_alarm(
         }
         (None, Some(rule)) if is_raise => {
             evaluator.repeat_transition(rule, record, &by, at);
-            evaluator.end_alarm(&rule.name, "", "the rule was deleted or turned off");
+            evaluator.end_alarm(&rule.name, "", RULE_REMOVED_NOTE);
             evaluator.detach_edge_alarm(&rule.name);
         }
         // Upstream evaluates the backlog itself, so the open alarm is its own, and the actions would run twice.
@@ -122,10 +122,9 @@ impl<'a> RuleEvaluator<'a> {
             .is_some_and(|alarm| alarm.raised_at.is_some() && !alarm.shadow);
         let is_new = record.change == AlarmTransition::Raised && record.note != LIVE_NOTE;
         if is_raised && is_new && self.is_raised_by_edge(&rule.name) {
-            // The condition has not ended, so the `after` actions must not run.
-            let notified = self.notified_by_edge.take();
-            self.end_alarm(&rule.name, by, "the edge has lost the state of this alarm");
-            self.notified_by_edge = notified;
+            self.abandon_alarm(rule, by, "the edge has lost the state of this alarm");
+        } else if record.change == AlarmTransition::Cleared && record.note == RULE_REMOVED_NOTE {
+            self.abandon_alarm(rule, by, RULE_REMOVED_NOTE);
         }
         let open = self.alarm(&rule.name).cloned();
         let is_raise = record.change == AlarmTransition::Raised && self.has_capacity(&rule.name);
@@ -160,6 +159,13 @@ impl<'a> RuleEvaluator<'a> {
             alarm.values = values;
         }
         self.change(&rule.name, alarm, (record.change, by, &record.note));
+    }
+
+    /// Ends an alarm whose condition may persist, so only the destinations of its raise are notified.
+    fn abandon_alarm(&mut self, rule: &Rule, by: &str, note: &str) {
+        let notified = self.notified_by_edge.take();
+        self.end_alarm(&rule.name, by, note);
+        self.notified_by_edge = notified;
     }
 
     /// The operator's last request for an alarm that has ended upstream, until the edge has reported the end too.
