@@ -182,6 +182,7 @@ def deletions(eu: Stamp, us: Stamp) -> None:
     archive(us)
 
     eu.up()
+    us.replicate("default", eu)
     eu.run("erase", "show", erasure, "--wait")
     us.replicate("default", eu)
     for stamp in (eu, us):
