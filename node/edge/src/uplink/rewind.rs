@@ -17,8 +17,10 @@ use crate::Result;
 struct ResendableRecords {
     /// For each queue, the retained records after upstream's position.
     retained: [u64; 4],
-    /// The parked records that `retained` does not include.
+    /// The parked records after upstream's position that `retained` does not include.
     parked: u64,
+    /// The parked records before upstream's position.
+    still_parked: u64,
 }
 
 impl EdgeUplink {
@@ -124,8 +126,9 @@ fn count_lost(outbox: &OutboxReader, mut position: UploadPosition) -> io::Result
         };
     }
     outbox.scan_parked(None, |record| {
-        let queue = record.key.queue;
-        resendable.parked += u64::from(record.key.number < first(queue).max(heads.queue(queue).start));
+        let (queue, number) = (record.key.queue, record.key.number);
+        resendable.still_parked += u64::from(number < first(queue));
+        resendable.parked += u64::from((first(queue)..heads.queue(queue).start).contains(&number));
         true
     })?;
     Ok(lost_records(heads, position, resendable))
@@ -147,6 +150,7 @@ fn lost_records(heads: &OutboxHeads, position: UploadPosition, resendable: Resen
     let earlier = first.into_iter().fold(0, u64::saturating_add);
     let unparked = position
         .parked
+        .saturating_sub(resendable.still_parked)
         .min(earlier.saturating_sub(retained.saturating_sub(kept)));
     (numbers[state] + messages)
         .saturating_add(unparked)
@@ -170,6 +174,7 @@ mod tests {
             ("parked records were accepted and released", 100, (60, 60), (10, 0), 10),
             ("parked records were accepted and retained", 100, (100, 60), (10, 0), 0),
             ("records are still parked", 100, (60, 60), (10, 10), 0),
+            ("parked records do not offset a damaged row", 100, (97, 57), (10, 10), 3),
         ] {
             let mut heads = OutboxHeads {
                 uploaded: 100,
@@ -185,7 +190,8 @@ mod tests {
             };
             let resendable = ResendableRecords {
                 retained: [0, 0, 0, kept],
-                parked: parked_now,
+                parked: parked_now - parked_now.min(parked_then),
+                still_parked: parked_now.min(parked_then),
             };
             assert_eq!(lost_records(&heads, position, resendable), expected, "{case}");
         }
