@@ -190,8 +190,8 @@ mod tests {
             };
             let resendable = ResendableRecords {
                 retained: [0, 0, 0, kept],
-                parked: parked_now - parked_now.min(parked_then),
-                still_parked: parked_now.min(parked_then),
+                parked: parked_now - u64::min(parked_now, parked_then),
+                still_parked: u64::min(parked_now, parked_then),
             };
             assert_eq!(lost_records(&heads, position, resendable), expected, "{case}");
         }
