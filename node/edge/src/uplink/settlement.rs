@@ -6,6 +6,7 @@ use actors::audit::AuditOrigin;
 use actors::edge::{EdgeQueue, EdgeRecord, RecordBody, StateRecord};
 use actors::id::DeviceId;
 use actors::level::Level;
+use actors::rules::AlarmTransition;
 use actors::wire::codec;
 use cluster::api::{OutboxChange, OutboxHeads, ParkedKey, ParkedRecord, QueueSpan, RecordTotal, UploadSettlement};
 
@@ -174,21 +175,12 @@ fn refused_records(rows: &[UploadRow], response: &OfferResponse) -> Vec<ParkedRe
                 continue;
             };
             let lane = (device, *queue);
-            let is_refused = response.refused.get(&lane).is_some_and(|(first, _)| number >= *first);
-            // Upstream has ended the alarms of a deleted device, and the edge reports those of any other again once it
-            // changes. These records therefore only matter after a parked one.
-            let is_needed = if matches!(
-                body,
-                RecordBody::State(StateRecord::AlarmsRemoved | StateRecord::AlarmSummary(_))
-            ) {
-                matches!(response.refused.get(&lane), Some((_, RefusalReason::Held)))
-                    || refused
-                        .iter()
-                        .any(|it| it.key.queue == lane.1 && it.key.device == lane.0)
-            } else {
-                !body.is_presence()
+            let Some((_, reason)) = response.refused.get(&lane).filter(|(first, _)| number >= *first) else {
+                continue;
             };
-            if is_refused && is_needed && !response.erased.contains(&(*queue, number)) {
+            let is_of_lane = |it: &ParkedRecord| it.key.queue == lane.1 && it.key.device == lane.0;
+            let is_needed = !body.is_presence() && (matters_alone(&body, *reason) || refused.iter().any(is_of_lane));
+            if is_needed && !response.erased.contains(&(*queue, number)) {
                 refused.push(ParkedRecord {
                     key: ParkedKey {
                         device: lane.0,
@@ -203,4 +195,16 @@ fn refused_records(rows: &[UploadRow], response: &OfferResponse) -> Vec<ParkedRe
         }
     }
     refused
+}
+
+/// Whether a refused record is needed even if no earlier one of its lane was refused with it. Upstream has ended the
+/// alarms of a deleted device, and the edge sends a new summary of any other device once that changes.
+fn matters_alone(body: &RecordBody, reason: RefusalReason) -> bool {
+    match body {
+        RecordBody::State(StateRecord::AlarmsRemoved | StateRecord::AlarmSummary(_)) => reason == RefusalReason::Held,
+        RecordBody::State(StateRecord::Alarm(alarm)) => {
+            alarm.change != AlarmTransition::Cleared || reason != RefusalReason::NotAssigned
+        }
+        _ => true,
+    }
 }
