@@ -178,12 +178,11 @@ impl EdgeUplink {
         Ok(())
     }
 
-    /// Waits until the rate allows the upload after one of `bytes` that began at `started`. A new rate applies at once.
-    pub(super) async fn pace(&self, started: Instant, bytes: u64) {
+    /// Waits until the rate allows the upload after one of `bytes`, which began at `started` under `first_rate`.
+    pub(super) async fn pace(&self, (started, first_rate): (Instant, u64), bytes: u64) {
         let mut changes = self.remote.state.subscribe();
         loop {
-            let rate = self.admission.limits().rate_bytes;
-            let pause = Duration::from_micros((bytes * 1_000_000).checked_div(rate).unwrap_or(0));
+            let pause = pause_after(bytes, [first_rate, self.admission.limits().rate_bytes]);
             if started.elapsed() >= pause {
                 break;
             }
@@ -278,6 +277,13 @@ impl EdgeUplink {
     }
 }
 
+/// The shortest pause that one of the `rates` allows, of which 0 means no limit. A higher rate thus applies at once. A
+/// lower one applies from the next upload, because one that was sized for a higher rate would hold up alarms for long.
+fn pause_after(bytes: u64, rates: [u64; 2]) -> Duration {
+    let [first, second] = rates.map(|rate| (bytes * 1_000_000).checked_div(rate).unwrap_or(0));
+    Duration::from_micros(first.min(second))
+}
+
 fn read(dir: &Path) -> io::Result<StoredSettings> {
     toml::from_str(&fs::read_to_string(dir.join(FILE))?).map_err(io::Error::other)
 }
@@ -302,6 +308,19 @@ mod tests {
             values: [(key.to_owned(), value.to_owned())].into(),
             trial_secs: 60,
             ..RequestedSettings::default()
+        }
+    }
+
+    #[test]
+    fn a_lower_rate_does_not_apply_to_an_earlier_upload() {
+        for (rates, secs) in [
+            ([1024, 1024], 8),
+            ([0, 1024], 0),
+            ([4096, 1024], 2),
+            ([1024, 4096], 2),
+            ([1024, 0], 0),
+        ] {
+            assert_eq!(pause_after(8192, rates), Duration::from_secs(secs), "{rates:?}");
         }
     }
 

@@ -110,7 +110,7 @@ impl EdgeUplink {
                 Duration::ZERO
             };
             sleep_until(started + linger).await;
-            self.pace(started, progress.sent_bytes).await;
+            self.pace((started, rate), progress.sent_bytes).await;
         }
     }
 
