@@ -1,7 +1,7 @@
 //! Carries erasures to the other stamp, which applies them to its own files, backups and archive. A standby also gets the
 //! records of earlier erasures.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::level::Level;
@@ -64,13 +64,12 @@ impl StampService {
 
     /// Serves the standbys that were complete before this stamp could copy the records. Runs on the catalog's leader.
     pub(crate) async fn copy_erasures_from(&self, peer: &str) {
-        let mut copied = BTreeSet::new();
+        let mut copies = RecordCopies::default();
         loop {
             let stamps = self.stamps();
             for (tenant, record) in stamps.shared_with(peer) {
-                let is_due = record.phase == ReplicationPhase::Standby && !copied.contains(&tenant);
-                if is_due && self.copy_erasure_records(tenant, peer).await == Ok(true) {
-                    copied.insert(tenant);
+                if copies.is_due(tenant, record.phase) && self.copy_erasure_records(tenant, peer).await == Ok(true) {
+                    copies.finish(tenant);
                 }
             }
             tokio::time::sleep(TICK * 60).await;
@@ -160,5 +159,40 @@ impl StampService {
         } else {
             Err(CallError::Unknown.into())
         }
+    }
+}
+
+/// For each tenant that has been a standby here, whether its records have been copied.
+#[derive(Default)]
+struct RecordCopies(BTreeMap<TenantId, bool>);
+
+impl RecordCopies {
+    /// A copy stays due after a takeover. Other active stamps copy nothing, because one whose disks were rolled back
+    /// would list erasures as done that it has not run.
+    fn is_due(&mut self, tenant: TenantId, phase: ReplicationPhase) -> bool {
+        match phase {
+            ReplicationPhase::Standby => !*self.0.entry(tenant).or_default(),
+            ReplicationPhase::Active => self.0.get(&tenant) == Some(&false),
+            _ => false,
+        }
+    }
+
+    fn finish(&mut self, tenant: TenantId) {
+        self.0.insert(tenant, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_standby_that_takes_over_still_copies_the_records() {
+        use ReplicationPhase::{Active, Promoting, Standby};
+        let (mut copies, tenant) = (RecordCopies::default(), TenantId(1));
+        let due = [Active, Standby, Promoting, Active].map(|phase| copies.is_due(tenant, phase));
+        assert_eq!(due, [false, true, false, true]);
+        copies.finish(tenant);
+        assert_eq!([Active, Standby].map(|phase| copies.is_due(tenant, phase)), [false; 2]);
     }
 }
