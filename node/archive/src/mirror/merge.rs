@@ -109,8 +109,9 @@ impl TenantArchive {
 
     /// Keeps a later merge from adding the rows again that the change deletes.
     pub(crate) async fn note_policy_change(&self, change: &PolicyChange) -> Result<()> {
+        let epoch = self.replication().map_or(0, |record| record.epoch);
         self.change_mirror(|state| {
-            if state.took_over_ms.is_some() {
+            if state.awaits_merge(epoch) {
                 state.policy_changes.insert(change.policy.clone(), change.clone());
             }
         })

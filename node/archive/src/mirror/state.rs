@@ -144,6 +144,11 @@ impl MirrorState {
         self.synced_since_ms.is_some() && copied.is_none_or(|((id, _), active)| *id != active.id)
     }
 
+    /// Whether a merge may follow in the tenant's current `epoch`. The state shows a takeover only some time after it.
+    pub(super) fn awaits_merge(&self, epoch: u64) -> bool {
+        self.took_over_ms.is_some() || self.epoch < epoch
+    }
+
     /// Records that the active stamp has everything that `other` has.
     pub(super) fn set_merged(&mut self, other: &Self) {
         (self.merged, self.took_over_ms) = (Some(other.id.clone()), None);

@@ -357,3 +357,13 @@ fn a_standby_is_incomplete_after_the_active_stamp_has_adopted_files() {
     assert!(standby.is_synced_with_other(Some(&active.adopted())));
     assert!(standby.is_synced_with_other(None));
 }
+
+#[test]
+fn a_merge_is_expected_before_the_takeover_is_observed() {
+    let mut state = MirrorState::default();
+    assert_eq!([0, 1].map(|epoch| state.awaits_merge(epoch)), [false, true]);
+    (state.epoch, state.took_over_ms) = (1, Some(5));
+    assert!(state.awaits_merge(1));
+    state.set_merged(&MirrorState::default());
+    assert!(!state.awaits_merge(1));
+}
