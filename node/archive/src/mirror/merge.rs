@@ -349,7 +349,9 @@ impl<'a> HistoryMerge<'a> {
             ours.extend(early);
             commit.add.extend(late);
         }
-        if !ours.is_empty() && !theirs.is_empty() && is_ambiguous(&self.state, self.source, group) {
+        // After a policy change, the recovered copy of one of their values can be under another policy, or deleted.
+        let is_inexact = !self.changes.is_empty() || is_ambiguous(&self.state, self.source, group);
+        if !ours.is_empty() && !theirs.is_empty() && is_inexact {
             archive.note_inexact(group.days()).await?;
         }
         for &width in widths {
