@@ -138,7 +138,7 @@ impl StampService {
         let behind = self.shards().zip(shards).filter(|(_, state)| is_behind(state));
         let is_takeover = change.role == ShardRole::Source && change.failed_over_at.is_some();
         let command = if is_takeover && self.cluster.level() >= Level::RESYNC {
-            ReplicationCommand::TakeOver(change)
+            ReplicationCommand::TakeOver(change, self.now())
         } else {
             ReplicationCommand::SetRole(change)
         };

@@ -72,10 +72,10 @@ impl ShardApply {
         let is_standby = state.role == ShardRole::Standby;
         match command {
             ReplicationCommand::SetRole(change) => {
-                return Ok(self.set_role(at, (tenant, &state), (change, false), rows));
+                return Ok(self.set_role(at, (tenant, &state), (change, None), rows));
             }
-            ReplicationCommand::TakeOver(change) => {
-                return Ok(self.set_role(at, (tenant, &state), (change, true), rows));
+            ReplicationCommand::TakeOver(change, time) => {
+                return Ok(self.set_role(at, (tenant, &state), (change, Some(time)), rows));
             }
             ReplicationCommand::Trim(before) if state.role.has_log() && before.timeline == state.end.timeline => {
                 self.tables.logs.update(tenant).trim(tenant, before.offset, rows);
@@ -152,11 +152,12 @@ impl ShardApply {
         Ok(true)
     }
 
+    /// `proposed_at` is set for a takeover that records its lineage.
     fn set_role(
         &mut self,
         at: RaftPosition,
         (tenant, before): (TenantId, &TenantShard),
-        (change, has_lineage): (RoleChange, bool),
+        (change, proposed_at): (RoleChange, Option<Timestamp>),
         rows: &mut RowWriter<'_>,
     ) -> bool {
         let is_safe = match (before.role, change.role) {
@@ -174,7 +175,7 @@ impl ShardApply {
         let log = self.tables.logs.update(tenant);
         (log.state.revision, log.state.epoch, log.state.role) = (change.revision, change.epoch, change.role);
         // The stamp can take over again before the shard has learned that it was fenced.
-        let has_missed_fence = has_lineage && before.role == ShardRole::Source && before.epoch < change.epoch;
+        let has_missed_fence = proposed_at.is_some() && before.role == ShardRole::Source && before.epoch < change.epoch;
         let role = if has_missed_fence {
             ShardRole::Fenced
         } else {
@@ -222,7 +223,7 @@ impl ShardApply {
                     .failed_over_at
                     .filter(|time| before.failover.is_none_or(|it| it.at != *time))
                 {
-                    self.fail_over((tenant, before), (&change, has_lineage), time, rows);
+                    self.fail_over((tenant, before), (&change, proposed_at), time, rows);
                 }
             }
             (_, ShardRole::Local) => {
@@ -239,14 +240,17 @@ impl ShardApply {
     fn fail_over(
         &mut self,
         (tenant, before): (TenantId, &TenantShard),
-        (change, has_lineage): (&RoleChange, bool),
+        (change, proposed_at): (&RoleChange, Option<Timestamp>),
         at: Timestamp,
         rows: &mut RowWriter<'_>,
     ) {
         let count = before.failover.map_or(0, |earlier| earlier.count) + 1;
         let log = self.tables.logs.update(tenant);
         let timeline = change.timeline;
-        if has_lineage && log.lineage.get_or_insert_default().take_over(before, at) {
+        // The shard follows the other stamp until now, which can be long after the failover was requested. Those writes
+        // must not count as its own. The other stamp's clock may be ahead, so its times alone cannot decide.
+        let diverged_at = proposed_at.map(|now| now.min(before.written_at.plus_millis(1)).max(at));
+        if diverged_at.is_some_and(|at| log.lineage.get_or_insert_default().take_over(before, at)) {
             log.state.end.timeline = timeline;
         } else {
             log.restart(tenant, LogPosition { timeline, offset: 0 }, rows);

@@ -96,8 +96,9 @@ pub enum ReplicationCommand {
     },
     /// Sets [`TenantShard::has_diverged`] on a standby at this position, at which no record of the log starts.
     MarkDiverged(LogPosition),
-    /// `SetRole` for a forced failover. It keeps the writes that the other stamp may not have recovered.
-    TakeOver(RoleChange),
+    /// `SetRole` for a forced failover. It keeps the writes that the other stamp may not have recovered. The time is
+    /// that of the proposal.
+    TakeOver(RoleChange, Timestamp),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
