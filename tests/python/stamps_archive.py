@@ -191,6 +191,34 @@ def deletions(eu: Stamp, us: Stamp) -> None:
         assert stamp.telemetry("car") == []
 
 
+def new_policy(eu: Stamp, us: Stamp) -> None:
+    """A policy that is added before the failback receives messages that the old stamp has rolled up under another."""
+    for stamp in (eu, us):
+        stamp.create(shards=1)
+    eu.link(us)
+    eu.run("retention", "put", "default", eu.scratch("policy.toml", f'keep = "0s"\n{ROLLUPS}'), "--yes")
+    eu.request("PUT", "/api/v1/devices/meter", {})
+    send(eu, 2, "meter")
+    archive(eu)
+    eu.replicate("default", us)
+    us.down()
+    send(eu, 3, "meter")
+    archive(eu)
+    eu.down()
+    us.up()
+    us.run("tenant", "failover", "default", "--accept-data-loss")
+    eventually("us serves the tenant", lambda: us.is_ready("default"))
+    policy = us.scratch("policy.toml", f'where = "device = \'meter\'"\nkeep = "30d"\n{ROLLUPS}')
+    us.run("retention", "put", "meters", policy, "--yes")
+    eu.up()
+    us.replicate("default", eu)
+    archive(us)
+    us.replicate("default", eu)
+    for stamp in (eu, us):
+        result = sql(stamp, TOTALS)
+        assert result["rows"] == [["meter", 5]] or "count them twice" in str(result["notices"]), (stamp.name, result)
+
+
 @contextmanager
 def rolled_back(stamp: Stamp) -> Iterator[None]:
     """Resets the disks to their state before the block, but not the archive, and leaves the stamp stopped."""
@@ -360,4 +388,4 @@ def restored_stamp(eu: Stamp, us: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([history, deletions, rolled_back_disks, restored_stamp], sys.argv[1:])
+    run_scenario([history, deletions, new_policy, rolled_back_disks, restored_stamp], sys.argv[1:])

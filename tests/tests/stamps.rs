@@ -48,6 +48,11 @@ fn a_failback_returns_no_erased_or_expired_messages() {
 }
 
 #[test]
+fn rollups_are_exact_or_say_otherwise_after_a_policy_change() {
+    run_script("HOLDFAST_PYTHON", "stamps_archive.py", "new_policy");
+}
+
+#[test]
 fn a_paused_archive_is_reported_and_its_adoption_keeps_each_message_once() {
     run_script("HOLDFAST_PYTHON", "stamps_archive.py", "rolled_back_disks");
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use cluster::api::ErasureQuery;
 use cluster::catalog::stamps::TenantReplication;
+use cluster::catalog::DefinitionKind;
 use worker_protocol::deletion::DeviceRange;
 use worker_protocol::file::DataFile;
 use worker_protocol::rollup_sources::overlapping_days;
@@ -317,6 +318,17 @@ impl<'a> HistoryMerge<'a> {
         Ok(batch)
     }
 
+    /// Whether the policies have changed since the takeover, so that the recovered copy of one of the other stamp's values
+    /// can be under another policy, or deleted.
+    fn has_other_policies(&self, group: &MergeGroup<'_>) -> Result<bool> {
+        let (archive, policies) = (self.archive, self.archive.policies()?);
+        let definitions = archive.cluster().definitions().borrow().clone();
+        let mut stored = definitions.for_tenant(archive.id, DefinitionKind::RetentionPolicy);
+        let is_changed = stored.any(|(_, policy)| self.state.took_over_ms.is_some_and(|at| policy.changed.0 >= at));
+        let is_deleted = group.unknown.iter().any(|file| policies.named(&file.policy).is_none());
+        Ok(is_changed || is_deleted || !self.changes.is_empty())
+    }
+
     /// Takes each bucket from the stamp that has more values from before the takeover in it. Later rows are rolled up
     /// afterwards.
     async fn merge_rollups(&mut self, own: &Manifest, group: &MergeGroup<'_>, widths: &[u64]) -> Result<()> {
@@ -349,8 +361,7 @@ impl<'a> HistoryMerge<'a> {
             ours.extend(early);
             commit.add.extend(late);
         }
-        // After a policy change, the recovered copy of one of their values can be under another policy, or deleted.
-        let is_inexact = !self.changes.is_empty() || is_ambiguous(&self.state, self.source, group);
+        let is_inexact = self.has_other_policies(group)? || is_ambiguous(&self.state, self.source, group);
         if !ours.is_empty() && !theirs.is_empty() && is_inexact {
             archive.note_inexact(group.days()).await?;
         }
