@@ -12,13 +12,15 @@ use tokio::time::{sleep, sleep_until, Instant};
 use super::parking::ParkedIndex;
 use super::{EdgeUplink, RETRY_PAUSE};
 use crate::protocol::{EdgeError, EdgeRequest, Offer, OfferResponse, RecordLane, UploadResponse, UploadRow};
-use crate::{lock, Result};
+use crate::{lock, millis, Result};
 
 /// The size of the first upload, and of the one after a failure.
 const UPLOAD_BYTES_START: u64 = 8 * 1024;
 const UPLOAD_BYTES_MAX: u64 = 2 << 20;
 /// The size of uploads adapts to this duration, which is how long an alarm waits behind a backlog.
 const UPLOAD_DURATION: Duration = Duration::from_secs(2);
+/// The shortest time whose share of the rate one upload may use.
+const RATE_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The shortest interval between uploads that are not full.
 const LINGER: Duration = Duration::from_millis(25);
 /// Added to the wait that the tenant's quota demands. It is shorter than the quota's burst, so no capacity is lost.
@@ -64,7 +66,7 @@ impl EdgeUplink {
     pub(super) async fn upload_buffer(&self, mut heads: watch::Receiver<OutboxHeads>) {
         let (mut size, mut failures) = (UPLOAD_BYTES_START, 0);
         let (mut throttled_until, mut prefers_parked) = (Instant::now(), false);
-        let mut parking = self.parking.subscribe();
+        let (mut parking, mut last_duration) = (self.parking.subscribe(), Duration::ZERO);
         loop {
             if self
                 .track("read the parked records", self.load_parked().await)
@@ -86,7 +88,7 @@ impl EdgeUplink {
             }
             self.connected().await;
             let (started, rate) = (Instant::now(), self.admission.limits().rate_bytes);
-            let budget = if rate > 0 { size.min(rate.div_ceil(4)) } else { size };
+            let budget = size.min(rate_budget(rate, last_duration));
             let (is_throttled, has_pending) = (started < throttled_until, heads.borrow().pending_bytes() > 0);
             let offers_parked = !is_throttled && parking.borrow().is_due() && (prefers_parked || !has_pending);
             prefers_parked = !offers_parked;
@@ -100,7 +102,8 @@ impl EdgeUplink {
                 self.back_off(failures).await;
                 continue;
             };
-            (size, failures) = (progress.next_size(size, started.elapsed()), 0);
+            last_duration = started.elapsed();
+            (size, failures) = (progress.next_size(size, last_duration), 0);
             if !progress.quota_wait.is_zero() {
                 throttled_until = Instant::now() + progress.quota_wait.min(QUOTA_WAIT_MAX) + QUOTA_PAUSE;
             }
@@ -202,5 +205,32 @@ impl EdgeUplink {
             quota_wait_ms: u64::from(response.rows < rows.len()),
             ..OfferResponse::default()
         })
+    }
+}
+
+/// The bytes that `rate` allows for one upload. They must last longer than the upload, or a link with a long round trip
+/// would stay below the rate.
+fn rate_budget(rate: u64, last_duration: Duration) -> u64 {
+    if rate == 0 {
+        return u64::MAX;
+    }
+    let interval = (last_duration * 2).clamp(RATE_INTERVAL_MIN, UPLOAD_DURATION);
+    (rate * millis(interval)).div_ceil(1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_round_trip_does_not_lower_the_rate() {
+        for (rate, duration_ms, bytes) in [
+            (0, 10, u64::MAX),
+            (4_000, 10, 1_000),
+            (4_000, 600, 4_800),
+            (4_000, 9_000, 8_000),
+        ] {
+            assert_eq!(rate_budget(rate, Duration::from_millis(duration_ms)), bytes);
+        }
     }
 }
