@@ -220,13 +220,16 @@ impl EdgeUplink {
             let is_working = connection.is_up() && !lock(&self.problems).contains_key("upload");
             let contact = connection.last_contact.filter(|_| is_working);
             if let (Some((contact_at, _)), Ok(heads)) = (contact, self.heads()) {
+                let pause = *lock(&self.remote.pause);
                 let sample = TrialSample {
                     at: Instant::now(),
                     contact_at,
                     era: heads.era,
                     guaranteed_bytes: heads.guaranteed_bytes(),
                     uploaded: heads.uploaded,
-                    pause: *lock(&self.remote.pause),
+                    pause,
+                    is_withholding: self.admission.limits().is_full(&heads)
+                        || !self.admission.devices_without_room(&heads).is_empty(),
                 };
                 let current = window.get_or_insert_with(|| TrialWindow::new(sample, length));
                 match current.observe(sample, tried, proven) {

@@ -20,6 +20,8 @@ pub(super) struct TrialSample {
     pub uploaded: u64,
     /// The length of the pause that the rate imposes on the uploader.
     pub pause: Duration,
+    /// Whether the buffer, or the share of a device, is full.
+    pub is_withholding: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -35,6 +37,9 @@ pub(super) struct TrialWindow {
     length: Duration,
     /// Of the pauses during which records have waited.
     longest_pause: Duration,
+    /// Whether the rate has held up a full buffer, which cannot grow. The first half of the period does not count,
+    /// because an outage may have filled it.
+    has_kept_full: bool,
 }
 
 impl TrialWindow {
@@ -43,6 +48,7 @@ impl TrialWindow {
             first,
             length,
             longest_pause: Duration::ZERO,
+            has_kept_full: false,
         }
     }
 
@@ -53,6 +59,9 @@ impl TrialWindow {
         }
         if sample.guaranteed_bytes > 0 {
             self.longest_pause = self.longest_pause.max(sample.pause);
+        }
+        if sample.at >= self.first.at + self.length / 2 {
+            self.has_kept_full |= sample.is_withholding && !sample.pause.is_zero();
         }
         let end = self.first.at + self.length;
         if sample.at < end {
@@ -91,6 +100,10 @@ impl TrialWindow {
                 "buffer_bytes = {} is too small: the buffer was full after {secs} s with a working uplink",
                 bytes::show(tried.buffer_bytes)
             ))
+        } else if has_lower_rate(tried, proven) && self.has_kept_full {
+            Some(format!(
+                "rate_bytes = {rate} is too low: the buffer stayed full with a working uplink"
+            ))
         } else {
             None
         }
@@ -121,17 +134,47 @@ pub(super) mod tests {
         }
     }
 
-    #[test]
-    fn only_a_setting_that_is_at_fault_fails_its_trial() {
-        let (start, length) = (Instant::now(), Duration::from_secs(60));
-        let first = TrialSample {
-            at: start,
-            contact_at: start,
+    fn sample(at: Instant) -> TrialSample {
+        TrialSample {
+            at,
+            contact_at: at,
             era: 0,
             guaranteed_bytes: 1 << 20,
             uploaded: 0,
             pause: Duration::ZERO,
-        };
+            is_withholding: false,
+        }
+    }
+
+    #[test]
+    fn a_rate_that_keeps_the_buffer_full_fails_its_trial() {
+        let (start, length) = (Instant::now(), Duration::from_secs(60));
+        let (tried, proven) = (limits(1 << 20, 1024), limits(1 << 20, 0));
+        for (case, full_secs, pause_secs, expected) in [
+            ("kept full", 50, 1, "stayed full"),
+            ("full after an outage", 10, 1, "Passed"),
+            ("slow link", 50, 0, "Passed"),
+        ] {
+            let full = TrialSample {
+                pause: Duration::from_secs(pause_secs),
+                is_withholding: true,
+                ..sample(start + Duration::from_secs(full_secs))
+            };
+            let last = TrialSample {
+                uploaded: 9,
+                ..sample(start + length)
+            };
+            let mut window = TrialWindow::new(sample(start), length);
+            assert_eq!(window.observe(full, &tried, &proven), TrialVerdict::Open);
+            let verdict = window.observe(last, &tried, &proven);
+            assert!(format!("{verdict:?}").contains(expected), "{case}: {verdict:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_setting_that_is_at_fault_fails_its_trial() {
+        let (start, length) = (Instant::now(), Duration::from_secs(60));
+        let first = sample(start);
         let (slow, small) = (limits(1 << 30, 1024), limits(1 << 20, 0));
         for (case, tried, (kib, uploaded, pause_secs, contact_secs, era), expected) in [
             ("draining", &slow, (1_000, 9, 1, 60, 0), "Passed"),
@@ -150,6 +193,7 @@ pub(super) mod tests {
                 guaranteed_bytes: kib << 10,
                 uploaded,
                 pause: Duration::from_secs(pause_secs),
+                is_withholding: false,
             };
             let verdict = TrialWindow::new(first, length).observe(last, tried, &limits(1 << 30, 0));
             assert!(format!("{verdict:?}").contains(expected), "{case}: {verdict:?}");
