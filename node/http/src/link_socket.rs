@@ -35,10 +35,11 @@ pub async fn upgrade(
         .map_err(|error| HttpProblem::new(ProblemKind::BadRequest, format!("WebSocket upgrade failed: {error}")))?;
     let not_ready = || HttpProblem::new(ProblemKind::NotReady, "this node accepts no link connection now");
     let services = app.config.data_services.as_ref().ok_or_else(not_ready)?;
-    let (pipe, timing) = match web::Query::<EdgeParams>::from_query(request.query_string()) {
+    let (pipe, timing, chunk_bytes) = match web::Query::<EdgeParams>::from_query(request.query_string()) {
         Err(_) => (
             services.link.accept().ok_or_else(not_ready)?,
             (PING_INTERVAL, SERVER_SILENCE_MAX),
+            CHUNK_BYTES,
         ),
         Ok(web::Query(EdgeParams {
             edge,
@@ -58,11 +59,13 @@ pub async fn upgrade(
                 accepted => (
                     accepted.map_err(|_| not_ready())?,
                     (ping_interval, node_link::edge::SILENCE_MAX),
+                    node_link::edge::SEND_CHUNK_BYTES,
                 ),
             }
         }
     };
-    actix_web::rt::spawn(pump(session, incoming.max_frame_size(CHUNK_BYTES), pipe, timing));
+    let incoming = incoming.max_frame_size(CHUNK_BYTES);
+    actix_web::rt::spawn(pump(session, incoming, pipe, timing, chunk_bytes));
     Ok(response)
 }
 
@@ -92,6 +95,7 @@ async fn pump(
     mut incoming: MessageStream,
     pipe: DuplexStream,
     (ping_interval, silence_max): (Duration, Duration),
+    chunk_bytes: usize,
 ) {
     let (mut reader, mut writer) = tokio::io::split(pipe);
     let receive = async {
@@ -107,10 +111,10 @@ async fn pump(
     let send = async {
         let mut buffer = BytesMut::new();
         loop {
-            buffer.reserve(CHUNK_BYTES);
+            buffer.reserve(chunk_bytes);
             let sent = match timeout(
                 ping_interval,
-                (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer),
+                (&mut reader).take(chunk_bytes as u64).read_buf(&mut buffer),
             )
             .await
             {

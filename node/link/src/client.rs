@@ -82,6 +82,7 @@ impl LinkClient {
                 proxy: ProxyChoice::Direct,
                 ping_interval: PING_INTERVAL,
                 silence_max,
+                chunk_bytes: crate::CHUNK_BYTES,
                 meter: TrafficMeter::default(),
             },
         };

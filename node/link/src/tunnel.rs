@@ -89,6 +89,8 @@ pub struct TunnelOptions {
     pub ping_interval: Duration,
     /// The connection fails if the server sends nothing for this long.
     pub silence_max: Duration,
+    /// The largest message to send, at most [`CHUNK_BYTES`].
+    pub chunk_bytes: usize,
     pub meter: TrafficMeter,
 }
 
@@ -148,16 +150,15 @@ pub async fn open(base: &str, options: &TunnelOptions) -> Result<(DuplexStream, 
         error => TunnelError::Failed(error.to_string()),
     })?;
     let (inner, outer) = tokio::io::duplex(4 * CHUNK_BYTES);
-    Ok((
-        inner,
-        Box::pin(pump(websocket, outer, (options.ping_interval, options.silence_max))),
-    ))
+    let timing = (options.ping_interval, options.silence_max);
+    Ok((inner, Box::pin(pump(websocket, outer, timing, options.chunk_bytes))))
 }
 
 async fn pump(
     websocket: WebSocketStream<Box<dyn ByteStream>>,
     pipe: DuplexStream,
     (ping_interval, silence_max): (Duration, Duration),
+    chunk_bytes: usize,
 ) -> TunnelError {
     let ((mut sink, mut messages), (mut reader, mut writer)) = (websocket.split(), tokio::io::split(pipe));
     let receive = async {
@@ -178,10 +179,10 @@ async fn pump(
     let send = async {
         let mut buffer = BytesMut::new();
         loop {
-            buffer.reserve(CHUNK_BYTES);
+            buffer.reserve(chunk_bytes);
             let message = match tokio::time::timeout(
                 ping_interval,
-                (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer),
+                (&mut reader).take(chunk_bytes as u64).read_buf(&mut buffer),
             )
             .await
             {
@@ -197,5 +198,27 @@ async fn pump(
     tokio::select! {
         reason = receive => reason,
         reason = send => reason,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_tungstenite::tungstenite::protocol::Role;
+
+    use super::*;
+    use crate::edge;
+
+    #[tokio::test]
+    async fn an_edge_sends_a_large_request_in_small_messages() {
+        let ((near, far), (mut inner, outer)) = (tokio::io::duplex(CHUNK_BYTES), tokio::io::duplex(CHUNK_BYTES));
+        let near: Box<dyn ByteStream> = Box::new(near);
+        let client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let mut server = WebSocketStream::from_raw_socket(far, Role::Server, None).await;
+        inner.write_all(&vec![0; CHUNK_BYTES]).await.unwrap();
+        let timing = (edge::PING_INTERVAL, edge::SILENCE_MAX);
+        tokio::select! {
+            reason = pump(client, outer, timing, edge::SEND_CHUNK_BYTES) => panic!("{reason}"),
+            first = server.next() => assert_eq!(first.unwrap().unwrap().len(), edge::SEND_CHUNK_BYTES),
+        }
     }
 }

@@ -11,7 +11,7 @@ use percent_encoding::{utf8_percent_encode, NON_ALPHANUMERIC};
 use rustls::pki_types::CertificateDer;
 
 use super::identity::key_hint;
-use super::{EdgeAccess, PING_INTERVAL, SILENCE_MAX};
+use super::{EdgeAccess, PING_INTERVAL, SEND_CHUNK_BYTES, SILENCE_MAX};
 use crate::connection::{Connection, Dialer};
 use crate::tls::{self, LinkKey};
 use crate::tunnel::{ProxyChoice, TrafficMeter, TunnelError, TunnelOptions};
@@ -103,6 +103,7 @@ impl UplinkClient {
                 proxy: proxy.map_or(ProxyChoice::Environment, ProxyChoice::Fixed),
                 ping_interval: PING_INTERVAL,
                 silence_max: SILENCE_MAX,
+                chunk_bytes: SEND_CHUNK_BYTES,
                 meter: pool.meter.clone(),
             },
         };
