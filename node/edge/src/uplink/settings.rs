@@ -21,6 +21,8 @@ use crate::remote::{RequestedSettings, SettingsReport};
 use crate::{lock, Result};
 
 const FILE: &str = "edge-settings.toml";
+/// Used if `FILE` is damaged. Without the settings, the edge would upload messages that must stay on site.
+const COPY: &str = "edge-settings.copy.toml";
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const SITE_VALUE_CHARS_MAX: usize = 120;
 const STORING: &str = "store the settings from upstream";
@@ -119,7 +121,7 @@ pub(super) struct RemoteSettings {
 }
 
 impl RemoteSettings {
-    /// Upstream sends the settings again if the file is lost.
+    /// Upstream sends the settings again if both files are lost.
     pub fn load(data_dir: Option<&Path>, site: EdgeLimits) -> Self {
         let stored = match data_dir.map(read) {
             Some(Ok(stored)) => stored,
@@ -287,16 +289,42 @@ fn pause_after(bytes: u64, rates: [u64; 2]) -> Duration {
     Duration::from_micros(first.min(second))
 }
 
+/// Returns the settings from the first intact file, and writes both files again if they differ.
 fn read(dir: &Path) -> io::Result<StoredSettings> {
-    toml::from_str(&fs::read_to_string(dir.join(FILE))?).map_err(io::Error::other)
+    let [first, copy] = [FILE, COPY].map(|name| read_file(&dir.join(name)));
+    let is_intact = matches!((&first, &copy), (Ok(first), Ok(copy)) if first == copy);
+    let stored = first.or_else(|error| copy.map_err(|_| error))?;
+    if !is_intact {
+        match write(dir, &stored) {
+            Ok(()) => tracing::info!("repaired {FILE} or its copy"),
+            Err(error) => tracing::warn!(%error, "failed to repair {FILE} or its copy"),
+        }
+    }
+    Ok(stored)
+}
+
+fn read_file(path: &Path) -> io::Result<StoredSettings> {
+    let text = fs::read_to_string(path)?;
+    match text.split_once('\n') {
+        Some((header, body)) if header == checksum_line(body) => toml::from_str(body).map_err(io::Error::other),
+        _ => Err(io::Error::other("the checksum does not match")),
+    }
+}
+
+/// A truncated or altered file can still be valid TOML.
+fn checksum_line(body: &str) -> String {
+    format!("# Do not edit. Checksum: {:08x}", crc32c::crc32c(body.as_bytes()))
 }
 
 fn write(dir: &Path, stored: &StoredSettings) -> io::Result<()> {
+    let body = toml::to_string(stored).map_err(io::Error::other)?;
     let temporary = dir.join(FILE).with_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(toml::to_string(stored).map_err(io::Error::other)?.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(FILE))?;
+    for name in [COPY, FILE] {
+        let mut file = File::create(&temporary)?;
+        file.write_all(format!("{}\n{body}", checksum_line(&body)).as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, dir.join(name))?;
+    }
     File::open(dir)?.sync_all()
 }
 
@@ -324,6 +352,21 @@ mod tests {
             ([1024, 0], 0),
         ] {
             assert_eq!(pause_after(8192, rates), Duration::from_secs(secs), "{rates:?}");
+        }
+    }
+
+    #[test]
+    fn the_settings_survive_damage_to_one_file_after_the_other() {
+        let stored = StoredSettings::default().accept(request(1, "local", "stream = 'raw'"), &limits(1 << 30, 0));
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), &stored).unwrap();
+        let text = fs::read_to_string(dir.path().join(FILE)).unwrap();
+        let truncated = &text[..text.find("[current").unwrap()];
+        for damaged in ["", &"\0".repeat(512), truncated, &text.replace("raw", "rav")] {
+            for name in [FILE, COPY] {
+                fs::write(dir.path().join(name), damaged).unwrap();
+                assert_eq!(read(dir.path()).unwrap(), stored, "{name}: {damaged:?}");
+            }
         }
     }
 
