@@ -95,7 +95,7 @@ impl EdgeUplink {
             let result = if offers_parked {
                 self.offer_parked(budget).await
             } else {
-                self.upload(budget, is_throttled).await
+                self.upload(budget, is_throttled, failures > 0).await
             };
             let Some(progress) = self.track("upload", result) else {
                 (size, failures) = (UPLOAD_BYTES_START, BACKOFF_STEPS_MAX.min(failures + 1));
@@ -117,7 +117,7 @@ impl EdgeUplink {
         }
     }
 
-    async fn upload(&self, budget: u64, is_throttled: bool) -> Result<UploadProgress> {
+    async fn upload(&self, budget: u64, is_throttled: bool, is_retry: bool) -> Result<UploadProgress> {
         // Reserved records cannot be dropped, so they must not fill the buffer.
         let low_max = self.admission.limits().buffer_bytes / 64;
         let correction_ms = self.time_correction();
@@ -127,7 +127,7 @@ impl EdgeUplink {
             let mut bytes = 0;
             let mut low_end = 0;
             for queue in EdgeQueue::ALL {
-                let is_deferred = is_throttled && queue != EdgeQueue::State;
+                let is_deferred = must_wait(queue, is_throttled, is_retry && bytes > 0);
                 let left = if is_deferred { 0 } else { budget.saturating_sub(bytes) };
                 let (span, found) = outbox.pending(
                     queue,
@@ -208,6 +208,16 @@ impl EdgeUplink {
     }
 }
 
+/// Whether `queue` stays out of an upload. Urgent records are retried alone, because the upload may have failed for a
+/// message that is too large to cross the link between two interruptions.
+fn must_wait(queue: EdgeQueue, is_throttled: bool, retries_earlier_queue: bool) -> bool {
+    match queue {
+        EdgeQueue::State => false,
+        EdgeQueue::High => is_throttled,
+        EdgeQueue::Normal | EdgeQueue::Low => is_throttled || retries_earlier_queue,
+    }
+}
+
 /// The bytes that `rate` allows for one upload. They must last longer than the upload, or a link with a long round trip
 /// would stay below the rate.
 fn rate_budget(rate: u64, last_duration: Duration) -> u64 {
@@ -221,6 +231,14 @@ fn rate_budget(rate: u64, last_duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn urgent_records_are_retried_without_the_others() {
+        let waiting = |is_throttled, is_retry| EdgeQueue::ALL.map(|queue| must_wait(queue, is_throttled, is_retry));
+        assert_eq!(waiting(false, false), [false; 4]);
+        assert_eq!(waiting(false, true), [false, false, true, true]);
+        assert_eq!(waiting(true, false), [false, true, true, true]);
+    }
 
     #[test]
     fn a_long_round_trip_does_not_lower_the_rate() {
