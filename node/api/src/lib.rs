@@ -10,6 +10,7 @@ pub mod audit;
 pub mod backtests;
 pub mod backups;
 pub mod ca;
+pub mod charts;
 pub mod client;
 pub mod cluster;
 pub mod configurations;

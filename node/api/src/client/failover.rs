@@ -22,7 +22,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the result of a probe is used.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Reads that have a request body.
-const READ_ONLY_POSTS: [&str; 2] = ["/api/v1/query", "/api/v1/sql"];
+const READ_ONLY_POSTS: [&str; 3] = ["/api/v1/charts", "/api/v1/query", "/api/v1/sql"];
 const TIMED_OUT: &str = "timed out; the node is paused, overloaded or unreachable";
 
 /// The index of the endpoint in use, and when it was probed.
