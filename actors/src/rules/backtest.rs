@@ -1,5 +1,6 @@
 //! Backtests a rule against the stored messages of one device, using the real evaluator but sending no notifications.
 
+mod coverage;
 mod groups;
 
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use super::{evaluate_rules, AlarmTransition, RuleEvalCache, TenantRules};
 use crate::device::{
     apply, DeviceState, Event, RegistrationStatus, TelemetryMessage, TelemetryRecorded, TwinSection, TwinSectionChanged,
 };
+use crate::event_time::TimeSource;
 use crate::expr::{ExprValue, FieldPath, NameRoot};
 use crate::id::DeviceKey;
 use crate::time::{ClockSteps, Timestamp};
@@ -40,8 +42,9 @@ pub struct Backtest {
     /// The message fields that the rules reference, and whether any message had a value for each.
     pub referenced_fields: Vec<(FieldPath, bool)>,
     pub alarms: Vec<BacktestAlarm>,
-    /// The times of the first and the newest reading, by the rule's clock.
-    pub span: Option<(Timestamp, Timestamp)>,
+    /// When the readings were taken, as far as their messages tell.
+    measured: coverage::TimeCoverage,
+    stored: coverage::TimeCoverage,
     /// The device's contribution to its group, if the rule has `per`.
     contribution: groups::GroupContribution,
 }
@@ -89,7 +92,8 @@ impl Backtest {
             steps: ClockSteps::default(),
             referenced_fields: Vec::new(),
             alarms: Vec::new(),
-            span: None,
+            measured: coverage::TimeCoverage::default(),
+            stored: coverage::TimeCoverage::default(),
             contribution: groups::GroupContribution::default(),
         }
     }
@@ -130,9 +134,13 @@ impl Backtest {
         {
             let readings = input.readings();
             for reading in readings.iter().chain(readings.is_empty().then_some(&input)) {
-                let own = self.rules.all.first().and_then(|rule| reading.event_time(rule).ok()?);
-                let time = own.map_or(at, |own| own.min(at));
-                self.span = Some(self.span.map_or((time, time), |(from, to)| (from, to.max(time))));
+                let source = self.rules.all.first().and_then(|rule| rule.time.as_ref());
+                let own = match reading {
+                    RuleInput::Telemetry(input) => input.event_time(source.unwrap_or(&TimeSource::Device)),
+                    RuleInput::Other(_) => Ok(None),
+                };
+                self.measured.add(own.ok().flatten().map_or(at, |own| own.min(at)));
+                self.stored.add(at);
             }
             for (name, has_value) in self.referenced_fields.iter_mut().filter(|(_, has_value)| !has_value) {
                 let has = |input: &RuleInput<'_>| !matches!(input.value(&name.steps), ExprValue::Null);
@@ -140,6 +148,15 @@ impl Backtest {
                 *has_value = has(&input) || readings.iter().any(has_any);
             }
         }
+    }
+
+    /// The time that the readings cover; `None` without readings. An uploaded backlog covers more than its upload took,
+    /// also for a rule that uses the ingestion time. Such a rule does not depend on the device's clock, which may stand
+    /// still.
+    pub fn covered_ms(&self) -> Option<u64> {
+        let uses_ingestion_time = self.rules.all.first().is_some_and(|rule| rule.time.is_none());
+        let stored = self.stored.millis().filter(|_| uses_ingestion_time);
+        self.measured.millis().max(stored)
     }
 
     /// Advances time to `until` and processes the timers that become due.

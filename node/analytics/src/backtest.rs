@@ -171,7 +171,7 @@ impl BacktestRun {
         self.cpu_time += started.elapsed();
         backtest.advance_to(to);
         self.view.devices += 1;
-        self.spans_ms.extend(backtest.span.map(|(from, to)| to.0 - from.0));
+        self.spans_ms.extend(backtest.covered_ms());
         if let Some(groups) = &mut self.groups {
             groups.add(&mut backtest);
         }

@@ -35,7 +35,8 @@ pub struct BacktestView {
     pub alarms: u64,
     /// `alarms` divided by `covered`. Null without readings.
     pub alarms_per_day: Option<f64>,
-    /// The time from a device's first to its newest reading, as the median of all devices.
+    /// The time from a device's first to its newest reading, as the median of all devices. Readings count with their
+    /// device time, if they have one.
     pub covered: Option<String>,
     /// CPU time per message, in microseconds.
     pub cost_us: f64,

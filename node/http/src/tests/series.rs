@@ -116,6 +116,11 @@ async fn backtest_starts_at_registration_and_sorts_batches() {
     let times =
         ["since", "raised_at", "ended_at"].map(|name| backtest["items"][0][name].as_str().map(|at| &at[11..16]));
     assert_eq!(times, [Some("10:00"), Some("10:10"), Some("11:00")], "{backtest}");
+    // One alarm in an hour of readings, although they were stored at once.
+    for rule in [rule, r#"{"raise":"body.t > 5"}"#] {
+        let backtest = edge.send_json("POST", path, rule).await.expect(200).json();
+        assert_eq!(backtest["alarms_per_day"], 24.0, "{rule}: {backtest}");
+    }
 }
 
 #[actix_web::test]
