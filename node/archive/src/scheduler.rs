@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::error::{ArchiveError, Result};
 use crate::flush::BATCH_BYTES;
-use crate::health::StoreInventory;
+use crate::health::{StoreInventory, ACCESS};
 use crate::tenant::TenantArchive;
 use crate::worker::TaskPriority;
 use crate::Archive;
@@ -91,6 +91,18 @@ pub async fn run(archive: Archive) {
         }
         Ok(false)
     });
+    // Requests to the store cost money, so it is checked only until a known failure ends.
+    let check_access = repeat(&archive, ACCESS, TICK, async |tenant: &TenantArchive| {
+        settings.worker.path()?;
+        let has_failed = tenant.health.borrow().failures.contains_key(ACCESS);
+        if !has_failed {
+            return Ok(false);
+        }
+        match tenant.check_access().await {
+            Ok(()) | Err(ArchiveError::Paused(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    });
     let stop_workers = async {
         loop {
             tokio::time::sleep(TICK).await;
@@ -118,6 +130,7 @@ pub async fn run(archive: Archive) {
         clean_up,
         measure,
         resume,
+        check_access,
         compare
     );
 }

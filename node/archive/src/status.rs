@@ -11,6 +11,7 @@ use node_api::archive::{ArchiveState, ArchiveStatus, DamagedArchiveFile};
 use node_base::rfc3339;
 
 use crate::error::{ArchiveError, Result};
+use crate::health::ACCESS;
 use crate::manifest::Manifest;
 use crate::reader;
 use crate::tenant::TenantArchive;
@@ -29,14 +30,16 @@ impl TenantArchive {
         let manifest = self.manifest().await?;
         let mut status = summarize(&manifest);
         self.report_columns(&manifest, &mut status);
-        let access = tokio::time::timeout(STORE_TIMEOUT, self.check_ownership()).await;
-        let access =
-            access.unwrap_or_else(|_| Err(ArchiveError::Unavailable("the object store did not respond".into())));
+        let access = self.check_access().await;
+        // The cluster's health must not contradict this status while the background work is idle.
+        let failure = access.clone().err();
+        let failure = failure.filter(|error| !matches!(error, ArchiveError::Paused(_)));
+        self.record_outcome(ACCESS, failure).await;
         let faults = self.faults(&manifest);
-        (status.state, status.reason) = match access.and(self.context.settings.worker.path()) {
+        (status.state, status.reason) = match access {
             Err(ArchiveError::Paused(reason)) => (ArchiveState::Paused, Some(reason)),
             Err(error) => (ArchiveState::Failing, Some(error.to_string())),
-            Ok(_) => {
+            Ok(()) => {
                 let failure = self.own_failure().or_else(|| faults.describe_failure());
                 match faults.describe_damage().or(failure) {
                     None => (ArchiveState::Active, None),
@@ -61,6 +64,13 @@ impl TenantArchive {
             (self.pending_deletions(&manifest), self.held_expiry(&manifest));
         status.url = Some(url);
         Ok(status)
+    }
+
+    /// Whether this node could write to the archive now.
+    pub(crate) async fn check_access(&self) -> Result<()> {
+        let owned = tokio::time::timeout(STORE_TIMEOUT, self.check_ownership()).await;
+        owned.unwrap_or_else(|_| Err(ArchiveError::Unavailable("the object store did not respond".into())))?;
+        self.context.settings.worker.path().map(drop)
     }
 
     /// The number of unarchived feed records, and the age of the oldest in seconds.

@@ -22,6 +22,8 @@ pub(crate) use inventory::StoreInventory;
 /// A failure that is usually transient counts at this lag, or after this long.
 const LAG_SECONDS_MAX: u64 = 1_800;
 const TRANSIENT_MS_MAX: u64 = 300_000;
+/// The activity that checks the worker and the store. The archive's status reports its failures at once.
+pub(crate) const ACCESS: &str = "access";
 /// The activities of the node that maintains the tenant's files.
 const COORDINATOR_ACTIVITIES: [&str; 4] = ["maintenance", "checkpoint", "cleanup", "inventory"];
 
@@ -169,7 +171,8 @@ impl TenantArchive {
     fn is_lasting(&self, activity: &str, error: &ArchiveError) -> bool {
         let health = self.health.borrow();
         let since_ms = health.failing_since_ms.get(activity).copied();
-        health.lag_seconds >= LAG_SECONDS_MAX
+        activity == ACCESS
+            || health.lag_seconds >= LAG_SECONDS_MAX
             || match error {
                 ArchiveError::Paused(reason) => reason.starts_with(MISSING_CHECKPOINT),
                 ArchiveError::Store(BlobStoreError::Changed(_))
