@@ -15,6 +15,7 @@ mod outbox;
 mod packs;
 mod replication;
 mod search;
+mod sorting;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -67,6 +68,7 @@ pub use search::{
     CountQuery, DeviceCount, DeviceQuery, FindQuery, FoundDevice, FoundPage, ListQuery, WireCountQuery, GROUPS_MAX,
     GROUP_BY_MAX, LABEL_BYTES_MAX,
 };
+pub use sorting::{DeviceOrder, FirstDevices, SortQuery, SortedPage, WireSortQuery};
 pub use usage::{DeviceUsageRow, UsageCounts, UsageEvent, UsageReport, USAGE_RETENTION_MS};
 
 /// Receives downlinks for the connections on this node. Called from any thread; must not block.

@@ -166,6 +166,8 @@ impl Level {
     pub const CONFLICT_ROWS: Self = Self(3);
     /// Upstream records what it has sent to an edge, and an edge parks the records that upstream refuses.
     pub const UNATTENDED_EDGES: Self = Self(3);
+    /// Shards return their first devices in the order of a field.
+    pub const SORTED_LISTS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

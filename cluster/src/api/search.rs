@@ -16,7 +16,7 @@ const WORK_MAX: u32 = 400_000;
 const WORK_MIN: u32 = 256;
 /// Work budget of one count request per shard. It is large so that the count is a consistent snapshot, except in very
 /// large shards.
-const COUNT_WORK: u32 = 50_000;
+pub(super) const COUNT_WORK: u32 = 50_000;
 /// Maximum total size of the twins in one page, across all shards.
 const TWIN_BYTES_MAX: u32 = 4 * 1024 * 1024;
 /// Maximum number of fields to group a count by.
@@ -165,12 +165,12 @@ impl DeviceQuery {
     }
 }
 
-fn format_filter(filter: Option<&Expr>) -> String {
+pub(super) fn format_filter(filter: Option<&Expr>) -> String {
     filter.map(ToString::to_string).unwrap_or_default()
 }
 
 /// Returns `None` if this version cannot parse the filter.
-fn parse_filter(filter: &str) -> Option<Option<Expr>> {
+pub(super) fn parse_filter(filter: &str) -> Option<Option<Expr>> {
     match filter {
         "" => Some(None),
         text => Expr::parse_from_peer(text, ExprDialect::Device).ok().map(Some),

@@ -1,16 +1,17 @@
-//! Lists and counts devices by querying the leader of every shard.
+//! Lists, sorts and counts devices by querying the leader of every shard.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use actors::id::ShardMap;
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use actors::level::Level;
 use actors::ports::CallError;
 use tokio::time::Instant;
 
 use super::merged::merge_pages;
 use super::Cluster;
-use crate::api::{CountQuery, DeviceCount, DeviceQuery, FoundPage};
-use crate::requests::devices::{CountDevices, FindDevices, ListDevices};
+use crate::api::{CountQuery, DeviceCount, DeviceQuery, FirstDevices, FoundDevice, FoundPage, SortQuery, SortedPage};
+use crate::requests::devices::{CountDevices, FindDevices, ListDevices, ReadDevices, SortDevices};
 
 impl Cluster {
     /// Lists devices across all shards in id order, optionally with twins, and the position that the page reflects. A
@@ -97,6 +98,63 @@ impl Cluster {
             pending.retain(|request| request.query.after.is_some());
         }
         Ok(all)
+    }
+
+    /// Returns the first matching devices of all shards, in order. Requires [`Level::SORTED_LISTS`].
+    pub async fn sort_devices(&self, query: SortQuery, deadline: Duration) -> Result<SortedPage, CallError> {
+        let (end, wire) = (Instant::now() + deadline, query.to_wire(self.shard_count()));
+        let request = |shard| SortDevices {
+            shard,
+            query: wire.clone(),
+        };
+        let mut pending: Vec<_> = self.shard_map().shards().map(request).collect();
+        let (mut first, mut as_of) = (FirstDevices::new(&query.order, query.limit), Vec::new());
+        while !pending.is_empty() {
+            let requests = pending.iter().map(|request| (request.shard, request.clone()));
+            let remaining = end.saturating_duration_since(Instant::now());
+            let parts = self.running.rpc.all_leaders(requests, remaining).await?;
+            for (request, part) in pending.iter_mut().zip(parts) {
+                if request.query.after.is_none() {
+                    as_of.extend(part.as_of);
+                }
+                request.query.after = part.next;
+                for (id, json) in part.devices {
+                    first.add(id, &json, || json.clone());
+                }
+            }
+            pending.retain(|request| request.query.after.is_some());
+        }
+        Ok(SortedPage {
+            devices: first.into_sorted(),
+            next: None,
+            as_of,
+        })
+    }
+
+    /// Reads those of the devices that exist, in any order. Requires [`Level::SORTED_LISTS`].
+    pub async fn read_devices(
+        &self,
+        tenant: TenantId,
+        ids: Vec<DeviceId>,
+        with_twins: bool,
+        deadline: Duration,
+    ) -> Result<Vec<FoundDevice>, CallError> {
+        let mut by_shard = BTreeMap::<ShardId, Vec<DeviceId>>::new();
+        for id in ids {
+            let key = DeviceKey::new(tenant, id);
+            by_shard.entry(self.shard_of(&key)).or_default().push(key.device);
+        }
+        let requests = by_shard.into_iter().map(|(shard, ids)| {
+            let request = ReadDevices {
+                shard,
+                tenant,
+                ids,
+                with_twins,
+            };
+            (shard, request)
+        });
+        let pages = self.running.rpc.all_leaders(requests, deadline).await?;
+        Ok(pages.into_iter().flat_map(|page| page.devices).collect())
     }
 }
 

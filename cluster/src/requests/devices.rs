@@ -3,7 +3,7 @@
 use std::io;
 
 use actors::device::{Command, CommandResponse, Event};
-use actors::id::{DeviceKey, ShardId};
+use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
 use actors::ports::CallError;
 use actors::wire::receipt::Receipt;
 use serde::{Deserialize, Serialize};
@@ -12,8 +12,8 @@ use super::service::{barrier, read};
 use super::{NodeRequest, RequestService};
 use crate::api::{
     DeviceCount, DevicePage, DeviceQuery, FeedbackPage, FindQuery, FoundPage, ListQuery, LivePage, LiveQuery,
-    MessagePage, MessageQuery, MessagesTaken, ReceiptState, TakeMessages, TelemetryPage, TelemetryQuery,
-    WireCountQuery,
+    MessagePage, MessageQuery, MessagesTaken, ReceiptState, SortedPage, TakeMessages, TelemetryPage, TelemetryQuery,
+    WireCountQuery, WireSortQuery,
 };
 use crate::payload::PAYLOAD_APP;
 use crate::raft::group::RaftGroup;
@@ -97,6 +97,43 @@ impl NodeRequest for CountDevices {
         let work = self.query.work as usize;
         let query = self.query.parse().ok_or(CallError::Unknown)?;
         scan_shard(service, self.shard, move |ground| reads::count(ground, &query, work)).await
+    }
+}
+
+/// Returns the first matching devices in an order. Requires [`actors::level::Level::SORTED_LISTS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SortDevices {
+    pub shard: ShardId,
+    pub query: WireSortQuery,
+}
+
+impl NodeRequest for SortDevices {
+    type Response = SortedPage;
+
+    async fn handle(self, service: &RequestService) -> Result<SortedPage, CallError> {
+        let Self { shard, query: part } = self;
+        let query = part.parse().ok_or(CallError::Unknown)?;
+        scan_shard(service, shard, move |context| reads::sort(context, &query, &part)).await
+    }
+}
+
+/// Returns those of the devices that exist. Requires [`actors::level::Level::SORTED_LISTS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadDevices {
+    pub shard: ShardId,
+    pub tenant: TenantId,
+    pub ids: Vec<DeviceId>,
+    pub with_twins: bool,
+}
+
+impl NodeRequest for ReadDevices {
+    type Response = FoundPage;
+
+    async fn handle(self, service: &RequestService) -> Result<FoundPage, CallError> {
+        scan_shard(service, self.shard, move |context| {
+            reads::named(context, self.tenant, self.ids, self.with_twins)
+        })
+        .await
     }
 }
 

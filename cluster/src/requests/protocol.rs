@@ -27,8 +27,8 @@ use super::delivery_errors::{DeliveryErrors, ListDeliveryErrors, SetDeliveryErro
 use super::dependencies::{DependencyReport, GetDependencyReport};
 use super::device_trace::{DeviceTraceBatch, PollDeviceTrace};
 use super::devices::{
-    CountDevices, FindDevices, ListDevices, ListModules, ModuleList, ReadDeviceMessages, ReadFeedback, ReadLiveEvents,
-    ReadReceipt, ReadTelemetry, ReadTenantReceipt, TakeDeviceMessages,
+    CountDevices, FindDevices, ListDevices, ListModules, ModuleList, ReadDeviceMessages, ReadDevices, ReadFeedback,
+    ReadLiveEvents, ReadReceipt, ReadTelemetry, ReadTenantReceipt, SortDevices, TakeDeviceMessages,
 };
 use super::edge_children::{ChildPage, ScanChildren, ScanMirrors};
 use super::edges::{
@@ -66,7 +66,8 @@ use crate::api::{
     AlarmPage, DeadLetterCounts, DeadLetterPage, DeviceCount, DevicePage, ErasureRecord, ErasureSearchPage, FeedExtent,
     FeedPage, FeedbackPage, FoundPage, GroupAggregates, JobExecutionPage, ListenerAddresses, LivePage, ManifestPage,
     MessagePage, MessagesTaken, NotificationPage, PurgeStatus, ReceiptState, ReplicaFindings, ReplicaStateDigest,
-    RuleNodeStats, ScrubReport, StoredIdentities, StoredTelemetryPage, TelemetryPage, TelemetryScanPage, UsageReport,
+    RuleNodeStats, ScrubReport, SortedPage, StoredIdentities, StoredTelemetryPage, TelemetryPage, TelemetryScanPage,
+    UsageReport,
 };
 use crate::audit::AuditReadResponse;
 use crate::catalog::jobs::JobTotals;
@@ -200,6 +201,8 @@ requests! {
     GetErasureVersion,
     ScanChildren,
     ScanMirrors,
+    SortDevices,
+    ReadDevices,
 }
 
 one_of! {
@@ -276,6 +279,7 @@ one_of! {
         ReplicaFindings(ReplicaFindings),
         StoredTelemetry(StoredTelemetryPage),
         Children(ChildPage),
+        Sorted(SortedPage),
     }
 }
 

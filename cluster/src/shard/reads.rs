@@ -4,8 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
-use actors::device::{answer, Command, CommandResponse};
-use actors::id::DeviceKey;
+use actors::device::{answer, device_view, Command, CommandResponse};
+use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::{CallError, ReplyTo};
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -16,8 +16,8 @@ use super::rows::invalid;
 use super::search::{self, DeviceSearch, SearchContext};
 use super::{messages, packs, rows};
 use crate::api::{
-    CountQuery, DeviceCount, DevicePage, DeviceQuery, FoundDevice, FoundPage, ReceiptState, TelemetryPage,
-    TelemetryQuery, TelemetryRow,
+    CountQuery, DeviceCount, DevicePage, DeviceQuery, FirstDevices, FoundDevice, FoundPage, ReceiptState, SortQuery,
+    SortedPage, TelemetryPage, TelemetryQuery, TelemetryRow, WireSortQuery,
 };
 use crate::keys::{self, KeySpace};
 use crate::raft::machine::{GroupMeta, GroupShared};
@@ -201,6 +201,63 @@ pub fn find(
         page.devices.push(device);
     }
     Ok(page)
+}
+
+/// Reads those of the devices that exist.
+pub fn named(
+    search_context: SearchContext<'_>,
+    tenant: TenantId,
+    ids: Vec<DeviceId>,
+    with_twins: bool,
+) -> io::Result<FoundPage> {
+    let SearchContext { space, view, as_of, .. } = search_context;
+    let mut page = FoundPage {
+        as_of: vec![as_of],
+        ..FoundPage::default()
+    };
+    for id in ids {
+        let key = DeviceKey::new(tenant, id);
+        let Some(core) = view.get(&space.device(&key))? else {
+            continue;
+        };
+        let (state, usage) = rows::decode_core(&core)?;
+        let Some(device) = device_view(&key.device, &state) else {
+            continue;
+        };
+        let found = search::DeviceMatch {
+            key,
+            view: device,
+            usage,
+            has_queue: state.messages.is_some(),
+            labels: Vec::new(),
+        };
+        page.devices.push(complete_device(view, space, found, with_twins)?);
+    }
+    Ok(page)
+}
+
+/// Returns the first matching devices among those that the position and the budgets of `part` cover.
+pub fn sort(search_context: SearchContext<'_>, query: &SortQuery, part: &WireSortQuery) -> io::Result<SortedPage> {
+    let search = DeviceSearch {
+        tenant: query.tenant,
+        after: part.after.as_ref(),
+        filter: query.filter.as_ref(),
+        by: query.order.field.as_slice(),
+        work_max: part.work as usize,
+    };
+    let mut first = FirstDevices::new(&query.order, query.limit);
+    let next = search::search(search_context, &search, &mut |mut device| {
+        let last_seen = device.view.last_telemetry_at.map(|at| at.0);
+        let label = device.labels.pop();
+        let json = label.unwrap_or_else(|| serde_json::Value::from(last_seen).to_string());
+        first.add(device.key.device, &json, || json.clone());
+        first.bytes() < part.bytes_max as usize
+    })?;
+    Ok(SortedPage {
+        devices: first.into_sorted(),
+        next,
+        as_of: vec![search_context.as_of],
+    })
 }
 
 /// Completes a search result with the data stored in other rows.

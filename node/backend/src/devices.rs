@@ -10,8 +10,8 @@ use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::ports::{CallError, CallReply, CallResult};
 use actors::wire::receipt::Receipt;
 use cluster::api::{
-    CountQuery, DeviceCount, DeviceQuery, FeedbackPage, FoundPage, MessagePage, MessageQuery, MethodResult,
-    ReceiptState, TelemetryPage, TelemetryQuery,
+    CountQuery, DeviceCount, DeviceQuery, FeedbackPage, FoundDevice, FoundPage, MessagePage, MessageQuery,
+    MethodResult, ReceiptState, SortQuery, SortedPage, TelemetryPage, TelemetryQuery,
 };
 use futures::future::LocalBoxFuture;
 
@@ -52,6 +52,16 @@ pub trait DeviceApi: Send + Sync + 'static {
         with_twins: bool,
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>>;
+    /// See [`cluster::Cluster::sort_devices`].
+    fn sort_devices(&self, query: SortQuery, deadline: Duration) -> LocalBoxFuture<'_, Result<SortedPage, CallError>>;
+    /// See [`cluster::Cluster::read_devices`].
+    fn read_devices(
+        &self,
+        tenant: actors::id::TenantId,
+        ids: Vec<DeviceId>,
+        with_twins: bool,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Vec<FoundDevice>, CallError>>;
     /// See [`cluster::Cluster::id_spellings`].
     fn id_spellings<'a>(
         &'a self,
@@ -162,6 +172,20 @@ impl DeviceApi for KeyWrapping {
         deadline: Duration,
     ) -> LocalBoxFuture<'_, Result<FoundPage, CallError>> {
         Box::pin(self.0.find_devices(query, with_twins, deadline))
+    }
+
+    fn sort_devices(&self, query: SortQuery, deadline: Duration) -> LocalBoxFuture<'_, Result<SortedPage, CallError>> {
+        Box::pin(self.0.sort_devices(query, deadline))
+    }
+
+    fn read_devices(
+        &self,
+        tenant: actors::id::TenantId,
+        ids: Vec<DeviceId>,
+        with_twins: bool,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Vec<FoundDevice>, CallError>> {
+        Box::pin(self.0.read_devices(tenant, ids, with_twins, deadline))
     }
 
     fn id_spellings<'a>(

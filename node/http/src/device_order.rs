@@ -1,132 +1,113 @@
-//! Implements `sort` of the device list: scans all matching devices and keeps the first page in that order.
+//! Implements `sort` of the device list. The shards select the first devices, and only those are read in full.
 
-use std::cmp::Ordering;
-
-use actors::expr::{Expr, ExprDialect, FieldPath};
-use actors::usage::DeviceUsage;
-use cluster::api::FoundDevice;
+use actors::expr::Expr;
+use actors::level::Level;
+use cluster::api::{DeviceOrder, FirstDevices, FoundDevice, SortQuery};
 use node_api::query::{DeviceListItems, DeviceListView, SelectedFields};
+use serde_json::value::RawValue;
 use serde_json::Value;
 
 use crate::context::HttpRequestContext;
-use crate::problem::HttpProblem;
+use crate::devices;
+use crate::problem::{AccessKind, HttpProblem};
 use crate::respond::{bad_param, LIMIT_MAX};
 use crate::selection::{self, FieldSelection};
 
-pub struct DeviceOrder {
-    /// `None` sorts by the time of the latest message.
-    field: Option<FieldPath>,
-    is_descending: bool,
+/// Devices per read. With the largest twins, they fill about one page of the response budget.
+const READ_DEVICES: usize = 128;
+
+pub async fn list(
+    context: &HttpRequestContext,
+    sort: &str,
+    filter: Option<&Expr>,
+    selection: &FieldSelection,
+    limit: u32,
+) -> Result<DeviceListView, HttpProblem> {
+    let order = DeviceOrder::parse(sort)
+        .ok_or_else(|| bad_param("sort", sort, "one field, such as tags.site or -last_seen"))?;
+    devices::check_level(context, Some(Level::EXPRESSIONS))?;
+    let mut list = SortedList {
+        first: FirstDevices::new(&order, limit),
+        read: selection.clone().with_field(order.field.clone()),
+        order: &order,
+        selection,
+    };
+    let as_of = if context.app.backend.level() >= Level::SORTED_LISTS {
+        let query = SortQuery {
+            tenant: context.tenant,
+            filter: filter.cloned().map(|filter| devices::restrict(context, filter)),
+            order: order.clone(),
+            limit,
+        };
+        list.add_first(context, query).await?
+    } else {
+        list.add_all(context, filter).await?
+    };
+    let items = list.first.into_sorted().into_iter().map(|(_, fields)| fields);
+    Ok(DeviceListView {
+        items: DeviceListItems::Selected(items.collect()),
+        next: None,
+        as_of,
+    })
 }
 
-impl DeviceOrder {
-    pub fn parse(text: &str) -> Result<Self, HttpProblem> {
-        let name = text.strip_prefix('-').unwrap_or(text);
-        let field = match FieldPath::parse_list(name, ExprDialect::Device).as_deref() {
-            _ if name == "last_seen" => None,
-            Ok([field]) if !field.is_document() => Some(field.clone()),
-            _ => return Err(bad_param("sort", text, "one field, such as tags.site or -last_seen")),
-        };
-        Ok(Self {
-            field,
-            is_descending: name != text,
-        })
+/// Orders devices by the values that it returns, which can be newer than those by which the shards selected them.
+struct SortedList<'a> {
+    first: FirstDevices<SelectedFields>,
+    order: &'a DeviceOrder,
+    selection: &'a FieldSelection,
+    /// The selection and the field to sort by.
+    read: FieldSelection,
+}
+
+impl SortedList<'_> {
+    /// Returns the log positions of the shards.
+    async fn add_first(&mut self, context: &HttpRequestContext, query: SortQuery) -> Result<Vec<u64>, HttpProblem> {
+        let backend = &context.app.backend;
+        let sorted = backend.sort_devices(query, context.remaining());
+        let sorted = context.finish(sorted, AccessKind::Read).await?;
+        for part in sorted.devices.chunks(READ_DEVICES) {
+            let ids = part.iter().map(|(id, _)| id.clone()).collect();
+            let found = backend.read_devices(context.tenant, ids, self.read.needs_twin(), context.remaining());
+            let found = context.finish(found, AccessKind::Read).await?;
+            self.add(context, &found).await?;
+        }
+        Ok(sorted.as_of)
     }
 
-    /// Devices with equal values stay ordered by id.
-    pub async fn list(
-        &self,
-        context: &HttpRequestContext,
-        filter: Option<&Expr>,
-        selection: &FieldSelection,
-        limit: u32,
-    ) -> Result<DeviceListView, HttpProblem> {
-        crate::devices::check_level(context, Some(actors::level::Level::EXPRESSIONS))?;
-        let (read, limit) = (selection.clone().with_field(self.field.clone()), limit as usize);
-        let (mut first, mut after, mut as_of) = (Vec::<(Value, SelectedFields)>::new(), None, None);
+    /// Like [`Self::add_first`], during an upgrade from a version whose shards cannot sort.
+    async fn add_all(&mut self, context: &HttpRequestContext, filter: Option<&Expr>) -> Result<Vec<u64>, HttpProblem> {
+        let (mut after, mut as_of) = (None, None);
         loop {
-            let page = crate::devices::search(context, filter, after, LIMIT_MAX, read.needs_twin()).await?;
-            let usage = if read.needs_usage() {
-                crate::usage::of_devices(context, &page.devices).await?
-            } else {
-                Default::default()
-            };
-            for device in &page.devices {
-                let usage = usage.get(&device.view.id).copied().unwrap_or_default();
-                let key = self.key(device, usage);
-                let position = first.partition_point(|(known, _)| self.compare(known, &key).is_le());
-                if position < limit {
-                    first.insert(
-                        position,
-                        (key, selection.project(&device.view, device.twin.as_ref(), usage)),
-                    );
-                    first.truncate(limit);
-                }
-            }
+            let page = devices::search(context, filter, after, LIMIT_MAX, self.read.needs_twin()).await?;
+            self.add(context, &page.devices).await?;
             as_of = as_of.or(Some(page.as_of));
             after = page.next;
             if after.is_none() {
-                let items = DeviceListItems::Selected(first.into_iter().map(|(_, fields)| fields).collect());
-                return Ok(DeviceListView {
-                    items,
-                    next: None,
-                    as_of: as_of.unwrap_or_default(),
-                });
+                return Ok(as_of.unwrap_or_default());
             }
         }
     }
 
-    fn key(&self, device: &FoundDevice, usage: DeviceUsage) -> Value {
-        match &self.field {
-            None => device.view.last_telemetry_at.map(|at| at.0).into(),
-            Some(field) => selection::value(field, &device.view, device.twin.as_ref(), usage)
-                .and_then(|json| serde_json::from_str(json.get()).ok())
-                .unwrap_or_default(),
-        }
-    }
-
-    /// Numbers, then text, then other values. Missing values come last in both directions.
-    fn compare(&self, a: &Value, b: &Value) -> Ordering {
-        let rank = |value: &Value| (!value.is_number(), !value.is_string(), value.as_bool());
-        let order = match (a, b) {
-            (Value::Number(a), Value::Number(b)) => (a.as_f64(), a.as_i128())
-                .partial_cmp(&(b.as_f64(), b.as_i128()))
-                .unwrap_or(Ordering::Equal),
-            (Value::String(a), Value::String(b)) => a.cmp(b),
-            _ => rank(a).cmp(&rank(b)),
+    async fn add(&mut self, context: &HttpRequestContext, found: &[FoundDevice]) -> Result<(), HttpProblem> {
+        let usage = if self.read.needs_usage() {
+            crate::usage::of_devices(context, found).await?
+        } else {
+            Default::default()
         };
-        a.is_null()
-            .cmp(&b.is_null())
-            .then(if self.is_descending { order.reverse() } else { order })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn numbers_sort_by_value_and_missing_values_come_last() {
-        for (sort, expected) in [
-            ("tags.n", json!([9.5, 10, "a", false, true, null])),
-            ("-tags.n", json!([true, false, "a", 10, 9.5, null])),
-        ] {
-            let order = DeviceOrder::parse(sort).unwrap();
-            let mut values = [
-                json!(null),
-                json!(10),
-                json!(true),
-                json!("a"),
-                json!(9.5),
-                json!(false),
-            ];
-            values.sort_by(|a, b| order.compare(a, b));
-            assert_eq!(json!(values), expected);
+        let selection = self.selection;
+        for FoundDevice { view, twin } in found {
+            let usage = usage.get(&view.id).copied().unwrap_or_default();
+            let json = match &self.order.field {
+                None => Value::from(view.last_telemetry_at.map(|at| at.0)).to_string(),
+                Some(field) => {
+                    let value = selection::value(field, view, twin.as_ref(), usage);
+                    value.as_deref().map_or("null", RawValue::get).to_owned()
+                }
+            };
+            let fields = || selection.project(view, twin.as_ref(), usage);
+            self.first.add(view.id.clone(), &json, fields);
         }
-        assert!(["tags", "id,status", "", "--id"]
-            .iter()
-            .all(|text| DeviceOrder::parse(text).is_err()));
+        Ok(())
     }
 }

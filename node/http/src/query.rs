@@ -16,11 +16,10 @@ use serde_json::value::RawValue;
 
 use super::body::{HttpRequestBody, JSON};
 use super::context::{params, HttpRequestContext};
-use super::device_order::DeviceOrder;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{bad_param, LIMIT_MAX};
 use super::selection::FieldSelection;
-use super::{cursor, devices, filter};
+use super::{cursor, device_order, devices, filter};
 
 /// Interval for polling a write that has not been applied yet.
 const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -86,8 +85,7 @@ async fn page(context: &HttpRequestContext, params: &DeviceListParams) -> Result
         let selection = selection
             .filter(|_| after.is_none())
             .ok_or_else(|| bad_param("sort", sort, "used with `select` and without `cursor`"))?;
-        let order = DeviceOrder::parse(sort)?;
-        return Ok(HttpResponse::Ok().json(order.list(context, filter, &selection, limit).await?));
+        return Ok(HttpResponse::Ok().json(device_order::list(context, sort, filter, &selection, limit).await?));
     }
     let needs_twin = selection.as_ref().is_some_and(FieldSelection::needs_twin);
     let page = devices::search(context, filter, after, limit, needs_twin).await?;

@@ -13,12 +13,17 @@ use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
 
 use crate::api::ReceiptState::{Absent, Committed, Unknown};
-use crate::api::{CountQuery, DeviceCount, DeviceQuery, TelemetryQuery, GROUPS_MAX};
+use crate::api::{
+    CountQuery, DeviceCount, DeviceOrder, DeviceQuery, FirstDevices, SortQuery, TelemetryQuery, WireSortQuery,
+    GROUPS_MAX,
+};
 use crate::background::BackgroundWorker;
 use crate::raft::machine::{GroupMachine, GroupShared};
 use crate::shard::apply::ShardApply;
 use crate::shard::expiry::TelemetryExpiry;
-use crate::shard::reads::{count as count_of, devices, find, receipt_of, receipt_state, search_context, telemetry};
+use crate::shard::reads::{
+    count as count_of, devices, find, named, receipt_of, receipt_state, search_context, sort, telemetry,
+};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, TestFleet};
 use crate::testing::{normal, run, SHARD};
@@ -243,6 +248,54 @@ fn search_matches_per_device_evaluation() {
                 assert_eq!(found, expected, "{text}, {work}");
             }
         }
+    });
+}
+
+#[test]
+fn sorted_parts_contain_the_first_devices_whatever_their_budgets() {
+    run(async {
+        let (shared, mut machine) = replica();
+        lamps(&mut machine).await;
+        let (space, view) = shared.pinned().unwrap();
+        let context = search_context(&shared, space, &*view).unwrap();
+        let query = SortQuery {
+            tenant: device("lamp").tenant,
+            filter: query_for("not id like 'lamp-0%'").filter,
+            order: DeviceOrder::parse("-tags.floor").unwrap(),
+            limit: 150,
+        };
+        let mut numbers: Vec<u64> = (100..900).collect();
+        numbers.sort_by_key(|number| (number % 5 == 0, std::cmp::Reverse(number % 7)));
+        let id = |number: &u64| device(&format!("lamp-{number:03}")).device;
+        let mut expected: Vec<_> = numbers[..150].iter().map(id).collect();
+        for (work, bytes_max, is_split) in [
+            (u32::MAX, u32::MAX, false),
+            (100, u32::MAX, true),
+            (u32::MAX, 500, true),
+        ] {
+            let mut part = WireSortQuery {
+                work,
+                bytes_max,
+                ..query.to_wire(1)
+            };
+            let (mut first, mut requests) = (FirstDevices::new(&query.order, query.limit), 0);
+            while requests == 0 || part.after.is_some() {
+                let page = sort(context, &part.parse().unwrap(), &part).unwrap();
+                assert!(page.devices.len() <= 150);
+                for (id, json) in page.devices {
+                    first.add(id, &json, || ());
+                }
+                (part.after, requests) = (page.next, requests + 1);
+            }
+            let ids: Vec<_> = first.into_sorted().into_iter().map(|(id, ())| id).collect();
+            assert_eq!((&ids, requests > 1), (&expected, is_split), "{work}, {bytes_max}");
+        }
+        expected.push(device("unknown").device);
+        let found = named(context, query.tenant, expected, true).unwrap().devices;
+        assert_eq!(found.len(), 150);
+        assert!(found[0].twin.as_ref().unwrap().sections[0]
+            .json
+            .contains(r#""floor":6"#));
     });
 }
 

@@ -276,6 +276,11 @@ async fn list_returns_selected_fields() {
         (&problem["parameter"], &problem["position"]),
         (&json!("select"), &json!(4))
     );
+    let sorted = list("id&sort=-id&limit=1").await.expect(200).json();
+    assert_eq!(sorted["items"], json!([{"id": "pump-2"}]));
+    let sorted = list("id&sort=-tags.site").await.expect(200).json();
+    assert_eq!(sorted["items"], json!([{"id": "pump-1"}, {"id": "pump-2"}]));
+    list("id&sort=tags").await.problem(400, "bad-parameter");
     edge.fake.upgrading.store(true, std::sync::atomic::Ordering::Relaxed);
     let old = list("tags.site").await.expect(200).json();
     assert_eq!(old["items"][0]["tags"]["site"], "north");

@@ -91,6 +91,34 @@ impl DeviceApi for FakeBackend {
         })
     }
 
+    fn sort_devices(&self, query: SortQuery, deadline: Duration) -> LocalBoxFuture<'_, Result<SortedPage, CallError>> {
+        // Returns all matches, which the caller sorts again.
+        self.call_with_fault(deadline, move |state| {
+            let found = state.matching_devices(query.tenant, query.filter.as_ref()).into_iter();
+            Ok(SortedPage {
+                devices: found.map(|found| (found.view.id, String::new())).collect(),
+                ..SortedPage::default()
+            })
+        })
+    }
+
+    fn read_devices(
+        &self,
+        tenant: TenantId,
+        ids: Vec<actors::id::DeviceId>,
+        with_twins: bool,
+        deadline: Duration,
+    ) -> LocalBoxFuture<'_, Result<Vec<FoundDevice>, CallError>> {
+        self.call_with_fault(deadline, move |state| {
+            let mut found = state.matching_devices(tenant, None);
+            found.retain(|found| ids.contains(&found.view.id));
+            if !with_twins {
+                found.iter_mut().for_each(|found| found.twin = None);
+            }
+            Ok(found)
+        })
+    }
+
     fn count_devices(
         &self,
         query: CountQuery,
