@@ -1,4 +1,4 @@
-//! The devices that a node reads from an uploaded file, in the form that an import accepts.
+//! The devices that a node reads from an uploaded file, in the form that an import accepts, and the files that it writes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -21,6 +21,20 @@ pub struct DeviceFileParams {
     pub ignore_unknown_columns: bool,
     /// The `next` value of the previous page of the same file.
     pub offset: Option<u32>,
+    /// Deadline in milliseconds, 100 to 60000.
+    pub timeout_ms: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DeviceCsvParams {
+    /// A condition, such as `tags.site = 'north'`. Default: all devices.
+    #[serde(rename = "where")]
+    #[param(rename = "where")]
+    pub condition: Option<String>,
+    /// The comma-separated fields after the columns `id` and `last_seen`. Default: `status`.
+    pub select: Option<String>,
     /// Deadline in milliseconds, 100 to 60000.
     pub timeout_ms: Option<String>,
 }

@@ -11,6 +11,7 @@ mod column_types;
 mod columns;
 mod csv_input;
 pub mod csv_output;
+pub mod csv_selection;
 mod json_lines;
 mod options;
 #[cfg(test)]

@@ -308,3 +308,33 @@ fn azure_lines_become_devices_and_modules() {
         );
     }
 }
+
+#[test]
+fn selected_fields_import_unchanged() {
+    use actors::expr::{ExprDialect, FieldPath};
+    use serde_json::value::RawValue;
+
+    let fields = FieldPath::parse_list("tags.a, reported.n", ExprDialect::Device).unwrap();
+    let write = |column: &[String]| {
+        let mut csv = crate::csv_selection::SelectionCsv::new(&fields);
+        for (number, json) in column.iter().enumerate() {
+            let id = format!("\"-{number}\"");
+            let row = [id.as_str(), "null", json.as_str(), "89490200001234567890"];
+            csv.add(&row.map(|json| RawValue::from_string(json.to_owned()).ok()));
+        }
+        csv.finish()
+    };
+    let texts = json!(["1.10", "10115", "007", "north", "TRUE", "", " a ", "a;=1+1", "=1+1", "x\ny", "{}", "8.9E+18"]);
+    let mixed = json!([1.5, -7, "north", "10115", true, {"b": "1.10"}, [1, "=2"]]);
+    for column in [texts, mixed, json!(["10115"]), json!([10_115])] {
+        let values = column.as_array().unwrap();
+        let csv = write(&values.iter().map(Value::to_string).collect::<Vec<_>>()).unwrap();
+        assert!(csv.starts_with("id,last_seen,tags.a,reported.n\n'-0,,"), "{csv}");
+        assert!(csv.ends_with(",89490200001234567890\n") && !csv.contains(",="), "{csv}");
+        let device = |(number, value): (usize, &Value)| json!({"id": format!("-{number}"), "tags": {"a": value}});
+        let expected: Vec<Value> = values.iter().enumerate().map(device).collect();
+        assert_eq!(read(&csv), Ok(expected), "{csv}");
+    }
+    let refusal = write(&["89490200001234567890".to_owned()]).unwrap_err();
+    assert!(refusal.starts_with("tags.a of device \"-0\": the number"), "{refusal}");
+}

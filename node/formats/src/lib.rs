@@ -6,3 +6,4 @@ pub mod csv;
 pub mod html;
 pub mod latency;
 pub mod numbers;
+pub mod sql_result;

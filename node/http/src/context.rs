@@ -337,6 +337,13 @@ impl HttpRequestContext {
         Ok(())
     }
 
+    /// Undoes [`Self::reserve_page`].
+    pub fn release_page(&self) {
+        self.request
+            .extensions_mut()
+            .remove::<super::response_budget::MemoryReservation>();
+    }
+
     pub fn data_services(&self) -> Result<&DataServices, HttpProblem> {
         let quarantined = || HttpProblem::new(ProblemKind::NotReady, "this node is quarantined; use another node");
         self.app.config.data_services.as_ref().ok_or_else(quarantined)

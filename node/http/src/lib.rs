@@ -34,6 +34,7 @@ mod deliveries;
 mod dependencies;
 mod destinations;
 mod device_auth;
+mod device_csv;
 mod device_exports;
 mod device_files;
 mod device_imports;

@@ -141,7 +141,7 @@ pub(super) fn bad_filter(error: ExprParseError) -> HttpProblem {
     HttpProblem::new(ProblemKind::BadFilter, error.to_string()).with("position", error.position as u64)
 }
 
-fn bad_name(parameter: &str, error: &ExprParseError) -> HttpProblem {
+pub(super) fn bad_name(parameter: &str, error: &ExprParseError) -> HttpProblem {
     HttpProblem::new(ProblemKind::BadParameter, format!("{parameter}: {error}"))
         .with("parameter", parameter)
         .with("position", error.position as u64)

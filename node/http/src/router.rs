@@ -2,9 +2,9 @@
 //! their requirement and their OpenAPI description, so neither can be omitted.
 
 use super::azure::provisioning::{groups, individuals, registrations};
-use super::device_files;
 use super::device_trace;
 use super::rate_limit::RouteLimit;
+use super::{device_csv, device_files};
 use actix_web::body::BoxBody;
 use actix_web::dev::ServiceRequest;
 use actix_web::http::Method;
@@ -67,7 +67,7 @@ macro_rules! resources {
 resources! { ApiPaths describes API, api, "/api",
     "/v1/devices" { get Token(DevicesRead) => query::list }
     "/v1/device-imports" { post Token(DevicesWrite) => device_imports::post }
-    "/v1/device-files" { post Token(DevicesWrite) => device_files::post }
+    "/v1/device-files" { get Token(DevicesRead) => device_csv::get, post Token(DevicesWrite) => device_files::post }
     "/v1/device-exports" { get Token(DevicesRead) => device_exports::get }
     "/v1/query" { post Token(DevicesRead) => query::post }
     "/v1/devices/{id}" {

@@ -49,6 +49,10 @@ impl FieldSelection {
         self
     }
 
+    pub fn fields(&self) -> &[FieldPath] {
+        &self.names
+    }
+
     pub fn needs_twin(&self) -> bool {
         self.names.iter().any(|name| name.section().is_some())
     }

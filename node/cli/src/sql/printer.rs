@@ -1,11 +1,8 @@
 //! Converts the streamed result of a query to a table, CSV or JSON, in bounded memory.
-//!
-//! The first line of the stream has the columns, each further line one row, and the last is `]}` or an error.
 
 use std::io::{self, Write};
 
-use node_api::sql::SqlResult;
-use serde_json::value::RawValue;
+use node_formats::sql_result::{IncompleteResult, ResultLine, ResultReader};
 
 use crate::csv;
 use crate::output::{self, Format};
@@ -21,115 +18,77 @@ pub enum ResultError {
     Output(#[from] io::Error),
 }
 
-impl From<serde_json::Error> for ResultError {
-    fn from(error: serde_json::Error) -> Self {
-        Self::Incomplete(format!("the response is malformed: {error}"))
+impl From<IncompleteResult> for ResultError {
+    fn from(IncompleteResult(reason): IncompleteResult) -> Self {
+        Self::Incomplete(reason)
     }
 }
 
-/// The last line of a query that failed after its first rows.
-#[derive(serde::Deserialize)]
-struct QueryFailure {
-    error: String,
+pub struct ResultPrinter<W> {
+    reader: ResultReader,
+    writer: LineWriter<W>,
 }
 
-pub struct ResultPrinter<W> {
+struct LineWriter<W> {
     format: Format,
     output: W,
-    /// The received part of the current line.
-    line: Vec<u8>,
-    columns: Option<Vec<String>>,
+    columns: Vec<String>,
     table: Vec<Vec<String>>,
     table_bytes: usize,
-    is_complete: bool,
 }
 
 impl<W: Write> ResultPrinter<W> {
     pub fn new(format: Format, output: W) -> Self {
         Self {
-            format,
-            output,
-            line: Vec::new(),
-            columns: None,
-            table: Vec::new(),
-            table_bytes: 0,
-            is_complete: false,
+            reader: ResultReader::default(),
+            writer: LineWriter {
+                format,
+                output,
+                columns: Vec::new(),
+                table: Vec::new(),
+                table_bytes: 0,
+            },
         }
     }
 
     /// Takes the next bytes of the response, which may end anywhere.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), ResultError> {
-        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-            self.line.extend_from_slice(part);
-            if part.ends_with(b"\n") {
-                self.end_line()?;
-            }
-        }
-        Ok(())
+        self.reader.push(chunk, |line, json| self.writer.write(line, json))
     }
 
     /// Fails unless the whole result was received and written.
     pub fn finish(mut self) -> Result<(), ResultError> {
-        self.end_line()?;
-        if !self.is_complete {
-            return Err(ResultError::Incomplete("the response ended early".to_owned()));
-        }
-        if self.format == Format::Table {
-            self.print_table()?;
-        }
-        Ok(self.output.flush()?)
+        self.reader.finish(|line, json| self.writer.write(line, json))?;
+        Ok(self.writer.output.flush()?)
     }
+}
 
-    fn end_line(&mut self) -> Result<(), ResultError> {
-        let line = std::mem::take(&mut self.line);
-        let line = line.trim_ascii();
-        match line {
-            [] => return Ok(()),
-            _ if self.columns.is_none() => self.start(serde_json::from_slice(&[line, b"]}"].concat())?)?,
-            b"]}" => self.is_complete = true,
-            [b'{', ..] => {
-                let failure: QueryFailure = serde_json::from_slice(line)?;
-                return Err(ResultError::Incomplete(failure.error));
+impl<W: Write> LineWriter<W> {
+    fn write(&mut self, line: ResultLine<'_>, json: &[u8]) -> Result<(), ResultError> {
+        if let ResultLine::Header { notices, .. } = &line {
+            for notice in notices {
+                output::warn(&format!("notice: {notice}"));
             }
-            _ => self.row(line.strip_prefix(b",").unwrap_or(line))?,
         }
-        if self.format == Format::Json {
-            self.output.write_all(line)?;
-            self.output.write_all(b"\n")?;
-        }
-        Ok(())
-    }
-
-    fn start(&mut self, header: SqlResult) -> io::Result<()> {
-        for notice in &header.notices {
-            output::warn(&format!("notice: {notice}"));
-        }
-        let names = self
-            .columns
-            .insert(header.columns.into_iter().map(|column| column.name).collect());
-        match self.format {
-            Format::Csv => write!(self.output, "{}", csv::header(names.iter().map(String::as_str))),
-            Format::Table | Format::Json => Ok(()),
-        }
-    }
-
-    fn row(&mut self, line: &[u8]) -> Result<(), ResultError> {
-        match self.format {
-            Format::Json => {}
-            Format::Csv => writeln!(self.output, "{}", cells(line, csv::multiline_cell)?.join(","))?,
-            Format::Table => {
+        match (self.format, line) {
+            (Format::Json, _) => self.output.write_all(&[json, b"\n"].concat())?,
+            (Format::Csv, line) => self.output.write_all(line.to_csv().as_bytes())?,
+            (Format::Table, ResultLine::Header { names, .. }) => self.columns = names,
+            (Format::Table, ResultLine::Row(cells)) => {
                 if self.table_bytes >= TABLE_BYTES_MAX {
                     self.print_table()?;
                 }
-                self.table.push(cells(line, str::to_owned)?);
-                self.table_bytes += line.len();
+                let cells = cells.into_iter().map(|cell| csv::exact_cell(cell, str::to_owned));
+                self.table.push(cells.collect());
+                self.table_bytes += json.len();
             }
+            (Format::Table, ResultLine::End) => self.print_table()?,
         }
         Ok(())
     }
 
     fn print_table(&mut self) -> io::Result<()> {
-        let header: Vec<&str> = self.columns.iter().flatten().map(String::as_str).collect();
+        let header: Vec<&str> = self.columns.iter().map(String::as_str).collect();
         self.table_bytes = 0;
         writeln!(
             self.output,
@@ -137,20 +96,6 @@ impl<W: Write> ResultPrinter<W> {
             output::render_full_table(&header, std::mem::take(&mut self.table), None)
         )
     }
-}
-
-/// Numbers keep their digits, and NULL is empty.
-fn cells(row: &[u8], format_text: fn(&str) -> String) -> serde_json::Result<Vec<String>> {
-    let cell = |value: &RawValue| match value.get() {
-        "null" => Ok(String::new()),
-        json if json.starts_with('"') => serde_json::from_str::<String>(json).map(|text| format_text(&text)),
-        json if json.starts_with(['[', '{']) => Ok(format_text(json)),
-        json => Ok(json.to_owned()),
-    };
-    serde_json::from_slice::<Vec<&RawValue>>(row)?
-        .into_iter()
-        .map(cell)
-        .collect()
 }
 
 #[cfg(test)]

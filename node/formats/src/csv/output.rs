@@ -1,6 +1,9 @@
 //! CSV output that is safe to open in spreadsheets, and the reverse unescaping for input.
 
+use serde_json::value::RawValue;
 use serde_json::Value;
+
+pub const MEDIA_TYPE: &str = "text/csv; charset=utf-8";
 
 /// Formats a cell: strings unquoted with control characters replaced by spaces, other values as JSON.
 pub fn cell_text(value: &Value) -> String {
@@ -25,6 +28,24 @@ pub fn line<'a>(cells: impl IntoIterator<Item = &'a Value>) -> String {
     cells.into_iter().map(cell).collect::<Vec<_>>().join(",") + "\n"
 }
 
+/// Like [`line`], but numbers keep their digits, and text keeps its line breaks.
+pub fn exact_line<'a>(cells: impl IntoIterator<Item = &'a RawValue>) -> String {
+    let cells: Vec<_> = cells.into_iter().map(|cell| exact_cell(cell, multiline_cell)).collect();
+    cells.join(",") + "\n"
+}
+
+/// Null is empty. Strings, arrays and objects pass through `format_text`.
+pub fn exact_cell(value: &RawValue, format_text: fn(&str) -> String) -> String {
+    match value.get() {
+        "null" => String::new(),
+        json if json.starts_with(['"', '[', '{']) => match serde_json::from_str::<String>(json) {
+            Ok(text) => format_text(&text),
+            Err(_) => format_text(json),
+        },
+        json => json.to_owned(),
+    }
+}
+
 /// Formats text without replacing line breaks. Empty text is quoted, to distinguish it from NULL.
 pub fn multiline_cell(text: &str) -> String {
     let text = escape_formula(text);
@@ -40,9 +61,10 @@ pub fn header<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     line(&names.into_iter().map(Value::from).collect::<Vec<_>>())
 }
 
-/// Whether the text looks like a formula, ignoring leading apostrophes.
+/// Whether the text looks like a formula, ignoring leading apostrophes and white space.
 fn is_formula(text: &str) -> bool {
-    text.trim_start_matches('\'').starts_with(['=', '+', '-', '@'])
+    text.trim_start_matches(|c: char| c == '\'' || c.is_whitespace())
+        .starts_with(['=', '+', '-', '@'])
 }
 
 /// Prefixes an apostrophe to prevent formula injection.
@@ -73,6 +95,7 @@ mod tests {
             ("-7", "'-7"),
             ("+49", "'+49"),
             ("@a", "'@a"),
+            ("\t =1", "'\t =1"),
             ("'-7", "''-7"),
             ("it's", "it's"),
             ("'quoted'", "'quoted'"),

@@ -181,3 +181,23 @@ async fn a_node_reads_a_file_without_importing_it() {
     assert_eq!((&page["items"], &page["next"]), (&expected, &Value::Null));
     assert_eq!(export(&edge).await, json!([]));
 }
+
+#[actix_web::test]
+async fn a_node_writes_the_selected_fields_as_csv() {
+    let edge = test_server();
+    for (id, tags) in [
+        ("a", r#"{"zip":"10115","n":-1}"#),
+        ("b", r#"{"zip":"a;=1+1"}"#),
+        ("c", "{}"),
+    ] {
+        edge.create(id).await;
+        let path = format!("/devices/{id}/twin/tags");
+        edge.send_json("PATCH", &path, tags).await.expect(200);
+    }
+    let path = "/device-files?where=id%3C%27c%27&select=tags.zip,id,tags.n,tags.zip";
+    let expected = "id,last_seen,tags.zip,tags.n\na,,\"\"\"10115\"\"\",-1\nb,,\"a;=1+1\",\n";
+    assert_eq!(edge.get(path).await.expect(200).text, expected);
+    edge.get("/device-files?select=tgas.zip")
+        .await
+        .problem(400, "bad-parameter");
+}
