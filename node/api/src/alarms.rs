@@ -83,6 +83,9 @@ pub struct AlarmParams {
     /// Only alarms of this rule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rule: Option<String>,
+    /// Only alarms of this device, all on one page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device: Option<String>,
     /// Only alarms of devices that match this condition.
     #[serde(rename = "where")]
     #[serde(skip_serializing_if = "Option::is_none")]

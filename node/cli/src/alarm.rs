@@ -106,6 +106,7 @@ async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Resu
         state: args.state,
         severity: args.severity,
         rule: args.rule,
+        device: None,
         condition: args.condition,
         from: args.from,
         limit: Some(args.limit.to_string()),

@@ -86,9 +86,10 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     let condition = condition.map_err(bad_filter)?;
     super::devices::check_level(&context, condition.as_ref().map(Expr::level))?;
     let from = params.from.as_deref().map(|text| parse_time("from", text, now()));
+    let device = params.device.as_deref().map(|id| context.device(id)).transpose()?;
     let query = AlarmQuery {
         tenant: context.tenant,
-        device: None,
+        device: device.map(|key| key.device),
         after: after.transpose()?,
         limit: limit(params.limit.as_deref(), LIMIT_DEFAULT)?,
         ended,
