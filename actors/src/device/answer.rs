@@ -238,7 +238,9 @@ pub fn answer(
                 None => batch_recorded(before, after, telemetry, events),
             })
         }
-        Command::ReadTwin | Command::AssignModel(_) => CommandResponse::Twin(Box::new(twin_view(id, after))),
+        Command::ReadTwin | Command::AssignModel(_) | Command::ApplyStandingModel => {
+            CommandResponse::Twin(Box::new(twin_view(id, after)))
+        }
         Command::UpdateTwin { .. } => CommandResponse::TwinUpdated {
             twin_version: after.twin.version,
             versions: after.twin.section_versions(),

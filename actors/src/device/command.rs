@@ -178,6 +178,9 @@ pub enum Command {
     CreateTestDevice(Box<NewDevice>, String),
     /// Disables a device of the test run with this id, and deletes its telemetry. Other devices count as not registered.
     RetireTestDevice(String),
+    /// Updates the model ID after the standing assignments have changed. Requires
+    /// [`crate::level::Level::MODEL_ADOPTION`].
+    ApplyStandingModel,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ mod edge;
 mod executions;
 mod firmware;
 mod messages;
+mod model;
 mod recovery;
 mod registry;
 mod sections;
@@ -54,7 +55,7 @@ pub fn decide(
         return events;
     }
     let events = context.decide(command)?;
-    Ok(context.with_job_effects(command, events))
+    Ok(context.with_standing_model(command, context.with_job_effects(command, events)))
 }
 
 impl DecisionContext<'_> {
@@ -84,6 +85,7 @@ impl DecisionContext<'_> {
             | Command::ReadTwin
             | Command::ReadMessages
             | Command::ReadCredentials
+            | Command::ApplyStandingModel
             | Command::ReadJobExecutions => self.registered().map(|_| Vec::new()),
             Command::SetCredentials { credentials, condition } => self.set_credentials(credentials, *condition),
             Command::RecordEnrollment { group } => self.registered().map(|_| {

@@ -66,6 +66,6 @@ pub use state::{
     SectionState, TelemetryHead, SESSION_REJECTIONS_MAX,
 };
 pub use tombstone::VersionFloor;
-pub(crate) use twin::MODEL;
 pub use twin::{announced_model, check_section_write, desired_patch_json, split_model, with_model};
+pub(crate) use twin::{ASSIGNED, MODEL, STANDING};
 pub use wrapped::{KeyOwner, KeyProtection, KeyWrapper, RandomUnavailableError, RootId, WrappedKey, NONCE_BYTES};

@@ -11,7 +11,10 @@ use super::{Policy, Refusal, SectionWrite, TwinSection, WriteMode};
 /// with `$` are reserved, and it is hidden from reads; see [`split_model`].
 pub(crate) const MODEL: &str = "$model";
 /// Present if an operator assigned the model ID. Hidden like [`MODEL`].
-pub(super) const ASSIGNED: &str = "$modelAssigned";
+pub(crate) const ASSIGNED: &str = "$modelAssigned";
+/// The values of [`ASSIGNED`], as JSON: for an assignment to the device itself, and for a standing one.
+pub(super) const EXPLICIT: &str = "true";
+pub(crate) const STANDING: &str = "\"standing\"";
 /// Extra bytes allowed in `reported` for the model ID.
 const MODEL_BYTES_MAX: usize = 1024;
 
@@ -67,11 +70,14 @@ pub fn with_model(current: Option<&str>, model: &str) -> Option<String> {
     Some(CanonicalJson::JsonObject(object).to_string())
 }
 
-/// The canonical text of `reported` with an assigned model ID. `None` if it is unchanged, or the device has announced one.
-pub(super) fn with_assigned_model(current: Option<&str>, model: Option<&str>) -> Option<String> {
+/// The canonical text of `reported` with an assigned model ID. `None` if it is unchanged, or the stored ID takes
+/// precedence: an announced one always does, and an [`EXPLICIT`] one over a [`STANDING`] one.
+pub(super) fn with_assigned_model(current: Option<&str>, model: Option<&str>, kind: &str) -> Option<String> {
     let current = current.unwrap_or("{}");
     let mut object = document::parse_object(current).ok()?;
-    if object.remove(MODEL).is_some() && object.remove(ASSIGNED).is_none() {
+    let stored_kind = object.remove(ASSIGNED).map(|it| it.to_string());
+    let is_replaceable = stored_kind.is_some_and(|stored| kind == EXPLICIT || stored == STANDING);
+    if object.remove(MODEL).is_some() && !is_replaceable {
         return None;
     }
     if let Some(model) = model {
@@ -79,7 +85,7 @@ pub(super) fn with_assigned_model(current: Option<&str>, model: Option<&str>) ->
             MODEL.to_owned(),
             CanonicalJson::Scalar(serde_json::to_string(model).ok()?.into()),
         );
-        object.insert(ASSIGNED.to_owned(), CanonicalJson::Scalar("true".into()));
+        object.insert(ASSIGNED.to_owned(), CanonicalJson::Scalar(kind.into()));
     }
     Some(CanonicalJson::JsonObject(object).to_string()).filter(|json| json != current)
 }
@@ -111,6 +117,12 @@ pub fn split_model(json: &str) -> (Cow<'_, str>, Option<String>) {
 pub fn announced_model(json: &str) -> Option<String> {
     let is_assigned = json.contains(ASSIGNED) && document::parse_object(json).ok()?.contains_key(ASSIGNED);
     split_model(json).1.filter(|_| !is_assigned)
+}
+
+/// Whether a standing assignment has set the model ID in a stored section.
+pub(super) fn has_standing_model(json: &str) -> bool {
+    let kind = || Some(document::parse_object(json).ok()?.get(ASSIGNED)?.to_string());
+    json.contains(ASSIGNED) && kind().as_deref() == Some(STANDING)
 }
 
 /// The notification that a device receives for a change of `desired`: the patch plus `"$version"`.
@@ -262,7 +274,7 @@ mod tests {
         };
         let plain = Some(r#"{"a":1}"#);
         let announced = with_model(plain, "dtmi:a:b;1");
-        let assigned = with_assigned_model(plain, Some("dtmi:a:b;1"));
+        let assigned = with_assigned_model(plain, Some("dtmi:a:b;1"), STANDING);
         for current in [plain, announced.as_deref(), assigned.as_deref()] {
             let grow_to = |bytes: usize| {
                 let write = SectionWrite {

@@ -174,7 +174,7 @@ pub(crate) fn reported_event(state: &DeviceState, command: &Command, events: &[E
         |event: &Event| matches!(event, Event::TwinSectionChanged(it) if it.section == TwinSection::Reported);
     let revision = match command.without_audit() {
         // See `DeviceExtras::assigned_model`.
-        Command::AssignModel(_) => state.reported_revision(),
+        Command::AssignModel(_) | Command::ApplyStandingModel => state.reported_revision(),
         _ => state.twin.section(TwinSection::Reported).version,
     };
     (!matches!(command, Command::Edge(_)) && events.iter().any(is_report))

@@ -17,6 +17,7 @@ mod functions;
 mod math;
 mod members;
 mod names;
+mod normal_form;
 mod number;
 mod parse;
 mod path;
@@ -163,6 +164,11 @@ impl FieldPath {
         self.root == NameRoot::Event && self.steps == [COMPONENT]
     }
 
+    /// Whether it names the hidden member that tells how a model was assigned, which only nodes ask each other for.
+    pub(crate) fn is_assignment_kind(&self) -> bool {
+        self.root == NameRoot::Reported && self.steps.first().is_some_and(|step| step == crate::device::ASSIGNED)
+    }
+
     /// Whether it names an entire twin section, which cannot be compared.
     pub fn is_document(&self) -> bool {
         self.root.is_document() && self.steps.is_empty()
@@ -213,6 +219,9 @@ impl Expr {
             }
             if matches!(node, ExprNode::Name(name) if name.is_component()) {
                 level = level.max(Level::STABLE_FIELDS);
+            }
+            if matches!(node, ExprNode::Name(name) if name.is_assignment_kind()) {
+                level = level.max(Level::MODEL_ADOPTION);
             }
             true
         });

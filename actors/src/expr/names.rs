@@ -159,10 +159,14 @@ impl NameRoot {
                 "{text} is a document; name one of its fields, such as {text}.site"
             )),
             (false, [step, ..]) => Err(format!("{text} has no fields, so `{}` does not exist", excerpt(step))),
-            (true, [step, ..]) if step.starts_with('$') => Err(format!(
-                "`{}` is reserved and not available in expressions",
-                excerpt(step)
-            )),
+            (true, [step, ..])
+                if step.starts_with('$') && (self, step.as_str()) != (Self::Reported, crate::device::ASSIGNED) =>
+            {
+                Err(format!(
+                    "`{}` is reserved and not available in expressions",
+                    excerpt(step)
+                ))
+            }
             _ => Ok(ExprNode::Name(FieldPath {
                 root: self,
                 steps: steps.to_vec(),

@@ -155,6 +155,15 @@ impl DecoderSet {
             .unwrap_or(PayloadFormat::Json)
     }
 
+    /// Like [`Self::format_of`], for a message that may be a will. An empty will has no values, although Protobuf would
+    /// decode it as zeros.
+    pub fn format_of_stored(&self, device: &str, message: &TelemetryMessage, is_will: bool) -> PayloadFormat<'_> {
+        if is_will && message.body.is_empty() {
+            return PayloadFormat::Json;
+        }
+        self.format_of(device, message)
+    }
+
     /// The first decoder that selects the message and does not contradict its content type.
     pub fn decoder_of(&self, device: &str, message: &TelemetryMessage) -> Option<&PayloadDecoder> {
         self.0.iter().map(Arc::as_ref).find(|decoder| {

@@ -3,6 +3,7 @@
 //! Decoding is pure and happens on read: stored bytes never change. [`DecoderSet::format_of`] selects a message's
 //! [`PayloadFormat`], which converts the payload to JSON.
 
+mod assignment;
 mod cbor;
 mod decoder;
 mod fields;
@@ -16,6 +17,7 @@ mod tests;
 
 use serde_json::Value as Json;
 
+pub use assignment::{standing_model, StandingAssignment};
 pub use decoder::{DecoderSet, DecoderSpec, PayloadDecoder};
 pub use fields::MessageFields;
 pub(crate) use model::COMPONENT_PROPERTIES;

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use dtdl::{ContentKind, DeviceModel, ModelField, ModelLibrary};
 
-use super::DecoderSet;
+use super::{DecoderSet, StandingAssignment};
 use crate::device::TelemetryMessage;
 
 /// The property in which Azure's SDKs name the component, over MQTT and over AMQP.
@@ -15,6 +15,8 @@ pub(crate) const COMPONENT_PROPERTIES: [&str; 2] = ["$.sub", "dt-subject"];
 pub struct TenantSchemas {
     pub decoders: DecoderSet,
     pub models: Arc<ModelLibrary>,
+    /// In order of precedence: the newest first.
+    pub assignments: Vec<Arc<StandingAssignment>>,
 }
 
 impl TenantSchemas {

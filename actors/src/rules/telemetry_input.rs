@@ -41,7 +41,7 @@ impl<'a> TelemetryInput<'a> {
             format: rules
                 .schemas
                 .decoders
-                .format_of(origin.device.as_str(), &recorded.telemetry),
+                .format_of_stored(origin.device.as_str(), &recorded.telemetry, recorded.will),
             members: rules
                 .body
                 .as_deref()

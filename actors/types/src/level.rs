@@ -168,6 +168,10 @@ impl Level {
     pub const UNATTENDED_EDGES: Self = Self(3);
     /// Shards return their first devices in the order of a field.
     pub const SORTED_LISTS: Self = Self(3);
+    /// Models have settings and standing assignments.
+    pub const MODEL_ADOPTION: Self = Self(3);
+    /// SLOs keep the counts of earlier definitions and of each quarter of an hour, and nodes read them for a period.
+    pub const SLO_PERIODS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

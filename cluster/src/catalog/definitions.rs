@@ -339,6 +339,8 @@ mod tests {
             (TestDrain, 3, 1_000, 1),
             (StampDeviceRoots, 3, 64, 256),
             (EdgeSettings, 3, 1_000, 8),
+            (ModelSettings, 3, 1_000, 1),
+            (ModelAssignment, 3, 100, 16),
         ];
         let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
         assert_eq!(decode(kinds.len()), None, "add the new kind to the table");

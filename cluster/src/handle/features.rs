@@ -17,7 +17,7 @@ use crate::edge_links::EdgeLinks;
 use crate::quota::Meters;
 use crate::requests::usage::ReadSloStatus;
 use crate::requests::RpcClient;
-use crate::slo::{SloStatus, HISTORY_SHARD};
+use crate::slo::{Objective, SloStatus, HISTORY_SHARD};
 
 /// Bounds the size of a request.
 const SLO_BATCH_MAX: usize = 200;
@@ -106,7 +106,13 @@ impl Cluster {
             .collect();
         for batch in selected.chunks(SLO_BATCH_MAX) {
             let request = ReadSloStatus(batch.to_vec());
-            found.extend(self.rpc().leader(HISTORY_SHARD, request, timeout).await?);
+            let mut statuses = self.rpc().leader(HISTORY_SHARD, request, timeout).await?;
+            for (slo, text) in batch {
+                if let Some((mut status, objective)) = statuses.remove(slo).zip(Objective::from_stored(text)) {
+                    status.window = objective.window;
+                    found.insert(slo.clone(), status);
+                }
+            }
         }
         Ok(found)
     }

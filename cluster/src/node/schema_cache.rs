@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actors::id::TenantId;
-use actors::payload::{PayloadDecoder, TenantSchemas};
+use actors::payload::{PayloadDecoder, StandingAssignment, TenantSchemas};
 use dtdl::ModelLibrary;
 
 use super::definition_cache::{refresh, ParsedDefinitions};
@@ -14,6 +14,7 @@ use crate::catalog::{DefinitionKind, Definitions, ModelDocument};
 pub struct SchemaCache {
     decoders: ParsedDefinitions<PayloadDecoder>,
     documents: ParsedDefinitions<ModelDocument>,
+    assignments: ParsedDefinitions<StandingAssignment>,
     /// With the revisions of their documents.
     libraries: BTreeMap<TenantId, (Vec<u64>, Arc<ModelLibrary>)>,
 }
@@ -28,10 +29,15 @@ impl SchemaCache {
     pub fn read(&mut self, all: &Definitions) -> BTreeMap<TenantId, TenantSchemas> {
         refresh(&mut self.decoders, all);
         refresh(&mut self.documents, all);
+        refresh(&mut self.assignments, all);
 
         let mut schemas = BTreeMap::<_, TenantSchemas>::new();
         for (tenant, decoders) in by_tenant(&self.decoders) {
             schemas.entry(tenant).or_default().decoders = decoders.into_iter().map(|(_, _, decoder)| decoder).collect();
+        }
+        for (tenant, mut assignments) in by_tenant(&self.assignments) {
+            assignments.sort_by_key(|(_, revision, _)| std::cmp::Reverse(*revision));
+            schemas.entry(tenant).or_default().assignments = assignments.into_iter().map(|(_, _, it)| it).collect();
         }
         let mut previous = std::mem::take(&mut self.libraries);
         for (tenant, documents) in by_tenant(&self.documents) {
@@ -48,7 +54,11 @@ impl SchemaCache {
     }
 
     pub fn model_revisions(&self) -> impl Iterator<Item = u64> + '_ {
-        self.documents.values().map(|(revision, _)| *revision)
+        let assignments = self.assignments.values().map(|(revision, _)| *revision);
+        self.documents
+            .values()
+            .map(|(revision, _)| *revision)
+            .chain(assignments)
     }
 }
 

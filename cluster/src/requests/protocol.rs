@@ -58,7 +58,8 @@ use super::spellings::{FindSpellings, IdSpellings};
 use super::stamps::{StampCall, StampReply};
 use super::unevaluated::CountUnevaluated;
 use super::usage::{
-    DeviceUsagePage, NodeSliSample, ReadDeviceUsage, ReadSloStatus, ReadUsage, RecordUsage, SampleSlis, ScanDeviceUsage,
+    DeviceUsagePage, NodeSliSample, ReadDeviceUsage, ReadSloStatus, ReadSloTotals, ReadUsage, RecordUsage, SampleSlis,
+    ScanDeviceUsage,
 };
 use super::{NodeRequest, RequestService};
 use crate::admin::{AdminRejection, AnyAdminResponse};
@@ -203,6 +204,7 @@ requests! {
     ScanMirrors,
     SortDevices,
     ReadDevices,
+    ReadSloTotals,
 }
 
 one_of! {
@@ -279,6 +281,7 @@ one_of! {
         ReplicaFindings(ReplicaFindings),
         StoredTelemetry(StoredTelemetryPage),
         Children(ChildPage),
+        SloTotals(Vec<Vec<crate::slo::history::SloTotals>>),
         Sorted(SortedPage),
     }
 }

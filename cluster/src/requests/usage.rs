@@ -20,7 +20,7 @@ use crate::keys::KeySpace;
 use crate::raft::machine::GroupShared;
 use crate::shard::metering;
 use crate::shard::search::{search, DeviceSearch, SearchContext};
-use crate::slo::history::{SloHistory, SloKey};
+use crate::slo::history::{SloHead, SloHistory, SloKey, SloTotals};
 use crate::slo::{Objective, SliSample, SloStatus, HISTORY_SHARD};
 use crate::storage::StateView;
 
@@ -221,6 +221,39 @@ impl NodeRequest for ReadSloStatus {
             known
                 .map(|(slo, objective)| SloStatus::read(&history, &slo, &objective).map(|status| (slo, status)))
                 .collect()
+        })
+        .await
+    }
+}
+
+/// Reads the running totals of histories, each given with its start, at the same times. Requires
+/// [`actors::level::Level::SLO_PERIODS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadSloTotals {
+    pub histories: Vec<(SloKey, Timestamp)>,
+    pub times: Vec<Timestamp>,
+}
+
+impl ReadSloTotals {
+    pub fn read(&self, history: &SloHistory<'_>) -> std::io::Result<Vec<Vec<SloTotals>>> {
+        let of_history = |(slo, since): &(SloKey, Timestamp)| {
+            let head = history.head(slo)?.filter(|head| head.since == *since);
+            let head = head.unwrap_or_else(|| SloHead::new(*since));
+            self.times
+                .iter()
+                .map(|at| history.totals_at(slo, &head, at.0))
+                .collect()
+        };
+        self.histories.iter().map(of_history).collect()
+    }
+}
+
+impl NodeRequest for ReadSloTotals {
+    type Response = Vec<Vec<SloTotals>>;
+
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        scan_current(service, HISTORY_SHARD, move |_, space, view| {
+            self.read(&SloHistory { view, space })
         })
         .await
     }

@@ -9,7 +9,7 @@ use actors::time::Timestamp;
 use actors::wire::duration;
 use serde_json::{json, Map, Value};
 
-use super::BurnLevel;
+use super::{BurnLevel, EarlierMeasurement};
 
 const DAY: Duration = Duration::from_secs(86_400);
 pub(super) const WINDOW_MAX: Duration = DAY.saturating_mul(90);
@@ -89,6 +89,10 @@ pub struct Objective {
     pub about: Option<String>,
     /// When counting began. It identifies the history, and changes when an edit changes what is measured.
     pub since: Timestamp,
+    /// The `since` of the SLO's first measurement.
+    pub created: Timestamp,
+    /// Oldest first. Requires [`actors::level::Level::SLO_PERIODS`], as does a `created` other than `since`.
+    pub earlier: Vec<EarlierMeasurement>,
     pub(super) then: Vec<Value>,
 }
 
@@ -97,8 +101,12 @@ impl Objective {
     pub fn from_stored(text: &str) -> Option<Self> {
         let mut fields: Map<String, Value> = serde_json::from_str(text).ok()?;
         let since = Timestamp(fields.remove("since")?.as_u64()?);
+        let created = fields.remove("created").map_or(Some(since.0), |it| it.as_u64())?;
+        let earlier = fields.remove("earlier").map(serde_json::from_value).transpose().ok()?;
         Some(Self {
             since,
+            created: Timestamp(created),
+            earlier: earlier.unwrap_or_default(),
             ..Self::parse(&fields).ok()?
         })
     }
@@ -145,6 +153,8 @@ impl Objective {
             condition: field(fields, "where", text)?,
             about: field(fields, "about", text)?,
             since: Timestamp(0),
+            created: Timestamp(0),
+            earlier: Vec::new(),
             then: field(fields, "then", destinations)?.unwrap_or_default(),
         };
         objective.validate().map(|()| objective)
@@ -180,7 +190,7 @@ impl Objective {
     /// The stored form, with all defaults.
     pub fn to_json(&self) -> Value {
         let is_sliced = self.budgeting_method == BudgetingMethod::Timeslices;
-        json!({
+        let mut stored = json!({
             "indicator": self.indicator.name(),
             "threshold": self.threshold.map(duration::show),
             "target": self.target,
@@ -191,11 +201,24 @@ impl Objective {
             "about": self.about,
             "then": self.then,
             "since": self.since.0,
-        })
+        });
+        if self.created != self.since {
+            stored["created"] = json!(self.created.0);
+            stored["earlier"] = json!(self.earlier);
+        }
+        stored
     }
 
     pub fn measures_the_same_as(&self, other: &Self) -> bool {
-        let measurement = |it: &Self| (it.indicator, it.threshold, it.condition.clone(), it.timeslice_target);
+        let measurement = |it: &Self| {
+            let condition = Expr::parse(it.condition.as_deref().unwrap_or("true"), ExprDialect::Device);
+            (
+                it.indicator,
+                it.threshold,
+                condition.map(|it| it.normal_form()),
+                it.timeslice_target,
+            )
+        };
         measurement(self) == measurement(other)
     }
 

@@ -17,8 +17,12 @@ use crate::state_kinds::RowKind;
 use crate::storage::{StateOp, StateView};
 
 pub const MINUTE_MS: u64 = 60_000;
+/// Midnight is at a multiple of this in every time zone.
+pub const QUARTER_HOUR_MS: u64 = 15 * MINUTE_MS;
+pub const MINUTE_RETENTION_MS: u64 = 3 * DAY_MS;
+pub const RETENTION_MS: u64 = WINDOW_MAX.as_millis() as u64;
 /// Each resolution with its retention.
-const RESOLUTIONS: [(u64, u64); 2] = [(MINUTE_MS, 3 * DAY_MS), (HOUR_MS, WINDOW_MAX.as_millis() as u64)];
+const RESOLUTIONS: [(u64, u64); 2] = [(MINUTE_MS, MINUTE_RETENTION_MS), (HOUR_MS, RETENTION_MS)];
 
 pub type SloKey = (TenantId, String);
 
@@ -66,7 +70,15 @@ pub struct SloHead {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum SloUpdate {
     Delete,
-    Advance { previous: SloTotals, head: Box<SloHead> },
+    Advance {
+        previous: SloTotals,
+        head: Box<SloHead>,
+    },
+    /// Stores the interval around a quarter of an hour among the hours. Requires [`actors::level::Level::SLO_PERIODS`].
+    QuarterHour {
+        previous: SloTotals,
+        totals: SloTotals,
+    },
 }
 
 impl SloHead {
@@ -85,15 +97,26 @@ impl SloHead {
 }
 
 impl SloUpdate {
+    /// The update that accompanies an advance from `previous` to `totals`, if it passes a quarter of an hour.
+    pub fn quarter_hour(previous: SloTotals, totals: SloTotals) -> Option<Self> {
+        let is_passed = totals.time_ms / QUARTER_HOUR_MS > previous.time_ms / QUARTER_HOUR_MS;
+        is_passed.then_some(Self::QuarterHour { previous, totals })
+    }
+
     pub fn evaluated_at(&self) -> Option<Timestamp> {
         match self {
-            Self::Delete => None,
+            Self::Delete | Self::QuarterHour { .. } => None,
             Self::Advance { head, .. } => Some(Timestamp(head.totals.time_ms)),
         }
     }
 
     /// An update replaces the head together with its cursors, so applying a stale one loses and repeats no event.
     pub fn row_changes(&self, space: KeySpace, slo: &SloKey) -> Vec<StateOp> {
+        if let Self::QuarterHour { previous, totals } = self {
+            let key = interval_key(space, slo, HOUR_MS, totals.time_ms / QUARTER_HOUR_MS * QUARTER_HOUR_MS);
+            let value = codec::encode(&(previous, totals));
+            return vec![StateOp::Put { key, value }];
+        }
         let Self::Advance { previous, head } = self else {
             let (from, to) = (
                 interval_key(space, slo, 0, 0),
@@ -171,23 +194,50 @@ impl SloHistory<'_> {
             HOUR_MS
         };
         let start = head.totals.time_ms.saturating_sub(length_ms) / step * step;
-        let [from, to] = [start, u64::MAX].map(|time| interval_key(self.space, slo, step, time));
-        let row = if start > head.since.0 {
-            self.view.first(&from, &to)?
+        let interval = if start > head.since.0 {
+            self.interval_from(slo, step, start)?
         } else {
             None
         };
-        let Some((_, bytes)) = row else {
-            return Ok(head.totals.since(SloHead::new(head.since).totals));
-        };
-        // Interpolation spreads the bad events of an outage over its duration.
-        let (before, after): (SloTotals, SloTotals) = codec::decode(&bytes).map_err(io::Error::other)?;
-        let interval = after.since(before);
-        let part = start.saturating_sub(before.time_ms) as f64 / interval.time_ms.max(1) as f64;
-        Ok(head
-            .totals
-            .since(before.combine(interval, |base, growth| base + (growth as f64 * part).round() as u64)))
+        let earlier = interval.map_or(SloHead::new(head.since).totals, |it| interpolate(it, start));
+        Ok(head.totals.since(earlier))
     }
+
+    /// The running totals at a time. Their `time_ms` tells for which time they hold: the start or the end of the
+    /// history if the time is outside it, and otherwise the last stored minute, quarter of an hour or hour before it.
+    pub fn totals_at(&self, slo: &SloKey, head: &SloHead, time_ms: u64) -> io::Result<SloTotals> {
+        let first = SloHead::new(head.since).totals;
+        if time_ms >= head.totals.time_ms {
+            return Ok(head.totals);
+        }
+        let mut oldest = None;
+        for (step, rounding) in [(MINUTE_MS, MINUTE_MS), (HOUR_MS, QUARTER_HOUR_MS), (HOUR_MS, HOUR_MS)] {
+            let time_ms = time_ms / rounding * rounding;
+            if time_ms <= head.since.0 && head.since.0 + RETENTION_MS >= head.totals.time_ms {
+                return Ok(first);
+            }
+            oldest = self.interval_from(slo, step, time_ms)?;
+            if let Some(interval) = oldest.filter(|(before, _)| before.time_ms <= time_ms) {
+                return Ok(interpolate(interval, time_ms));
+            }
+        }
+        Ok(oldest.map_or(head.totals, |(before, _)| before))
+    }
+
+    /// The evaluations around the first stored time that is not before `time_ms`.
+    fn interval_from(&self, slo: &SloKey, step_ms: u64, time_ms: u64) -> io::Result<Option<(SloTotals, SloTotals)>> {
+        let [from, to] = [time_ms, u64::MAX].map(|time| interval_key(self.space, slo, step_ms, time));
+        let row = self.view.first(&from, &to)?;
+        row.map(|(_, bytes)| codec::decode(&bytes).map_err(io::Error::other))
+            .transpose()
+    }
+}
+
+/// Spreads the bad events of an outage over its duration.
+fn interpolate((before, after): (SloTotals, SloTotals), time_ms: u64) -> SloTotals {
+    let interval = after.since(before);
+    let part = time_ms.saturating_sub(before.time_ms) as f64 / interval.time_ms.max(1) as f64;
+    before.combine(interval, |base, growth| base + (growth as f64 * part).round() as u64)
 }
 
 fn head_key(space: KeySpace, (tenant, name): &SloKey) -> Vec<u8> {

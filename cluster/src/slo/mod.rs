@@ -4,11 +4,13 @@
 mod counters;
 mod definition;
 pub mod history;
+mod measurements;
 mod status;
 
 pub use counters::{EventCounts, SliCounters, SliSample, TenantGauges};
 pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};
-pub use status::{BurnLevel, BurnRule, SloStatus, BURN_RULES};
+pub use measurements::{slo_of_history, EarlierMeasurement};
+pub use status::{BurnLevel, BurnRule, SloStatus};
 
 /// Stores the history of all SLOs. Unlike the catalog, a shard is replicated to standbys entry by entry.
 pub const HISTORY_SHARD: actors::id::ShardId = actors::id::ShardId(0);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -38,7 +39,7 @@ impl BurnLevel {
 }
 
 /// Fires while the burn rate exceeds `factor` in both windows. The short one ends the alarm soon after a recovery.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BurnRule {
     pub level: BurnLevel,
     pub factor: f64,
@@ -46,21 +47,39 @@ pub struct BurnRule {
     pub short_minutes: u64,
 }
 
-pub const BURN_RULES: [BurnRule; 4] = [
-    BurnRule::new(BurnLevel::Fast, 14.4, 1),
-    BurnRule::new(BurnLevel::Fast, 6.0, 6),
-    BurnRule::new(BurnLevel::Slow, 3.0, 24),
-    BurnRule::new(BurnLevel::Slow, 1.0, 72),
+/// The long and the short window of each rule, in minutes. The first is only for SLOs whose window is short.
+const BURN_WINDOWS: [(u64, u64); 5] = [(30, 5), (60, 5), (360, 30), (1_440, 120), (4_320, 360)];
+/// For each further pair of windows: the level, and the percentage of the budget whose loss in the long window fires it.
+/// The last rule fires at any rate that would miss the target.
+const BURN_SHARES: [(BurnLevel, u64); 4] = [
+    (BurnLevel::Fast, 2),
+    (BurnLevel::Fast, 5),
+    (BurnLevel::Slow, 10),
+    (BurnLevel::Slow, 0),
 ];
 
 impl BurnRule {
-    const fn new(level: BurnLevel, factor: f64, hours: u64) -> Self {
-        Self {
-            level,
-            factor,
-            long_minutes: hours * 60,
-            short_minutes: hours * 5,
-        }
+    /// The rules of an SLO with this window, most urgent first. None looks back further than half of the window.
+    pub fn all(window: Duration) -> Vec<Self> {
+        let minutes = window.as_secs() / 60;
+        let rule = |(at, (level, percent)): (usize, (BurnLevel, u64))| {
+            let fitting = BURN_WINDOWS[..=at + 1]
+                .iter()
+                .rev()
+                .find(|(long, _)| 2 * long <= minutes);
+            let (long_minutes, short_minutes) = *fitting.unwrap_or(&BURN_WINDOWS[0]);
+            // At a rate below 1 the target is met, and a rate close to 1 is not urgent.
+            let factor_min = if level == BurnLevel::Fast { 2.0 } else { 1.0 };
+            Self {
+                level,
+                factor: ((percent * minutes) as f64 / (100 * long_minutes) as f64).max(factor_min),
+                long_minutes,
+                short_minutes,
+            }
+        };
+        let mut rules: Vec<_> = BURN_SHARES.into_iter().enumerate().map(rule).collect();
+        rules.dedup();
+        rules
     }
 
     pub fn error_ratio(&self, target: f64) -> f64 {
@@ -85,23 +104,25 @@ pub struct SloStatus {
     /// Within the SLO's window, as is `down_ms`.
     pub counts: EventCounts,
     pub down_ms: u64,
-    /// By the length in minutes of each window in [`BURN_RULES`].
+    /// By the length in minutes of each window that a [`BurnRule`] can have.
     pub recent: BTreeMap<u64, EventCounts>,
     target: f64,
     bad_min: u64,
+    /// Not sent: the node that asks has the definition.
+    #[serde(skip)]
+    pub(crate) window: Duration,
 }
 
 impl SloStatus {
     pub fn read(history: &SloHistory<'_>, slo: &SloKey, objective: &Objective) -> io::Result<Self> {
+        let slo = &(slo.0, objective.history_name(&slo.1, objective.since));
         let head = history.head(slo)?.filter(|head| head.since == objective.since);
         let (head, method) = (
             head.unwrap_or_else(|| SloHead::new(objective.since)),
             objective.budgeting_method,
         );
         let window = history.window(slo, &head, objective.window.as_millis() as u64)?;
-        let lengths = BURN_RULES
-            .iter()
-            .flat_map(|rule| [rule.long_minutes, rule.short_minutes]);
+        let lengths = BURN_WINDOWS[1..].iter().flat_map(|(long, short)| [*long, *short]);
         let recent =
             lengths.map(|minutes| Ok((minutes, history.window(slo, &head, minutes * MINUTE_MS)?.counts(method))));
         Ok(Self {
@@ -111,18 +132,17 @@ impl SloStatus {
             recent: recent.collect::<io::Result<_>>()?,
             target: objective.target,
             bad_min: method.bad_min(),
+            window: objective.window,
         })
     }
 
     pub fn attainment(&self) -> Option<f64> {
-        self.counts.error_ratio().map(|ratio| rounded(1.0 - ratio))
+        self.counts.attainment()
     }
 
     /// 1 if nothing is spent, and negative if the objective is missed.
     pub fn budget_remaining(&self) -> Option<f64> {
-        self.counts
-            .error_ratio()
-            .map(|ratio| rounded(1.0 - ratio / (1.0 - self.target)))
+        self.counts.budget_remaining(self.target)
     }
 
     /// At a rate of 1, the budget lasts exactly one window.
@@ -132,7 +152,7 @@ impl SloStatus {
 
     /// The most urgent rule that fires.
     pub fn burning(&self) -> Option<BurnRule> {
-        BURN_RULES.into_iter().find(|rule| {
+        BurnRule::all(self.window).into_iter().find(|rule| {
             let [long, short] =
                 [rule.long_minutes, rule.short_minutes].map(|it| self.recent.get(&it).copied().unwrap_or_default());
             long.bad >= self.bad_min
@@ -144,6 +164,16 @@ impl SloStatus {
 
     pub fn level(&self) -> Option<BurnLevel> {
         self.burning().map(|rule| rule.level)
+    }
+}
+
+impl EventCounts {
+    pub fn attainment(self) -> Option<f64> {
+        self.error_ratio().map(|ratio| rounded(1.0 - ratio))
+    }
+
+    pub fn budget_remaining(self, target: f64) -> Option<f64> {
+        self.error_ratio().map(|ratio| rounded(1.0 - ratio / (1.0 - target)))
     }
 }
 

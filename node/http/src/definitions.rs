@@ -89,7 +89,9 @@ pub fn not_found(kind: DefinitionKind, name: &str) -> HttpProblem {
         Edge => ProblemKind::EdgeNotFound,
         RetentionPolicy => return missing(ProblemKind::RetentionPolicyNotFound),
         Restore | RootKeyUse | Conflict | Allocation | Settings | NodeSettings | StampRetention | StoreMarker
-        | TestRun | TestDrain | StampDeviceRoots | EdgeSettings => return missing(ProblemKind::NotFound),
+        | TestRun | TestDrain | StampDeviceRoots | EdgeSettings | ModelSettings | ModelAssignment => {
+            return missing(ProblemKind::NotFound)
+        }
         DeviceCa => return crate::ca::missing(),
     });
     problem.detail += &format!("; `holdfast {noun} list` shows them");

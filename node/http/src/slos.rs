@@ -88,6 +88,7 @@ pub async fn put(
     objective.since = previous
         .filter(|it| it.measures_the_same_as(&objective))
         .map_or(now, |it| it.since);
+    objective.created = objective.since;
     // The condition keeps a stale catalog from discarding the counts.
     let revision = expected.unwrap_or(known.map_or(0, |known| known.record.revision));
     let (draft, _) = DefinitionDraft::parse(&name, objective.to_json().to_string())?;

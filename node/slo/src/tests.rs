@@ -38,7 +38,7 @@ impl StoredSlo {
     fn new(changes: &Value) -> Self {
         let since = Timestamp(20_000 * DAY_MS);
         let mut objective = parse(changes).unwrap();
-        objective.since = since;
+        objective.succeed(None, since);
         Self {
             store: MemoryState::new(),
             key: (TenantId::DEFAULT, "a".into()),

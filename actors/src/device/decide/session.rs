@@ -2,10 +2,9 @@
 //! wills follow MQTT 5.
 
 use super::DecisionContext;
-use crate::device::twin::{with_assigned_model, with_model};
 use crate::device::{
     check_telemetry, CloseCause, DeviceCredentials, DeviceSession, Event, KeyOwner, OpenSession, Refusal,
-    RegistrationStatus, SessionOpened, TwinSection, TwinSectionChanged, VerifiedCredential, EXPIRY_NEVER_SECS,
+    RegistrationStatus, SessionOpened, VerifiedCredential, EXPIRY_NEVER_SECS,
 };
 use crate::device::{SessionSubscription, Will};
 use crate::id::{DeviceId, GatewayId};
@@ -85,28 +84,6 @@ impl DecisionContext<'_> {
             credentials: Some(Box::new(remaining.into())),
         });
         Some(events)
-    }
-
-    /// Records the announced model ID, which is retained until the device announces another.
-    pub(super) fn record_model(&self, model: &str) -> Option<Event> {
-        self.change_model(|reported| with_model(reported, model))
-    }
-
-    pub(super) fn assign_model(&self, model: Option<&str>) -> Result<Vec<Event>, Refusal> {
-        self.registered()?;
-        Ok(Vec::from_iter(
-            self.change_model(|reported| with_assigned_model(reported, model)),
-        ))
-    }
-
-    fn change_model(&self, change: impl FnOnce(Option<&str>) -> Option<String>) -> Option<Event> {
-        let stored = self.state.twin.section(TwinSection::Reported);
-        Some(Event::TwinSectionChanged(Box::new(TwinSectionChanged {
-            section: TwinSection::Reported,
-            ordinal: 0,
-            section_version: stored.version.saturating_add(1),
-            json: change(stored.json.as_deref())?,
-        })))
     }
 
     /// The session that this same CONNECT already opened, if the command is a retry. It must not be treated as a

@@ -55,6 +55,10 @@ pub enum DefinitionKind {
     StampDeviceRoots,
     /// The settings that upstream has for an edge, under its name.
     EdgeSettings,
+    /// Whether a model is enforced, under its id.
+    ModelSettings,
+    /// An [`actors::payload::StandingAssignment`], under the id of its condition.
+    ModelAssignment,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -88,6 +92,8 @@ impl DefinitionKind {
             Self::EdgeSettings => ("edge settings", Level::UNATTENDED_EDGES, 1_000, 8 << 10),
             Self::DeviceCa => ("issuing", Level::SECURITY, 1, 64 << 10),
             Self::Model => ("model", Level::INSIGHT, 1_000, 256 << 10),
+            Self::ModelSettings => ("model settings", Level::MODEL_ADOPTION, 1_000, 1 << 10),
+            Self::ModelAssignment => ("model assignment", Level::MODEL_ADOPTION, 100, 16 << 10),
             Self::Decoder => ("decoder", Level::INSIGHT, 32, 256 << 10),
             Self::Slo => ("slo", Level::METERING, 20, 16 << 10),
             Self::Dashboard => ("dashboard", Level::DASHBOARDS, 100, 64 << 10),
@@ -118,7 +124,7 @@ impl DefinitionKind {
             Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
             | StampDeviceRoots => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
-            | Slo | Dashboard | Settings | EdgeSettings => true,
+            | Slo | Dashboard | Settings | EdgeSettings | ModelSettings | ModelAssignment => true,
         }
     }
 
@@ -129,7 +135,7 @@ impl DefinitionKind {
             Route | Rule | Slo => true,
             Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | EdgeSettings | DeviceCa
             | Model | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun
-            | TestDrain | StampDeviceRoots => false,
+            | TestDrain | StampDeviceRoots | ModelSettings | ModelAssignment => false,
         }
     }
 
@@ -137,7 +143,7 @@ impl DefinitionKind {
     pub fn awaits_leaders(self) -> bool {
         use DefinitionKind::*;
         match self {
-            Rule | Table | Model | Decoder | Slo | Dashboard => true,
+            Rule | Table | Model | ModelSettings | ModelAssignment | Decoder | Slo | Dashboard => true,
             Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | EdgeSettings | DeviceCa
             | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
         }
@@ -150,7 +156,7 @@ impl DefinitionKind {
             DeviceCa => true,
             Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge
             | EdgeSettings | Model | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention
-            | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
+            | StoreMarker | TestRun | TestDrain | StampDeviceRoots | ModelSettings | ModelAssignment => false,
         }
     }
 
@@ -162,7 +168,8 @@ impl DefinitionKind {
             Rule | Table | Decoder | Slo | Dashboard => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings
-            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => return Ok(()),
+            | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots | ModelSettings
+            | ModelAssignment => return Ok(()),
         };
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) {

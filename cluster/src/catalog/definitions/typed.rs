@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use actors::edge::EdgeOptions;
 use actors::id::TenantId;
-use actors::payload::PayloadDecoder;
+use actors::payload::{PayloadDecoder, StandingAssignment};
 use actors::restore::RestoreState;
 use actors::rules::{LookupTable, Rule};
 use serde::de::DeserializeOwned;
@@ -175,6 +175,20 @@ impl DefinitionType for ModelDocument {
 
     fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
         Ok(Self(source.text.into()))
+    }
+}
+
+impl DefinitionType for StandingAssignment {
+    const KIND: DefinitionKind = DefinitionKind::ModelAssignment;
+
+    fn parse(source: DefinitionSource<'_>) -> Result<Self, InvalidDefinition> {
+        let fields: serde_json::Value = source.json()?;
+        let text = |key: &str| {
+            fields[key]
+                .as_str()
+                .ok_or_else(|| InvalidDefinition(format!("{key} is missing")))
+        };
+        Self::new(text("model")?, text("where")?).map_err(InvalidDefinition)
     }
 }
 

@@ -77,7 +77,7 @@ impl<'a> SeriesBuilder<'a> {
         };
         for row in rows.iter().filter(is_selected) {
             self.messages += 1;
-            let format = query.decoders.format_of(self.device, &row.telemetry);
+            let format = query.decoders.format_of_stored(self.device, &row.telemetry, row.will);
             match format.decode(&row.telemetry, row.enqueued_at) {
                 Ok(payload) => {
                     let is_pack = !payload.readings.is_empty();

@@ -221,7 +221,9 @@ impl PolicySet {
     }
 
     fn expand_in(&self, policy: Option<usize>, mut record: TelemetryRecord, mut emit: impl FnMut(ClassifiedMessage)) {
-        let format = self.decoders.format_of(record.device.as_str(), &record.telemetry);
+        let format = self
+            .decoders
+            .format_of_stored(record.device.as_str(), &record.telemetry, record.will);
         let Some(Ok(payload)) = (!format.is_json()).then(|| format.decode(&record.telemetry, record.at)) else {
             return emit(self.row(record, None, policy));
         };

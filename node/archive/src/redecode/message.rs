@@ -60,13 +60,14 @@ impl<'a> MessageDecoder<'a> {
         let has_decoder = decoders.decoder_of(&row.device, &record.telemetry).is_some();
         let format = decoders.format_of(&row.device, &record.telemetry);
         let stays_pack = old_pack.is_some() && matches!(format, PayloadFormat::Senml);
+        let is_empty_will = record.will && record.telemetry.body.is_empty();
         let mut rows = Vec::new();
         self.policies
             .expand_archived(&self.file.policy, record, |message| rows.push(message.row));
         let first = rows.first()?;
         if self.may_have_orphaned_values && row.decoded.is_some() && !stays_pack && first.decoded != row.decoded {
             let is_decoded = first.decoded.is_some() || format.is_json() && is_json(&row.payload);
-            if !(has_decoder && is_decoded) {
+            if !(is_empty_will || has_decoder && is_decoded) {
                 self.found_orphaned_values.set(true);
                 return None;
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actors::wire::duration;
-use cluster::slo::{BudgetingMethod, BurnLevel, BurnRule, BURN_RULES};
+use cluster::slo::{BudgetingMethod, BurnLevel, BurnRule};
 use node_api::slos::SloView;
 use serde_json::{json, Value};
 use sha2::{Digest, Sha256};
@@ -55,7 +55,8 @@ fn rule_group(slo: &SloView) -> Value {
         )
     };
     let ratio = |minutes| format!("slo:holdfast_errors:ratio_rate{}", window(minutes));
-    let windows: BTreeSet<u64> = BURN_RULES
+    let burn_rules = BurnRule::all(duration::parse(&slo.spec.window).unwrap_or_default());
+    let windows: BTreeSet<u64> = burn_rules
         .iter()
         .flat_map(|rule| [rule.short_minutes, rule.long_minutes])
         .collect();
@@ -86,7 +87,7 @@ fn rule_group(slo: &SloView) -> Value {
                 method.bad_min()
             )
         };
-        BURN_RULES
+        burn_rules
             .iter()
             .filter(|rule| rule.level == level)
             .map(condition)
