@@ -1,20 +1,17 @@
-/** Saves generated files. */
+/** Saves files. All CSV comes from the node, which escapes text that a spreadsheet would run as a formula. */
 
-import Papa from 'papaparse';
+import type { ApiRequest } from './api/client';
+import { send } from './api/client';
 
-import type { Json } from './api/types';
-
-export function download(name: string, parts: string[]): void {
+export function download(name: string, parts: BlobPart[]): void {
   const href = URL.createObjectURL(new Blob(parts, { type: 'application/octet-stream' }));
   Object.assign(document.createElement('a'), { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), 60_000);
 }
 
-/** Text that a spreadsheet would run as a formula gets a leading apostrophe. Numbers keep all digits. */
-function cell(value: Json | undefined): string {
-  if (typeof value === 'string') return /^(\s*[=+\-@]|[\t\r])/.test(value) ? `'${value}` : value;
-  return value === null || value === undefined ? '' : JSON.stringify(value);
+/** Saves a complete response, with the byte order mark from which Excel detects UTF-8. The node limits its duration. */
+export async function downloadResponse(name: string, apiRequest: ApiRequest): Promise<void> {
+  const response = await send(apiRequest, new AbortController().signal);
+  const body = await response.blob().catch(() => Promise.reject(new Error('The download failed: the response ended early. Nothing was saved.')));
+  download(name, ['\uFEFF', body]);
 }
-
-/** Excel needs the byte order mark to detect UTF-8. */
-export const downloadCsv = (name: string, rows: (Json | undefined)[][]) => download(name, ['\uFEFF', Papa.unparse(rows.map((row) => row.map(cell))), '\r\n']);

@@ -131,7 +131,7 @@ async function sqlDownload(page) {
   await go(page, 'sql', 'SQL');
   await page.getByLabel('Query').fill("SELECT '=1+1' AS a, -8944500102198304826 AS b, '$__timeTo()' AS c FROM generate_series(1, 6000)");
   await click(page, 'Run');
-  assert.equal(await downloaded(page, 'Download CSV'), `\uFEFFa,b,c\r\n${"'=1+1,-8944500102198304826,$__timeTo()\r\n".repeat(6000)}`);
+  assert.equal(await downloaded(page, 'Download CSV'), `\uFEFFa,b,c\n${"'=1+1,-8944500102198304826,$__timeTo()\n".repeat(6000)}`);
 }
 
 async function deviceList(page) {

@@ -9,8 +9,8 @@ import { count, plural } from '../../format';
 import { usePermissions } from '../../session';
 import { Checkbox, Dialog, DialogButton, ErrorMessage, Field, formValue } from '../../ui/basics';
 import { Table } from '../../ui/table';
-import type { LineResult } from './import-file';
-import { importBatch, readDeviceFile } from './import-file';
+import type { LineResult } from './import-requests';
+import { importBatch, readDeviceFile } from './import-requests';
 
 const READ_DELAY_MS = 300;
 const PREVIEW_ROWS = 5;

@@ -6,10 +6,10 @@ import { useEffect, useEffectEvent, useRef, useState } from 'react';
 import { shellQuote } from '../../api/client';
 import { useAction, useDraft, useRefreshEvent } from '../../api/hooks';
 import type { SqlPreview } from '../../api/sql';
-import { DOWNLOAD_LIMITS, runQuery, sqlRequest } from '../../api/sql';
+import { runQuery, sqlRequest } from '../../api/sql';
 import { expandMacros, requireExpanded } from '../../api/sql-text';
 import type { DashboardPanel } from '../../api/types';
-import { downloadCsv } from '../../download';
+import { downloadResponse } from '../../download';
 import { count, plural } from '../../format';
 import { useQueryParam } from '../../route';
 import { usePermissions } from '../../session';
@@ -108,11 +108,7 @@ function Results({ query, expanded, range, result }: Execution) {
   const canWrite = usePermissions()('twins:write');
   const [display, setDisplay] = useQueryParam('show', 'table');
   const panel: DashboardPanel = { title: 'Result', type: DISPLAYS.find(([type]) => type === display)?.[0] ?? 'table', query };
-  const save = async () => {
-    const { columns, rows, isTruncated } = result.isTruncated ? await runQuery(expanded, new AbortController().signal, DOWNLOAD_LIMITS) : result;
-    if (isTruncated) throw new Error('The result exceeds 500,000 rows or 100 MB. Export it with `holdfast sql --output csv`.');
-    downloadCsv('result.csv', [columns.map(({ name }) => name), ...rows]);
-  };
+  const save = () => downloadResponse('result.csv', { ...sqlRequest(expanded), query: { format: 'csv' } });
   return (
     <>
       <div className="bar">
